@@ -26,6 +26,7 @@ pub mod node;
 pub mod recover;
 mod scratch;
 pub mod supervisor;
+mod sync;
 mod trace_parent;
 
 pub use compat::*;

@@ -6,16 +6,18 @@ use std::collections::VecDeque;
 
 use squall_kvserver_core::store::{ChangeLog, ChangeRef};
 
-/// A chunk is full at this size, or at an eighth of the buffer's limit.
+/// A chunk is full at this size. A small buffer has smaller ones, so that it has `CHUNKS_MIN`.
 const CHUNK_BYTES_MAX: usize = 64 * 1024;
+const CHUNKS_MIN: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeBuffer {
     bytes_max: usize,
     /// Invariant: the chunks are contiguous, and none is empty.
     chunks: VecDeque<Chunk>,
-    /// Invariant: the sum of the chunks' bytes.
+    /// Invariant: the sum of the chunks' bytes, and at most `bytes_max`.
     bytes: usize,
+    /// The revision of the last change, which may be evicted.
     last: u64,
 }
 
@@ -45,12 +47,13 @@ impl ChangeBuffer {
     /// Empties the buffer, and continues after `revision`.
     pub fn restart(&mut self, revision: u64) {
         self.chunks.clear();
-        (self.bytes, self.last) = (0, revision);
+        self.bytes = 0;
+        self.last = revision;
     }
 
     /// Appends the next change, and evicts the oldest chunks beyond the limit.
     pub fn push(&mut self, change: ChangeRef) {
-        let chunk_bytes = CHUNK_BYTES_MAX.min(self.bytes_max / 8);
+        let chunk_bytes = CHUNK_BYTES_MAX.min(self.bytes_max / CHUNKS_MIN);
         if self.chunks.back().is_none_or(|chunk| chunk.bytes >= chunk_bytes) {
             // The change that crosses the limit usually fits into the extra capacity.
             let changes = ChangeLog::with_capacity(chunk_bytes + chunk_bytes / 16);
@@ -61,6 +64,7 @@ impl ChangeBuffer {
         chunk.bytes += bytes;
         self.bytes += bytes;
         self.last += 1;
+        debug_assert_eq!(chunk.after + chunk.changes.len() as u64, self.last);
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.chunks.pop_front()
         {
@@ -70,6 +74,7 @@ impl ChangeBuffer {
 
     /// Returns the changes after `seen`, which is at least [`Self::first_after`].
     pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, ChangeRef<'_>)> {
+        debug_assert!(seen >= self.first_after());
         let first = self.chunks.partition_point(|chunk| chunk.after <= seen).saturating_sub(1);
         let entries = self
             .chunks
@@ -118,7 +123,9 @@ mod tests {
             let changes: Vec<Change> =
                 (1..).zip(kinds).map(|(revision, kind)| Change { revision, kind }).collect();
             let mut buffer = ChangeBuffer::new(bytes_max);
-            changes.iter().for_each(|change| buffer.push((&change.kind).into()));
+            for change in &changes {
+                buffer.push((&change.kind).into());
+            }
             prop_assert!(buffer.bytes <= bytes_max);
             prop_assert_eq!(
                 buffer.bytes,

@@ -9,14 +9,13 @@
 
 mod buffer;
 
-use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::store::{Change, ChangeRef};
 
 use self::buffer::ChangeBuffer;
-use crate::lock;
+use crate::sync::StdMutex;
 
 /// A page ends once it exceeds this size.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -68,14 +67,17 @@ pub struct Compacted {
 /// The latest changes, up to a number of bytes.
 #[derive(Debug)]
 pub struct ChangeFeed {
-    state: Mutex<State>,
+    /// Held while a long entry is recorded on another thread, and while watchers are woken.
+    state: StdMutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     changes: ChangeBuffer,
+    /// The calls that wait. A watcher is removed when it is woken, so it is woken once.
     watchers: Vec<Watcher>,
-    next_watcher: u64,
+    next_watcher_id: u64,
+    /// Invariant: there is then no watcher.
     is_closed: bool,
 }
 
@@ -101,18 +103,39 @@ impl State {
         }
         let mut page = Page { seen, changes: Vec::new() };
         let mut bytes = 0;
-        for (revision, entry) in self.changes.after(seen) {
+        for (revision, recorded) in self.changes.after(seen) {
             if page.changes.len() >= count_max || bytes > PAGE_BYTES {
-                return Ok(page);
+                break;
             }
             page.seen = revision;
-            if entry.database == database && filter.matches(entry.key()) {
-                let change = Change { revision, kind: entry.to_kind() };
+            if recorded.database == database && filter.matches(recorded.key()) {
+                let change = Change { revision, kind: recorded.to_kind() };
                 bytes += change.bytes();
                 page.changes.push(change);
             }
         }
         Ok(page)
+    }
+
+    /// Registers the current thread as a watcher, and returns its id.
+    fn add_watcher(&mut self, filter: &Filter) -> u64 {
+        debug_assert!(!self.is_closed);
+        let id = self.next_watcher_id;
+        self.next_watcher_id += 1;
+        self.watchers.push(Watcher { id, filter: filter.clone(), thread: thread::current() });
+        id
+    }
+
+    /// Wakes the watchers that a change of `key` matches; `None` means all keys.
+    #[inline]
+    fn wake_watchers(&mut self, key: Option<&[u8]>) {
+        for watcher in self.watchers.extract_if(.., |watcher| watcher.filter.matches(key)) {
+            watcher.thread.unpark();
+        }
+    }
+
+    fn wake_all_watchers(&mut self) {
+        self.wake_watchers(None);
     }
 }
 
@@ -120,45 +143,48 @@ impl ChangeFeed {
     /// Creates an empty feed that retains about `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let changes = ChangeBuffer::new(bytes_max);
-        Self { state: Mutex::new(State { changes, ..State::default() }) }
+        Self { state: StdMutex::new(State { changes, ..State::default() }) }
     }
 
     /// Appends the next changes, and wakes the watchers that they match.
     pub fn record(&self, changes: impl Iterator<Item = Change>) {
-        self.record_noted(Vec::from_iter(changes).iter().map(|change| (&change.kind).into()));
+        let changes: Vec<Change> = changes.collect();
+        self.record_borrowed(changes.iter().map(|change| ChangeRef::from(&change.kind)));
     }
 
-    pub(crate) fn record_noted<'a>(&self, changes: impl Iterator<Item = ChangeRef<'a>>) {
-        let mut state = lock(&self.state);
+    /// As [`Self::record`], without an allocation for each change.
+    pub(crate) fn record_borrowed<'a>(&self, changes: impl Iterator<Item = ChangeRef<'a>>) {
+        let mut state = self.state.lock();
         for change in changes {
-            let matches = |watcher: &mut Watcher| watcher.filter.matches(change.key());
-            state.watchers.extract_if(.., matches).for_each(|watcher| watcher.thread.unpark());
+            if !state.watchers.is_empty() {
+                state.wake_watchers(change.key());
+            }
             state.changes.push(change);
         }
     }
 
     /// Drops all changes after the state was replaced, and continues after `revision`.
     pub fn restart(&self, revision: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.changes.restart(revision);
-        wake_all(&mut state);
+        state.wake_all_watchers();
     }
 
     /// Ends all current and future waits, for shutdown.
     pub fn close(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
-        wake_all(&mut state);
+        state.wake_all_watchers();
     }
 
     /// Returns the revision of the last change.
     pub fn revision(&self) -> u64 {
-        lock(&self.state).changes.last()
+        self.state.lock().changes.last()
     }
 
     /// Counts the calls that wait for a change.
     pub fn watchers(&self) -> usize {
-        lock(&self.state).watchers.len()
+        self.state.lock().watchers.len()
     }
 
     /// Returns the matching changes after `seen`: at most `count_max`, and about 1 MiB. Waits if
@@ -190,25 +216,20 @@ impl ChangeFeed {
     ) -> Result<Page, Compacted> {
         let started = Instant::now();
         loop {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let page = state.read(database, seen, filter, count_max)?;
             if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
                 return Ok(page);
             }
             // The next round skips the changes that did not match.
             seen = page.seen;
-            let id = state.next_watcher;
-            state.next_watcher += 1;
-            state.watchers.push(Watcher { id, filter: filter.clone(), thread: thread::current() });
+            let id = state.add_watcher(filter);
             drop(state);
             thread::park_timeout(wait.saturating_sub(started.elapsed()));
-            lock(&self.state).watchers.retain(|other| other.id != id);
+            // After a timeout or a spurious wakeup it is still registered.
+            self.state.lock().watchers.retain(|other| other.id != id);
         }
     }
-}
-
-fn wake_all(state: &mut State) {
-    state.watchers.drain(..).for_each(|watcher| watcher.thread.unpark());
 }
 
 #[cfg(test)]
@@ -279,7 +300,8 @@ mod tests {
                 change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap()
             })
         };
-        let (a, b) = (watch("a", 0), watch("b", 0));
+        let a = watch("a", 0);
+        let b = watch("b", 0);
         while change_feed.watchers() != 2 {
             thread::yield_now();
         }

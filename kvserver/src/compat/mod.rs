@@ -1,5 +1,6 @@
 //! Released names that the server itself does not use. Only `lib.rs` imports this module.
 
+mod backend;
 mod renamed;
 
 #[doc(hidden)]
@@ -16,8 +17,9 @@ pub mod resp {
     pub use squall_kvserver_core::command::Refusal;
     pub use squall_resp::{DecodeError, Protocol, Reply, split_inline};
 
+    pub use super::backend::Backend;
     pub use crate::frontend::{
-        Backend, BackendError, ClientSession, Clients, FrontEnd, FrontEndOptions, OutputBuffer,
+        BackendError, ClientSession, Clients, FrontEnd, FrontEndOptions, OutputBuffer,
         ProtocolError, RedisServer, Request, RequestParser, ServerInfo, protected_mode_refusal,
     };
 

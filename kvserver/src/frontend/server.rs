@@ -1,46 +1,67 @@
-//! The Redis listener: one task accepts, and one serves each connection.
+//! The Redis listener: one task accepts, and one serves each connection. This file owns the socket
+//! from the accept to the close; `connection/` speaks the protocol in between.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use socket2::{SockRef, TcpKeepalive};
 use squall_rpc::tls::{Admission, Stream};
 
-use super::local::config::Tunable;
-use super::{Connection, FrontEnd, OutputBuffer, protected_mode_refusal};
-use crate::lock;
+use super::settings::Tunable;
+use super::{Addresses, Connection, FrontEnd};
+use crate::sync::{Condvar, StdMutex};
 
 /// The pause after a failed accept. The usual cause, too many open files, persists for a while.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// The limits for draining the input of a connection that the server closes.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const LINGER_READ_BYTES: usize = 4096;
 /// The timeout of the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 /// The time that connections get to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
+/// The timeout of the connection that wakes the acceptor.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running listener. Dropping it does not stop it; see [`RedisServer::stop`].
 #[derive(Debug)]
 pub struct RedisServer {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    tasks: Arc<Tasks>,
+}
+
+/// The tasks that [`RedisServer::stop`] waits for.
+#[derive(Debug, Default)]
+struct Tasks {
+    state: StdMutex<TaskState>,
+    ended: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    state: Mutex<State>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    stopping: bool,
-    accepting: bool,
-    next: u64,
+struct TaskState {
+    is_stopping: bool,
+    is_accepting: bool,
+    /// Also those that are being refused, or are in their handshake or their close.
     connections: BTreeMap<u64, Arc<Stream>>,
+    next_key: u64,
+}
+
+impl TaskState {
+    fn is_busy(&mut self) -> bool {
+        self.is_accepting || !self.connections.is_empty()
+    }
+
+    fn shut_down_connections(&self, how: Shutdown) {
+        for stream in self.connections.values() {
+            // An error means that the connection is closed already.
+            _ = stream.socket().shutdown(how);
+        }
+    }
 }
 
 impl RedisServer {
@@ -49,18 +70,17 @@ impl RedisServer {
     /// # Errors
     /// If the listener has no address.
     pub fn start(listener: TcpListener, front_end: Arc<FrontEnd>) -> io::Result<Self> {
-        let address = listener.local_addr()?;
-        let shared = Arc::new(Shared::default());
-        lock(&shared.state).accepting = true;
-        let accepting = shared.clone();
+        let server = Self { address: listener.local_addr()?, tasks: Arc::default() };
+        let tasks = Arc::clone(&server.tasks);
+        tasks.state.lock().is_accepting = true;
         squall_hook::spawn_named("redis-accept", move || {
-            accept_all(&listener, &front_end, &accepting);
+            accept_all(&listener, &front_end, &tasks);
             // Close first, so that no client can connect after `stop` returns.
             drop(listener);
-            lock(&accepting.state).accepting = false;
-            accepting.changed.notify_all();
+            tasks.state.lock().is_accepting = false;
+            tasks.ended.notify_all();
         });
-        Ok(Self { address, shared })
+        Ok(server)
     }
 
     /// Returns the address that it listens on.
@@ -79,144 +99,195 @@ impl RedisServer {
 
     /// As [`Self::stop`]. After the grace period it disconnects the clients and calls `interrupt`.
     pub(crate) fn stop_with(&self, interrupt: impl FnOnce()) {
-        let mut state = lock(&self.shared.state);
-        state.stopping = true;
-        for stream in state.connections.values() {
-            // Wakes the reader. An error means that the connection is closed already.
-            let _ = stream.socket().shutdown(Shutdown::Read);
+        let Tasks { state, ended } = &*self.tasks;
+        let mut tasks = state.lock();
+        tasks.is_stopping = true;
+        // Wakes the readers.
+        tasks.shut_down_connections(Shutdown::Read);
+        if tasks.is_accepting {
+            drop(tasks);
+            self.wake_acceptor();
+            tasks = state.lock();
         }
-        if state.accepting {
-            // Wakes the acceptor.
-            drop(state);
-            let _ = TcpStream::connect_timeout(&self.wake_address(), Duration::from_secs(1));
-            state = lock(&self.shared.state);
-        }
-        let busy = |state: &mut State| state.accepting || !state.connections.is_empty();
-        let waited = self.shared.changed.wait_timeout_while(state, STOP_GRACE, busy);
-        let (state, grace) = waited.unwrap_or_else(PoisonError::into_inner);
-        for stream in state.connections.values() {
-            let _ = stream.socket().shutdown(Shutdown::Both);
-        }
-        drop(state);
+        let (tasks, grace) = ended.wait_timeout_while(tasks, STOP_GRACE, TaskState::is_busy);
+        tasks.shut_down_connections(Shutdown::Both);
+        drop(tasks);
         if grace.timed_out() {
             interrupt();
         }
-        drop(self.shared.changed.wait_while(lock(&self.shared.state), busy));
+        drop(ended.wait_while(state.lock(), TaskState::is_busy));
     }
 
-    /// Returns the listener's address as seen from this host.
-    fn wake_address(&self) -> SocketAddr {
+    fn wake_acceptor(&self) {
         let ip = match self.address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
             ip => ip,
         };
-        SocketAddr::new(ip, self.address.port())
+        // It fails if a client has woken the acceptor first.
+        _ = TcpStream::connect_timeout(&SocketAddr::new(ip, self.address.port()), WAKE_TIMEOUT);
     }
 }
 
-fn accept_all(listener: &TcpListener, front_end: &Arc<FrontEnd>, shared: &Arc<Shared>) {
-    let mut failing = false;
+impl FrontEnd {
+    /// Serves one connection until either side ends it. A subscriber receives its messages with
+    /// the next reply; [`RedisServer`] sends them immediately.
+    ///
+    /// # Errors
+    /// Those of `reader` and `writer`. A protocol violation only gets an error reply.
+    ///
+    /// # Blocking
+    /// For as long as the connection lasts.
+    pub fn serve(
+        &self,
+        reader: &mut impl Read,
+        mut writer: impl Write,
+        peer: SocketAddr,
+        local: SocketAddr,
+    ) -> io::Result<()> {
+        Connection::without_socket(self, &mut writer, Addresses { peer, local }).run(reader)
+    }
+}
+
+/// Returns the error of Redis's protected mode: without a password only loopback clients connect.
+pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'static str> {
+    if has_password || peer.to_canonical().is_loopback() {
+        return None;
+    }
+    Some(
+        "-DENIED Squall is running in protected mode because no password is set. In this mode \
+         connections are only accepted from the loopback interface. To connect from other \
+         machines, set a password in the configuration file of every node, restart the nodes, and \
+         authenticate with AUTH.\r\n",
+    )
+}
+
+fn accept_all(listener: &TcpListener, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>) {
+    let mut is_failing = false;
     loop {
         let accepted = listener.accept();
-        if lock(&shared.state).stopping {
+        if tasks.state.lock().is_stopping {
             return;
         }
         match accepted {
             Ok((stream, peer)) => {
-                failing = false;
-                accept(stream, peer, front_end, shared);
+                is_failing = false;
+                spawn_connection(stream, peer, front, tasks);
             }
             Err(error) => {
                 // Failures come in bursts: log only the first.
-                if !failing {
+                if !is_failing {
                     log::warn!("accepting a Redis connection: {error}");
                 }
-                failing = true;
+                is_failing = true;
                 std::thread::sleep(ACCEPT_RETRY);
             }
         }
     }
 }
 
-/// Starts to serve a connection, or refuses it with a message.
-fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared: &Arc<Shared>) {
-    let stream = Arc::new(Stream::new(stream));
-    let mut state = lock(&shared.state);
-    let id = state.next;
-    state.next += 1;
-    state.connections.insert(id, stream.clone());
+/// Starts the task that serves a connection, or refuses it with a message.
+fn spawn_connection(
+    socket: TcpStream,
+    peer: SocketAddr,
+    front: &Arc<FrontEnd>,
+    tasks: &Arc<Tasks>,
+) {
+    let stream = Arc::new(Stream::new(socket));
+    let mut state = tasks.state.lock();
+    let key = state.next_key;
+    state.next_key += 1;
+    state.connections.insert(key, Arc::clone(&stream));
     let connections = state.connections.len();
     drop(state);
-    let is_closed = !front_end.hub.access.default_user().accepts(None);
-    let connections_max = front_end.config.get(Tunable::ConnectionsMax) as usize;
-    let refusal = match protected_mode_refusal(peer.ip(), is_closed) {
-        None if connections > connections_max => Some(format!(
-            "-ERR max number of clients reached: {connections_max} (connections_max)\r\n"
-        )),
-        refusal => refusal.map(str::to_owned),
-    };
-    let (front_end, ending) = (front_end.clone(), shared.clone());
+    let refusal = refusal(front, peer, connections);
+    let front = Arc::clone(front);
+    let tasks = Arc::clone(tasks);
     squall_hook::spawn_named(format!("redis-{peer}"), move || {
-        let result = encrypt(&stream, &front_end).and_then(|()| match refusal {
+        let result = encrypt(&stream, &front).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
-            None => serve(&stream, peer, &front_end),
+            None => serve_socket(&stream, peer, &front),
         });
         if let Err(error) = result {
             log::debug!("connection of Redis client {peer}: {error}");
         }
         linger(&stream);
-        lock(&ending.state).connections.remove(&id);
-        ending.changed.notify_all();
+        tasks.state.lock().connections.remove(&key);
+        tasks.ended.notify_all();
     });
+}
+
+/// Returns the encoded error for a client that may not connect. `connections` includes it.
+fn refusal(front: &FrontEnd, peer: SocketAddr, connections: usize) -> Option<String> {
+    let requires_login = !front.shared.access.default_user().accepts(None);
+    if let Some(refusal) = protected_mode_refusal(peer.ip(), requires_login) {
+        return Some(refusal.to_owned());
+    }
+    let connections_max = front.config.get(Tunable::ConnectionsMax) as usize;
+    (connections > connections_max).then(|| {
+        format!("-ERR max number of clients reached: {connections_max} (connections_max)\r\n")
+    })
 }
 
 /// Runs the TLS handshake, if TLS is configured.
 #[inline(never)] // Its frame would deepen the stack of every connection.
-fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
-    let Some(tls) = &front_end.options().tls else { return Ok(()) };
+fn encrypt(stream: &Stream, front: &FrontEnd) -> io::Result<()> {
+    let Some(tls) = &front.options().tls else { return Ok(()) };
     stream.accept(tls, Admission::Anybody, Instant::now() + HANDSHAKE_MAX)?;
     stream.socket().set_read_timeout(None)
 }
 
-fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Result<()> {
+fn serve_socket(stream: &Arc<Stream>, peer: SocketAddr, front: &FrontEnd) -> io::Result<()> {
+    let socket = stream.socket();
     // Replies are batched already, so Nagle's algorithm would only delay them.
-    stream.socket().set_nodelay(true)?;
-    let seconds = |tunable| {
-        Some(Duration::from_secs(front_end.config.get(tunable) as u64))
-            .filter(|time| !time.is_zero())
-    };
-    if let Some(time) = seconds(Tunable::KeepaliveSeconds) {
-        // As in Redis: a dead peer is detected after twice this time.
-        let interval = (time / 3).max(Duration::from_secs(1));
-        let keepalive =
-            socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
-        socket2::SockRef::from(stream.socket()).set_tcp_keepalive(&keepalive)?;
+    socket.set_nodelay(true)?;
+    if let Some(idle_time) = duration_setting(front, Tunable::KeepaliveSeconds) {
+        enable_keepalive(socket, idle_time)?;
     }
-    let idle_timeout = seconds(Tunable::IdleTimeoutSeconds);
+    let idle_timeout = duration_setting(front, Tunable::IdleTimeoutSeconds);
     if idle_timeout.is_some() {
-        stream.socket().set_read_timeout(idle_timeout)?;
+        socket.set_read_timeout(idle_timeout)?;
     }
-    let local = stream.socket().local_addr()?;
-    let (clients, bytes_max) = (front_end.clients(), front_end.options().output_bytes_max);
-    let client = clients.enter([peer, local], Some(stream.clone()), bytes_max);
-    let mut writer = OutputBuffer::of_client(stream.clone(), &client, bytes_max, idle_timeout)
-        .inspect_err(|_| clients.leave(&client))?;
-    let result = Connection::new(front_end, &mut writer, client.clone()).run(&mut &*client);
+    let addresses = Addresses { peer, local: socket.local_addr()? };
+    let bytes_max = front.options().output_bytes_max;
+    let clients = front.clients();
+    let client = clients.register(addresses, Some(Arc::clone(stream)), bytes_max);
+    let mut writer = clients
+        .output_buffer(Arc::clone(stream), &client, bytes_max, idle_timeout)
+        .inspect_err(|_| clients.unregister(&client))?;
+    let result = Connection::new(front, &mut writer, Arc::clone(&client)).run(&mut &*client);
     writer.finish();
     result
+}
+
+/// Returns a setting in seconds that 0 turns off.
+fn duration_setting(front: &FrontEnd, seconds: Tunable) -> Option<Duration> {
+    let seconds = front.config.get(seconds) as u64;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
+}
+
+/// As in Redis, a dead peer is detected after twice `idle_time`.
+fn enable_keepalive(socket: &TcpStream, idle_time: Duration) -> io::Result<()> {
+    let interval = (idle_time / KEEPALIVE_PROBES).max(Duration::from_secs(1));
+    let keepalive = TcpKeepalive::new()
+        .with_time(idle_time)
+        .with_interval(interval)
+        .with_retries(KEEPALIVE_PROBES);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
 }
 
 /// Drains the input before the close. Unread input would cause a reset, which discards replies that
 /// the client has not read yet.
 fn linger(stream: &Stream) {
     let give_up_at = Instant::now() + LINGER;
-    let mut discarded = 0;
     // Not on the stack, where it would cost every connection a page.
-    let mut buffer = vec![0; 4096];
-    // An error means that the connection is closed already.
-    let ended = stream.end().and_then(|()| stream.socket().set_read_timeout(Some(LINGER)));
-    while ended.is_ok() && discarded < LINGER_BYTES_MAX && Instant::now() < give_up_at {
+    let mut buffer = vec![0; LINGER_READ_BYTES];
+    if stream.end().and_then(|()| stream.socket().set_read_timeout(Some(LINGER))).is_err() {
+        // The connection is closed already.
+        return;
+    }
+    let mut discarded = 0;
+    while discarded < LINGER_BYTES_MAX && Instant::now() < give_up_at {
         match stream.socket().read(&mut buffer) {
             Ok(0) | Err(_) => return,
             Ok(received) => discarded += received,

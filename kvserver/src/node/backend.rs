@@ -19,7 +19,9 @@ use super::executor::Executor;
 use super::role_name;
 use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::config::{NodeConfig, Settings};
-use crate::frontend::{BackendError, ClientSession, Cluster, IsWanted, ServerInfo, StoreFigures};
+use crate::frontend::{
+    BackendError, BatchKind, ClientSession, Cluster, IsWanted, ServerInfo, StoreStats,
+};
 use crate::lock;
 use crate::trace_parent::TraceParent;
 
@@ -182,18 +184,19 @@ impl Cluster for NodeBackend {
         &self,
         session: &mut ClientSession,
         commands: Arc<Batch>,
-        read_only: bool,
+        kind: BatchKind,
         is_wanted: IsWanted,
     ) -> Result<BatchOutcome, BackendError> {
         if self.executor.exporter.as_ref().is_some_and(|exporter| exporter.samples()) {
             return self.execute_traced(
                 session,
                 commands,
-                read_only,
+                kind,
                 is_wanted,
                 &TraceParent::default(),
             );
         }
+        let read_only = kind == BatchKind::Read;
         let mut request =
             Request { session: None, commands, read_only, received: session.received, trace: None };
         Ok(self.run(session, &mut request, is_wanted)?)
@@ -205,12 +208,13 @@ impl Cluster for NodeBackend {
         &self,
         session: &mut ClientSession,
         commands: Arc<Batch>,
-        read_only: bool,
+        kind: BatchKind,
         is_wanted: IsWanted,
         parent: &TraceParent,
     ) -> Result<BatchOutcome, BackendError> {
         let (exporter, received) = (self.executor.exporter.as_ref(), session.received);
         let trace = exporter.and_then(|exporter| exporter.admit());
+        let read_only = kind == BatchKind::Read;
         let mut request = Request { session: None, commands, read_only, received, trace };
         let result = self.run(session, &mut request, is_wanted);
         if let Some(exporter) = exporter {
@@ -249,11 +253,15 @@ impl Cluster for NodeBackend {
         self.change_feed.read_in(database, seen, filter, count_max, wait)
     }
 
-    fn broadcast(&self, request: &Frame, waits: bool) -> Vec<Frame> {
-        self.broadcast.send(&self.executor, request, waits)
+    fn broadcast(&self, request: &Frame) -> Vec<Frame> {
+        self.broadcast.send(&self.executor, request, true)
     }
 
-    fn publish(&self, request: &Frame) -> Vec<Frame> {
+    fn broadcast_one_way(&self, request: &Frame) {
+        self.broadcast.send(&self.executor, request, false);
+    }
+
+    fn broadcast_in_order(&self, request: &Frame) -> Vec<Frame> {
         self.broadcast.send_in_order(&self.executor, request)
     }
 
@@ -282,12 +290,12 @@ impl Cluster for NodeBackend {
         index
     }
 
-    fn figures(&self) -> StoreFigures {
-        self.executor.gauges.figures()
+    fn store_stats(&self) -> StoreStats {
+        self.executor.gauges.store_stats()
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        self.executor.memory_refusal().filter(|_| self.figures().settings.eviction().is_none())
+        self.executor.memory_refusal().filter(|_| self.store_stats().settings.eviction().is_none())
     }
 
     fn users_after(
@@ -306,7 +314,7 @@ impl Cluster for NodeBackend {
             Ok(Some(Frame::Error(text))) => Err(ExecuteFailure::Refused(text.into()).into()),
             Ok(_) => Ok(None),
             // A leader of an earlier release has no users.
-            Err(ExecuteFailure::Refused(_)) if !self.figures().has_users => Ok(None),
+            Err(ExecuteFailure::Refused(_)) if !self.store_stats().has_users => Ok(None),
             // The client's request was not sent, so it is not in doubt.
             Err(ExecuteFailure::Indefinite(_)) => Err(BackendError::NoLeader),
             Err(failure) => Err(failure.into()),

@@ -51,7 +51,7 @@ impl Broadcast {
 
     /// Sends `request`, and returns the responses. It overtakes no earlier one; see `inbox.rs`.
     pub fn send_in_order(&self, executor: &Executor, request: &Frame) -> Vec<Frame> {
-        self.send_to_all(executor, request, true, Some(executor.hub.owner.run))
+        self.send_to_all(executor, request, true, Some(executor.frontend.owner.run))
     }
 
     /// `run` is that of the stamp, if the request gets one.

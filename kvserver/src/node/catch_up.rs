@@ -1,7 +1,7 @@
 //! Lets a follower apply the writes that it has forwarded, before it shows its own state.
 //!
 //! The leader's response usually arrives before the commit does. A write only counts itself here;
-//! the commands that need its effect wait (`resp/own_writes.rs`).
+//! the commands that need its effect wait (`frontend/connection/own_writes.rs`).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

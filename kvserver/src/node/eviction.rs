@@ -11,10 +11,10 @@ use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, Random};
 use squall_kvserver_core::store::EvictionOrder;
 use squall_resp::Frame::{self, Array, Bulk, Integer};
-use squall_resp::array;
 
 use super::broadcast::Broadcast;
 use super::executor::Executor;
+use crate::frontend::BroadcastRequest;
 
 const CANDIDATES_PER_VICTIM: usize = 5;
 const VICTIMS_MAX: u64 = 512;
@@ -55,7 +55,7 @@ impl Executor {
     /// Returns false if the store is full and its policy lets no key go.
     #[cold]
     pub fn evict(&self) -> Result<bool, ExecuteFailure> {
-        let Some(policy) = self.gauges.figures().settings.eviction() else { return Ok(false) };
+        let Some(policy) = self.gauges.store_stats().settings.eviction() else { return Ok(false) };
         let (started, broadcast) = (Instant::now(), crate::lock(&self.evictor.0));
         while let excess @ 1.. = self.excess_bytes() {
             let wanted_bytes = excess + self.gauges.store_bytes() / HEADROOM_DIVISOR;
@@ -111,9 +111,11 @@ impl Executor {
 
     /// A key is as warm as on the node that uses it most.
     fn collect_use(&self, candidates: &mut [Candidate], broadcast: &Broadcast) {
-        let request = Frame::array(candidates.iter().map(|key| array!["use", &key.name[1]]));
+        let request = Frame::array(
+            candidates.iter().map(|key| BroadcastRequest::KeyUsage(&key.name[1]).encode()),
+        );
         let mut responses = broadcast.send(self, &request, true);
-        responses.push(self.hub.respond(&request));
+        responses.push(self.frontend.respond(&request));
         for response in &responses {
             for (candidate, usage) in candidates.iter_mut().zip(items(response)) {
                 if let [Integer(idle_ms), Integer(frequency)] = *items(usage) {

@@ -36,7 +36,7 @@ use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::Traces;
 use super::transport::Peers;
 use crate::features;
-use crate::frontend::{Hub, IsWanted, StoreFigures};
+use crate::frontend::{IsWanted, SharedState, StoreStats};
 use crate::latency::{Latencies, Stage, StageTimes, StageTimestamps};
 
 /// The timeout of a forwarded request; long enough for a write of 64 MiB on a slow disk.
@@ -72,7 +72,7 @@ pub(super) struct Executor {
     pub latencies: Arc<Latencies>,
     pub traces: Arc<Traces>,
     pub exporter: Option<Arc<Exporter>>,
-    pub hub: Arc<Hub>,
+    pub frontend: Arc<SharedState>,
     pub evictor: Arc<Evictor>,
     pub forwarded: Arc<ForwardedWrites>,
 }
@@ -88,13 +88,13 @@ impl Executor {
             ));
         }
         let is_full =
-            (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
+            (1..bytes + StoreStats::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
         is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
     }
 
     /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
     pub fn memory_limit_bytes(&self) -> u64 {
-        let evicts = self.gauges.figures().settings.eviction().is_some();
+        let evicts = self.gauges.store_stats().settings.eviction().is_some();
         let limits = [self.memory_bytes_max, self.gauges.memory_bytes_max()];
         limits.into_iter().filter(|limit| *limit > 0 && !evicts).min().unwrap_or(0)
     }
@@ -104,7 +104,7 @@ impl Executor {
         let excess = |bytes: u64, limit| if limit == 0 { 0 } else { bytes.saturating_sub(limit) };
         let bytes = self.gauges.counted_bytes();
         excess(bytes, self.memory_bytes_max)
-            .max(excess(bytes + StoreFigures::OVERHEAD_BYTES, self.gauges.memory_bytes_max()))
+            .max(excess(bytes + StoreStats::OVERHEAD_BYTES, self.gauges.memory_bytes_max()))
     }
 
     /// Returns log time in milliseconds.
@@ -327,7 +327,7 @@ impl Executor {
             let (batch, caller) = (&request.commands, request.commands.caller.as_ref());
             if caller.is_some_and(|caller| caller.tracks_reads || !batch.has(flag::LUA)) {
                 // The read of a tracking client must pass this node's applier; see
-                // `resp/tracking.rs`.
+                // `frontend/shared/tracking/`.
                 return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
             }
             return self.forward(leader, request);

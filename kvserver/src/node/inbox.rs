@@ -15,7 +15,7 @@ use squall_kvserver_core::command::is_large_message;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
-use crate::frontend::Hub;
+use crate::frontend::SharedState;
 use crate::lock;
 
 /// The one-way messages may be lost. Well below the sender's timeout.
@@ -62,12 +62,18 @@ pub(super) enum Carrier {
 
 impl Inbox {
     /// Executes the requests of a broadcast, and returns their results.
-    pub fn receive(&self, hub: &Hub, from: NodeId, carrier: Carrier, mut body: Bytes) -> Frame {
+    pub fn receive(
+        &self,
+        frontend: &SharedState,
+        from: NodeId,
+        carrier: Carrier,
+        mut body: Bytes,
+    ) -> Frame {
         let decoded = offload_if(is_large_message(body.len()), || Frame::decode(&mut body));
         let Ok(requests) = decoded else { return Frame::EMPTY };
-        let Some(stamp) = Stamp::take(&mut body) else { return hub.respond(&requests) };
+        let Some(stamp) = Stamp::take(&mut body) else { return frontend.respond(&requests) };
         let sender = Arc::clone(lock(&self.senders).entry(from).or_default());
-        sender.in_order(stamp, carrier, || hub.respond(&requests)).unwrap_or(Frame::EMPTY)
+        sender.in_order(stamp, carrier, || frontend.respond(&requests)).unwrap_or(Frame::EMPTY)
     }
 }
 

@@ -106,7 +106,7 @@ impl Admin {
             ("unanswered_commands", "Commands that failed or took 500 ms", totals.unanswered),
             ("dropped_traces", "Traces that were not exported", dropped),
             ("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps()),
-            ("evicted_keys", "Keys that were evicted", gauges.figures().evicted_keys),
+            ("evicted_keys", "Keys that were evicted", gauges.store_stats().evicted_keys),
             ("command_panics", "Commands that panicked", gauges.panics()),
             ("scrubs", "Passes that verified all files", group.scrubs()),
             ("damaged_files", "Damaged files found while running", group.damaged_files()),
@@ -132,8 +132,8 @@ impl Admin {
             registry.register(name, help, ConstCounter::new(value));
         }
         register_workers(&mut registry, &fibers.workers);
-        register_users(&mut registry, &self.executor.hub);
-        let requests = self.executor.hub.stats.lock().activity.latency.counted();
+        register_users(&mut registry, &self.executor.frontend);
+        let requests = self.executor.frontend.stats.lock().activity.latency.counted();
         registry.register_collector(Box::new(Histograms { writes: latencies.clone(), requests }));
         let mut text = String::new();
         encode(&mut text, &registry)?;
@@ -206,10 +206,10 @@ pub(super) fn to_text_format(open_metrics: &str) -> String {
 
 type Labels = Vec<(&'static str, String)>;
 
-fn register_users(registry: &mut Registry, hub: &crate::frontend::Hub) {
+fn register_users(registry: &mut Registry, frontend: &crate::frontend::SharedState) {
     let (connections, refusals): (Family<Labels, Gauge>, Family<Labels, Counter>) =
         Default::default();
-    for usage in squall_kvserver_core::host::paced(hub.usage()) {
+    for usage in squall_kvserver_core::host::paced(frontend.access.usage()) {
         // The encoder does not escape values. A name has no line break.
         let name = String::from_utf8_lossy(&usage.name).replace('\\', r"\\").replace('"', "\\\"");
         connections.get_or_create(&vec![("user", name.clone())]).set(usage.connections as i64);

@@ -80,7 +80,9 @@ use transport::Peers;
 
 use crate::change_feed::ChangeFeed;
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
-use crate::frontend::{FrontEnd, FrontEndOptions, Hub, NodeLimits, RedisServer};
+use crate::frontend::{
+    ApplyObserver, FrontEnd, FrontEndOptions, NodeLimits, RedisServer, SharedState,
+};
 
 /// Election timeouts between two heartbeats of a quiesced leader.
 const QUIESCE_TIMEOUTS: u64 = 4;
@@ -191,7 +193,7 @@ pub struct Node {
     monitor: Arc<monitor::Monitor>,
     repair: Arc<Repair>,
     change_feed: Arc<ChangeFeed>,
-    hub: Arc<Hub>,
+    frontend: Arc<SharedState>,
 }
 
 impl Node {
@@ -286,7 +288,7 @@ impl Node {
         let traces = Arc::new(Traces::new(id, timeline.clone()));
         let start =
             getrandom::u64().map_err(|error| system(io::Error::other(error.to_string())))?;
-        let hub = Arc::new(Hub::new(
+        let frontend = Arc::new(SharedState::new(
             Owner { node_id: id, run: start },
             config.settings.password.as_ref(),
         ));
@@ -296,7 +298,7 @@ impl Node {
             gauges.clone(),
             change_feed.clone(),
             traces.clone(),
-            hub.clone(),
+            ApplyObserver::new(frontend.clone()),
             start,
         );
         let mut group_config = GroupConfig {
@@ -328,23 +330,15 @@ impl Node {
             latencies: Arc::default(),
             exporter: otlp::Exporter::new(settings).map(Arc::new),
             traces,
-            hub: hub.clone(),
+            frontend: frontend.clone(),
         };
         let started = Instant::now();
         let backend =
             NodeBackend::new(executor.clone(), node, settings, change_feed.clone(), started);
         let front_end = FrontEnd::of_cluster(
             Arc::new(backend),
-            hub.clone(),
-            FrontEndOptions {
-                password: settings.password.clone(),
-                tls: settings.tls.clone(),
-                limits,
-                connections_max: settings.connections_max as usize,
-                output_bytes_max: settings.output_bytes_max as usize,
-                slowlog_threshold: Duration::from_micros(settings.slowlog_threshold_us),
-                slowlog_entries_max: settings.slowlog_entries_max as usize,
-            },
+            frontend.clone(),
+            FrontEndOptions::of_settings(settings),
             NodeLimits {
                 data_dir: dir.display().to_string(),
                 idle_timeout_seconds: settings.timeout_seconds,
@@ -412,7 +406,7 @@ impl Node {
             rpc.local_addr(),
             admin.address()
         );
-        Ok(Self { id, group, peers, rpc, redis, admin, monitor, repair, change_feed, hub })
+        Ok(Self { id, group, peers, rpc, redis, admin, monitor, repair, change_feed, frontend })
     }
 
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
@@ -439,7 +433,7 @@ impl Node {
             }
         }
         self.change_feed.close();
-        self.hub.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.frontend.set_stopping();
         // A request to a leader that is cut off would hold the stop for its whole timeout.
         self.redis.stop_with(|| self.peers.close());
         self.admin.stop();

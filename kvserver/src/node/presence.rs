@@ -39,7 +39,7 @@ impl Presence {
             );
         }
         self.0.retain(|_, watcher| watcher.strong_count() > 0);
-        for owner in owners.into_iter().filter(|owner| *owner != executor.hub.owner) {
+        for owner in owners.into_iter().filter(|owner| *owner != executor.frontend.owner) {
             self.0.entry(owner).or_insert_with(|| {
                 let (executor, alive) = (executor.clone(), Arc::new(()));
                 let watcher = Arc::downgrade(&alive);
@@ -72,12 +72,12 @@ fn responds(executor: &Executor, owner: Owner, holds: bool) -> bool {
             .call_while(Method::KV_PRESENCE, request.into(), timeout, 0, &|| true)
             .ok()
     };
-    owner == executor.hub.owner || response().is_some_and(|response| *response == [1])
+    owner == executor.frontend.owner || response().is_some_and(|response| *response == [1])
 }
 
 /// The other side of [`responds`].
 pub(super) fn respond(executor: &Executor, request: &[u8]) -> Bytes {
-    let holds = request.strip_prefix(&executor.hub.owner.run.to_le_bytes());
+    let holds = request.strip_prefix(&executor.frontend.owner.run.to_le_bytes());
     if holds == Some(&[1]) {
         std::thread::sleep(HOLD);
     }

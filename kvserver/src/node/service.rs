@@ -68,8 +68,8 @@ impl Handler for Service {
             Method::KV_EXECUTE => self.execute(context, body),
             Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
             Method::KV_BROADCAST if is_node => {
-                let (hub, from) = (&self.executor.hub, context.peer.node_id);
-                Ok(broadcast::encode(&self.inbox.receive(hub, from, Carrier::Call, body)))
+                let (frontend, from) = (&self.executor.frontend, context.peer.node_id);
+                Ok(broadcast::encode(&self.inbox.receive(frontend, from, Carrier::Call, body)))
             }
             Method::KV_PRESENCE if is_node => Ok(presence::respond(&self.executor, &body)),
             Method::KV_MEMBERS | Method::KV_MEMBERS_FORCED => {
@@ -101,7 +101,7 @@ impl Handler for Service {
         let from = context.peer.node_id;
         if context.method == Method::KV_BROADCAST && from != 0 {
             if !self.refuses(from) {
-                self.inbox.receive(&self.executor.hub, from, Carrier::OneWay, body);
+                self.inbox.receive(&self.executor.frontend, from, Carrier::OneWay, body);
             }
             return;
         }
@@ -250,7 +250,7 @@ impl Service {
         let call = checked.map_err(|reply| {
             if let Frame::Error(text) = reply { text } else { "invalid command".into() }
         })?;
-        self.executor.hub.key_use.note(&call, received);
+        self.executor.frontend.key_use.touch_requested(&call, received);
         let spec = call.spec;
         // Connections refuse the steps of an import, which only this port serves.
         let is_import_step = spec.has(flag::IMPORT) && spec.has(flag::WRITE) && !read_only;

@@ -19,7 +19,7 @@ use squall_raft::group::{SnapshotView, StateMachine};
 use super::check::Checks;
 use super::traces::Traces;
 use crate::change_feed::ChangeFeed;
-use crate::frontend::{Hub, StoreFigures};
+use crate::frontend::{ApplyObserver, StoreStats};
 use crate::lock;
 
 /// The interval of log lines while a snapshot loads.
@@ -76,12 +76,12 @@ pub(super) struct Gauges {
 
 #[derive(Debug, Default)]
 struct Details {
-    figures: StoreFigures,
+    figures: StoreStats,
     presence: Presence,
 }
 
 impl Gauges {
-    pub fn figures(&self) -> StoreFigures {
+    pub fn store_stats(&self) -> StoreStats {
         lock(&self.details).figures
     }
 
@@ -132,7 +132,7 @@ impl Gauges {
     pub fn take_shrinkage(&self) -> bool {
         let (bytes, peak) = (self.counted_bytes(), self.unreturned_bytes.load(Ordering::Relaxed));
         let has_shrunk = peak.saturating_sub(bytes) >= RETURNED_BYTES_MIN.max(peak / 8)
-            && !self.figures().has_cleared;
+            && !self.store_stats().has_cleared;
         if has_shrunk {
             self.unreturned_bytes.store(bytes, Ordering::Relaxed);
         }
@@ -172,7 +172,7 @@ impl Gauges {
 
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
 /// so that its calls are direct.
-pub(super) struct ReplicatedMachine<O = Hub> {
+pub(super) struct ReplicatedMachine<O = ApplyObserver> {
     machine: KvStateMachine,
     gauges: Arc<Gauges>,
     change_feed: Arc<ChangeFeed>,
@@ -181,7 +181,7 @@ pub(super) struct ReplicatedMachine<O = Hub> {
     traces: Arc<Traces>,
     /// The cost of the commands since other fibers last ran.
     spent: usize,
-    observer: Arc<O>,
+    observer: O,
     /// For reads, which need not agree with other nodes.
     random: Random,
 }
@@ -193,7 +193,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         gauges: Arc<Gauges>,
         change_feed: Arc<ChangeFeed>,
         traces: Arc<Traces>,
-        observer: Arc<O>,
+        observer: O,
         seed: u64,
     ) -> Self {
         let machine = KvStateMachine::new(options);
@@ -230,7 +230,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         self.run((commands.cost() + SCRIPT_COST).min(LONG_COST - 1), |this| {
             let (context, seed) =
                 (command::Context { now_ms, value_bytes_max }, this.random.next_u64());
-            let ran = this.machine.query_scripts(context, &commands, seed, Some(&*this.observer));
+            let ran = this.machine.query_scripts(context, &commands, seed, Some(&this.observer));
             if !matches!(ran.outcome.stop, Some(Stop::NeedsLog(_))) {
                 this.observer.scripts_read(commands.caller.as_deref(), this.machine.store());
             }
@@ -283,18 +283,15 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
         }
         let caller = entry.proposal.commands.caller.clone();
         let result = self.run(cost, move |this| {
-            let result = this.machine.apply_entry(
-                &entry,
-                LogPosition { index, term },
-                Some(&*this.observer),
-            );
+            let result =
+                this.machine.apply_entry(&entry, LogPosition { index, term }, Some(&this.observer));
             this.observer.keys_used(&entry.proposal.commands.calls, this.machine.store());
             result
         });
 
         let notifications = self.machine.take_notifications();
         self.observer.entry_applied(index, caller.as_deref(), notifications, self.machine.store());
-        self.machine.flush_changes(|changes| self.change_feed.record_noted(changes.iter()));
+        self.machine.flush_changes(|changes| self.change_feed.record_borrowed(changes.iter()));
         let removed_keys = self.machine.take_removal_counts();
         self.check_level()?;
         if self.machine.level() > level {

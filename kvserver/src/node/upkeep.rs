@@ -30,9 +30,9 @@ pub(super) fn run(executor: &Executor) {
         let Some(status) = group.status() else { return };
         leader_wait.check(executor, &status.raft);
         if status.raft.leader.is_none() {
-            executor.hub.doubt_users();
+            executor.frontend.access.expire_confirmation();
             if led_at.elapsed() >= executor.leader_wait_timeout.max(ELECTION_GRACE) {
-                executor.hub.expel_unconfirmed_listeners();
+                executor.frontend.expel_unconfirmed_listeners();
             }
         } else {
             led_at = Instant::now();

@@ -95,7 +95,10 @@ fn a_node_draws_flame_graphs_of_itself() {
     is_over.store(true, Ordering::Relaxed);
     load.join().unwrap();
     let svg = svg.unwrap();
-    assert!(svg.starts_with("<?xml") && svg.contains("squall_kvserver::resp::connection"), "{svg}");
+    assert!(
+        svg.starts_with("<?xml") && svg.contains("squall_kvserver::frontend::connection"),
+        "{svg}"
+    );
 
     for wrong in
         ["/debug/profile?seconds=0", "/debug/offcpu?seconds=never", "/debug/profile?rate=1000000"]

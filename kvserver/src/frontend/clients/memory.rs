@@ -1,43 +1,39 @@
 //! The memory that a node holds for clients that read late, and its limit (`maxmemory-clients`).
 //!
-//! At the limit, clients that read only slow down. The node disconnects those that have stalled,
-//! the largest first. Used by `output_buffer.rs` and `read_ahead.rs`.
+//! At the limit, clients that read only slow down, and `stalled.rs` disconnects those that do not.
+//! The memory is the [`Chunks`] of `output_buffer.rs` and of `input.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::Shutdown;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
-use squall_hook::Rounded;
-
-use super::clients::Client;
-use crate::lock;
+use parking_lot::Mutex;
 
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
-/// A client has stalled when it has read nothing for this long.
-const STALL_MIN: Duration = Duration::from_secs(3);
 /// The default limit holds this many full output buffers, and at least `DEFAULT_BYTES_MIN`.
 const DEFAULT_BUFFERS: usize = 16;
 const DEFAULT_BYTES_MIN: usize = 256 << 20;
 
+/// The memory of all clients of a node.
 #[derive(Debug, Default)]
-pub(super) struct ClientMemory {
-    /// 0 for no limit.
+pub(crate) struct ClientMemory {
+    /// As in `CONFIG SET`, 0 means no limit.
     pub bytes_max: AtomicUsize,
+    /// Invariant: the sum of the accounts.
     bytes: AtomicUsize,
-    /// Also clients that have left the node's list, and whose last replies are not sent yet.
-    holders: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
 /// One client's part of the [`ClientMemory`].
 #[derive(Debug)]
 pub(super) struct Account {
     pub node: Arc<ClientMemory>,
+    /// Invariant: the used bytes of the client's chunks.
     bytes: AtomicUsize,
+    /// When the client last read replies, or the connection consumed stored requests.
     progress_at: Mutex<Instant>,
 }
 
@@ -45,13 +41,19 @@ pub(super) struct Account {
 #[derive(Debug)]
 pub(super) struct Chunk {
     pages: MmapMut,
+    /// Invariant: at most [`CHUNK_BYTES`], and charged to `account`.
     used: usize,
     account: Arc<Account>,
 }
 
-/// A queue of bytes.
+/// A queue of bytes. Its reader uses either [`Self::pop`] or [`Self::consume`].
 #[derive(Debug, Default)]
-pub(super) struct Chunks(VecDeque<Chunk>);
+pub(super) struct Chunks {
+    /// Invariant: only the last has free space.
+    chunks: VecDeque<Chunk>,
+    /// The bytes of the first chunk that were consumed. Invariant: 0 if there is none.
+    consumed: usize,
+}
 
 impl ClientMemory {
     pub fn set_default_limit(&self, output_bytes_max: usize) {
@@ -59,70 +61,45 @@ impl ClientMemory {
         self.bytes_max.store(bytes_max, Relaxed);
     }
 
+    pub(super) fn limit(&self) -> Option<usize> {
+        Some(self.bytes_max.load(Relaxed)).filter(|bytes_max| *bytes_max > 0)
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
 
-    pub fn is_full(&self) -> bool {
-        (1..=self.bytes()).contains(&self.bytes_max.load(Relaxed))
-    }
-
-    pub fn enter(&self, client: &Arc<Client>) {
-        lock(&self.holders).insert(client.id, Arc::clone(client));
-    }
-
-    pub fn leave(&self, client: &Client) {
-        lock(&self.holders).remove(&client.id);
-    }
-
-    /// Disconnects the largest stalled client, if the limit requires it.
-    fn make_room(&self) {
-        let (mut holders, bytes_max) = (lock(&self.holders), self.bytes_max.load(Relaxed));
-        // Without the clients that are disconnected already: they are about to free their memory.
-        let bytes: usize = holders.values().map(|client| client.account.bytes()).sum();
-        let stalled = holders.values().filter(|client| client.account.has_stalled());
-        let largest = stalled.max_by_key(|client| client.account.bytes()).cloned();
-        let Some(client) = largest.filter(|_| (1..=bytes).contains(&bytes_max)) else { return };
-        holders.remove(&client.id);
-        drop(holders);
-        log::warn!(
-            "{} is disconnected: it holds {} bytes and has read no reply for {}; all clients hold \
-             {bytes} bytes, the limit is {bytes_max} (maxmemory-clients)",
-            client.identity(),
-            client.account.bytes(),
-            Rounded(client.account.stalled_for()),
-        );
-        client.shut_down(Shutdown::Both);
+    pub(super) fn is_full(&self) -> bool {
+        self.limit().is_some_and(|bytes_max| self.bytes() >= bytes_max)
     }
 }
 
 impl Account {
     pub fn new(node: Arc<ClientMemory>) -> Arc<Self> {
-        Arc::new(Self { node, bytes: 0.into(), progress_at: Instant::now().into() })
+        Arc::new(Self { node, bytes: AtomicUsize::new(0), progress_at: Mutex::new(Instant::now()) })
     }
 
     pub fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
 
-    pub fn note_progress(&self) {
-        *lock(&self.progress_at) = Instant::now();
+    fn charge(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Relaxed);
+        self.node.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Relaxed);
+        debug_assert!(before >= bytes);
+        self.node.bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    pub fn record_progress(&self) {
+        *self.progress_at.lock() = Instant::now();
     }
 
     pub fn stalled_for(&self) -> Duration {
-        lock(&self.progress_at).elapsed()
-    }
-
-    fn has_stalled(&self) -> bool {
-        self.bytes() > 0 && self.stalled_for() >= STALL_MIN
-    }
-
-    /// Enforces the node's limit for a client that waits for memory. It must have stalled itself,
-    /// so that a burst of large replies does not end a smaller client that has paused earlier.
-    pub fn enforce_limit(&self) {
-        if self.node.is_full() && self.has_stalled() {
-            self.node.make_room();
-        }
+        self.progress_at.lock().elapsed()
     }
 }
 
@@ -134,8 +111,7 @@ impl Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.account.bytes.fetch_sub(self.used, Relaxed);
-        self.account.node.bytes.fetch_sub(self.used, Relaxed);
+        self.account.release(self.used);
     }
 }
 
@@ -151,23 +127,36 @@ impl Chunks {
         account: &Arc<Account>,
         source: impl FnOnce(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        if self.0.back().is_none_or(|chunk| chunk.used == CHUNK_BYTES) {
-            let (pages, account) = (MmapMut::map_anon(CHUNK_BYTES)?, Arc::clone(account));
-            self.0.push_back(Chunk { pages, used: 0, account });
+        if self.chunks.back().is_none_or(|chunk| chunk.used == CHUNK_BYTES) {
+            let pages = MmapMut::map_anon(CHUNK_BYTES)?;
+            self.chunks.push_back(Chunk { pages, used: 0, account: Arc::clone(account) });
         }
-        let chunk = self.0.back_mut().expect("there is one with free space");
+        let chunk = self.chunks.back_mut().expect("there is one with free space");
         let added = source(&mut chunk.pages[chunk.used..])?;
         chunk.used += added;
-        account.bytes.fetch_add(added, Relaxed);
-        account.node.bytes.fetch_add(added, Relaxed);
+        debug_assert!(chunk.used <= CHUNK_BYTES);
+        account.charge(added);
         Ok(added)
     }
 
-    pub fn front(&self) -> Option<&Chunk> {
-        self.0.front()
+    /// Takes the first chunk.
+    pub fn pop(&mut self) -> Option<Chunk> {
+        debug_assert_eq!(self.consumed, 0);
+        self.chunks.pop_front()
     }
 
-    pub fn pop(&mut self) -> Option<Chunk> {
-        self.0.pop_front()
+    /// Moves the first bytes to `into`, and returns their number; `None` if the queue is empty.
+    #[inline]
+    pub fn consume(&mut self, into: &mut [u8], account: &Account) -> Option<usize> {
+        while self.chunks.front()?.used == self.consumed {
+            self.chunks.pop_front();
+            self.consumed = 0;
+            account.record_progress();
+        }
+        let unread = &self.chunks.front()?.bytes()[self.consumed..];
+        let count = unread.len().min(into.len());
+        into[..count].copy_from_slice(&unread[..count]);
+        self.consumed += count;
+        Some(count)
     }
 }

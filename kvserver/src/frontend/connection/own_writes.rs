@@ -3,20 +3,22 @@
 //! A follower replies to a write before it has applied it. Only the requests that could observe the
 //! difference wait here, so other writes take no longer.
 
+use std::iter;
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Batch, Call, Local, flag};
+use squall_resp::Frame;
 
 use super::Connection;
-use super::local::pubsub;
+use crate::frontend::BroadcastRequest;
+use crate::frontend::local::pubsub;
 
 /// A node that lags further must not hold up the clients of the others.
 const LAG_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Connection<'_> {
-    /// Precedes a command of the connection.
+    /// Precedes a local command.
     pub(super) fn wait_for_own_writes(&self, call: &Call) {
         // A client that waits for a PONG expects all earlier pushes before it.
         if call.spec.has(flag::CATCH_UP) || (call.spec.is(Local::Ping) && self.receives_pushes()) {
@@ -24,16 +26,16 @@ impl Connection<'_> {
         }
     }
 
-    /// Follows a write, and precedes its replies.
-    pub(super) fn settle(&mut self, write: &Batch) {
+    /// Follows a write, so that the pushes that it causes precede its replies.
+    pub(super) fn wait_for_pushes_of(&mut self, write: &Batch) {
         if self.caching.is_on() || self.subscriptions.is_listening() {
             self.front.cluster.catch_up();
         }
         if write.has(flag::LUA | flag::PUBSUB) {
             self.has_logged_messages = true;
-            if self.front.hub.is_monitored() {
+            if self.front.shared.is_monitored() {
                 // Each node shows the commands of a script when it applies them.
-                self.wait_for_nodes(vec![array!["monitors"]]);
+                self.wait_for_nodes([BroadcastRequest::CountMonitors]);
             }
         }
     }
@@ -42,25 +44,25 @@ impl Connection<'_> {
     /// and transactions.
     pub(super) fn wait_for_logged_messages(&mut self, publishes: &[Call]) {
         if std::mem::take(&mut self.has_logged_messages) {
-            self.wait_for_nodes(
-                publishes.iter().map(|call| pubsub::request(call, false)).collect(),
-            );
+            self.wait_for_nodes(publishes.iter().map(pubsub::count_receivers_request));
         }
     }
 
-    /// Waits until the nodes have applied what the furthest has now. `audience` are requests that
-    /// count receivers: a node without any is not awaited.
+    /// Waits until the nodes have applied what the furthest has now. Each of `receiver_counts` has
+    /// a number as its result: a node for which all are 0 is not awaited.
     #[cold]
-    fn wait_for_nodes(&self, audience: Vec<Frame>) {
-        let request = Frame::array([array!["applied"]].into_iter().chain(audience));
-        let (started, mut target) = (Instant::now(), None);
+    fn wait_for_nodes<'a>(&self, receiver_counts: impl IntoIterator<Item = BroadcastRequest<'a>>) {
+        let requests = iter::once(BroadcastRequest::AppliedIndex).chain(receiver_counts);
+        let broadcast = BroadcastRequest::encode_all(requests);
+        let started = Instant::now();
+        let mut target = None;
         while started.elapsed() < LAG_MAX {
-            let mut responses = self.front.cluster.broadcast(&request, true);
-            responses.push(self.front.hub.respond(&request));
-            let nodes = Vec::from_iter(responses.iter().filter_map(index_and_audience));
-            let furthest = nodes.iter().map(|(index, _)| *index).max().unwrap_or(0);
+            let mut responses = self.front.cluster.broadcast(&broadcast);
+            responses.push(self.front.shared.respond(&broadcast));
+            let nodes: Vec<_> = responses.iter().filter_map(NodeProgress::decode).collect();
+            let furthest = nodes.iter().map(|node| node.applied_index).max().unwrap_or(0);
             let target = *target.get_or_insert(furthest);
-            if nodes.iter().all(|(index, has_audience)| *index >= target || !has_audience) {
+            if nodes.iter().all(|node| node.applied_index >= target || !node.has_receivers) {
                 return;
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -68,8 +70,17 @@ impl Connection<'_> {
     }
 }
 
-fn index_and_audience(response: &Frame) -> Option<(i64, bool)> {
-    let Frame::Array(results) = response else { return None };
-    let mut numbers = pubsub::numbers(results);
-    Some((numbers.next()?, numbers.any(|receivers| receivers > 0)))
+/// One node's response in [`Connection::wait_for_nodes`].
+struct NodeProgress {
+    applied_index: i64,
+    has_receivers: bool,
+}
+
+impl NodeProgress {
+    fn decode(response: &Frame) -> Option<Self> {
+        let Frame::Array(results) = response else { return None };
+        let mut numbers = pubsub::numbers(results);
+        let applied_index = numbers.next()?;
+        Some(Self { applied_index, has_receivers: numbers.any(|receivers| receivers > 0) })
+    }
 }

@@ -1,4 +1,4 @@
-//! Collects a connection's replies into few writes. Used by the connection's loop only.
+//! Collects a connection's replies into few writes.
 //!
 //! Unlike a `BufWriter` it holds next to no memory while the client is idle, and it lets other
 //! fibers run during a long reply.
@@ -10,18 +10,19 @@ const COLLECTED_BYTES_MAX: usize = 16 * 1024;
 /// A larger buffer is freed after each burst.
 const IDLE_BYTES_MAX: usize = 512;
 /// Other fibers run after this many bytes.
-const SLICE_BYTES: usize = 256 * 1024;
+const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
-pub(super) struct Output<W> {
+pub(super) struct ReplyWriter<W> {
     writer: W,
+    /// The bytes that `writer` has not received yet. Invariant: at most [`COLLECTED_BYTES_MAX`].
     collected: Vec<u8>,
-    /// Bytes written since other fibers last ran.
-    sliced: usize,
+    /// Counts only what has overflowed `collected`. Invariant: below [`YIELD_AFTER_BYTES`].
+    bytes_since_yield: usize,
 }
 
-impl<W: Write> Output<W> {
+impl<W: Write> ReplyWriter<W> {
     pub fn new(writer: W) -> Self {
-        Self { writer, collected: Vec::new(), sliced: 0 }
+        Self { writer, collected: Vec::new(), bytes_since_yield: 0 }
     }
 
     /// Drops what was not written yet.
@@ -29,32 +30,33 @@ impl<W: Write> Output<W> {
         self.collected.clear();
     }
 
+    /// Handles `bytes` that do not fit: writes what was collected, and then them if they are many.
     #[cold]
     fn overflow(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.writer.write_all(&self.collected)?;
-        self.count(self.collected.len());
+        self.yield_if_due(self.collected.len());
         self.collected.clear();
         if bytes.len() < COLLECTED_BYTES_MAX {
             self.collected.extend_from_slice(bytes);
             return Ok(());
         }
-        for slice in bytes.chunks(SLICE_BYTES) {
-            self.writer.write_all(slice)?;
-            self.count(slice.len());
+        for part in bytes.chunks(YIELD_AFTER_BYTES) {
+            self.writer.write_all(part)?;
+            self.yield_if_due(part.len());
         }
         Ok(())
     }
 
-    fn count(&mut self, bytes: usize) {
-        self.sliced += bytes;
-        if self.sliced >= SLICE_BYTES {
-            self.sliced = 0;
+    fn yield_if_due(&mut self, written_bytes: usize) {
+        self.bytes_since_yield += written_bytes;
+        if self.bytes_since_yield >= YIELD_AFTER_BYTES {
+            self.bytes_since_yield = 0;
             std::thread::yield_now();
         }
     }
 }
 
-impl<W: Write> Write for Output<W> {
+impl<W: Write> Write for ReplyWriter<W> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.collected.len() + bytes.len() <= COLLECTED_BYTES_MAX {
@@ -62,11 +64,13 @@ impl<W: Write> Write for Output<W> {
         } else {
             self.overflow(bytes)?;
         }
+        debug_assert!(self.collected.len() <= COLLECTED_BYTES_MAX);
         Ok(bytes.len())
     }
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // `write` always takes all bytes, so the default's loop is not needed.
         self.write(bytes).map(drop)
     }
 

@@ -2,50 +2,55 @@
 
 use std::io::{self, Write};
 
+/// Passes RESP2 to `out`. Invariant: `line` is empty while a string has bytes to pass or to drop.
 pub(super) struct Clip<W> {
     out: W,
     string_bytes_max: usize,
     /// The part of a line that has arrived.
     line: Vec<u8>,
     /// The bytes of the current string that are still to pass, and those to drop after them.
-    pass: usize,
-    skip: usize,
+    bytes_to_pass: usize,
+    bytes_to_drop: usize,
 }
 
 impl<W: Write> Clip<W> {
     pub fn new(out: W, string_bytes_max: usize) -> Self {
-        Self { out, string_bytes_max, line: Vec::new(), pass: 0, skip: 0 }
+        Self { out, string_bytes_max, line: Vec::new(), bytes_to_pass: 0, bytes_to_drop: 0 }
     }
 
-    /// Passes a whole line. The end of a string counts as an empty one.
+    /// Passes a whole line. The line end after a string counts as an empty line.
     fn end_line(&mut self) -> io::Result<()> {
         let line = std::mem::take(&mut self.line);
-        let digits = line.strip_prefix(b"$").and_then(|rest| str::from_utf8(rest).ok());
-        let Some(bytes) = digits.and_then(|digits| digits.trim_end().parse::<usize>().ok()) else {
-            return self.out.write_all(&line);
-        };
-        self.pass = bytes.min(self.string_bytes_max);
-        self.skip = bytes - self.pass;
-        write!(self.out, "${}\r\n", self.pass)
+        let Some(bytes) = string_length(&line) else { return self.out.write_all(&line) };
+        self.bytes_to_pass = bytes.min(self.string_bytes_max);
+        self.bytes_to_drop = bytes - self.bytes_to_pass;
+        write!(self.out, "${}\r\n", self.bytes_to_pass)
     }
+}
+
+/// Returns the length that a line announces, if a string follows it.
+fn string_length(line: &[u8]) -> Option<usize> {
+    let digits = line.strip_prefix(b"$")?;
+    str::from_utf8(digits).ok()?.trim_end().parse().ok()
 }
 
 impl<W: Write> Write for Clip<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken;
-        if self.pass > 0 {
-            taken = self.pass.min(bytes.len());
+        if self.bytes_to_pass > 0 {
+            let taken = self.bytes_to_pass.min(bytes.len());
             self.out.write_all(&bytes[..taken])?;
-            self.pass -= taken;
-        } else if self.skip > 0 {
-            taken = self.skip.min(bytes.len());
-            self.skip -= taken;
-        } else {
-            taken = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
-            self.line.extend_from_slice(&bytes[..taken]);
-            if self.line.ends_with(b"\n") {
-                self.end_line()?;
-            }
+            self.bytes_to_pass -= taken;
+            return Ok(taken);
+        }
+        if self.bytes_to_drop > 0 {
+            let taken = self.bytes_to_drop.min(bytes.len());
+            self.bytes_to_drop -= taken;
+            return Ok(taken);
+        }
+        let taken = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |newline| newline + 1);
+        self.line.extend_from_slice(&bytes[..taken]);
+        if self.line.ends_with(b"\n") {
+            self.end_line()?;
         }
         Ok(taken)
     }
@@ -65,7 +70,9 @@ mod tests {
         let clipped = b"*5\r\n$4\r\n$9\r\n\r\n$0\r\n\r\n$-1\r\n:12345\r\n$4\r\nabcd\r\n";
         for step in 1..reply.len() {
             let mut clip = Clip::new(Vec::new(), 4);
-            reply.chunks(step).for_each(|part| clip.write_all(part).unwrap());
+            for part in reply.chunks(step) {
+                clip.write_all(part).unwrap();
+            }
             assert_eq!(clip.out, clipped);
         }
     }

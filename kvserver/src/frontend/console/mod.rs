@@ -1,57 +1,77 @@
-//! One request of the console, as a short connection: the user's rules and limits apply to it.
+//! Runs a request of the web console as a short connection, so that the user's rules and limits
+//! apply to it.
 
-use std::net::SocketAddr;
+mod clip;
 
+use std::time::Instant;
+
+use bytes::Bytes;
 use squall_kvserver_core::command::Call;
-use squall_kvserver_core::command::prelude::*;
+use squall_kvserver_core::command::prelude::ensure;
+use squall_kvserver_core::store::users::User;
+use squall_resp::{Frame, Protocol, error};
 
-use super::FrontEnd;
-use super::clip::Clip;
+use self::clip::Clip;
 use super::local::session;
+use super::shared::DenialContext;
+use super::{Addresses, Connection, FrontEnd};
 
 const REPLY_BYTES_MAX: usize = 4 << 20;
+/// These commands show what the console's reports do: other users' keys and connections.
+const OBSERVER_COMMANDS: [[&str; 2]; 2] = [["slowlog", "get"], ["client", "list"]];
 
-pub(crate) struct Visit<'a> {
+/// The sender of one request. Every request carries its credentials.
+pub(crate) struct ConsoleRequest<'a> {
     pub front: &'a FrontEnd,
-    /// The peer's and the node's.
-    pub addresses: [SocketAddr; 2],
+    pub addresses: Addresses,
     pub user: &'a str,
+    /// Empty if the user has entered none.
     pub password: &'a str,
 }
 
 /// What a user may do in the console. Each includes the ones before it.
 #[derive(Clone, Copy, PartialEq, PartialOrd, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Right {
+pub(crate) enum Permission {
+    /// Browse keys, as far as the user's rules allow.
     Keys,
+    /// See the state of the cluster.
     Observe,
+    /// Change the members, and download backups.
     Operate,
 }
 
-impl Visit<'_> {
-    /// Signs in. An operator's request `confirms` the users with the leader first.
-    pub fn right(&self, confirms: bool) -> Parsed<Right> {
+impl Permission {
+    fn of(user: &User) -> Self {
+        let may_run = |words: &[&'static str; 2]| {
+            Call::find(words.map(Bytes::from).into()).is_ok_and(|call| user.permit(&call).is_ok())
+        };
+        if user.is_unrestricted() {
+            Permission::Operate
+        } else if OBSERVER_COMMANDS.iter().all(may_run) {
+            Permission::Observe
+        } else {
+            Permission::Keys
+        }
+    }
+}
+
+impl ConsoleRequest<'_> {
+    /// Signs in, and returns what the user may do. If the request `needs` to operate, the leader
+    /// must confirm the users first.
+    pub fn permission(&self, needs: Permission) -> Result<Permission, Frame> {
         let mut replies = std::io::sink();
-        let mut connection = self.front.connect(&mut replies, self.addresses);
-        if confirms {
-            connection.fetch_users(connection.users_version)?;
+        let mut connection = Connection::without_socket(self.front, &mut replies, self.addresses);
+        if needs == Permission::Operate {
+            connection.fetch_users(connection.identity.users_version)?;
         }
         self.sign_in(&mut connection)?;
-        // These commands show the same: other users' keys and connections.
-        let may_observe = [["slowlog", "get"], ["client", "list"]].iter().all(|words| {
-            Call::find(words.map(Bytes::from).into())
-                .is_ok_and(|call| connection.user.permit(&call).is_ok())
-        });
-        Ok(match connection.user.is_unrestricted() {
-            true => Right::Operate,
-            false if may_observe => Right::Observe,
-            false => Right::Keys,
-        })
+        Ok(Permission::of(&connection.identity.user))
     }
 
-    /// Whether the user may have been deleted without this node knowing.
-    pub fn is_user_in_doubt(&self) -> bool {
-        self.front.hub.is_in_doubt(self.user.as_bytes(), std::time::Instant::now())
+    /// Whether the user may have been deleted in a change that this node lacks.
+    pub fn may_be_revoked(&self) -> bool {
+        self.front.shared.access.may_be_revoked(self.user.as_bytes(), Instant::now())
     }
 
     /// Runs one command, which must not block. Longer strings in the reply are cut to the limit.
@@ -60,15 +80,17 @@ impl Visit<'_> {
         database: u8,
         command: &[Vec<u8>],
         string_bytes_max: Option<usize>,
-    ) -> Outcome {
-        let (mut request, mut reply) = (Vec::new(), vec![0; REPLY_BYTES_MAX]);
+    ) -> Result<Frame, Frame> {
+        let mut request = Vec::new();
         Frame::bulks(command).encode(Protocol::Resp2, &mut request);
+        // A write beyond the end fails, which ends the connection.
+        let mut reply = vec![0; REPLY_BYTES_MAX];
         let mut output = Clip::new(&mut reply[..], string_bytes_max.unwrap_or(usize::MAX));
-        let mut connection = self.front.connect(&mut output, self.addresses);
+        let mut connection = Connection::without_socket(self.front, &mut output, self.addresses);
         self.sign_in(&mut connection)?;
         if database != 0 {
             let select = Call::of("select", &[database.to_string().into()]);
-            connection.permit(&select, "toplevel")?;
+            connection.permit(&select, DenialContext::TopLevel)?;
             session::select(&mut connection, &select.args)?;
         }
         connection.client.state().name = "console".into();
@@ -79,10 +101,10 @@ impl Visit<'_> {
         if reply.is_error() { Err(reply) } else { Ok(reply) }
     }
 
-    fn sign_in(&self, connection: &mut super::Connection) -> Parsed<()> {
+    fn sign_in(&self, connection: &mut Connection) -> Result<(), Frame> {
         if self.password.is_empty() {
             // The page tries this first, so a failure is not logged as a wrong password.
-            if !self.front.hub.access.is_confirmed(connection.session.received) {
+            if !self.front.shared.access.is_confirmed(connection.session.received) {
                 connection.try_fetch_users();
             }
             connection.log_in(self.user.as_bytes(), None)?;
@@ -90,7 +112,7 @@ impl Visit<'_> {
             session::log_in(connection, self.user.as_bytes(), self.password.as_bytes())?;
         }
         ensure!(
-            connection.user.needs_password() || self.addresses[0].ip().to_canonical().is_loopback(),
+            connection.identity.user.needs_password() || connection.client.is_on_this_host(),
             "NOAUTH from another machine only a user with a password may sign in"
         );
         Ok(())

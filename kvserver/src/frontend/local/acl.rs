@@ -1,53 +1,13 @@
 //! `ACL`. Users belong to the cluster; the log of denials and the usage belong to this node.
 
-use std::collections::VecDeque;
-
 use squall_kvserver_core::command::acl::{self, describe_user, join_selectors};
 use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, Users, hash_password};
 
-use super::config::Tunable;
 use super::prelude::*;
-use crate::frontend::Hub;
-use crate::frontend::clients::Client;
-
-/// Equal denials within this time are one entry.
-const GROUPING_TIME: Duration = Duration::from_secs(60);
-/// Also the highest value of `acllog-max-len` that has an effect.
-const ENTRIES_MAX: usize = 1024;
-
-/// The newest entry is first.
-pub(crate) type DenialLog = VecDeque<Logged>;
-
-pub(crate) struct Logged {
-    /// The reason, the context, the object and the user.
-    fields: [String; 4],
-    count: u64,
-    at: Instant,
-    client: String,
-}
-
-impl Hub {
-    #[cold]
-    pub(in crate::frontend) fn log_denial(
-        &self,
-        client: &Client,
-        user: &[u8],
-        (reason, object): (&'static str, &str),
-        context: &str,
-    ) {
-        self.access.count_refusal(user, reason);
-        let fields = [reason, context, object, &text(user)].map(str::to_owned);
-        let (client, mut log) = (client.describe(), lock(&self.access.denials));
-        let is_equal = |old: &Logged| old.fields == fields && old.at.elapsed() < GROUPING_TIME;
-        let earlier = log.iter().take(10).position(is_equal).and_then(|at| log.remove(at));
-        let count = earlier.map_or(0, |earlier| earlier.count) + 1;
-        log.push_front(Logged { fields, count, at: Instant::now(), client });
-        log.truncate(ENTRIES_MAX);
-    }
-}
+use crate::frontend::settings::Tunable;
 
 pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let mut log = lock(&connection.front.hub.access.denials);
+    let mut log = connection.front.shared.access.denials.lock();
     let count = match &args[2..] {
         [] => 10,
         [word] if is(word, "RESET") => {
@@ -59,24 +19,24 @@ pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     };
     let count = count.clamp(0, connection.front.config.get(Tunable::DenialsMax));
     Ok(Frame::array(log.iter().take(count as usize).map(|entry| {
-        let [reason, context, object, user] = entry.fields.clone().map(Frame::from);
+        let denied = &entry.denied;
         Frame::fields([
             ("count", entry.count.into()),
-            ("reason", reason),
-            ("context", context),
-            ("object", object),
-            ("username", user),
+            ("reason", denied.reason.into()),
+            ("context", denied.context.name().into()),
+            ("object", denied.object.as_str().into()),
+            ("username", denied.username.as_str().into()),
             ("age-seconds", (entry.at.elapsed().as_millis() as f64 / 1000.0).into()),
-            ("client-info", entry.client.trim_end().into()),
+            ("client-info", entry.client_info.trim_end().into()),
         ])
     })))
 }
 
 /// Commits a change, and hands it to all reachable nodes before the client sees the reply.
 fn change(connection: &mut Connection, call: Call) -> Outcome {
-    let reply = connection.ask(call)?;
+    let reply = connection.execute_call(call)?;
     if let Ok(Some(users)) = connection.fetch_users(0) {
-        connection.front.everywhere([array!["users", users]]);
+        connection.front.broadcast([BroadcastRequest::OfferUsers(&users)]);
     }
     connection.update_user();
     Ok(reply)
@@ -97,8 +57,8 @@ pub fn set_user(connection: &mut Connection, name: &[u8], words: &[Bytes]) -> Ou
         offload_if(squall_kvserver_core::command::size_cost(words) >= LONG_COST, || {
             join_selectors(words).map(|rules| rules.into_iter().map(hashed).collect())
         })?;
-    connection.fetch_users(connection.users_version)?;
-    let access = &connection.front.hub.access;
+    connection.fetch_users(connection.identity.users_version)?;
+    let access = &connection.front.shared.access;
     // As with Redis's `requirepass`, a new password is valid in addition to the configured one.
     if name == DEFAULT_USER
         && access.default_user().inherits_password
@@ -118,7 +78,7 @@ pub fn deluser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 fn current(connection: &mut Connection) -> Users {
     connection.try_fetch_users();
-    connection.front.hub.access.users()
+    connection.front.shared.access.users()
 }
 
 pub fn getuser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
@@ -137,7 +97,7 @@ pub fn names(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn whoami(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(connection.user.name.clone().into())
+    Ok(connection.identity.user.name.clone().into())
 }
 
 fn not_found(kind: &str, name: &[u8]) -> Frame {
@@ -158,9 +118,11 @@ pub fn dryrun(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 pub fn usage(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let is_counted = current(connection).resolve(&args[2]).limit(Limit::Memory).is_some();
-    let memory =
-        is_counted.then(|| connection.ask(Call::of("acl|usage", &args[2..]))).transpose()?;
-    let usage = connection.front.hub.usage().into_iter().find(|usage| usage.name == args[2]);
+    let memory = is_counted
+        .then(|| connection.execute_call(Call::of("acl|usage", &args[2..])))
+        .transpose()?;
+    let usage =
+        connection.front.shared.access.usage().into_iter().find(|usage| usage.name == args[2]);
     let usage = usage.ok_or_else(|| not_found("User", &args[2]))?;
     let refusals = usage.refusals.into_iter().map(|(reason, count)| (reason, count.into()));
     Ok(Frame::fields([

@@ -4,6 +4,7 @@ use std::net::Shutdown;
 
 use super::prelude::*;
 use crate::frontend::clients::Client;
+use crate::frontend::shared::PauseMode;
 use crate::trace_parent::TraceParent;
 
 /// The state of `CLIENT REPLY`.
@@ -88,8 +89,8 @@ pub fn info(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 fn of_type(name: &[u8]) -> Parsed<fn(&Client) -> bool> {
     Ok(match &*keyword(name) {
-        "NORMAL" => |client| client.state().subscriptions == [0; 3],
-        "PUBSUB" => |client| client.state().subscriptions != [0; 3],
+        "NORMAL" => |client| client.state().subscriptions.is_empty(),
+        "PUBSUB" => |client| !client.state().subscriptions.is_empty(),
         "MASTER" | "REPLICA" | "SLAVE" => |_| false,
         _ => return Err(error!("ERR Unknown client type '{}'", text(name))),
     })
@@ -127,7 +128,7 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             "ADDR" => clients.retain(|client| client.peer.to_string() == *value),
             "LADDR" => clients.retain(|client| client.local.to_string() == *value),
             "USER" => {
-                let is_known = connection.front.hub.access.users().get(value).is_some();
+                let is_known = connection.front.shared.access.users().get(value).is_some();
                 ensure!(is_known, error!("ERR No such user '{}'", text(value)));
                 clients.retain(|client| client.state().user() == value)
             }
@@ -137,7 +138,7 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     }
     clients.retain(|client| !skips_me || client.id != connection.client.id);
     for client in &clients {
-        connection.front.clients().leave(client);
+        connection.front.clients().unregister(client);
         if client.id == connection.client.id {
             connection.is_closing = true
         } else {
@@ -155,27 +156,28 @@ pub fn unblock(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Some("ERROR") => Frame::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
         _ => return Err(Frame::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
-    Ok(connection.front.hub.unblock(integer(&args[2])? as u64, reply).into())
+    Ok(connection.front.shared.blocked.unblock(integer(&args[2])? as u64, reply).into())
 }
 
 pub fn pause(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 4, SYNTAX_ERROR);
     let pauses_all = args.get(3).is_none_or(|mode| is(mode, "ALL"));
     ensure!(pauses_all || is(&args[3], "WRITE"), "ERR CLIENT PAUSE mode must be WRITE or ALL");
-    connection.front.everywhere([array!["pause", pauses_all, timeout_ms(&args[2])?]]);
+    let mode = if pauses_all { PauseMode::All } else { PauseMode::Write };
+    let duration_ms = timeout_ms(&args[2])?;
+    connection.front.broadcast([BroadcastRequest::Pause { mode, duration_ms }]);
     Ok(Frame::OK)
 }
 
 pub fn unpause(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    connection.front.everywhere([array!["unpause"]]);
+    connection.front.broadcast([BroadcastRequest::Unpause]);
     Ok(Frame::OK)
 }
 
 /// Delays a call during a pause. Returns false if the client has left.
 #[inline]
 pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
-    let hub = &connection.front.hub;
-    hub.pauses.iter().all(|pause| hub.left_ms(pause) == 0)
+    !connection.front.shared.pauses.is_any_held()
         || call.spec.is(Local::ClientUnpause)
         || wait_out(connection, call)
 }
@@ -183,13 +185,12 @@ pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
 #[cold]
 fn wait_out(connection: &mut Connection, call: &Call) -> bool {
     const WAIT_MS_MAX: u64 = 60_000;
-    connection.run_batch();
+    connection.drain_pipeline();
     let is_exec = call.spec.is(Local::Exec);
     let calls = if is_exec { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
     let writes = calls.iter().any(|call| may_write(connection, call));
-    let hub = &connection.front.hub;
-    let left_ms =
-        || hub.left_ms(&hub.pauses[1]).max(if writes { hub.left_ms(&hub.pauses[0]) } else { 0 });
+    let pauses = &connection.front.shared.pauses;
+    let left_ms = || pauses.all.left_ms().max(if writes { pauses.write.left_ms() } else { 0 });
     while left_ms() > 0 && !connection.is_closing {
         connection
             .wait_until(Instant::now() + Duration::from_millis(left_ms().min(WAIT_MS_MAX)), |_| {
@@ -203,5 +204,6 @@ fn may_write(connection: &mut Connection, call: &Call) -> bool {
     call.spec.has(flag::WRITE)
         || call.spec.has(flag::MAY_REPLICATE)
             && (!call.spec.has(flag::LUA)
-                || connection.ask(Call::of("script|writes", &call.args[..2])) != Ok(false.into()))
+                || connection.execute_call(Call::of("script|writes", &call.args[..2]))
+                    != Ok(false.into()))
 }

@@ -1,28 +1,12 @@
 //! `CONFIG`. The settings here last until the node restarts; `store/settings.rs` is replicated.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use squall_kvserver_core::store::parse_amount;
 use squall_kvserver_core::store::users::DEFAULT_USER;
 
 use super::prelude::*;
-use crate::frontend::{FrontEndOptions, NodeLimits};
-
-/// A setting of the node that takes effect while it runs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tunable {
-    SlowLogThresholdUs,
-    SlowLogEntriesMax,
-    LatencyThresholdMs,
-    BusyThresholdMs,
-    ConnectionsMax,
-    IdleTimeoutSeconds,
-    KeepaliveSeconds,
-    ReplicasMin,
-    DenialsMax,
-    TrackedKeysMax,
-}
+use crate::frontend::settings::Tunable;
 
 #[derive(Clone)]
 enum Parameter {
@@ -37,7 +21,7 @@ enum Parameter {
     Inert(&'static str),
     /// The default user's password. Only its hash is stored, so it cannot be read.
     Password,
-    /// The limit of `resp/client_memory.rs`.
+    /// The limit of `clients/memory.rs`.
     ClientMemory,
 }
 
@@ -75,44 +59,6 @@ const INERT: [(&str, &str); 18] = [
     ("stop-writes-on-bgsave-error", "yes"),
     ("stream-node-max-bytes", "4096"),
 ];
-
-pub(crate) struct Config {
-    tunables: [AtomicI64; 10],
-    inert: Mutex<BTreeMap<String, String>>,
-    /// The slow log shows values only after an operator has set its threshold as on Redis.
-    pub shows_values: AtomicBool,
-    pub node: NodeLimits,
-}
-
-impl Config {
-    pub fn new(options: &FrontEndOptions, node: NodeLimits) -> Self {
-        let (tunables, inert, shows_values) = Default::default();
-        let config = Self { tunables, inert, shows_values, node };
-        for (tunable, value) in [
-            (Tunable::SlowLogThresholdUs, options.slowlog_threshold.as_micros() as u64),
-            (Tunable::SlowLogEntriesMax, options.slowlog_entries_max as u64),
-            (Tunable::BusyThresholdMs, 5000),
-            (Tunable::DenialsMax, 128),
-            (Tunable::TrackedKeysMax, crate::frontend::tracking::ITEMS_MAX_DEFAULT as u64),
-            (Tunable::ConnectionsMax, options.connections_max as u64),
-            (Tunable::IdleTimeoutSeconds, config.node.idle_timeout_seconds),
-            (Tunable::KeepaliveSeconds, config.node.keepalive_seconds),
-        ] {
-            config.tunables[tunable as usize].store(value.try_into().unwrap_or(i64::MAX), Relaxed);
-        }
-        config
-    }
-
-    pub fn get(&self, tunable: Tunable) -> i64 {
-        self.tunables[tunable as usize].load(Relaxed)
-    }
-
-    /// Returns the lower of `maxmemory` and the limit of the configuration file; 0 for none.
-    pub fn memory_bytes_max(&self, replicated: u64) -> u64 {
-        let limits = [replicated, self.node.memory_bytes_max];
-        limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
-    }
-}
 
 fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
     let (address, limits) = (connection.client.local, connection.front.options().limits);
@@ -166,9 +112,9 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         && found.values().any(|(_, name)| matches!(all[name], Parameter::Replicated(_)))
     {
         // A linearizable read lets this node catch up. Without one, its own values are the best.
-        _ = connection.ask(Call::of("revision", &[]));
+        _ = connection.execute_call(Call::of("revision", &[]));
     }
-    let settings = front.cluster.figures().settings;
+    let settings = front.cluster.store_stats().settings;
     let value = |name: &str| match &all[name] {
         Parameter::Replicated(limit @ Setting::MemoryBytesMax) => {
             front.config.memory_bytes_max(settings.get(*limit)).to_string()
@@ -179,7 +125,7 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Parameter::Password => String::new(),
         Parameter::ClientMemory => front.clients().memory.bytes_max.load(Relaxed).to_string(),
         Parameter::Inert(default) => {
-            lock(&front.config.inert).get(name).map_or(*default, String::as_str).to_owned()
+            front.config.inert.lock().get(name).map_or(*default, String::as_str).to_owned()
         }
     };
     Ok(Frame::Map(found.into_values().map(|(shown, name)| (shown, value(name).into())).collect()))
@@ -235,13 +181,13 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let replicated: Vec<Bytes> =
         replicated.flat_map(|(name, value)| [Bytes::from(*name), Bytes::clone(value)]).collect();
     if !replicated.is_empty() {
-        connection.ask(Call::of("config|set", &replicated))?;
-        _ = connection.ask(Call::of("revision", &[]));
+        connection.execute_call(Call::of("config|set", &replicated))?;
+        _ = connection.execute_call(Call::of("revision", &[]));
     }
     for (name, value) in wanted {
         match all[name] {
             Parameter::Tunable(tunable, _) => {
-                config.tunables[tunable as usize].store(integer(value)?, Relaxed);
+                config.set(tunable, integer(value)?);
                 config.shows_values.fetch_or(tunable == Tunable::SlowLogThresholdUs, Relaxed);
                 super::tracking::apply_limit(connection.front);
             }
@@ -257,7 +203,7 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
                 let bytes_max = parse_amount(value).ok_or(SYNTAX_ERROR)? as usize;
                 connection.front.clients().memory.bytes_max.store(bytes_max, Relaxed);
             }
-            Parameter::Inert(_) => _ = lock(&config.inert).insert(name.into(), text(value).into()),
+            Parameter::Inert(_) => _ = config.inert.lock().insert(name.into(), text(value).into()),
             _ => {}
         }
     }

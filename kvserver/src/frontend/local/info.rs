@@ -1,89 +1,23 @@
 //! The text of `INFO`.
 
-use squall_kvserver_core::state_machine::RemovalCounts;
 use std::fmt::{Display, Write};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use squall_kvserver_core::command::Topic;
-use squall_kvserver_core::state_machine::MachineStats;
-use squall_kvserver_core::store::{DATABASES, Settings, Store};
-use squall_script::CatalogStats;
 
-use super::config::Tunable;
 use super::prelude::*;
-use super::stats::CommandCounters;
+use crate::frontend::server_info::{DatabaseStats, ServerInfo, StoreStats};
+use crate::frontend::settings::Tunable;
+use crate::frontend::shared::CommandCounters;
 
 /// The version of Redis that the server emulates. Client libraries check it.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-/// The state of a node, for `INFO`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "named after the fields of `INFO`")]
-pub struct ServerInfo {
-    /// The cluster's id, or a part of it that clients may know.
-    pub cluster_id: String,
-    pub node_id: u64,
-    pub redis_port: u16,
-    pub uptime_seconds: u64,
-    /// `leader`, `follower`, `candidate`, …
-    pub raft_role: String,
-    pub raft_term: u64,
-    pub raft_leader: Option<u64>,
-    /// The members: `voters 1 2 3, learners 4`.
-    pub raft_members: String,
-    pub raft_commit_index: u64,
-    pub raft_applied_index: u64,
-    pub raft_first_index: u64,
-    pub raft_last_index: u64,
-    pub raft_log_bytes: u64,
-    pub machine: MachineStats,
-}
-
-/// The statistics of the store that the applier publishes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct StoreFigures {
-    /// Of each database: the keys, and those with an expiry.
-    pub keys: [(usize, usize); DATABASES],
-    pub bytes: u64,
-    pub peak_bytes: u64,
-    pub revision: u64,
-    pub expired_keys: u64,
-    pub evicted_keys: u64,
-    pub has_users: bool,
-    pub has_cleared: bool,
-    pub settings: Settings,
-    pub scripts: CatalogStats,
-}
-
-impl StoreFigures {
-    /// The memory accounted to the table of slots.
-    pub const OVERHEAD_BYTES: u64 = squall_api::limits::MAXMEMORY_OVERHEAD_BYTES;
-
-    pub fn used_bytes(&self) -> u64 {
-        self.bytes + Self::OVERHEAD_BYTES + self.scripts.bytes
-    }
-
-    pub fn update(&mut self, store: &Store, removed: RemovalCounts) {
-        self.keys = Default::default();
-        self.keys
-            .iter_mut()
-            .zip(store.used_databases())
-            .for_each(|(keys, database)| *keys = (database.stored_len(), database.expiring_len()));
-        (self.bytes, self.revision, self.has_cleared) =
-            (store.bytes(), store.revision(), store.has_cleared());
-        (self.settings, self.scripts) = (*store.settings(), store.scripts().stats());
-        self.peak_bytes = self.peak_bytes.max(self.used_bytes());
-        self.expired_keys += removed.expired_keys;
-        self.evicted_keys += removed.evicted_keys;
-        self.has_users = store.has_users();
-    }
-}
-
 struct Report<'a> {
     front: &'a FrontEnd,
     info: &'a ServerInfo,
-    figures: &'a StoreFigures,
+    store: &'a StoreStats,
     text: String,
 }
 
@@ -114,8 +48,8 @@ impl Report<'_> {
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let front = connection.front;
     let is_named = |name| args[1..].iter().any(|section| is(section, name));
-    let (info, figures) = (&front.cluster.info(), &front.cluster.figures());
-    let mut report = Report { front, info, figures, text: String::new() };
+    let (info, store) = (&front.cluster.info(), &front.cluster.store_stats());
+    let mut report = Report { front, info, store, text: String::new() };
     let wants_all = is_named("all") || is_named("everything");
     let wants_default = args.len() == 1 || is_named("default");
     for (title, section) in SECTIONS {
@@ -156,14 +90,14 @@ fn clients(report: &mut Report) {
 }
 
 fn memory(report: &mut Report) {
-    let (figures, [resident, _]) = (report.figures, super::memory::resident_bytes());
-    let limit = figures.settings.get(Setting::MemoryBytesMax);
-    let fragmentation = resident as f64 / figures.used_bytes() as f64;
+    let (store, [resident, _]) = (report.store, super::memory::resident_bytes());
+    let limit = store.settings.get(Setting::MemoryBytesMax);
+    let fragmentation = resident as f64 / store.used_bytes() as f64;
     for (name, bytes) in [
-        ("used_memory", figures.used_bytes()),
+        ("used_memory", store.used_bytes()),
         ("used_memory_rss", resident),
-        ("used_memory_peak", figures.peak_bytes.max(figures.used_bytes())),
-        ("used_memory_scripts", figures.scripts.bytes),
+        ("used_memory_peak", store.peak_bytes.max(store.used_bytes())),
+        ("used_memory_scripts", store.scripts.bytes),
         ("maxmemory", report.front.config.memory_bytes_max(limit)),
     ] {
         let power = bytes.max(1).ilog2() as usize / 10;
@@ -172,26 +106,26 @@ fn memory(report: &mut Report) {
         report.add(&[(name, &bytes), (&format!("{name}_human"), &human)]);
     }
     report.add(&[
-        ("used_memory_dataset", &figures.bytes),
-        ("number_of_cached_scripts", &figures.scripts.scripts),
-        ("number_of_functions", &figures.scripts.functions),
-        ("number_of_libraries", &figures.scripts.libraries),
-        ("maxmemory_policy", &figures.settings.format(Setting::EvictionPolicy)),
+        ("used_memory_dataset", &store.bytes),
+        ("number_of_cached_scripts", &store.scripts.scripts),
+        ("number_of_functions", &store.scripts.functions),
+        ("number_of_libraries", &store.scripts.libraries),
+        ("maxmemory_policy", &store.settings.format(Setting::EvictionPolicy)),
         ("mem_not_counted_for_evict", &0),
         ("mem_clients_normal", &report.front.clients().memory.bytes()),
         ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
         ("mem_allocator", &"libc"),
-        ("lazyfree_pending_objects", &u8::from(figures.has_cleared)),
+        ("lazyfree_pending_objects", &u8::from(store.has_cleared)),
         ("lazyfreed_objects", &0),
     ]);
 }
 
 /// Reports the Raft log as the append-only file, and snapshots as RDB saves.
 fn persistence(report: &mut Report) {
-    let state = report.front.hub.stats.lock();
+    let state = report.front.shared.stats.lock();
     let is_saving = u8::from(state.saves_in_progress > 0);
     let status = if state.has_save_failed { "err" } else { "ok" };
-    let unsaved = report.figures.revision.saturating_sub(state.saved_revision);
+    let unsaved = report.store.revision.saturating_sub(state.saved_revision);
     report.add(&[
         ("loading", &0),
         ("async_loading", &0),
@@ -208,16 +142,16 @@ fn persistence(report: &mut Report) {
 }
 
 fn stats(report: &mut Report) {
-    let hub = &report.front.hub;
+    let shared = &report.front.shared;
     let [channels, patterns, shards] =
-        Topic::ALL.map(|topic| lock(&hub.subscribers).names(topic).len());
-    let state = hub.stats.lock();
+        Topic::ALL.map(|topic| shared.subscribers.lock().names(topic).len());
+    let state = shared.stats.lock();
     report.add(&[
-        ("total_connections_received", &hub.clients.total()),
+        ("total_connections_received", &shared.clients.total()),
         ("total_commands_processed", &state.counters.processed),
         ("instantaneous_ops_per_sec", &state.commands_per_second()),
-        ("expired_keys", &report.figures.expired_keys.saturating_sub(state.counters.expired_keys)),
-        ("evicted_keys", &report.figures.evicted_keys.saturating_sub(state.counters.evicted_keys)),
+        ("expired_keys", &report.store.expired_keys.saturating_sub(state.counters.expired_keys)),
+        ("evicted_keys", &report.store.evicted_keys.saturating_sub(state.counters.evicted_keys)),
         ("keyspace_hits", &state.counters.hits),
         ("keyspace_misses", &state.counters.misses),
         ("pubsub_channels", &channels),
@@ -226,11 +160,11 @@ fn stats(report: &mut Report) {
         ("total_error_replies", &state.counters.errors.values().sum::<u64>()),
     ]);
     drop(state);
-    let table = hub.tracking.lock();
+    let table = shared.tracking.lock();
     let prefixes: usize = table.trackers.values().map(|tracker| tracker.prefixes.len()).sum();
     report.add(&[
-        ("tracking_total_keys", &table.keys),
-        ("tracking_total_items", &table.items.len()),
+        ("tracking_total_keys", &table.key_count()),
+        ("tracking_total_items", &table.item_count()),
         ("tracking_total_prefixes", &prefixes),
     ]);
 }
@@ -257,7 +191,7 @@ fn cpu(report: &mut Report) {
 
 fn commands(report: &mut Report) {
     for (spec, CommandCounters { calls, total_us, rejected, failed, .. }) in
-        report.front.hub.stats.lock().counters.used()
+        report.front.shared.stats.lock().counters.used()
     {
         let each_us = *total_us as f64 / (*calls).max(1) as f64;
         let times = format!("usec={total_us},usec_per_call={each_us:.2}");
@@ -269,7 +203,7 @@ fn commands(report: &mut Report) {
 }
 
 fn errors(report: &mut Report) {
-    for (code, count) in &report.front.hub.stats.lock().counters.errors {
+    for (code, count) in &report.front.shared.stats.lock().counters.errors {
         report.add(&[(&format!("errorstat_{code}"), &format_args!("count={count}"))]);
     }
 }
@@ -296,9 +230,11 @@ fn raft(report: &mut Report) {
 }
 
 fn keyspace(report: &mut Report) {
-    for (index, (keys, expires)) in
-        report.figures.keys.iter().enumerate().filter(|(_, (keys, _))| *keys > 0)
-    {
+    for (index, database) in report.store.databases.iter().enumerate() {
+        let DatabaseStats { keys, expiring_keys: expires } = *database;
+        if keys == 0 {
+            continue;
+        }
         _ = write!(report.text, "db{index}:keys={keys},expires={expires},avg_ttl=0\r\n");
     }
 }

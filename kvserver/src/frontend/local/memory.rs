@@ -4,21 +4,25 @@ use squall_kvserver_core::store::EvictionOrder;
 
 use super::prelude::*;
 use super::pubsub::numbers;
-use crate::frontend::StoreFigures;
+use crate::frontend::StoreStats;
 
 pub fn idletime(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(connection.ask(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
-    Ok(numbers(&connection.front.everywhere([array!["idle", &args[2]]])[0]).min().into())
+    ensure!(connection.execute_call(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
+    Ok(numbers(&connection.front.broadcast([BroadcastRequest::KeyIdleSeconds(&args[2])])[0])
+        .min()
+        .into())
 }
 
 pub fn freq(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(connection.ask(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
-    let policy = connection.front.cluster.figures().settings.eviction();
+    ensure!(connection.execute_call(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
+    let policy = connection.front.cluster.store_stats().settings.eviction();
     ensure!(
         policy.is_some_and(|policy| policy.order == EvictionOrder::Lfu),
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
     );
-    Ok(numbers(&connection.front.everywhere([array!["frequency", &args[2]]])[0]).max().into())
+    Ok(numbers(&connection.front.broadcast([BroadcastRequest::KeyFrequency(&args[2])])[0])
+        .max()
+        .into())
 }
 
 /// Returns the resident memory of the process and its peak, in bytes.
@@ -29,27 +33,27 @@ pub fn resident_bytes() -> [u64; 2] {
 }
 
 pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    let (figures, [resident, _]) = (connection.front.cluster.figures(), resident_bytes());
-    let keys = figures.keys.iter().map(|(keys, _)| *keys as u64).sum::<u64>();
-    let used = figures.used_bytes();
+    let (store, [resident, _]) = (connection.front.cluster.store_stats(), resident_bytes());
+    let keys = store.databases.iter().map(|database| database.keys as u64).sum::<u64>();
+    let used = store.used_bytes();
     Ok(Frame::fields([
-        ("peak.allocated", figures.peak_bytes.max(used).into()),
+        ("peak.allocated", store.peak_bytes.max(used).into()),
         ("total.allocated", used.into()),
-        ("startup.allocated", StoreFigures::OVERHEAD_BYTES.into()),
-        ("lua.caches", figures.scripts.bytes.into()),
-        ("overhead.total", (used - figures.bytes).into()),
+        ("startup.allocated", StoreStats::OVERHEAD_BYTES.into()),
+        ("lua.caches", store.scripts.bytes.into()),
+        ("overhead.total", (used - store.bytes).into()),
         ("keys.count", keys.into()),
-        ("keys.bytes-per-key", (figures.bytes / keys.max(1)).into()),
-        ("dataset.bytes", figures.bytes.into()),
-        ("dataset.percentage", (100.0 * figures.bytes as f64 / used as f64).into()),
-        ("peak.percentage", (100.0 * used as f64 / figures.peak_bytes.max(used) as f64).into()),
+        ("keys.bytes-per-key", (store.bytes / keys.max(1)).into()),
+        ("dataset.bytes", store.bytes.into()),
+        ("dataset.percentage", (100.0 * store.bytes as f64 / used as f64).into()),
+        ("peak.percentage", (100.0 * used as f64 / store.peak_bytes.max(used) as f64).into()),
         ("allocator.resident", resident.into()),
         ("fragmentation", (resident as f64 / used as f64).into()),
     ]))
 }
 
 pub fn doctor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    let data = connection.front.cluster.figures().bytes >> 20;
+    let data = connection.front.cluster.store_stats().bytes >> 20;
     let [resident, peak] = resident_bytes().map(|bytes| bytes >> 20);
     Ok(Frame::text(&format!(
         "The data take {data} MiB. The process has {resident} MiB resident, and had {peak} MiB at \

@@ -56,7 +56,7 @@ pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 fn execute(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>> {
     // The time spent on the target must not count towards the cluster's timeouts.
     connection.session.received = Instant::now();
-    let replies = connection.try_execute(&Arc::new(connection.batch(calls)))?;
+    let replies = connection.execute_all(&Arc::new(connection.batch(calls)))?;
     replies.into_iter().map(|reply| if reply.is_error() { Err(reply) } else { Ok(reply) }).collect()
 }
 

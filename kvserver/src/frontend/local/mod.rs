@@ -20,13 +20,11 @@ pub(crate) mod stats;
 pub(crate) mod tracking;
 
 mod prelude {
-    pub(super) use std::sync::Mutex;
     pub(super) use std::sync::atomic::Ordering::Relaxed;
     pub(super) use std::time::{Duration, Instant};
 
     pub(super) use squall_kvserver_core::command::prelude::*;
     pub(super) use squall_kvserver_core::command::{Call, Local, Spec, flag};
 
-    pub(super) use crate::frontend::{Connection, FrontEnd, unix_time};
-    pub(super) use crate::lock;
+    pub(super) use crate::frontend::{BroadcastRequest, Connection, FrontEnd, unix_time};
 }

@@ -10,6 +10,8 @@ use squall_kvserver_core::command::{Guard, REPEATED_BYTES_MAX, guarded};
 use super::prelude::*;
 use super::{pubsub, stats};
 use crate::frontend::BackendError;
+use crate::frontend::clients::QueuedCommands;
+use crate::frontend::shared::DenialContext;
 
 /// What an argument counts besides its bytes, so that empty ones reach the limit, too.
 const ARGUMENT_OVERHEAD_BYTES: usize = 8;
@@ -47,8 +49,10 @@ impl Transaction {
     }
 
     /// Returns the number and the size of the queued commands.
-    pub fn queued(&self) -> Option<(usize, usize)> {
-        self.queue.as_ref().map(|queue| (queue.calls.len(), queue.bytes))
+    pub fn queued(&self) -> Option<QueuedCommands> {
+        self.queue
+            .as_ref()
+            .map(|queue| QueuedCommands { count: queue.calls.len(), bytes: queue.bytes })
     }
 
     pub fn calls(&self) -> &[Call] {
@@ -125,7 +129,7 @@ pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     );
     connection.confirm_access(&[])?;
     let batch = connection.batch(vec![Call::of("version", &args[1..]), Call::of("revision", &[])]);
-    let mut replies = connection.try_execute(&Arc::new(batch))?;
+    let mut replies = connection.execute_all(&Arc::new(batch))?;
     let [Frame::Array(versions), Frame::Integer(revision)] = &replies[..] else {
         return Err(replies.remove(0));
     };
@@ -152,7 +156,7 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.confirm_access(&[])?;
     }
     // The permissions may have changed since the commands were queued.
-    paced(&queue.calls).try_for_each(|call| connection.permit(call, "multi"))?;
+    paced(&queue.calls).try_for_each(|call| connection.permit(call, DenialContext::Multi))?;
     super::tracking::prepare_transaction(connection, &queue.calls);
     check_memory(connection.front, &queue.calls).map_err(aborted)?;
     super::node::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
@@ -199,7 +203,7 @@ fn run_stored(
     if guards.len() == 0 && calls.iter().all(Call::is_query) {
         let batch = Arc::new(connection.batch(calls));
         let replies =
-            if batch.calls.is_empty() { Vec::new() } else { connection.try_execute(&batch)? };
+            if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
         stats::record(connection, &batch.calls, &replies);
         return Ok(replies);
     }
@@ -209,7 +213,7 @@ fn run_stored(
         Arc::new(connection.batch(vec![offload_if(guards.len() >= LONG_COST, || {
             guarded(database, guards, calls)
         })?]));
-    let (calls, mut replies) = match connection.try_execute(&batch)?.remove(0) {
+    let (calls, mut replies) = match connection.execute_all(&batch)?.remove(0) {
         Frame::Array(replies) => (&batch.calls[0].inner, replies),
         Frame::Nil => return Err(Frame::NilArray),
         error => return Err(error),

@@ -1,10 +1,9 @@
 //! The commands with which Redis manages replication and persistence, as far as they have a
 //! meaning in a Raft cluster, and the part of `DEBUG` that concerns a connection.
 
-use std::io::Write;
-
 use super::prelude::*;
 use super::pubsub::numbers;
+use crate::frontend::front_end::ReplicaCount;
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -13,7 +12,7 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (wanted, timeout_ms, started) = (integer(&args[1])?, timeout_ms(&args[2])?, Instant::now());
     let mut target = None;
     loop {
-        let applied = connection.front.everywhere([array!["applied"]]).remove(0);
+        let applied = connection.front.broadcast([BroadcastRequest::AppliedIndex]).remove(0);
         let target = *target.get_or_insert(numbers(&applied).max());
         let replicas =
             (numbers(&applied).filter(|index| Some(*index) >= target).count() as i64 - 1).max(0);
@@ -32,7 +31,7 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 /// Refuses writes while fewer other nodes respond than `min-replicas-to-write` demands.
 #[inline]
 pub fn check_replicas(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
-    let wanted = front.config.get(super::config::Tunable::ReplicasMin) as usize;
+    let wanted = front.config.get(crate::frontend::settings::Tunable::ReplicasMin) as usize;
     let writes = |call: &Call| {
         call.spec.has(flag::WRITE)
             || (call.spec.has(flag::LUA) && call.spec.has(flag::MAY_REPLICATE))
@@ -46,11 +45,13 @@ pub fn check_replicas(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
 
 #[cold]
 fn replicas(front: &FrontEnd) -> usize {
-    let counted = &mut *lock(&front.replicas);
-    counted.take_if(|(at, _)| at.elapsed() >= Duration::from_secs(1));
-    counted
-        .get_or_insert_with(|| (Instant::now(), front.cluster.broadcast(&Frame::EMPTY, true).len()))
-        .1
+    let counted = &mut *front.replicas.lock();
+    counted.take_if(|count| count.counted_at.elapsed() >= Duration::from_secs(1));
+    let count = || ReplicaCount {
+        counted_at: Instant::now(),
+        replicas: front.cluster.broadcast(&Frame::EMPTY).len(),
+    };
+    counted.get_or_insert_with(count).replicas
 }
 
 pub fn role(connection: &mut Connection, _: &[Bytes]) -> Outcome {
@@ -66,11 +67,11 @@ pub fn replicaof(_: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 fn snapshot(front: &FrontEnd) -> impl FnOnce() -> Outcome + use<> {
-    let (cluster, hub) = (front.cluster.clone(), front.hub.clone());
-    hub.stats.lock().saves_in_progress += 1;
+    let (cluster, shared) = (front.cluster.clone(), front.shared.clone());
+    shared.stats.lock().saves_in_progress += 1;
     move || {
-        let (revision, saved) = (cluster.figures().revision, cluster.save());
-        let mut stats = hub.stats.lock();
+        let (revision, saved) = (cluster.store_stats().revision, cluster.save());
+        let mut stats = shared.stats.lock();
         stats.saves_in_progress -= 1;
         stats.has_save_failed = saved.is_err();
         stats.saved_revision = saved.map(|()| revision).map_err(|cause| error!("ERR {cause}"))?;
@@ -85,7 +86,7 @@ pub fn save(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 pub fn bgsave(connection: &mut Connection, args: &[Bytes], status: &'static str) -> Outcome {
     ensure!(args.len() == 1 || (args.len() == 2 && is(&args[1], "SCHEDULE")), SYNTAX_ERROR);
     ensure!(
-        connection.front.hub.stats.lock().saves_in_progress < 2,
+        connection.front.shared.stats.lock().saves_in_progress < 2,
         "ERR Background save already in progress"
     );
     let snapshot = snapshot(connection.front);
@@ -144,10 +145,7 @@ pub fn protocol(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.trailing.push(Frame::Push(vec!["server-cpu-usage".into(), Frame::Integer(42)]));
         return Ok("Some real reply following the push reply".into());
     } else if is(&args[2], "ATTRIB") && is_resp3 {
-        let written = connection
-            .out
-            .write_all(b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n");
-        connection.check(written);
+        connection.write_encoded(b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n");
     }
     squall_kvserver_core::command::example(&args[2])
 }

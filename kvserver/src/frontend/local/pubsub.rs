@@ -1,16 +1,16 @@
 //! Publish and subscribe, and `MONITOR`. Both span all nodes.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fmt::{Display, Write};
 
 use squall_kvserver_core::command::Topic;
 
 use super::prelude::*;
+use crate::frontend::clients::SubscriptionCounts;
+use crate::frontend::shared::monitor_line;
 
 /// Nodes report their commands for this long after a monitor has asked.
 const MONITOR_LEASE: Duration = Duration::from_secs(4);
-/// A monitor sees this much of an argument.
-const SHOWN_BYTES_MAX: usize = 64 * 1024;
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 const LEADER_RETRY: Duration = Duration::from_millis(100);
@@ -28,16 +28,21 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub fn counts(&self) -> [usize; 3] {
-        [self.names[0].len(), self.names[1].len(), self.names[2].len()]
+    pub fn counts(&self) -> SubscriptionCounts {
+        let count = |topic: Topic| self.names[topic as usize].len();
+        SubscriptionCounts {
+            channels: count(Topic::Channel),
+            patterns: count(Topic::Pattern),
+            shards: count(Topic::Shard),
+        }
     }
 
     pub fn is_listening(&self) -> bool {
-        self.is_monitor || self.counts() != [0; 3]
+        self.is_monitor || !self.counts().is_empty()
     }
 
     fn confirmation(&self, topic: Topic, word: &str, name: Option<&Bytes>) -> Frame {
-        let [channels, patterns, shards] = self.counts();
+        let SubscriptionCounts { channels, patterns, shards } = self.counts();
         let count = if topic == Topic::Shard { shards } else { channels + patterns };
         Frame::Push(vec![topic.label(word), name.into(), count.into()])
     }
@@ -55,7 +60,7 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     let (first, after_index) = (trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
     for name in paced(&args[1..]).map(|name| Bytes::copy_from_slice(name)) {
         if subscriptions.names[topic as usize].insert(name.clone()) {
-            lock(&front.hub.subscribers).add(topic, &name, client, after_index);
+            front.shared.subscribers.lock().add(topic, &name, client, after_index);
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
@@ -72,7 +77,12 @@ pub fn join_log(connection: &mut Connection) -> Option<Duration> {
         subscriptions.lacks_index = false;
         for (topic, names) in Topic::ALL.into_iter().zip(&subscriptions.names) {
             for name in paced(names) {
-                lock(&connection.front.hub.subscribers).add(topic, name, &connection.client, index);
+                connection.front.shared.subscribers.lock().add(
+                    topic,
+                    name,
+                    &connection.client,
+                    index,
+                );
             }
         }
     }
@@ -88,7 +98,7 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
     };
     for name in paced(&names) {
         subscriptions.names[topic as usize].remove(name);
-        lock(&connection.front.hub.subscribers).remove(topic, name, connection.client.id);
+        connection.front.shared.subscribers.lock().remove(topic, name, connection.client.id);
         connection.trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
     Ok(if names.is_empty() {
@@ -99,7 +109,7 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
 }
 
 pub fn leave_all(connection: &mut Connection) {
-    let (mut subscribers, id) = (lock(&connection.front.hub.subscribers), connection.client.id);
+    let (mut subscribers, id) = (connection.front.shared.subscribers.lock(), connection.client.id);
     subscribers.monitors.remove(&id);
     for (topic, names) in
         Topic::ALL.into_iter().zip(std::mem::take(&mut connection.subscriptions).names)
@@ -109,8 +119,11 @@ pub fn leave_all(connection: &mut Connection) {
 }
 
 /// Returns the sum of all nodes' results for each request.
-fn totals(front: &FrontEnd, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
-    sums(&front.everywhere(requests))
+fn totals<'a>(
+    front: &FrontEnd,
+    requests: impl Iterator<Item = BroadcastRequest<'a>>,
+) -> Vec<Frame> {
+    sums(&front.broadcast(requests))
 }
 
 fn sums(results: &[Vec<Frame>]) -> Vec<Frame> {
@@ -123,25 +136,33 @@ pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
         .filter_map(|result| if let Frame::Integer(number) = result { Some(*number) } else { None })
 }
 
-pub fn request(call: &Call, sends: bool) -> Frame {
-    let topic = if call.spec.has(flag::SHARDED) { Topic::Shard } else { Topic::Channel };
-    array!["publish", topic as i64, call.args[1].clone(), sends.then(|| call.args[2].clone())]
+fn topic_of(call: &Call) -> Topic {
+    if call.spec.has(flag::SHARDED) { Topic::Shard } else { Topic::Channel }
+}
+
+/// Returns the request that counts the receivers of a `PUBLISH` or `SPUBLISH`.
+pub fn count_receivers_request(call: &Call) -> BroadcastRequest<'_> {
+    BroadcastRequest::CountReceivers { topic: topic_of(call), channel: &call.args[1] }
 }
 
 /// Executes `PUBLISH` and `SPUBLISH` outside the log.
 #[inline(never)]
 pub fn publish(front: &FrontEnd, calls: &[Call]) -> Vec<Frame> {
-    let requests = calls.iter().map(|call| request(call, true));
-    sums(&front.everywhere_by(|requests| front.cluster.publish(requests), requests))
+    let requests = calls.iter().map(|call| BroadcastRequest::Publish {
+        topic: topic_of(call),
+        channel: &call.args[1],
+        payload: &call.args[2],
+    });
+    sums(&front.broadcast_in_order(requests))
 }
 
 /// Counts the receivers of messages that an entry of the log will publish.
 pub fn receivers<'a>(front: &FrontEnd, calls: impl Iterator<Item = &'a Call>) -> Vec<Frame> {
-    totals(front, calls.map(|call| request(call, false)))
+    totals(front, calls.map(count_receivers_request))
 }
 
 fn names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
-    let lists = front.everywhere([array!["channels", topic as i64]]).into_iter().flatten();
+    let lists = front.broadcast([BroadcastRequest::ListSubscribed(topic)]).into_iter().flatten();
     let names =
         lists.flat_map(|list| if let Frame::Array(names) = list { names } else { Vec::new() });
     paced(names)
@@ -163,14 +184,20 @@ pub fn numpat(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn numsub(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let counts =
-        totals(connection.front, args[2..].iter().map(|name| array!["numsub", topic as i64, name]));
+    let counts = totals(
+        connection.front,
+        args[2..].iter().map(|name| BroadcastRequest::CountSubscribers { topic, name }),
+    );
     Ok(Frame::array(args[2..].iter().zip(counts).flat_map(|(name, count)| [name.into(), count])))
 }
 
 pub fn monitor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     connection.subscriptions.is_monitor = true;
-    lock(&connection.front.hub.subscribers)
+    connection
+        .front
+        .shared
+        .subscribers
+        .lock()
         .monitors
         .insert(connection.client.id, connection.client.clone());
     renew_monitor(connection);
@@ -184,7 +211,8 @@ pub fn renew_monitor(connection: &mut Connection) -> Option<Duration> {
         && subscriptions.lease_renewed.is_none_or(|at| at.elapsed() >= interval)
     {
         subscriptions.lease_renewed = Some(Instant::now());
-        connection.front.everywhere([array!["monitor", MONITOR_LEASE.as_millis() as u64]]);
+        let duration_ms = MONITOR_LEASE.as_millis() as u64;
+        connection.front.broadcast([BroadcastRequest::RenewMonitorLease { duration_ms }]);
     }
     subscriptions.is_monitor.then_some(interval)
 }
@@ -192,49 +220,10 @@ pub fn renew_monitor(connection: &mut Connection) -> Option<Duration> {
 #[cold]
 pub fn show(connection: &Connection, call: &Call) {
     if !call.spec.has(flag::ADMIN) {
-        let request = array![array![
-            "show",
-            monitor_line(connection.database.into(), &connection.session.peer, call)
-        ]];
-        connection.front.hub.respond(&request);
-        connection.front.cluster.broadcast(&request, false);
+        let line = monitor_line(connection.database.into(), &connection.session.peer, call);
+        let request = BroadcastRequest::ShowToMonitors(Cow::Owned(line));
+        let broadcast = BroadcastRequest::encode_all([request]);
+        connection.front.shared.respond(&broadcast);
+        connection.front.cluster.broadcast_one_way(&broadcast);
     }
-}
-
-/// Returns the arguments without passwords.
-pub fn redacted(call: &Call) -> impl Iterator<Item = &[u8]> {
-    let is_secret = |at: usize| match call.spec.action.local {
-        Some(Local::Auth) => at > 0,
-        Some(Local::AclSetuser) => at > 1,
-        Some(Local::Migrate) => squall_kvserver_core::command::migrate::is_secret(&call.args, at),
-        Some(Local::Hello) => {
-            call.args[at.saturating_sub(2)..at].iter().any(|word| is(word, "AUTH"))
-        }
-        Some(Local::ConfigSet) => {
-            at > 0 && ["requirepass", "masterauth"].iter().any(|name| is(&call.args[at - 1], name))
-        }
-        _ => false,
-    };
-    call.args
-        .iter()
-        .enumerate()
-        .map(move |(at, argument)| if is_secret(at) { b"(redacted)" } else { &argument[..] })
-}
-
-pub fn monitor_line(database: usize, source: &dyn Display, call: &Call) -> Frame {
-    let now = unix_time();
-    let mut line = format!("{}.{:06} [{database} {source}]", now.as_secs(), now.subsec_micros());
-    for argument in paced(call.all().flat_map(redacted)) {
-        line += " \"";
-        for byte in argument.iter().take(SHOWN_BYTES_MAX) {
-            match byte {
-                b'\'' => line.push('\''),
-                7 => line += "\\a",
-                8 => line += "\\b",
-                _ => _ = write!(line, "{}", byte.escape_ascii()),
-            }
-        }
-        line.push('"');
-    }
-    Frame::Status(line.into())
 }

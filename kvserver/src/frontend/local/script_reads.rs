@@ -3,45 +3,13 @@
 //! Most scripts do not declare whether they write. The node tries a script as a read until it has
 //! written once. A wrong guess costs time only: `command/unlogged.rs` stops the run.
 
-use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use squall_kvserver_core::command::{Batch, NeedsLog};
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 
 use super::prelude::*;
-use crate::frontend::BackendError;
-
-/// A longer history starts again.
-const SCRIPTS_MAX: usize = 50_000;
-
-/// Whether scripts of this node's clients have written, by a checksum of text, digest or name.
-#[derive(Default)]
-pub(crate) struct ScriptHistory(Mutex<BTreeMap<u32, bool>>);
-
-impl ScriptHistory {
-    fn is_worth_a_try(&self, script: &Call) -> bool {
-        if script.spec.has(flag::READONLY) {
-            return true;
-        }
-        let key = crc32c::crc32c(&script.args[1]);
-        let has_written = lock(&self.0).get(&key).copied();
-        // The first `EVAL` of a text loads it, which needs the log anyway.
-        if has_written.is_none() && script.spec.has(flag::SCRIPT_TEXT) {
-            self.record(script, false);
-            return false;
-        }
-        has_written != Some(true)
-    }
-
-    fn record(&self, script: &Call, has_written: bool) {
-        let (key, history) = (crc32c::crc32c(&script.args[1]), &mut *lock(&self.0));
-        if history.len() >= SCRIPTS_MAX {
-            history.clear();
-        }
-        *history.entry(key).or_default() |= has_written;
-    }
-}
+use crate::frontend::{BackendError, BatchKind};
 
 /// Executes a batch with scripts as a read. Returns `None`, without effect, if it needs the log.
 #[inline(never)] // Its frame would deepen the stack of every connection.
@@ -63,12 +31,12 @@ pub fn try_as_read(
         return Ok(None);
     }
     let parent = connection.trace_parent;
-    let outcome = connection.submit(batch.clone(), true)?;
+    let outcome = connection.send_to_cluster(batch.clone(), BatchKind::Read)?;
     let Some(Stop::NeedsLog(reason)) = outcome.stop else { return Ok(Some(outcome)) };
     if reason == NeedsLog::Writes
         && let Some(call) = batch.calls.get(outcome.replies.len())
     {
-        call.all().filter(|call| call.runs_script()).for_each(|call| history.record(call, true));
+        call.all().filter(|call| call.runs_script()).for_each(|call| history.record_write(call));
     }
     connection.trace_parent = parent;
     Ok(None)

@@ -4,59 +4,18 @@
 //! therefore runs in attempts. One that uses up its steps is undone, and the connection proposes
 //! the script again with more. Other commands run in between, and a kill prevents the next attempt.
 
-use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use squall_kvserver_core::command::{Batch, is_step_limit_error};
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 
-use super::config::Tunable;
 use super::prelude::*;
+use crate::frontend::settings::Tunable;
 
 /// Each trial has this many times the steps of the one before.
 const STEPS_FACTOR: u64 = 8;
 
 const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.");
-
-/// The scripts of this node's clients that need more than one attempt.
-#[derive(Default)]
-pub(crate) struct LongScripts {
-    is_any: AtomicBool,
-    running: Mutex<Vec<Arc<Running>>>,
-}
-
-struct Running {
-    call: Call,
-    started: Instant,
-    must_stop: AtomicBool,
-    was_killed: OnceLock<bool>,
-}
-
-impl Running {
-    /// Returns the command whose `KILL` stops it.
-    fn family(&self) -> &'static str {
-        if self.call.spec.has(flag::CALLS_FUNCTION) { "FUNCTION" } else { "SCRIPT" }
-    }
-
-    fn busy(&self) -> Frame {
-        error!(
-            "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE.",
-            self.family()
-        )
-    }
-}
-
-impl LongScripts {
-    fn change(&self, change: impl FnOnce(&mut Vec<Arc<Running>>)) {
-        let running = &mut *lock(&self.running);
-        change(running);
-        self.is_any.store(!running.is_empty(), Relaxed);
-    }
-
-    fn oldest(&self) -> Option<Arc<Running>> {
-        if self.is_any.load(Relaxed) { lock(&self.running).first().cloned() } else { None }
-    }
-}
 
 #[inline]
 pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
@@ -91,14 +50,12 @@ pub fn finish_postponed(connection: &mut Connection, batch: &Batch, outcome: &mu
 
 fn run_trial(connection: &mut Connection, calls: Vec<Call>, steps: u64) -> BatchOutcome {
     let batch = Batch { may_postpone: true, trial_steps: Some(steps), ..connection.batch(calls) };
-    connection.execute(&Arc::new(batch))
+    connection.execute_each(&Arc::new(batch))
 }
 
 fn run_long(connection: &mut Connection, call: &Call) -> Frame {
     let (started, scripts) = (connection.session.received, &connection.front.long_scripts);
-    let (must_stop, was_killed) = Default::default();
-    let running = Arc::new(Running { call: call.clone(), started, must_stop, was_killed });
-    scripts.change(|all| all.push(Arc::clone(&running)));
+    let running = scripts.insert(call.clone(), started);
     let mut reply = None;
     let mut steps = Batch::FIRST_TRIAL_STEPS;
     while reply.is_none() && !running.must_stop.load(Relaxed) {
@@ -107,7 +64,7 @@ fn run_long(connection: &mut Connection, call: &Call) -> Frame {
         reply = run_trial(connection, vec![call.clone()], steps).replies.pop();
     }
     connection.session.received = started;
-    scripts.change(|all| all.retain(|other| !Arc::ptr_eq(other, &running)));
+    scripts.remove(&running);
     let was_undone = reply.as_ref().is_none_or(is_step_limit_error);
     let was_killed =
         *running.was_killed.get_or_init(|| running.must_stop.load(Relaxed) && was_undone);
@@ -133,7 +90,7 @@ pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     if let Some(script) = running.as_ref().filter(|running| running.family() == "SCRIPT") {
         return Err(script.busy());
     }
-    let mut reply = connection.ask(Call::of("function|stats", &[]))?;
+    let mut reply = connection.execute_call(Call::of("function|stats", &[]))?;
     if let (Frame::Map(fields), Some(running)) = (&mut reply, running)
         && let Some((_, script)) = fields.first_mut()
     {

@@ -4,12 +4,14 @@ use squall_kvserver_core::store::users::hash_password;
 
 use super::prelude::*;
 use super::{client, info, multi, pubsub};
-use crate::frontend::access::WRONG_PASSWORD;
+use crate::frontend::shared::WRONG_PASSWORD;
 
 pub fn ping(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 2, wrong_arity("ping"));
     Ok(match args.get(1).cloned() {
-        message if connection.is_restricted() => array!["pong", message.unwrap_or_default()],
+        message if connection.is_in_subscriber_mode() => {
+            array!["pong", message.unwrap_or_default()]
+        }
         message => message.map_or(Frame::status("PONG"), Frame::Bulk),
     })
 }
@@ -54,7 +56,7 @@ pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 fn needs_password(connection: &mut Connection) -> Parsed<bool> {
-    let access = &connection.front.hub.access;
+    let access = &connection.front.shared.access;
     if !access.default_user().needs_password() {
         connection.try_fetch_users();
     }
@@ -66,19 +68,19 @@ fn needs_password(connection: &mut Connection) -> Parsed<bool> {
 
 pub fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
     let hash = Some(offload_if(password.len() >= LONG_BYTES, || hash_password(password)));
-    let hub = &connection.front.hub;
-    let users = hub.access.users();
+    let shared = &connection.front.shared;
+    let users = shared.access.users();
     let is_known = users.get(user).is_some_and(|user| user.accepts(hash.as_ref()));
     // This node may not have the latest passwords yet.
     if !is_known {
         connection.load_users()?;
-    } else if users.version > 0 && !hub.access.is_confirmed(Instant::now()) {
+    } else if users.version > 0 && !shared.access.is_confirmed(Instant::now()) {
         connection.try_fetch_users();
     }
     let result = connection.log_in(user, hash);
     if result == Err(WRONG_PASSWORD) {
         log::warn!("Redis client {} failed to authenticate", connection.session.peer);
-        hub.log_denial(&connection.client, user, ("auth", "AUTH"), "toplevel");
+        shared.access.log_failed_login(&connection.client, user);
     }
     result.map(|()| Frame::OK)
 }

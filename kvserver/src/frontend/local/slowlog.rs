@@ -1,9 +1,8 @@
 //! `SLOWLOG`: the latest slow requests, with the duration of each stage.
 
-use std::collections::VecDeque;
-
-use super::config::Tunable;
 use super::prelude::*;
+use crate::frontend::settings::Tunable;
+use crate::frontend::shared::{SlowLog, redacted};
 use crate::latency::StageTimes;
 
 /// How much of a command is kept, as in Redis.
@@ -11,13 +10,6 @@ const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 /// The time that a write took to reach a leader is shown from this length on.
 const LEADER_WAIT_MIN: Duration = Duration::from_millis(50);
-
-#[derive(Default)]
-pub(crate) struct SlowLog {
-    /// Newest first.
-    entries: VecDeque<Frame>,
-    next_id: u64,
-}
 
 fn summary(first: &Call, other_commands: usize, shows_values: bool) -> Frame {
     let shown = match first.args.len() {
@@ -28,7 +20,7 @@ fn summary(first: &Call, other_commands: usize, shows_values: bool) -> Frame {
     let more = |count: usize, what: &str| {
         (count > 0).then(|| format!("... ({count} more {what})").into_bytes())
     };
-    let shortened = super::pubsub::redacted(first).take(shown).map(|argument| {
+    let shortened = redacted(first).take(shown).map(|argument| {
         let (kept, rest) = argument.split_at(argument.len().min(ARGUMENT_BYTES_MAX));
         [kept, &more(rest.len(), "bytes").unwrap_or_default()].concat()
     });
@@ -53,7 +45,7 @@ pub fn add(connection: &Connection, calls: &[Call], took: Duration) {
     let command = summary(first, calls.len() - 1, front.config.shows_values.load(Relaxed));
     let peer = connection.session.peer.to_string();
     let name = connection.client.state().name.clone();
-    let SlowLog { entries, next_id } = &mut *lock(&front.slow_log);
+    let SlowLog { entries, next_id } = &mut *front.slow_log.lock();
     let now = unix_time().as_secs();
     entries.push_front(array![*next_id, now, us(took), command, peer, name, Frame::array(stages)]);
     entries.truncate(front.config.get(Tunable::SlowLogEntriesMax) as usize);
@@ -65,14 +57,14 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let count = args.get(2).map_or(Ok(10), |count| {
         at_least(-1, count, "ERR count should be greater than or equal to -1")
     })?;
-    Ok(Frame::array(lock(&connection.front.slow_log).entries.iter().take(count).cloned()))
+    Ok(Frame::array(connection.front.slow_log.lock().entries.iter().take(count).cloned()))
 }
 
 pub fn len(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(lock(&connection.front.slow_log).entries.len().into())
+    Ok(connection.front.slow_log.lock().entries.len().into())
 }
 
 pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    lock(&connection.front.slow_log).entries.clear();
+    connection.front.slow_log.lock().entries.clear();
     Ok(Frame::OK)
 }

@@ -1,9 +1,10 @@
-//! `CLIENT TRACKING` and its relatives. `resp/tracking.rs` sends the invalidations.
+//! `CLIENT TRACKING` and its relatives. `shared/tracking/` sends the invalidations.
 
-use super::config::Tunable;
-use super::prelude::*;
-use crate::frontend::tracking::Tracker;
 use squall_kvserver_core::command::Internal;
+
+use super::prelude::*;
+use crate::frontend::settings::Tunable;
+use crate::frontend::shared::Tracker;
 
 /// Each entry of the log is compared with all prefixes.
 const PREFIXES_MAX: usize = 1024;
@@ -41,7 +42,7 @@ impl Caching {
 
 pub fn stop(connection: &mut Connection) {
     if connection.caching.mode.take().is_some() {
-        connection.front.hub.tracking.lock().stop(connection.client.id);
+        connection.front.shared.tracking.lock().remove_tracker(connection.client.id);
         (connection.client.state().redirect, connection.caching.is_opted) = (None, false);
     }
 }
@@ -95,30 +96,34 @@ pub fn tracking(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             .is_none_or(|target| target.id == client.id || !target.state().ignores_pushes),
         "ERR The client to redirect to must first send CLIENT ID, or subscribe"
     );
-    let is_own = target.as_ref().is_none_or(|target| target.state().user() == connection.user.name);
-    ensure!(is_own || connection.user.is_unrestricted(), "NOPERM that client has another user");
+    let is_own =
+        target.as_ref().is_none_or(|target| target.state().user() == connection.identity.user.name);
+    ensure!(
+        is_own || connection.identity.user.is_unrestricted(),
+        "NOPERM that client has another user"
+    );
     if broadcasts && prefixes.is_empty() {
         prefixes.push(Bytes::new());
     }
-    if let Some(tracker) = front.hub.tracking.lock().trackers.get(&client.id) {
+    if let Some(tracker) = front.shared.tracking.lock().trackers.get(&client.id) {
         prefixes.retain(|prefix| !prefix.is_empty() || !tracker.prefixes.contains(prefix));
         prefixes.extend_from_slice(&tracker.prefixes);
     }
     check_prefixes(&prefixes)?;
-    if !front.cluster.figures().has_users {
+    if !front.cluster.store_stats().has_users {
         // An empty write of the feature level waits for that level, or explains its lack.
-        connection.ask(Call::internal(Internal::Evict, []))?;
+        connection.execute_call(Call::internal(Internal::Evict, []))?;
     }
     client.state().redirect = Some(target.as_ref().map_or(0, |target| target.id));
     let tracker = Tracker { target: target.unwrap_or(client.clone()), client, prefixes, skips_own };
-    front.hub.start_tracking(tracker, &front.cluster, &connection.session);
+    front.shared.tracking.start(tracker, &front.cluster, &connection.session);
     apply_limit(front);
     connection.caching.mode = Some(mode);
     Ok(Frame::OK)
 }
 
 pub fn apply_limit(front: &FrontEnd) {
-    front.hub.tracking.lock().limit(front.config.get(Tunable::TrackedKeysMax) as usize);
+    front.shared.tracking.lock().set_items_max(front.config.get(Tunable::TrackedKeysMax) as usize);
 }
 
 fn check_prefixes(mut prefixes: &[Bytes]) -> Parsed<()> {
@@ -160,7 +165,7 @@ pub fn getredir(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (redirect, table) = (getredir(connection, args)?, connection.front.hub.tracking.lock());
+    let (redirect, table) = (getredir(connection, args)?, connection.front.shared.tracking.lock());
     let tracker = table.trackers.get(&connection.client.id);
     let Caching { mode, is_opted, .. } = connection.caching;
     let mut flags = match mode {

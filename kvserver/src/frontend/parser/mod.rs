@@ -32,6 +32,8 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 const ARGUMENTS_KEPT: usize = 16;
 /// The size accounted to an argument in addition to its bytes.
 const ARGUMENT_OVERHEAD_BYTES: u64 = 64;
+/// The bytes after a bulk string. Like Redis, the parser skips them without a check.
+const LINE_END_BYTES: usize = 2;
 
 /// One request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,41 +71,62 @@ pub enum ProtocolError {
     UnauthenticatedBulkLength,
 }
 
+/// Turns the bytes of a connection into requests.
+#[derive(Debug)]
+pub struct RequestParser {
+    /// The received bytes, from the start of the current request. Those of a refused request are
+    /// dropped as they arrive.
+    buffer: BytesMut,
+    /// The bytes of the current request that are parsed. Invariant: 0 between requests.
+    position: usize,
+    /// The search for a line end continues here, so that each byte is searched once.
+    /// Invariant: `position <= scanned <= buffer.len()`.
+    scanned: usize,
+    /// The current request, if it is an array whose header is parsed.
+    multibulk: Option<Multibulk>,
+    /// Memory for the next [`Multibulk::arguments`]. Invariant: empty.
+    spare_arguments: Vec<Range<usize>>,
+    limits: Limits,
+    is_authenticated: bool,
+    /// The size of the next read. Invariant: within `READ_BYTES_MIN..=READ_BYTES_MAX`.
+    read_bytes: usize,
+    /// Receives small reads: zeroing 4 KiB of `buffer` costs more than copying a typical request.
+    small_reads: Box<[u8]>,
+}
+
 /// A partly received array of bulk strings.
 #[derive(Debug, Default)]
 struct Multibulk {
-    /// The number of missing arguments.
+    /// The number of arguments that are not complete. Invariant between calls: not 0.
     remaining: usize,
-    /// The complete arguments, as ranges of the buffer.
+    next: Expected,
+    /// The complete arguments, as ranges of the buffer. Invariant: empty after a refusal.
     arguments: Vec<Range<usize>>,
-    /// The length of the argument whose bytes come next.
-    bulk_bytes: Option<usize>,
     /// The size so far, as [`Limits::request_bytes_max`] counts it.
     request_bytes: u64,
     /// Set once a limit is exceeded: the rest of the request is skipped.
     refusal: Option<Refusal>,
-    /// The number of arguments so far, including skipped ones.
-    announced: usize,
 }
 
-/// Turns the bytes of a connection into requests.
-#[derive(Debug)]
-pub struct RequestParser {
-    buffer: BytesMut,
-    /// Everything before this position in the buffer belongs to the request being parsed.
-    position: usize,
-    /// No line end was found before this position.
-    scanned: usize,
-    /// The remaining bytes of a refused argument.
-    skip: usize,
-    multibulk: Option<Multibulk>,
-    /// Memory for the next [`Multibulk::arguments`].
-    spare: Vec<Range<usize>>,
-    limits: Limits,
-    authenticated: bool,
-    read_bytes: usize,
-    /// Receives small reads: zeroing 4 KiB of `buffer` costs more than copying a typical request.
-    small_reads: Box<[u8]>,
+/// What an array continues with.
+#[derive(Clone, Copy, Debug, Default)]
+enum Expected {
+    /// The line with the length of an argument.
+    #[default]
+    Length,
+    /// An argument of this length, and its line end.
+    Argument { bytes: usize },
+    /// This many further bytes of an argument of a refused request, with its line end.
+    Skipped { bytes: usize },
+}
+
+/// The result of parsing the first line of a request.
+enum FirstLine {
+    Incomplete,
+    /// The request has no arguments. Redis ignores it, without a reply.
+    Empty,
+    Multibulk(Multibulk),
+    Inline(Vec<Bytes>),
 }
 
 impl RequestParser {
@@ -113,11 +136,10 @@ impl RequestParser {
             buffer: BytesMut::new(),
             position: 0,
             scanned: 0,
-            skip: 0,
             multibulk: None,
-            spare: Vec::new(),
+            spare_arguments: Vec::new(),
             limits,
-            authenticated: true,
+            is_authenticated: true,
             read_bytes: READ_BYTES_MIN,
             small_reads: vec![0; FIRST_READ_BYTES].into(),
         }
@@ -125,7 +147,19 @@ impl RequestParser {
 
     /// Sets whether the client has authenticated. If not, only small requests pass.
     pub fn set_authenticated(&mut self, authenticated: bool) {
-        self.authenticated = authenticated;
+        self.is_authenticated = authenticated;
+    }
+
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.is_authenticated
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn buffer_capacity(&self) -> usize {
+        self.buffer.capacity()
     }
 
     /// Reads once from `source`, and returns the number of bytes; 0 at the end of the stream.
@@ -140,31 +174,39 @@ impl RequestParser {
             self.buffer = BytesMut::new();
         }
         let result = if self.read_bytes == READ_BYTES_MIN {
-            let result = source.read(&mut self.small_reads);
-            self.buffer.extend_from_slice(&self.small_reads[..*result.as_ref().unwrap_or(&0)]);
-            result
+            self.read_and_copy(source)
         } else {
-            let length = self.buffer.len();
-            self.buffer.resize(length + self.read_bytes, 0);
-            let result = source.read(&mut self.buffer[length..]);
-            self.buffer.truncate(length + *result.as_ref().unwrap_or(&0));
-            result
+            self.read_in_place(source)
         };
-        let received = *result.as_ref().unwrap_or(&0);
-        if received == FIRST_READ_BYTES && self.small_reads.len() == FIRST_READ_BYTES {
-            self.small_reads = vec![0; READ_BYTES_MIN].into();
-        }
-        self.read_bytes = match received {
-            _ if received == self.read_bytes => (2 * self.read_bytes).min(READ_BYTES_MAX),
-            _ if received < self.read_bytes / 4 => (self.read_bytes / 2).max(READ_BYTES_MIN),
-            _ => self.read_bytes,
-        };
+        self.adapt_read_size(*result.as_ref().unwrap_or(&0));
         result
     }
 
-    /// Returns the length and the capacity of the buffer.
-    pub(super) fn buffered(&self) -> (usize, usize) {
-        (self.buffer.len(), self.buffer.capacity())
+    fn read_and_copy(&mut self, source: &mut impl Read) -> io::Result<usize> {
+        let received = source.read(&mut self.small_reads)?;
+        self.buffer.extend_from_slice(&self.small_reads[..received]);
+        Ok(received)
+    }
+
+    fn read_in_place(&mut self, source: &mut impl Read) -> io::Result<usize> {
+        let length = self.buffer.len();
+        self.buffer.resize(length + self.read_bytes, 0);
+        let result = source.read(&mut self.buffer[length..]);
+        self.buffer.truncate(length + *result.as_ref().unwrap_or(&0));
+        result
+    }
+
+    /// Doubles the size after a full read, and halves it after one that used under a quarter.
+    #[inline]
+    fn adapt_read_size(&mut self, received: usize) {
+        if received == FIRST_READ_BYTES && self.small_reads.len() == FIRST_READ_BYTES {
+            self.small_reads = vec![0; READ_BYTES_MIN].into();
+        }
+        if received == self.read_bytes {
+            self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
+        } else if received < self.read_bytes / 4 {
+            self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
+        }
     }
 
     /// Adds bytes that were received by other means.
@@ -177,56 +219,68 @@ impl RequestParser {
     /// # Errors
     /// [`ProtocolError`]; the parser is then of no further use.
     pub fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
-        loop {
-            if let Some(multibulk) = self.multibulk.take() {
-                return self.parse_multibulk(multibulk);
-            }
-            match self.buffer.first() {
-                None => return Ok(None),
-                Some(b'*') => {
-                    let Some(line) = self.take_line(ProtocolError::TooBigMultibulkCount)? else {
-                        return Ok(None);
-                    };
-                    let count = parse_integer(&self.buffer[line.start + 1..line.end])
-                        .filter(|count| *count <= ARGUMENTS_MAX)
-                        .ok_or(ProtocolError::InvalidMultibulkLength)?;
-                    if !self.authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX {
-                        return Err(ProtocolError::UnauthenticatedMultibulkLength);
-                    }
-                    // Redis ignores an empty or null array, without a reply.
-                    if count <= 0 {
-                        self.discard();
-                        continue;
-                    }
-                    self.multibulk = Some(Multibulk {
-                        remaining: count as usize,
-                        arguments: std::mem::take(&mut self.spare),
-                        ..Multibulk::default()
-                    });
+        debug_assert!(self.position <= self.scanned && self.scanned <= self.buffer.len());
+        let multibulk = match self.multibulk.take() {
+            Some(unfinished) => unfinished,
+            None => loop {
+                match self.parse_first_line()? {
+                    FirstLine::Incomplete => return Ok(None),
+                    FirstLine::Empty => {}
+                    FirstLine::Inline(words) => return Ok(Some(Request::Command(words))),
+                    FirstLine::Multibulk(begun) => break begun,
                 }
-                Some(_) => {
-                    let Some(line) = self.take_line(ProtocolError::TooBigInline)? else {
-                        return Ok(None);
-                    };
-                    if self.buffer[line.clone()].contains(&0) {
-                        // For Redis such a line never ends. Binary noise then runs no command.
-                        (self.position, self.scanned) = (0, 0);
-                        let is_too_long = self.buffer.len() > LINE_BYTES_MAX;
-                        return if is_too_long {
-                            Err(ProtocolError::TooBigInline)
-                        } else {
-                            Ok(None)
-                        };
-                    }
-                    let words =
-                        split_inline(&self.buffer[line]).ok_or(ProtocolError::UnbalancedQuotes)?;
-                    self.discard();
-                    if !words.is_empty() {
-                        return Ok(Some(Request::Command(words)));
-                    }
-                }
-            }
+            },
+        };
+        self.parse_multibulk(multibulk)
+    }
+
+    fn parse_first_line(&mut self) -> Result<FirstLine, ProtocolError> {
+        match self.buffer.first() {
+            None => Ok(FirstLine::Incomplete),
+            Some(b'*') => self.parse_multibulk_count(),
+            Some(_) => self.parse_inline(),
         }
+    }
+
+    fn parse_multibulk_count(&mut self) -> Result<FirstLine, ProtocolError> {
+        let Some(line) = self.take_line(ProtocolError::TooBigMultibulkCount)? else {
+            return Ok(FirstLine::Incomplete);
+        };
+        let count = self
+            .number_in(line)
+            .filter(|count| *count <= ARGUMENTS_MAX)
+            .ok_or(ProtocolError::InvalidMultibulkLength)?;
+        if !self.is_authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX {
+            return Err(ProtocolError::UnauthenticatedMultibulkLength);
+        }
+        if count <= 0 {
+            self.discard_parsed();
+            return Ok(FirstLine::Empty);
+        }
+        debug_assert!(self.spare_arguments.is_empty());
+        Ok(FirstLine::Multibulk(Multibulk {
+            remaining: count as usize,
+            arguments: std::mem::take(&mut self.spare_arguments),
+            ..Multibulk::default()
+        }))
+    }
+
+    fn parse_inline(&mut self) -> Result<FirstLine, ProtocolError> {
+        let Some(line) = self.take_line(ProtocolError::TooBigInline)? else {
+            return Ok(FirstLine::Incomplete);
+        };
+        let line = &self.buffer[line];
+        if line.contains(&0) {
+            // For Redis such a line never ends. Binary noise then runs no command.
+            self.move_to(0);
+            if self.buffer.len() > LINE_BYTES_MAX {
+                return Err(ProtocolError::TooBigInline);
+            }
+            return Ok(FirstLine::Incomplete);
+        }
+        let words = split_inline(line).ok_or(ProtocolError::UnbalancedQuotes)?;
+        self.discard_parsed();
+        Ok(if words.is_empty() { FirstLine::Empty } else { FirstLine::Inline(words) })
     }
 
     /// Continues an array of bulk strings as far as the buffer reaches.
@@ -234,91 +288,108 @@ impl RequestParser {
         &mut self,
         mut multibulk: Multibulk,
     ) -> Result<Option<Request>, ProtocolError> {
+        debug_assert!(multibulk.remaining > 0);
         while multibulk.remaining > 0 {
-            if self.skip > 0 {
-                let skipped = self.skip.min(self.buffer.len());
-                self.buffer.advance(skipped);
-                self.skip -= skipped;
-                if self.skip > 0 {
-                    break;
+            match multibulk.next {
+                Expected::Length => {
+                    let Some(bytes) = self.parse_bulk_length()? else { break };
+                    multibulk.next = self.begin_argument(&mut multibulk, bytes);
                 }
-                multibulk.remaining -= 1;
-                continue;
+                Expected::Argument { bytes } => {
+                    let end = self.position + bytes;
+                    if self.buffer.len() < end + LINE_END_BYTES {
+                        break;
+                    }
+                    multibulk.arguments.push(self.position..end);
+                    self.move_to(end + LINE_END_BYTES);
+                    multibulk.end_argument();
+                }
+                Expected::Skipped { bytes } => {
+                    debug_assert_eq!(self.position, 0);
+                    let skipped = bytes.min(self.buffer.len());
+                    self.buffer.advance(skipped);
+                    if skipped < bytes {
+                        multibulk.next = Expected::Skipped { bytes: bytes - skipped };
+                        break;
+                    }
+                    multibulk.end_argument();
+                }
             }
-            let Some(bulk_bytes) = multibulk.bulk_bytes else {
-                if self.buffer.get(self.position).is_some_and(|byte| *byte != b'$') {
-                    return Err(ProtocolError::ExpectedBulk(char::from(
-                        self.buffer[self.position],
-                    )));
-                }
-                let Some(line) = self.take_line(ProtocolError::TooBigBulkCount)? else { break };
-                let bulk_bytes = parse_integer(&self.buffer[line.start + 1..line.end])
-                    .filter(|bytes| (0..=BULK_BYTES_MAX).contains(bytes))
-                    .ok_or(ProtocolError::InvalidBulkLength)?;
-                if !self.authenticated && bulk_bytes > UNAUTHENTICATED_BULK_BYTES_MAX {
-                    return Err(ProtocolError::UnauthenticatedBulkLength);
-                }
-                self.begin_argument(&mut multibulk, bulk_bytes as usize);
-                continue;
-            };
-            let end = self.position + bulk_bytes;
-            // Redis skips the two bytes of the line end without reading them.
-            if self.buffer.len() < end + 2 {
-                break;
-            }
-            multibulk.arguments.push(self.position..end);
-            multibulk.bulk_bytes = None;
-            multibulk.remaining -= 1;
-            self.position = end + 2;
-            self.scanned = self.position;
         }
         if multibulk.remaining > 0 {
             self.multibulk = Some(multibulk);
             return Ok(None);
         }
-        let whole = self.buffer.split_to(self.position).freeze();
-        self.position = 0;
-        self.scanned = 0;
-        let request = match multibulk.refusal {
-            Some(refusal) => Request::Refused(refusal),
-            None => Request::Command(
-                multibulk.arguments.drain(..).map(|range| whole.slice(range)).collect(),
-            ),
-        };
-        if multibulk.arguments.capacity() <= ARGUMENTS_KEPT {
-            self.spare = multibulk.arguments;
-        }
-        Ok(Some(request))
+        Ok(Some(self.finish_multibulk(multibulk)))
     }
 
-    /// Records the length of the next argument, or refuses the request if that exceeds a limit.
-    fn begin_argument(&mut self, multibulk: &mut Multibulk, bulk_bytes: usize) {
-        let argument = multibulk.announced;
-        multibulk.announced += 1;
-        multibulk.request_bytes += bulk_bytes as u64 + ARGUMENT_OVERHEAD_BYTES;
+    /// Returns the length of the next argument; `None` if its line is incomplete.
+    fn parse_bulk_length(&mut self) -> Result<Option<usize>, ProtocolError> {
+        if let Some(&marker) = self.buffer.get(self.position)
+            && marker != b'$'
+        {
+            return Err(ProtocolError::ExpectedBulk(char::from(marker)));
+        }
+        let Some(line) = self.take_line(ProtocolError::TooBigBulkCount)? else { return Ok(None) };
+        let bytes = self
+            .number_in(line)
+            .filter(|bytes| (0..=BULK_BYTES_MAX).contains(bytes))
+            .ok_or(ProtocolError::InvalidBulkLength)?;
+        if !self.is_authenticated && bytes > UNAUTHENTICATED_BULK_BYTES_MAX {
+            return Err(ProtocolError::UnauthenticatedBulkLength);
+        }
+        Ok(Some(bytes as usize))
+    }
+
+    /// Decides whether the next argument is kept, or the request is refused for its size.
+    fn begin_argument(&mut self, multibulk: &mut Multibulk, bytes: usize) -> Expected {
+        multibulk.request_bytes += bytes as u64 + ARGUMENT_OVERHEAD_BYTES;
         if multibulk.refusal.is_none() {
-            let argument_too_long = bulk_bytes as u64 > self.limits.argument_bytes_max();
-            if !argument_too_long && multibulk.request_bytes <= self.limits.request_bytes_max {
-                multibulk.bulk_bytes = Some(bulk_bytes);
-                return;
+            let is_too_long = bytes as u64 > self.limits.argument_bytes_max();
+            if !is_too_long && multibulk.request_bytes <= self.limits.request_bytes_max {
+                return Expected::Argument { bytes };
             }
-            let name = multibulk.arguments.first().cloned().unwrap_or_default();
+            let arguments = std::mem::take(&mut multibulk.arguments);
+            let name_range = arguments.first().cloned().unwrap_or_default();
             multibulk.refusal = Some(Refusal {
-                name: Bytes::copy_from_slice(&self.buffer[name]),
-                argument: argument_too_long.then_some(argument),
-                bytes: if argument_too_long { bulk_bytes as u64 } else { multibulk.request_bytes },
+                name: Bytes::copy_from_slice(&self.buffer[name_range]),
+                argument: is_too_long.then_some(arguments.len()),
+                bytes: if is_too_long { bytes as u64 } else { multibulk.request_bytes },
             });
-            multibulk.arguments = Vec::new();
         }
-        self.discard();
-        self.skip = bulk_bytes + 2;
+        self.discard_parsed();
+        Expected::Skipped { bytes: bytes + LINE_END_BYTES }
     }
 
-    /// Drops the consumed bytes, which invalidates all positions in the buffer.
-    fn discard(&mut self) {
-        self.buffer.advance(self.position.min(self.buffer.len()));
-        self.position = 0;
-        self.scanned = 0;
+    /// Takes a complete array off the buffer.
+    fn finish_multibulk(&mut self, multibulk: Multibulk) -> Request {
+        let Multibulk { mut arguments, refusal, .. } = multibulk;
+        let whole = self.buffer.split_to(self.position).freeze();
+        self.move_to(0);
+        let request = match refusal {
+            Some(refusal) => Request::Refused(refusal),
+            None => Request::Command(arguments.drain(..).map(|range| whole.slice(range)).collect()),
+        };
+        if arguments.capacity() <= ARGUMENTS_KEPT {
+            self.spare_arguments = arguments;
+        }
+        request
+    }
+
+    fn move_to(&mut self, position: usize) {
+        self.position = position;
+        self.scanned = position;
+    }
+
+    /// Drops the parsed bytes, which invalidates all ranges of the buffer.
+    fn discard_parsed(&mut self) {
+        self.buffer.advance(self.position);
+        self.move_to(0);
+    }
+
+    /// Returns the number that follows the first byte of a line, which is its type.
+    fn number_in(&self, line: Range<usize>) -> Option<i64> {
+        parse_integer(&self.buffer[line.start + 1..line.end])
     }
 
     /// Consumes a line, and returns its range without the line end; `None` if it is incomplete.
@@ -327,229 +398,27 @@ impl RequestParser {
         too_long: ProtocolError,
     ) -> Result<Option<Range<usize>>, ProtocolError> {
         let start = self.position;
-        let from = self.scanned.max(start);
-        match self.buffer[from..].iter().position(|byte| *byte == b'\n').map(|offset| from + offset)
-        {
-            Some(newline) if newline - start <= LINE_BYTES_MAX => {
-                self.position = newline + 1;
-                self.scanned = self.position;
-                let end = newline - usize::from(self.buffer[start..newline].ends_with(b"\r"));
-                Ok(Some(start..end))
-            }
-            None if self.buffer.len() - start <= LINE_BYTES_MAX => {
-                self.scanned = self.buffer.len();
-                Ok(None)
-            }
-            _ => Err(too_long),
+        let Some(offset) = self.buffer[self.scanned..].iter().position(|byte| *byte == b'\n')
+        else {
+            self.scanned = self.buffer.len();
+            return if self.scanned - start <= LINE_BYTES_MAX { Ok(None) } else { Err(too_long) };
+        };
+        let newline = self.scanned + offset;
+        if newline - start > LINE_BYTES_MAX {
+            return Err(too_long);
         }
+        self.move_to(newline + 1);
+        let end = if self.buffer[start..newline].ends_with(b"\r") { newline - 1 } else { newline };
+        Ok(Some(start..end))
+    }
+}
+
+impl Multibulk {
+    fn end_argument(&mut self) {
+        self.remaining -= 1;
+        self.next = Expected::Length;
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const SMALL: Limits = Limits { key_bytes_max: 8, value_bytes_max: 16, request_bytes_max: 400 };
-
-    /// Feeds `pieces` one after another and collects all requests and the error, if any.
-    fn parse_pieces<'a>(
-        limits: Limits,
-        pieces: impl IntoIterator<Item = &'a [u8]>,
-    ) -> (Vec<Request>, Option<ProtocolError>) {
-        let mut parser = RequestParser::new(limits);
-        let mut requests = Vec::new();
-        for piece in pieces {
-            parser.feed(piece);
-            loop {
-                match parser.next_request() {
-                    Ok(Some(request)) => requests.push(request),
-                    Ok(None) => break,
-                    Err(error) => return (requests, Some(error)),
-                }
-            }
-        }
-        (requests, None)
-    }
-
-    fn command(words: &[&str]) -> Request {
-        Request::Command(words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect())
-    }
-
-    fn check(input: &[u8], expected: &[Request]) {
-        assert_eq!(parse_pieces(SMALL, [input]), (expected.to_vec(), None), "in one piece");
-        assert_eq!(parse_pieces(SMALL, input.chunks(1)), (expected.to_vec(), None), "byte by byte");
-    }
-
-    fn check_error(input: &[u8], expected: &str) {
-        for (requests, error) in
-            [parse_pieces(SMALL, [input]), parse_pieces(SMALL, input.chunks(1))]
-        {
-            assert_eq!(requests, [], "{input:?}");
-            assert_eq!(error.map(|error| error.to_string()).as_deref(), Some(expected));
-        }
-    }
-
-    #[test]
-    fn arrays_of_bulk_strings() {
-        check(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n", &[command(&["GET", "a"])]);
-        check(b"*1\r\n$0\r\n\r\n", &[command(&[""])]);
-        check(b"*1\r\n$4\r\n\r\n\r\n\r\n", &[command(&["\r\n\r\n"])]);
-        check(b"*0\r\n*-1\r\n*1\r\n$4\r\nPING\r\n", &[command(&["PING"])]);
-        check(
-            b"*1\r\n$4\r\nPING\r\n*1\r\n$4\r\nQUIT\r\nECHO x\r\n",
-            &[command(&["PING"]), command(&["QUIT"]), command(&["ECHO", "x"])],
-        );
-        check(b"*2\r\n$3\r\nGET\r\n$1\r\n", &[]);
-    }
-
-    #[test]
-    fn inline_commands_and_their_quotes() {
-        check(b"PING\r\n", &[command(&["PING"])]);
-        check(b"  set\ta   b \n", &[command(&["set", "a", "b"])]);
-        check(b"\r\n   \r\nPING\n", &[command(&["PING"])]);
-        check(br#"set "a b" 'c "d"'"#, &[]);
-        check(b"set \"a b\" 'c \"d\"'\n", &[command(&["set", "a b", "c \"d\""])]);
-        check(
-            b"echo \"\\x41\\n\\\"\\q\\x4\" '\\'\\n'\n",
-            &[command(&["echo", "A\n\"qx4", "'\\n"])],
-        );
-        check(b"echo \"\"\n", &[command(&["echo", ""])]);
-        for line in ["echo \"a\n", "echo 'a\n", "echo \"a\"b\n", "echo 'a'b\n", "echo \"a\\\n"] {
-            check_error(line.as_bytes(), "Protocol error: unbalanced quotes in request");
-        }
-    }
-
-    #[test]
-    fn protocol_errors_have_the_texts_of_redis() {
-        for length in
-            ["-1", "536870913", "10737418240", "99999999999999999999", "1x", "", "+1", "01", " 1"]
-        {
-            let input = format!("*1\r\n${length}\r\n");
-            check_error(input.as_bytes(), "Protocol error: invalid bulk length");
-        }
-        for count in ["2147483648", "9223372036854775808", "x", "", "+1"] {
-            check_error(
-                format!("*{count}\r\n").as_bytes(),
-                "Protocol error: invalid multibulk length",
-            );
-        }
-        check_error(b"*1\r\n:3\r\n", "Protocol error: expected '$', got ':'");
-        check_error(&[b'a'; LINE_BYTES_MAX + 1], "Protocol error: too big inline request");
-        check_error(&[b'*'; LINE_BYTES_MAX + 1], "Protocol error: too big mbulk count string");
-        let count = [b"*1\r\n$".as_slice(), &[b'1'; LINE_BYTES_MAX]].concat();
-        check_error(&count, "Protocol error: too big bulk count string");
-    }
-
-    #[test]
-    fn an_unauthenticated_client_gets_little_through() {
-        let error = |input: &[u8]| {
-            let mut parser = RequestParser::new(Limits::DEFAULT);
-            parser.set_authenticated(false);
-            parser.feed(input);
-            parser.next_request().unwrap_err()
-        };
-        assert_eq!(error(b"*11\r\n"), ProtocolError::UnauthenticatedMultibulkLength);
-        assert_eq!(error(b"*2\r\n$16385\r\n"), ProtocolError::UnauthenticatedBulkLength);
-    }
-
-    #[test]
-    fn a_request_over_a_limit_is_skipped_and_the_next_one_parsed() {
-        let refused = |name: &'static str, argument, bytes| {
-            Request::Refused(Refusal { name: Bytes::from(name), argument, bytes })
-        };
-        check(
-            b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$17\r\n01234567890123456\r\nPING\r\n",
-            &[refused("SET", Some(2), 17), command(&["PING"])],
-        );
-        check(
-            b"*3\r\n$17\r\n01234567890123456\r\n$1\r\na\r\n$1\r\nb\r\nPING\r\n",
-            &[refused("", Some(0), 17), command(&["PING"])],
-        );
-        let many = format!("*7\r\n{}PING\r\n", "$2\r\nab\r\n".repeat(7));
-        check(many.as_bytes(), &[refused("ab", None, 7 * 66), command(&["PING"])]);
-    }
-
-    #[test]
-    fn a_huge_announced_length_allocates_nothing() {
-        let mut parser = RequestParser::new(Limits { value_bytes_max: 1 << 29, ..Limits::DEFAULT });
-        parser.feed(b"*1048576\r\n$536870912\r\nabc");
-        assert_eq!(parser.next_request(), Ok(None));
-        assert!(parser.buffer.capacity() < 1024, "{}", parser.buffer.capacity());
-    }
-
-    #[test]
-    fn reading_adapts_to_the_input_and_gives_memory_back() {
-        let input = [b"*1\r\n$3000000\r\n".as_slice(), &vec![b'x'; 3_000_000], b"\r\n"].concat();
-        let mut source = &input[..];
-        let mut parser = RequestParser::new(Limits::DEFAULT);
-        let mut reads = 0;
-        let request = loop {
-            reads += 1;
-            assert_ne!(parser.read_from(&mut source).unwrap(), 0);
-            if let Some(request) = parser.next_request().unwrap() {
-                break request;
-            }
-        };
-        assert!(matches!(request, Request::Command(words) if words[0].len() == 3_000_000));
-        assert!(reads < 30, "{reads}");
-        assert_eq!(parser.read_from(&mut source).unwrap(), 0);
-        assert!(parser.buffer.capacity() <= 2 * READ_BYTES_MAX, "{}", parser.buffer.capacity());
-    }
-
-    #[test]
-    fn integers_are_canonical() {
-        for (text, number) in [
-            ("0", 0),
-            ("-1", -1),
-            ("10", 10),
-            ("9223372036854775807", i64::MAX),
-            ("-9223372036854775808", i64::MIN),
-        ] {
-            assert_eq!(parse_integer(text.as_bytes()), Some(number));
-        }
-        for text in
-            ["", "-", "-0", "00", "01", "+1", " 1", "1 ", "1.0", "a", "9223372036854775808", "0x1"]
-        {
-            assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
-        }
-    }
-
-    /// Generates almost valid requests.
-    fn nearly_requests() -> impl Strategy<Value = Vec<u8>> {
-        let word = prop_oneof![
-            prop::sample::select(vec![
-                "*1\r\n", "*2\r\n", "*-1\r\n", "$3\r\n", "$0\r\n", "$20\r\n", "\r\n", "\n", "\"",
-                "'", "\\x4"
-            ])
-            .prop_map(|word| word.as_bytes().to_vec()),
-            prop::collection::vec(any::<u8>(), 0..24),
-            prop::collection::vec("[a-z]{0,20}", 1..5).prop_map(|words| {
-                let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-                words.iter().for_each(|word| {
-                    bytes.extend(format!("${}\r\n{word}\r\n", word.len()).bytes())
-                });
-                bytes
-            }),
-        ];
-        prop::collection::vec(word, 0..12).prop_map(|words| words.concat())
-    }
-
-    proptest! {
-        #[test]
-        fn any_split_gives_the_same_requests(
-            input in nearly_requests(),
-            cuts in prop::collection::vec(0.0..1.0, 0..6),
-        ) {
-            let whole = parse_pieces(SMALL, [&input[..]]);
-            let mut cuts: Vec<usize> =
-                cuts.iter().map(|cut: &f64| (cut * input.len() as f64) as usize).collect();
-            cuts.extend([0, input.len()]);
-            cuts.sort_unstable();
-            let pieces = cuts.windows(2).map(|cut| &input[cut[0]..cut[1]]);
-            prop_assert_eq!(&parse_pieces(SMALL, pieces), &whole);
-            prop_assert_eq!(&parse_pieces(SMALL, input.chunks(1)), &whole);
-        }
-    }
-}
+mod tests;

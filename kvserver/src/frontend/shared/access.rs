@@ -1,339 +1,310 @@
-//! This node's copy of the users, and the checks of a connection against it.
+//! This node's copy of the users, the logins against it, and what it has refused.
 //!
 //! The copy comes from the applier, and from the node that took a change. It is outdated after a
 //! start or a partition, so a request for the store first confirms it with the leader: once after
 //! each time without a leader, and each second in a cluster that has users. A login without such a
-//! confirmation is checked again when newer users arrive.
+//! confirmation is checked again when newer users arrive. `connection/auth.rs` does the checks.
 
 use std::collections::BTreeMap;
-use std::net::Shutdown;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{Call, flag};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use squall_kvserver_core::command::acl::Denial;
+use squall_kvserver_core::command::prelude::text;
+use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::users::{
     DEFAULT_USER, Limit, PasswordHash, User, Users, hash_password,
 };
+use squall_resp::Frame;
 
-use super::clients::Client;
-use super::local::acl::DenialLog;
+use super::denials::{DenialContext, DenialLog, Denied};
 use super::meter::Meter;
-use super::{Connection, Hub};
+use super::subscribers::Subscribers;
 use crate::config::Password;
-use crate::lock;
+use crate::frontend::clients::{Client, Clients, Login};
+use crate::sync::StdMutex;
 
-const CONFIRMATION_MS: u64 = 1000;
-pub(super) const NO_AUTH: Frame = Frame::error("NOAUTH Authentication required.");
-pub(super) const WRONG_PASSWORD: Frame =
+pub(crate) const NO_AUTH: Frame = Frame::error("NOAUTH Authentication required.");
+pub(crate) const WRONG_PASSWORD: Frame =
     Frame::error("WRONGPASS invalid username-password pair or user is disabled.");
 
-pub(super) struct Access {
-    /// Logins and changes of users hold this lock, so neither misses the other.
-    users: Mutex<Users>,
+/// How long a confirmation holds in a cluster that has users.
+const CONFIRMATION_MS: u64 = 1000;
+/// The two ends of the range of [`Access::confirmed_until_ms`].
+const NEVER_CONFIRMED: u64 = 0;
+const CONFIRMED_FOR_EVER: u64 = u64::MAX;
+/// The reasons in `ACL LOG`.
+const DENIAL_REASONS: [&str; 4] = ["auth", "command", "key", "channel"];
+
+pub(crate) struct Access {
+    /// Logins and changes of users hold this lock, so neither misses the other. A change holds it
+    /// across yields. It is taken before `meters`.
+    users: StdMutex<Users>,
+    /// The version of `users`, so that a request needs no lock. Changes only under that lock.
     version: AtomicU64,
-    /// In milliseconds since `started`.
+    /// In milliseconds since `started`. It is a plain deadline, so that atomic minima and maxima
+    /// can update it.
     confirmed_until_ms: AtomicU64,
     started: Instant,
     /// Of the configuration file.
     pub password: Option<PasswordHash>,
-    /// Each authenticated connection holds one further reference.
+    /// By user. Each authenticated connection holds one further reference; see [`connections`].
     meters: Mutex<BTreeMap<Bytes, Arc<Meter>>>,
     pub denials: Mutex<DenialLog>,
 }
 
-/// How a client has authenticated.
-#[derive(Clone, Debug)]
-pub(super) struct Login {
-    pub user: Bytes,
-    password: Option<PasswordHash>,
-    at: Instant,
+/// The user of one connection, so that its requests need no lock.
+pub(crate) struct Identity {
+    /// As of `users_version`. Without a login it has no meaning.
+    pub user: Arc<User>,
+    pub users_version: u64,
+    /// The meter of `user`; `None` without a login.
+    pub meter: Option<Arc<Meter>>,
 }
 
-/// The figures of one user on this node.
+/// The statistics of one user on this node.
 pub(crate) struct UserUsage {
     pub name: Bytes,
     pub connections: usize,
+    /// By the name of a limit, or the reason in `ACL LOG`. Has all of them.
     pub refusals: BTreeMap<&'static str, u64>,
-}
-
-fn with_inherited(mut users: Users, password: Option<&PasswordHash>) -> Users {
-    let default = users.resolve(DEFAULT_USER);
-    if let Some(password) = password.filter(|_| default.inherits_password) {
-        users.insert(default.inheriting(password));
-    }
-    users
 }
 
 impl Access {
     pub fn new(password: Option<&Password>) -> Self {
         let password = password.map(|password| hash_password(password.expose()));
-        let users = Mutex::new(with_inherited(Users::default(), password.as_ref()));
-        let (version, confirmed_until_ms, meters, denials) = Default::default();
-        let started = Instant::now();
-        Self { users, version, confirmed_until_ms, started, password, meters, denials }
+        Self {
+            users: StdMutex::new(with_inherited_password(Users::default(), password.as_ref())),
+            version: AtomicU64::new(0),
+            confirmed_until_ms: AtomicU64::new(NEVER_CONFIRMED),
+            started: Instant::now(),
+            password,
+            meters: Mutex::default(),
+            denials: Mutex::default(),
+        }
     }
 
     pub fn users(&self) -> Users {
-        lock(&self.users).clone()
+        self.users.lock().clone()
+    }
+
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version.load(Acquire)
     }
 
     pub fn default_user(&self) -> Arc<User> {
-        lock(&self.users).resolve(DEFAULT_USER)
+        self.users.lock().resolve(DEFAULT_USER)
     }
 
     fn to_ms(&self, time: Instant) -> u64 {
         time.saturating_duration_since(self.started).as_millis() as u64
     }
 
+    /// Whether a leader's confirmation of the users holds at `time`.
     #[inline]
     pub fn is_confirmed(&self, time: Instant) -> bool {
         let until_ms = self.confirmed_until_ms.load(Acquire);
-        until_ms == u64::MAX || self.to_ms(time) < until_ms
+        until_ms == CONFIRMED_FOR_EVER || self.to_ms(time) < until_ms
     }
 
     /// Whether no leader has confirmed the users since the start.
     #[inline]
-    fn is_loading(&self) -> bool {
-        self.confirmed_until_ms.load(Acquire) == 0
+    pub fn is_loading(&self) -> bool {
+        self.confirmed_until_ms.load(Acquire) == NEVER_CONFIRMED
+    }
+
+    /// Records that the users are no older than the leader's were at `requested_at`.
+    pub fn confirm(&self, requested_at: Instant) {
+        // Under the lock, so that this cannot undo the expiry by a newer version.
+        let users = self.users.lock();
+        let until_ms = if users.version == 0 {
+            CONFIRMED_FOR_EVER
+        } else {
+            self.to_ms(requested_at) + CONFIRMATION_MS
+        };
+        self.confirmed_until_ms.fetch_max(until_ms, Release);
+    }
+
+    /// Makes the next request confirm the users: this node may be missing changes.
+    pub fn expire_confirmation(&self) {
+        // Rounded up, so that it never becomes `NEVER_CONFIRMED`.
+        let now_ms = self.to_ms(Instant::now()) + 1;
+        self.confirmed_until_ms.fetch_min(now_ms, Release);
+    }
+
+    /// Whether `user` may have lost its access by `time`, in a change that this node lacks.
+    pub fn may_be_revoked(&self, user: &[u8], time: Instant) -> bool {
+        !self.is_confirmed(time) && is_revocable(&self.users(), user)
+    }
+
+    /// Authenticates `client` and updates its `identity`, or leaves both as they were.
+    pub fn log_in(
+        &self,
+        client: &Client,
+        identity: &mut Identity,
+        name: &[u8],
+        password: Option<PasswordHash>,
+    ) -> Result<(), Frame> {
+        let users = self.users.lock();
+        let Some(user) = users.get(name).filter(|user| user.accepts(password.as_ref())) else {
+            return Err(if password.is_some() { WRONG_PASSWORD } else { NO_AUTH });
+        };
+        let mut meters = self.meters.lock();
+        let meter = meters.entry(user.name.clone()).or_default();
+        let connections_max = user.limit(Limit::Connections);
+        let is_full = connections_max.is_some_and(|max| connections(meter) as u64 >= max);
+        let is_counted = identity.meter.as_ref().is_some_and(|own| Arc::ptr_eq(own, meter));
+        if is_full && !is_counted {
+            return Err(meter.refuse(user, Limit::Connections));
+        }
+        let login = Login { user: user.name.clone(), password, at: Instant::now() };
+        client.state().login = Some(login);
+        *identity = Identity {
+            user: Arc::clone(user),
+            users_version: users.version,
+            meter: Some(Arc::clone(meter)),
+        };
+        Ok(())
+    }
+
+    /// Replaces the users if these are newer, and ends the logins and subscriptions that they
+    /// forbid.
+    #[cold]
+    pub(super) fn install(
+        &self,
+        offered: &Users,
+        clients: &Clients,
+        subscribers: &StdMutex<Subscribers>,
+    ) {
+        let new = with_inherited_password(offered.clone(), self.password.as_ref());
+        let mut users = self.users.lock();
+        if new.version <= users.version {
+            return;
+        }
+        let mut expelled = subscribers.lock().forbidden_by(&new);
+        for client in paced(clients.all()) {
+            let mut state = client.state();
+            let Some(login) = state.login.take_if(|login| !self.survives(login, &users, &new))
+            else {
+                continue;
+            };
+            // A client that has named a user must not continue as the default user.
+            let has_named_user = login.password.is_some();
+            if has_named_user || state.is_listening() || state.redirect.is_some() {
+                expelled.push(Arc::clone(&client));
+            }
+        }
+        for client in &expelled {
+            clients.expel(client);
+        }
+        self.meters.lock().retain(|name, _| new.get(name).is_some());
+        self.expire_confirmation();
+        self.version.store(new.version, Release);
+        *users = new;
+    }
+
+    /// Whether a login stays valid when the users change from `old` to `new`.
+    fn survives(&self, login: &Login, old: &Users, new: &Users) -> bool {
+        let Some(user) = new.get(&login.user) else { return false };
+        let was_recreated = user.created != old.resolve(&login.user).created;
+        // As in Redis, a new password does not end a login that was valid.
+        !was_recreated && (self.is_confirmed(login.at) || user.accepts(login.password.as_ref()))
+    }
+
+    pub(super) fn expel_unconfirmed_listeners(&self, clients: &Clients) {
+        let users = self.users();
+        for client in paced(clients.all()) {
+            let state = client.state();
+            let must_leave = state.is_listening() && is_revocable(&users, state.user());
+            drop(state);
+            if must_leave {
+                log::warn!(
+                    "{} is disconnected: it receives messages, and no leader confirms its user",
+                    client.identity()
+                );
+                clients.expel(&client);
+            }
+        }
+    }
+
+    /// Counts a call that the user's rules deny, and adds it to `ACL LOG`.
+    #[cold]
+    pub fn log_denial(
+        &self,
+        client: &Client,
+        user: &[u8],
+        denial: &Denial,
+        context: DenialContext,
+    ) {
+        let reason = denial.reason();
+        let object = denial.object().to_owned();
+        self.log(client, user, Denied { reason, context, object, username: text(user).into() });
+    }
+
+    /// Counts a wrong name or password, and adds it to `ACL LOG`.
+    pub fn log_failed_login(&self, client: &Client, user: &[u8]) {
+        let denied = Denied {
+            reason: "auth",
+            context: DenialContext::TopLevel,
+            object: "AUTH".to_owned(),
+            username: text(user).into(),
+        };
+        self.log(client, user, denied);
+    }
+
+    fn log(&self, client: &Client, user: &[u8], denied: Denied) {
+        self.count_refusal(user, denied.reason);
+        let client_info = client.describe();
+        self.denials.lock().add(denied, client_info);
     }
 
     /// Counts only for known users: a client chooses the name in `AUTH`.
     pub fn count_refusal(&self, name: &[u8], reason: &'static str) {
         if let Some(user) = self.users().get(name) {
-            lock(&self.meters).entry(user.name.clone()).or_default().count_refusal(reason);
-        }
-    }
-}
-
-impl Hub {
-    /// Replaces this node's users if these are newer.
-    #[inline]
-    pub fn offer_users(&self, users: &Users) {
-        if users.version > self.access.version.load(Acquire) {
-            self.install_users(with_inherited(users.clone(), self.access.password.as_ref()));
+            self.meters.lock().entry(user.name.clone()).or_default().count_refusal(reason);
         }
     }
 
-    /// Makes the next request confirm the users: this node may be missing changes.
-    pub fn doubt_users(&self) {
-        self.access.confirmed_until_ms.fetch_min(self.access.to_ms(Instant::now()) + 1, Release);
-    }
-
-    /// Ends the logins and the subscriptions that the new users forbid.
-    #[cold]
-    fn install_users(&self, new: Users) {
-        let (access, mut users) = (&self.access, lock(&self.access.users));
-        if new.version <= users.version {
-            return;
-        }
-        let mut expelled = lock(&self.subscribers).forbidden(&new);
-        for client in paced(self.clients.all()) {
-            let mut state = client.state();
-            let Some(Login { user, password, at }) = &state.login else { continue };
-            let user = new.get(user).filter(|new| new.created == users.resolve(user).created);
-            if user.is_none_or(|user| !access.is_confirmed(*at) && !user.accepts(password.as_ref()))
-            {
-                // A client that has named a user must not continue as the default user.
-                let has_named = password.is_some();
-                state.login = None;
-                let receives = state.is_monitor || state.redirect.is_some();
-                if has_named || receives || state.subscriptions != [0; 3] {
-                    expelled.push(client.clone());
-                }
-            }
-        }
-        expelled.iter().for_each(|client| self.expel(client));
-        lock(&access.meters).retain(|name, _| new.get(name).is_some());
-        self.doubt_users();
-        access.version.store(new.version, Release);
-        *users = new;
-    }
-
-    pub(super) fn expel(&self, client: &Client) {
-        // A client that deletes its own user still receives the reply.
-        self.clients.leave(client);
-        client.shut_down(Shutdown::Read);
-    }
-
+    /// Returns the statistics of all users.
     pub fn usage(&self) -> Vec<UserUsage> {
-        let (users, mut meters) = (self.access.users(), lock(&self.access.meters));
-        let usage = |user: &Arc<User>| {
-            let (name, meter) = (user.name.clone(), meters.entry(user.name.clone()).or_default());
-            let reasons = ["auth", "command", "key", "channel"].into_iter().chain(Limit::NAMES);
-            let counted = lock(&meter.refusals).clone();
-            let refusals = reasons.map(|reason| (reason, 0)).chain(counted).collect();
-            UserUsage { name, connections: Arc::strong_count(meter) - 1, refusals }
-        };
-        users.iter().map(usage).collect()
+        let users = self.users();
+        let mut meters = self.meters.lock();
+        let mut usages = Vec::new();
+        for user in users.iter() {
+            let meter = meters.entry(user.name.clone()).or_default();
+            let mut refusals = meter.refusals();
+            for reason in DENIAL_REASONS.into_iter().chain(Limit::NAMES) {
+                refusals.entry(reason).or_default();
+            }
+            let name = user.name.clone();
+            usages.push(UserUsage { name, connections: connections(meter), refusals });
+        }
+        usages
     }
 }
 
-impl Connection<'_> {
-    pub(super) fn is_authenticated(&self) -> bool {
-        self.meter.is_some()
-    }
+/// Counts the connections of a user. `meter` is the reference in [`Access::meters`].
+fn connections(meter: &Arc<Meter>) -> usize {
+    Arc::strong_count(meter) - 1
+}
 
-    /// Authenticates the client, or leaves it as it was.
-    pub(super) fn log_in(&mut self, name: &[u8], password: Option<PasswordHash>) -> Parsed<()> {
-        let access = &self.front.hub.access;
-        let (users, mut meters) = (lock(&access.users), lock(&access.meters));
-        let user = users.get(name).filter(|user| user.accepts(password.as_ref()));
-        let user = user.ok_or(if password.is_some() { WRONG_PASSWORD } else { NO_AUTH })?;
-        let meter = meters.entry(user.name.clone()).or_default();
-        let is_full = (1..Arc::strong_count(meter) as u64)
-            .contains(&user.limit(Limit::Connections).unwrap_or(0));
-        let is_counted = self.meter.as_ref().is_some_and(|own| Arc::ptr_eq(own, meter));
-        ensure!(is_counted || !is_full, meter.refuse(user, Limit::Connections));
-        (self.user, self.users_version) = (user.clone(), users.version);
-        self.meter = Some(meter.clone());
-        let login = Login { user: user.name.clone(), password, at: Instant::now() };
-        self.client.state().login = Some(login);
-        self.parser.set_authenticated(true);
-        self.anonymous_reply_bytes = 0;
-        Ok(())
+/// Gives the default user the password of the configuration file, unless it has its own.
+fn with_inherited_password(mut users: Users, password: Option<&PasswordHash>) -> Users {
+    let default = users.resolve(DEFAULT_USER);
+    if let Some(password) = password
+        && default.inherits_password
+    {
+        users.insert(default.inheriting(password));
     }
+    users
+}
 
-    /// Becomes the default user if that needs no password.
-    pub(super) fn log_out(&mut self) {
-        (self.meter, self.client.state().login) = (None, None);
-        self.parser.set_authenticated(false);
-        _ = self.log_in(DEFAULT_USER, None);
-    }
-
-    /// Follows a change of the users, and returns whether it affects this client.
-    #[inline]
-    pub(super) fn update_user(&mut self) -> bool {
-        self.users_version != self.front.hub.access.version.load(Acquire) && self.reload_user()
-    }
-
-    /// Whether a change of the users that this connection has not followed yet ends its login.
-    #[inline]
-    pub(super) fn has_lost_login(&self) -> bool {
-        self.users_version != self.front.hub.access.version.load(Acquire)
-            && self.client.state().login.is_none()
-    }
-
-    #[cold]
-    fn reload_user(&mut self) -> bool {
-        let users = self.front.hub.access.users();
-        let new = users.resolve(&self.user.name);
-        let old = std::mem::replace(&mut self.user, new);
-        self.users_version = users.version;
-        self.is_closing |= lock(&self.client.mailbox.mail).is_closed;
-        if self.client.state().login.is_none() {
-            self.meter = None;
-            self.parser.set_authenticated(false);
-        }
-        old != self.user || self.meter.is_none()
-    }
-
-    /// Fetches the leader's users, and returns their encoding if they are newer than `known`.
-    pub(super) fn fetch_users(&mut self, known: u64) -> Parsed<Option<Bytes>> {
-        let (hub, started) = (&self.front.hub, Instant::now());
-        let newer =
-            self.while_connected(|cluster, _, is_wanted| cluster.users_after(known, is_wanted))?;
-        if let Some(encoded) = &newer {
-            hub.offer_users(
-                &squall_kvserver_core::command::acl::decode_users(encoded)
-                    .ok_or(Frame::error("ERR unreadable users"))?,
-            );
-        }
-        let (access, users) = (&hub.access, lock(&hub.access.users));
-        let until_ms = access.to_ms(started) + CONFIRMATION_MS;
-        let until_ms = if users.version == 0 { u64::MAX } else { until_ms };
-        access.confirmed_until_ms.fetch_max(until_ms, Release);
-        Ok(newer)
-    }
-
-    /// Fetches the leader's users if there is a leader. A node must stay diagnosable without one.
-    pub(super) fn try_fetch_users(&mut self) {
-        if self.front.cluster.has_leader() {
-            _ = self.fetch_users(self.front.hub.access.version.load(Acquire));
-        }
-    }
-
-    /// Checks a command that has just arrived.
-    #[inline]
-    pub(super) fn authorize(&mut self, call: &Call) -> Parsed<()> {
-        if call.spec.has(flag::ADMIN | flag::PUBSUB)
-            && !self.front.hub.access.is_confirmed(self.session.received)
-        {
-            self.try_fetch_users();
-        }
-        if self.front.hub.access.is_loading()
-            && self.is_authenticated()
-            && self.user.permit(call).is_err()
-        {
-            self.load_users()?;
-        }
-        if self.users_version != self.front.hub.access.version.load(Acquire) {
-            // The collected calls were checked against the former users.
-            self.run_batch();
-            self.update_user();
-        }
-        if call.spec.has(flag::NO_AUTH) {
-            return Ok(());
-        }
-        if !self.is_authenticated() {
-            ensure!(!self.is_closing, NO_AUTH);
-            self.log_in(DEFAULT_USER, None)?;
-        }
-        self.permit(call, if self.transaction.is_queueing() { "multi" } else { "toplevel" })?;
-        // Without its MULTI or DISCARD, a pipeline would mean something else.
-        if (self.user.limit(Limit::Requests).is_some() || self.user.limit(Limit::Bytes).is_some())
-            && !matches!(
-                call.spec.name,
-                "multi" | "exec" | "discard" | "watch" | "unwatch" | "select" | "client|caching"
-            )
-            && let Some(meter) = &self.meter
-        {
-            let bytes = call.all().flat_map(|call| &call.args).map(Bytes::len).sum();
-            let taken = meter.take(&self.user, [call.inner.len().max(1), bytes]);
-            self.is_throttled |= taken.is_err();
-            return taken;
-        }
-        Ok(())
-    }
-
-    #[inline]
-    pub(super) fn permit(&self, call: &Call, context: &'static str) -> Parsed<()> {
-        self.user.permit(call).map_err(|denial| {
-            self.front.hub.log_denial(
-                &self.client,
-                &self.user.name,
-                (denial.reason(), denial.object()),
-                context,
-            );
-            denial.reply()
-        })
-    }
-
-    /// Confirms the users before calls go to the store.
-    #[inline]
-    pub(super) fn confirm_access(&mut self, calls: &[Call]) -> Parsed<()> {
-        self.confirm_users()?;
-        self.recheck(calls)
-    }
-
-    #[inline]
-    pub(super) fn confirm_users(&mut self) -> Parsed<()> {
-        let access = &self.front.hub.access;
-        if !access.is_confirmed(self.session.received) {
-            self.fetch_users(access.version.load(Acquire))?;
-        }
-        Ok(())
-    }
-
-    /// Checks calls again if the user has changed since they arrived.
-    #[inline]
-    pub(super) fn recheck(&mut self, calls: &[Call]) -> Parsed<()> {
-        if self.update_user() {
-            ensure!(self.is_authenticated(), NO_AUTH);
-            calls.iter().try_for_each(|call| self.permit(call, "toplevel"))?;
-        }
-        Ok(())
-    }
+/// Whether `user` has its access from `ACL SETUSER`, and not from the configuration file.
+fn is_revocable(users: &Users, user: &[u8]) -> bool {
+    user != DEFAULT_USER || !users.resolve(DEFAULT_USER).inherits_password
 }

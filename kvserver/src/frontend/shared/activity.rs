@@ -1,4 +1,5 @@
-//! What clients have done since the node's monitor last collected it. `Stats` holds the lock.
+//! What clients have done since the node last collected it for its health report. `Stats` holds
+//! the lock.
 //!
 //! A request costs a few additions. Names are built only for sampled and for slow requests.
 
@@ -9,16 +10,23 @@ use squall_health::{Kind, SlowRequests, Workload};
 use squall_kvserver_core::command::{Call, Random, flag};
 use squall_resp::Frame;
 
+use crate::frontend::unix_time;
 use crate::latency::{Histogram, Stage, StageTimes};
 
 /// A later reply counts as none. This is the default election timeout, so failovers count.
 const LATE: Duration = Duration::from_millis(500);
-/// The errors for which the cluster is at fault.
-const FAILURES: [&str; 4] = ["CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "DISKFULL"];
+/// The resolution of [`Outcomes::unanswered`].
+const WAIT_STEP_MS: u64 = 100;
+/// The codes of the errors for which the cluster is at fault: it lacks a leader, or resources.
+const LEADER_FAILURES: [&str; 2] = ["CLUSTERDOWN", "UNCERTAIN"];
+const RESOURCE_FAILURES: [&str; 2] = ["TRYAGAIN", "DISKFULL"];
 /// The gap between samples grows by one with this many commands, so their cost is logarithmic.
 const GAP_COMMANDS: u64 = 128;
+/// A longer name is cut, and ends with a checksum of up to `CHECKSUM_BYTES_MAX` of its end.
 const NAME_BYTES_MAX: usize = 96;
-const LARGE_BYTES: usize = 512 * 1024;
+const CHECKSUM_BYTES_MAX: usize = 1024;
+/// The sizes that explain a slow request.
+const LARGE_VALUE_BYTES: usize = 512 * 1024;
 const LARGE_COLLECTION_BYTES: usize = 64 * 1024;
 
 /// A request that has just ended.
@@ -26,8 +34,16 @@ pub(crate) struct Completed<'a> {
     pub calls: &'a [Call],
     pub replies: &'a [Frame],
     pub took: Duration,
+    /// The durations of its stages, if known.
     pub times: &'a Option<StageTimes>,
+    /// Builds the client's label.
     pub client: &'a dyn Fn() -> String,
+}
+
+/// The likely cause of a slow request, and the command to name.
+pub(super) struct Cause<'a> {
+    kind: Kind,
+    call: &'a Call,
 }
 
 /// The outcomes of the commands that need the cluster.
@@ -43,9 +59,12 @@ pub(crate) struct Activity {
     pub latency: Histogram,
     pub outcomes: Outcomes,
     pub workload: Workload,
-    /// The commands that the samples stand for, and how many more pass before the next sample.
+    /// The commands of the workload that the samples stand for.
     sampled: u64,
+    /// The commands that are skipped after those. Invariant between requests:
+    /// `workload.commands <= sampled + gap`.
     gap: u64,
+    /// The number of samples so far, which seeds the next gap.
     draws: u64,
 }
 
@@ -56,24 +75,22 @@ impl Activity {
         let count = request.calls.len() as u64;
         self.latency.record(request.took);
         if first.spec.action.local.is_none() {
-            if request.took >= LATE || request.has_error(&FAILURES) {
-                let waited = Duration::from_millis(request.took.as_millis() as u64 / 100 * 100);
-                *self.outcomes.unanswered.entry(waited).or_default() += count;
-            } else {
-                self.outcomes.answered += count;
-            }
+            self.outcomes.count(request, count);
         }
+        let commands_before = self.workload.commands;
         self.workload.commands += count;
-        while let Some(from_end) = self.workload.commands.checked_sub(self.sampled + self.gap + 1) {
-            self.sample(request, &request.calls[(count - 1 - from_end) as usize]);
+        while self.sampled + self.gap < self.workload.commands {
+            let position = self.sampled + self.gap - commands_before;
+            self.sample(request, &request.calls[position as usize]);
         }
     }
 
+    /// Counts `call` for itself, and for the commands that were skipped before it.
     #[cold]
     fn sample(&mut self, request: &Completed, call: &Call) {
-        let (weight, Workload { by_client, by_command, by_key, .. }) =
-            (self.gap + 1, &mut self.workload);
-        *by_client.entry(shown((request.client)().as_bytes())).or_default() += weight;
+        let weight = self.gap + 1;
+        let Workload { by_client, by_command, by_key, .. } = &mut self.workload;
+        *by_client.entry(request.client_name()).or_default() += weight;
         *by_command.entry(call.spec.name.into()).or_default() += weight;
         if let Some(key) = first_key(call) {
             *by_key.entry(key).or_default() += weight;
@@ -81,22 +98,23 @@ impl Activity {
         self.sampled += weight;
         self.draws += 1;
         // A fixed gap could always hit the same one of several clients that take turns.
-        self.gap = Random(self.draws).below((self.sampled / GAP_COMMANDS * 2 + 1) as usize) as u64;
+        let mean_gap = self.sampled / GAP_COMMANDS;
+        self.gap = Random(self.draws).below((2 * mean_gap + 1) as usize) as u64;
     }
 
-    /// Counts a slow request under the result of [`Completed::cause`].
-    pub fn count_slow(&mut self, request: &Completed, (cause, call): (Kind, &Call)) {
+    /// Counts a slow request, and keeps the details of the slowest of its cause and command.
+    pub(super) fn count_slow(&mut self, request: &Completed, Cause { kind, call }: Cause) {
         let took_us = request.took.as_micros() as u64;
         let describe = |count| SlowRequests {
-            cause,
+            cause: kind,
             command: call.spec.name.into(),
             count,
             took_us,
-            end_ms: super::unix_time().as_millis() as u64,
+            end_ms: unix_time().as_millis() as u64,
             key: first_key(call).unwrap_or_default(),
-            client: shown((request.client)().as_bytes()),
+            client: request.client_name(),
         };
-        match self.workload.slow_of(cause, call.spec.name) {
+        match self.workload.slow_of(kind, call.spec.name) {
             Some(slow) if slow.took_us >= took_us => slow.count += 1,
             Some(slow) => *slow = describe(slow.count + 1),
             None => self.workload.slow.push(describe(1)),
@@ -104,59 +122,103 @@ impl Activity {
     }
 
     pub fn take_workload(&mut self) -> Workload {
-        (self.sampled, self.gap) = (0, 0);
+        self.sampled = 0;
+        self.gap = 0;
         std::mem::take(&mut self.workload)
     }
 }
 
-impl Completed<'_> {
+impl Outcomes {
+    #[inline]
+    fn count(&mut self, request: &Completed, commands: u64) {
+        if request.took >= LATE
+            || request.has_error(&LEADER_FAILURES)
+            || request.has_error(&RESOURCE_FAILURES)
+        {
+            let waited_ms = request.took.as_millis() as u64 / WAIT_STEP_MS * WAIT_STEP_MS;
+            *self.unanswered.entry(Duration::from_millis(waited_ms)).or_default() += commands;
+        } else {
+            self.answered += commands;
+        }
+    }
+}
+
+impl<'a> Completed<'a> {
+    /// Whether the first reply has one of these error codes. The cluster fails a batch as a whole.
     #[inline]
     fn has_error(&self, codes: &[&str]) -> bool {
         let [Frame::Error(text), ..] = self.replies else { return false };
         codes.iter().any(|code| text.starts_with(code))
     }
 
-    /// Returns the likely cause of a slow request, and the command to name. `None` for a command
-    /// that the connection runs itself, such as `SAVE`.
+    fn client_name(&self) -> String {
+        printable((self.client)().as_bytes())
+    }
+
+    fn is_dominated_by(&self, stage: Stage) -> bool {
+        self.times.is_some_and(|times| times.of(stage) > self.took / 2)
+    }
+
+    /// Returns why the request was slow. `None` for a command that the connection runs itself, such
+    /// as `SAVE`.
     #[cold]
-    pub fn cause(&self) -> Option<(Kind, &Call)> {
+    pub(super) fn cause(&self) -> Option<Cause<'a>> {
         let first = self.calls.first().filter(|call| call.spec.action.local.is_none())?;
-        // The stages begin when the request has reached a leader.
-        let before_stages = self.times.map(|times| self.took.saturating_sub(times.total()));
-        let dominates = |stage| self.times.is_some_and(|times| times.of(stage) > self.took / 2);
-        let culprit = self.calls.iter().zip(self.replies).find_map(|(call, reply)| {
-            let (is_string, bytes) = (matches!(reply, Frame::Bulk(_)), reply.encoded_bytes_min());
-            let has_large_argument = call.args.iter().any(|argument| argument.len() >= LARGE_BYTES);
-            let computed = self.times.is_none() || dominates(Stage::Apply);
-            let kind = match () {
-                _ if call.spec.has(flag::KEY_PATTERN) => Kind::Keys,
-                _ if has_large_argument || (is_string && bytes >= LARGE_BYTES) => Kind::LargeValue,
-                _ if call.spec.has(flag::LUA) && computed => Kind::Script,
-                _ if !is_string && bytes >= LARGE_COLLECTION_BYTES => Kind::LargeCollection,
-                _ => return None,
-            };
-            Some((kind, call))
-        });
-        Some(match culprit {
-            _ if self.has_error(&FAILURES[..2]) => (Kind::LeaderWait, first),
-            Some(culprit) => culprit,
-            None if before_stages > Some((self.took / 2).max(LATE / 2)) => {
-                (Kind::LeaderWait, first)
+        if self.has_error(&LEADER_FAILURES) {
+            return Some(Cause { kind: Kind::LeaderWait, call: first });
+        }
+        for (call, reply) in self.calls.iter().zip(self.replies) {
+            if let Some(kind) = self.cause_in_call(call, reply) {
+                return Some(Cause { kind, call });
             }
-            None if dominates(Stage::Wal) => (Kind::SlowDisk, first),
-            None if dominates(Stage::Quorum) => (Kind::SlowReplication, first),
-            None => (Kind::Busy, first),
-        })
+        }
+        Some(Cause { kind: self.cause_in_cluster(), call: first })
+    }
+
+    /// Returns what makes this call expensive, if anything does.
+    fn cause_in_call(&self, call: &Call, reply: &Frame) -> Option<Kind> {
+        let is_string = matches!(reply, Frame::Bulk(_));
+        let reply_bytes = reply.encoded_bytes_min();
+        let has_large_value = (is_string && reply_bytes >= LARGE_VALUE_BYTES)
+            || call.args.iter().any(|argument| argument.len() >= LARGE_VALUE_BYTES);
+        let may_have_computed = self.times.is_none() || self.is_dominated_by(Stage::Apply);
+        if call.spec.has(flag::KEY_PATTERN) {
+            Some(Kind::Keys)
+        } else if has_large_value {
+            Some(Kind::LargeValue)
+        } else if call.spec.has(flag::LUA) && may_have_computed {
+            Some(Kind::Script)
+        } else if !is_string && reply_bytes >= LARGE_COLLECTION_BYTES {
+            Some(Kind::LargeCollection)
+        } else {
+            None
+        }
+    }
+
+    fn cause_in_cluster(&self) -> Kind {
+        // The stages begin when the request has reached a leader.
+        let leader_wait = self.times.map(|times| self.took.saturating_sub(times.total()));
+        if leader_wait.is_some_and(|wait| wait > self.took / 2 && wait > LATE / 2) {
+            Kind::LeaderWait
+        } else if self.is_dominated_by(Stage::Wal) {
+            Kind::SlowDisk
+        } else if self.is_dominated_by(Stage::Quorum) {
+            Kind::SlowReplication
+        } else {
+            Kind::Busy
+        }
     }
 }
 
+/// Returns the first key of a call, or the pattern of `KEYS`.
 fn first_key(call: &Call) -> Option<String> {
     let pattern = call.args.get(1).filter(|_| call.spec.has(flag::KEY_PATTERN));
-    pattern.or_else(|| call.all().flat_map(Call::keys).next()).map(|key| shown(key))
+    let key = pattern.or_else(|| call.all().flat_map(Call::keys).next())?;
+    Some(printable(key))
 }
 
 /// Shortens a name, and escapes what a terminal must not receive.
-fn shown(name: &[u8]) -> String {
+fn printable(name: &[u8]) -> String {
     let (kept, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
     let mut text = String::new();
     for chunk in kept.utf8_chunks() {
@@ -165,9 +227,12 @@ fn shown(name: &[u8]) -> String {
         }
         text += &chunk.invalid().escape_ascii().to_string();
     }
+    if rest.is_empty() {
+        return text;
+    }
     // Long keys often share their start, and must not add up to one hot key.
-    let tail = &rest[rest.len().saturating_sub(1024)..];
-    if rest.is_empty() { text } else { format!("{text}…{:08x}", crc32c::crc32c(tail)) }
+    let end = &rest[rest.len().saturating_sub(CHECKSUM_BYTES_MAX)..];
+    format!("{text}…{:08x}", crc32c::crc32c(end))
 }
 
 #[cfg(test)]
@@ -176,11 +241,17 @@ mod tests {
 
     #[test]
     fn samples_weigh_pipelines_and_single_commands_alike() {
-        let (mut activity, calls) = (Activity::default(), vec![Call::of("get", &["a".into()]); 30]);
+        let mut activity = Activity::default();
+        let calls = vec![Call::of("get", &["a".into()]); 30];
         let round = [("pipeline", 30)].into_iter().chain([("single", 1); 10]);
         for (name, count) in round.cycle().take(50_000) {
-            let (calls, took, client) = (&calls[..count], Duration::ZERO, &|| name.to_owned());
-            activity.count(&Completed { calls, replies: &[], took, times: &None, client });
+            activity.count(&Completed {
+                calls: &calls[..count],
+                replies: &[],
+                took: Duration::ZERO,
+                times: &None,
+                client: &|| name.to_owned(),
+            });
         }
         assert!(activity.draws < 1500);
         let Workload { commands, by_client, .. } = activity.take_workload();
@@ -189,7 +260,7 @@ mod tests {
 
     #[test]
     fn names_stay_distinct_and_printable() {
-        assert_eq!(shown(b"\xe9\x94\xae\x1b[2J\xff"), r"键\u{1b}[2J\xff");
-        assert_ne!(shown(&[b'a'; 200]), shown(&[b'a'; 201]));
+        assert_eq!(printable(b"\xe9\x94\xae\x1b[2J\xff"), r"键\u{1b}[2J\xff");
+        assert_ne!(printable(&[b'a'; 200]), printable(&[b'a'; 201]));
     }
 }

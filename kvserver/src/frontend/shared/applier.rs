@@ -1,12 +1,64 @@
-//! Passes the applier's reports to the parts of the front end that they concern.
+//! Passes what the applier has done to the clients of this node: messages, wakeups, invalidations,
+//! users and statistics. It runs in the applier's task, so it must not wait for a client.
 
-use squall_kvserver_core::command::{Batch, Call, Caller};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use squall_kvserver_core::command::acl::Denial;
+use squall_kvserver_core::command::{Batch, Call, Caller, ScriptObserver, Spec, Topic};
+use squall_kvserver_core::host::paced;
 use squall_kvserver_core::state_machine::{Notifications, Observer};
-use squall_kvserver_core::store::Store;
+use squall_kvserver_core::store::users::Limit;
+use squall_kvserver_core::store::{Message, Store};
+use squall_resp::Frame;
 
-use super::Hub;
+use super::{DenialContext, SharedState, monitor_line};
+use crate::frontend::clients::Client;
 
-impl Observer for Hub {
+/// The applier's only access to the front end.
+pub(crate) struct ApplyObserver {
+    shared: Arc<SharedState>,
+}
+
+impl ApplyObserver {
+    pub fn new(shared: Arc<SharedState>) -> Self {
+        Self { shared }
+    }
+
+    /// Returns the id of a caller that is connected to this run of this node.
+    fn local_client_id(&self, caller: &Caller) -> Option<u64> {
+        (caller.run == self.shared.owner.run).then_some(caller.client)
+    }
+
+    fn local_client(&self, caller: &Caller) -> Option<Arc<Client>> {
+        self.shared.clients.get(self.local_client_id(caller)?)
+    }
+
+    /// Delivers the messages and wakeups of the entry at `index`.
+    fn deliver(&self, index: u64, notifications: Notifications) {
+        let shared = &*self.shared;
+        shared.applied_index.store(index, Relaxed);
+        for Message { is_sharded, channel, payload, .. } in paced(notifications.messages) {
+            let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
+            shared.subscribers.lock().publish(topic, &channel, &payload, index);
+        }
+        for wakeup in notifications.wakeups {
+            if wakeup.owner == shared.owner {
+                shared.blocked.wake(wakeup.token, wakeup.cause);
+            }
+        }
+    }
+
+    /// Follows the replicated users and settings.
+    #[inline]
+    fn follow(&self, store: &Store) {
+        self.shared.offer_users(store.users());
+        self.shared.key_use.follow_policy(store);
+    }
+}
+
+impl Observer for ApplyObserver {
     #[inline]
     fn entry_applied(
         &self,
@@ -15,28 +67,71 @@ impl Observer for Hub {
         notifications: Notifications,
         store: &Store,
     ) {
-        let is_sole_writer = notifications.wakeups.is_empty();
-        self.applied(index, notifications.messages, notifications.wakeups);
-        self.track_entry(store, caller, is_sole_writer);
+        let has_served_waiters = !notifications.wakeups.is_empty();
+        self.deliver(index, notifications);
+        if self.shared.tracking.is_used() {
+            let reader = caller.and_then(|caller| self.local_client_id(caller));
+            // Blocked clients that an entry serves make some of its changes.
+            let writer = if has_served_waiters { None } else { reader };
+            self.shared.tracking.replay_entry(store, reader, writer);
+        }
         self.follow(store);
     }
 
     #[inline]
     fn keys_used(&self, calls: &[Call], store: &Store) {
-        self.key_use.note_executed(calls, store);
+        self.shared.key_use.touch_executed(calls, store);
     }
 
     #[inline]
     fn reads_starting(&self, batch: &Batch) {
-        self.track_queries(batch);
+        if let Some(caller) = batch.caller.as_deref()
+            && caller.tracks_reads
+            && let Some(reader) = self.local_client_id(caller)
+        {
+            self.shared.tracking.remember_reads(&batch.calls, reader);
+        }
     }
 
     fn scripts_read(&self, caller: Option<&Caller>, store: &Store) {
-        self.track_entry(store, caller, true);
+        if self.shared.tracking.is_used() {
+            let client = caller.and_then(|caller| self.local_client_id(caller));
+            self.shared.tracking.replay_entry(store, client, client);
+        }
     }
 
     fn state_restored(&self, store: &Store) {
-        self.restored();
+        self.shared.tracking.lock().invalidate_all();
+        self.shared.blocked.wake_all();
         self.follow(store);
+    }
+}
+
+impl ScriptObserver for ApplyObserver {
+    fn denied(&self, caller: &Caller, denial: &Denial) {
+        if let Some(client) = self.local_client(caller) {
+            self.shared.access.log_denial(&client, &caller.user, denial, DenialContext::Lua);
+        }
+    }
+
+    fn exceeded_quota(&self, caller: &Caller) {
+        if self.local_client(caller).is_some() {
+            self.shared.access.count_refusal(&caller.user, Limit::Memory.name());
+        }
+    }
+
+    fn refused(&self, spec: Option<&Spec>, error: &Frame) {
+        self.shared.stats.count_refusal(spec, error);
+    }
+
+    fn ran(&self, store: &Store, call: &Call, reply: &Frame) {
+        let shared = &*self.shared;
+        shared.stats.count_scripted(call.spec, reply);
+        shared.key_use.touch_requested(call, Instant::now());
+        shared.key_use.touch_executed(std::slice::from_ref(call), store);
+        if shared.is_monitored() {
+            let subscribers = shared.subscribers.lock();
+            subscribers.show_to_monitors(monitor_line(store.selected_index(), &"lua", call));
+        }
     }
 }

@@ -11,13 +11,19 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Instant;
 
-use bytes::Bytes;
 use squall_kvserver_core::command::{Call, KeySpec, Random, Search, flag};
+use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::{EvictionOrder, Store};
 
+/// The size of the first table, and the factor to the next. Both are powers of two.
 const CELLS_MIN: usize = 4096;
 const GROWTH: usize = 4;
+const TABLES_MAX: usize = 9;
+/// A cell has the counter in its lowest bits, and the time in ticks above it.
+const COUNTER_BITS: u32 = u8::BITS;
+const TIME_BITS: u32 = u32::BITS - COUNTER_BITS;
 const TICK_MS: u64 = 125;
+const WRAP_MS: u64 = TICK_MS << TIME_BITS;
 /// The counter falls by one for each idle minute.
 const DECAY_MS: u64 = 60_000;
 /// The counter rises with a probability of 1 / (counter × this + 1).
@@ -25,26 +31,101 @@ const LOG_FACTOR: usize = 10;
 
 pub(crate) struct KeyUse {
     /// Outgrown tables stay, so that readers need no lock.
-    tables: [OnceLock<Box<[AtomicU32]>>; 9],
+    tables: [OnceLock<Box<[AtomicU32]>>; TABLES_MAX],
+    /// The table in use. Invariant: it is set, except the first before its first use.
     current: AtomicUsize,
+    /// The eviction policy is LRU or LFU.
     decides_eviction: AtomicBool,
-    counts: AtomicBool,
+    /// The eviction policy is LFU. Otherwise a use resets the counter.
+    counts_frequency: AtomicBool,
+    /// The seed of the next random decision about a counter.
     draws: AtomicU64,
     started: Instant,
 }
 
-/// Returns the idle time in milliseconds, and the counter.
-fn decode(cell: u32, now: u32) -> (u64, u64) {
-    let idle_ms = u64::from(now.wrapping_sub(cell & !0xff) >> 8) * TICK_MS;
-    // A connection's time may be behind that of the last writer.
-    let idle_ms = if idle_ms > (TICK_MS << 24) - DECAY_MS { 0 } else { idle_ms };
-    (idle_ms, u64::from(cell as u8).saturating_sub(idle_ms / DECAY_MS))
+#[derive(Clone, Copy)]
+pub(crate) struct KeyUsage {
+    pub idle_ms: u64,
+    /// The logarithmic counter, after its decay.
+    pub frequency: u8,
+}
+
+/// A time in the form of a cell with a counter of 0.
+#[derive(Clone, Copy)]
+struct Stamp(u32);
+
+impl KeyUsage {
+    fn of_cell(cell: u32, now: Stamp) -> Self {
+        let counter = cell as u8;
+        let used_at = cell - u32::from(counter);
+        let idle_ms = u64::from(now.0.wrapping_sub(used_at) >> COUNTER_BITS) * TICK_MS;
+        // A connection's time may be behind that of the last writer.
+        let is_in_future = idle_ms > WRAP_MS - DECAY_MS;
+        let idle_ms = if is_in_future { 0 } else { idle_ms };
+        let frequency = u64::from(counter).saturating_sub(idle_ms / DECAY_MS) as u8;
+        Self { idle_ms, frequency }
+    }
 }
 
 impl KeyUse {
     pub fn new() -> Self {
-        let (tables, current, decides_eviction, counts, draws) = Default::default();
-        Self { tables, current, decides_eviction, counts, draws, started: Instant::now() }
+        Self {
+            tables: Default::default(),
+            current: AtomicUsize::new(0),
+            decides_eviction: AtomicBool::new(false),
+            counts_frequency: AtomicBool::new(false),
+            draws: AtomicU64::new(0),
+            started: Instant::now(),
+        }
+    }
+
+    pub fn usage(&self, key: &[u8]) -> KeyUsage {
+        KeyUsage::of_cell(self.cell(key).load(Relaxed), self.stamp(Instant::now()))
+    }
+
+    /// Records a call that a client has sent, unless the applier will.
+    #[inline]
+    pub fn touch_requested(&self, call: &Call, now: Instant) {
+        if !self.decides_eviction.load(Relaxed) {
+            self.touch_keys(call, self.stamp(now), |_| true);
+        }
+    }
+
+    /// Records calls that the applier has run, unless their connection has.
+    #[inline]
+    pub fn touch_executed(&self, calls: &[Call], store: &Store) {
+        if self.decides_eviction.load(Relaxed) {
+            let now = self.stamp(Instant::now());
+            let databases = store.used_databases();
+            let exists =
+                |key: &[u8]| databases.iter().any(|database| database.get(key, 0).is_some());
+            for call in calls {
+                self.touch_keys(call, now, exists);
+            }
+        }
+    }
+
+    /// Follows the eviction policy, and grows the table with a store that evicts by use. Only the
+    /// applier calls this.
+    #[inline]
+    pub fn follow_policy(&self, store: &Store) {
+        let order = store.settings().eviction().map(|policy| policy.order);
+        let decides_eviction = matches!(order, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
+        self.counts_frequency.store(order == Some(EvictionOrder::Lfu), Relaxed);
+        self.decides_eviction.store(decides_eviction, Relaxed);
+        if decides_eviction && self.table().len() < store.stored_len() {
+            self.grow();
+        }
+    }
+
+    #[cold]
+    fn grow(&self) {
+        let old = self.table();
+        let next = self.current.load(Relaxed) + 1;
+        let Some(slot) = self.tables.get(next) else { return };
+        let cells = paced(0..old.len() * GROWTH).map(|at| old[at / GROWTH].load(Relaxed));
+        _ = slot.set(cells.map(AtomicU32::new).collect());
+        self.current.store(next, Release);
     }
 
     fn table(&self) -> &[AtomicU32] {
@@ -52,83 +133,62 @@ impl KeyUse {
         self.tables[self.current.load(Acquire)].get_or_init(first)
     }
 
-    /// Grows the table with a store that evicts by use. Only the applier calls this.
-    #[inline]
-    pub fn adapt(&self, store: &Store) {
-        let rank = store.settings().eviction().map(|policy| policy.order);
-        self.counts.store(rank == Some(EvictionOrder::Lfu), Relaxed);
-        let decides_eviction = matches!(rank, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
-        self.decides_eviction.store(decides_eviction, Relaxed);
-        if decides_eviction
-            && let (old, next) = (self.table(), self.current.load(Relaxed) + 1)
-            && old.len() < store.stored_len()
-            && let Some(new) = self.tables.get(next)
-        {
-            let cells = squall_kvserver_core::host::paced(0..old.len() * GROWTH);
-            _ = new.set(cells.map(|at| old[at / GROWTH].load(Relaxed).into()).collect());
-            self.current.store(next, Release);
-        }
-    }
-
     fn cell(&self, key: &[u8]) -> &AtomicU32 {
-        let mix = |hash: u64, word: u64| {
-            (hash.rotate_left(29) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-        };
-        let ((words, tail), table) = (key.as_chunks(), self.table());
-        let hash = words.iter().copied().map(u64::from_le_bytes).fold(0, mix);
-        let hash = mix(hash, tail.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+        let table = self.table();
         // The highest bits, so that a cell becomes adjacent cells of the next table.
-        &table[(hash >> (u64::BITS - table.len().ilog2())) as usize]
+        &table[(hash(key) >> (u64::BITS - table.len().ilog2())) as usize]
     }
 
-    fn stamp(&self, now: Instant) -> u32 {
-        ((now.saturating_duration_since(self.started).as_millis() as u64 / TICK_MS) as u32) << 8
+    fn stamp(&self, now: Instant) -> Stamp {
+        let ticks = now.saturating_duration_since(self.started).as_millis() as u64 / TICK_MS;
+        Stamp((ticks as u32) << COUNTER_BITS)
     }
 
-    /// Records a call that a client has sent.
-    #[inline]
-    pub fn note(&self, call: &Call, now: Instant) {
-        if !self.decides_eviction.load(Relaxed) {
-            self.touch(call, self.stamp(now), |_| true);
+    fn touch_keys(&self, call: &Call, now: Stamp, exists: impl Fn(&[u8]) -> bool) {
+        if call.spec.has(flag::NO_TOUCH) {
+            return;
         }
-    }
-
-    /// Records calls that the applier has run.
-    #[inline]
-    pub fn note_executed(&self, calls: &[Call], store: &Store) {
-        if self.decides_eviction.load(Relaxed) {
-            let (now, databases) = (self.stamp(Instant::now()), store.used_databases());
-            let exists =
-                |key: &[u8]| databases.iter().any(|database| database.get(key, 0).is_some());
-            calls.iter().for_each(|call| self.touch(call, now, exists));
-        }
-    }
-
-    fn touch(&self, call: &Call, now: u32, exists: impl Fn(&[u8]) -> bool) {
-        let touch = |key: &Bytes| {
-            if !exists(key) {
-                return;
+        let touch = |key: &[u8]| {
+            if exists(key) {
+                self.touch(key, now);
             }
-            let (cell, mut count) = (self.cell(key), 0);
-            if self.counts.load(Relaxed) {
-                count = decode(cell.load(Relaxed), now).1 as u8;
-                let mut random = Random(self.draws.fetch_add(1, Relaxed));
-                let rises = random.below(usize::from(count) * LOG_FACTOR + 1) == 0;
-                count = count.saturating_add(rises.into());
-            }
-            cell.store(now | u32::from(count), Relaxed);
         };
-        match call.spec.keys {
-            _ if call.spec.has(flag::NO_TOUCH) => {}
-            [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] => {
-                touch(&call.args[1])
-            }
-            _ => call.all().flat_map(Call::keys).for_each(touch),
+        // Most commands have one key, and the general iterator is slower.
+        if let [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] = call.spec.keys {
+            return touch(&call.args[1]);
+        }
+        for key in call.all().flat_map(Call::keys) {
+            touch(key);
         }
     }
 
-    /// Returns the idle time in milliseconds, and the counter.
-    pub fn of(&self, key: &[u8]) -> (u64, u64) {
-        decode(self.cell(key).load(Relaxed), self.stamp(Instant::now()))
+    #[inline]
+    fn touch(&self, key: &[u8], now: Stamp) {
+        let cell = self.cell(key);
+        let counter = if self.counts_frequency.load(Relaxed) {
+            self.count_use(KeyUsage::of_cell(cell.load(Relaxed), now).frequency)
+        } else {
+            0
+        };
+        cell.store(now.0 | u32::from(counter), Relaxed);
     }
+
+    /// Returns the logarithmic counter after one more use.
+    fn count_use(&self, counter: u8) -> u8 {
+        let mut random = Random(self.draws.fetch_add(1, Relaxed));
+        let rises = random.below(usize::from(counter) * LOG_FACTOR + 1) == 0;
+        if rises { counter.saturating_add(1) } else { counter }
+    }
+}
+
+/// A fast multiplicative hash. A client that chooses colliding keys only makes them seem warm.
+#[inline]
+fn hash(key: &[u8]) -> u64 {
+    /// 2^64 divided by the golden ratio, which carries every bit into the highest ones.
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |hash: u64, word: u64| (hash.rotate_left(29) ^ word).wrapping_mul(MULTIPLIER);
+    let (words, tail) = key.as_chunks();
+    let hash = words.iter().copied().map(u64::from_le_bytes).fold(0, mix);
+    let last_word = tail.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    mix(hash, last_word)
 }

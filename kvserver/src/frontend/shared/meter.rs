@@ -1,65 +1,90 @@
 //! What one user consumes on this node, and what was refused. The user's connections share it.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Instant;
 
-use squall_kvserver_core::command::prelude::*;
+use parking_lot::Mutex;
+use squall_kvserver_core::command::prelude::text;
 use squall_kvserver_core::store::users::{Limit, User};
-
-use crate::lock;
+use squall_resp::{Frame, error};
 
 #[derive(Default)]
-pub(super) struct Meter {
-    /// Of requests, and of bytes.
-    buckets: Mutex<[LeakyBucket; 2]>,
+pub(crate) struct Meter {
+    buckets: Mutex<Buckets>,
     /// By the name of a limit, or the reason in `ACL LOG`.
-    pub refusals: Mutex<BTreeMap<&'static str, u64>>,
+    refusals: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+/// What a call takes from its user's allowance.
+pub(crate) struct Usage {
+    pub requests: usize,
+    pub bytes: usize,
+}
+
+#[derive(Default)]
+struct Buckets {
+    requests: LeakyBucket,
+    /// Of requests and replies.
+    bytes: LeakyBucket,
 }
 
 /// Holds one second's allowance. A large request or reply overfills it, and is paid off later.
 #[derive(Default)]
 struct LeakyBucket {
+    /// As of `drained_at`.
     level: f64,
     drained_at: Option<Instant>,
 }
 
 impl LeakyBucket {
-    fn has_space(&mut self, per_second: u64, now: Instant) -> bool {
-        let elapsed = now.saturating_duration_since(self.drained_at.replace(now).unwrap_or(now));
-        let left = self.level - elapsed.as_secs_f64() * per_second as f64;
-        self.level = if per_second == 0 { 0.0 } else { left.max(0.0) };
-        per_second == 0 || self.level + 1.0 <= per_second as f64
+    /// Drains the bucket until `now`, and returns whether one more unit fits.
+    fn admits(&mut self, per_second: Option<u64>, now: Instant) -> bool {
+        let drained_at = self.drained_at.replace(now).unwrap_or(now);
+        let Some(per_second) = per_second else {
+            self.level = 0.0;
+            return true;
+        };
+        let capacity = per_second as f64;
+        let leaked = now.saturating_duration_since(drained_at).as_secs_f64() * capacity;
+        self.level = (self.level - leaked).max(0.0);
+        self.level + 1.0 <= capacity
     }
 }
 
 impl Meter {
     pub fn count_refusal(&self, reason: &'static str) {
-        *lock(&self.refusals).entry(reason).or_default() += 1;
+        *self.refusals.lock().entry(reason).or_default() += 1;
+    }
+
+    pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
+        self.refusals.lock().clone()
     }
 
     /// Counts a refusal and returns its reply.
     pub fn refuse(&self, user: &User, limit: Limit) -> Frame {
-        self.count_refusal(limit.name());
-        let (name, value) = (limit.name(), user.limit(limit).unwrap_or(0));
+        let name = limit.name();
+        let value = user.limit(limit).unwrap_or_default();
+        self.count_refusal(name);
         error!("LIMIT user '{}' is at its limit {name}={value} on this node", text(&user.name))
     }
 
-    /// Takes a number of requests and of bytes from the user's allowance, or neither.
-    pub fn take(&self, user: &User, amounts: [usize; 2]) -> Parsed<()> {
-        let (mut buckets, now) = (lock(&self.buckets), Instant::now());
-        for (bucket, limit) in buckets.iter_mut().zip([Limit::Requests, Limit::Bytes]) {
-            ensure!(
-                bucket.has_space(user.limit(limit).unwrap_or(0), now),
-                self.refuse(user, limit)
-            );
+    /// Takes all of `usage` from the user's allowance, or nothing.
+    pub fn charge_request(&self, user: &User, usage: Usage) -> Result<(), Frame> {
+        let mut buckets = self.buckets.lock();
+        let now = Instant::now();
+        if !buckets.requests.admits(user.limit(Limit::Requests), now) {
+            return Err(self.refuse(user, Limit::Requests));
         }
-        buckets.iter_mut().zip(amounts).for_each(|(bucket, amount)| bucket.level += amount as f64);
+        if !buckets.bytes.admits(user.limit(Limit::Bytes), now) {
+            return Err(self.refuse(user, Limit::Bytes));
+        }
+        buckets.requests.level += usage.requests as f64;
+        buckets.bytes.level += usage.bytes as f64;
         Ok(())
     }
 
     pub fn charge_reply(&self, bytes: usize) {
-        lock(&self.buckets)[1].level += bytes as f64;
+        self.buckets.lock().bytes.level += bytes as f64;
     }
 }
 
@@ -71,9 +96,11 @@ mod tests {
 
     #[test]
     fn bucket_admits_one_burst_and_then_its_rate() {
-        let (mut bucket, start, mut admitted) = (LeakyBucket::default(), Instant::now(), 0);
+        let mut bucket = LeakyBucket::default();
+        let start = Instant::now();
+        let mut admitted = 0;
         for ms in 0..=10_005 {
-            if bucket.has_space(100, start + Duration::from_millis(ms)) {
+            if bucket.admits(Some(100), start + Duration::from_millis(ms)) {
                 bucket.level += 1.0;
                 admitted += 1;
             }

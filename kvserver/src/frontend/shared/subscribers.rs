@@ -1,94 +1,115 @@
-//! The subscribers and monitors of one node. Owned by the hub.
+//! The subscribers and monitors of one node, and the delivery of messages to their mailboxes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use squall_kvserver_core::command::Topic;
-use squall_kvserver_core::command::prelude::*;
+use squall_kvserver_core::command::prelude::glob_matches;
+use squall_kvserver_core::host::paced;
+use squall_kvserver_core::store::users::Users;
 use squall_raft::planted::{PlantedBug, planted};
+use squall_resp::Frame;
 
-use super::clients::Client;
+use crate::frontend::clients::Client;
 
-/// Clients by id, each with the index of the last entry that it does not receive: a node that
-/// replays its log or catches up must not publish the past.
-type Audience = BTreeMap<u64, (Arc<Client>, u64)>;
+/// The index of a message that bypasses the log. Every subscriber receives it.
+pub(super) const UNLOGGED_INDEX: u64 = u64::MAX;
+
+struct Subscription {
+    client: Arc<Client>,
+    /// The last entry whose messages the client does not receive: a node that replays its log or
+    /// catches up must not publish the past.
+    after_index: u64,
+}
+
+/// The subscriptions to one name, by the id of the client. Invariant: not empty.
+type Audience = BTreeMap<u64, Subscription>;
 
 #[derive(Default)]
-pub(super) struct Subscribers {
-    topics: [BTreeMap<Bytes, Audience>; 3],
+pub(crate) struct Subscribers {
+    /// By [`Topic`], and then by name.
+    audiences: [BTreeMap<Bytes, Audience>; Topic::ALL.len()],
+    /// By id.
     pub monitors: BTreeMap<u64, Arc<Client>>,
 }
 
 impl Subscribers {
-    /// Adds a subscription, or lowers its index.
-    pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, after_index: u64) {
-        self.topics[topic as usize]
-            .entry(name.clone())
-            .or_default()
-            .entry(client.id)
-            .and_modify(|(_, index)| *index = after_index.min(*index))
-            .or_insert_with(|| (Arc::clone(client), after_index));
+    fn of(&self, topic: Topic) -> &BTreeMap<Bytes, Audience> {
+        &self.audiences[topic as usize]
     }
 
-    pub fn remove(&mut self, topic: Topic, name: &[u8], id: u64) {
-        let names = &mut self.topics[topic as usize];
-        if names
-            .get_mut(name)
-            .is_some_and(|audience| audience.remove(&id).is_some() && audience.is_empty())
-        {
-            names.remove(name);
+    /// Adds a subscription, or lowers its index.
+    pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, after_index: u64) {
+        let audience = self.audiences[topic as usize].entry(name.clone()).or_default();
+        audience
+            .entry(client.id)
+            .and_modify(|known| known.after_index = known.after_index.min(after_index))
+            .or_insert_with(|| Subscription { client: Arc::clone(client), after_index });
+    }
+
+    pub fn remove(&mut self, topic: Topic, name: &[u8], client_id: u64) {
+        let audiences = &mut self.audiences[topic as usize];
+        let Some(audience) = audiences.get_mut(name) else { return };
+        audience.remove(&client_id);
+        if audience.is_empty() {
+            audiences.remove(name);
         }
     }
 
+    /// Counts the subscriptions to exactly this name.
     pub fn count(&self, topic: Topic, name: &[u8]) -> usize {
-        self.topics[topic as usize].get(name).map_or(0, Audience::len)
+        self.of(topic).get(name).map_or(0, Audience::len)
     }
 
     pub fn names(&self, topic: Topic) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.topics[topic as usize].keys()
+        self.of(topic).keys()
     }
 
-    /// Counts the receivers on a channel, and sends them the payload of the entry at `index`.
-    pub fn publish(
+    /// Returns the patterns that match a channel. No pattern matches a shard channel.
+    fn matching_patterns(
         &self,
         topic: Topic,
         channel: &Bytes,
-        payload: Option<&Bytes>,
-        index: u64,
-    ) -> usize {
-        let exact =
-            self.topics[topic as usize].get(channel).map(|audience| (topic, None, audience));
-        let patterns = paced(&self.topics[Topic::Pattern as usize])
-            .filter(|(pattern, _)| topic == Topic::Channel && glob_matches(pattern, channel));
+    ) -> impl Iterator<Item = (&Bytes, &Audience)> {
+        paced(self.of(Topic::Pattern))
+            .filter(move |(pattern, _)| topic == Topic::Channel && glob_matches(pattern, channel))
+    }
+
+    /// Counts the subscriptions that a message on `channel` matches.
+    pub fn count_receivers(&self, topic: Topic, channel: &Bytes) -> usize {
+        let by_pattern = self.matching_patterns(topic, channel).map(|(_, audience)| audience.len());
+        self.count(topic, channel) + by_pattern.sum::<usize>()
+    }
+
+    /// Delivers a message of the entry at `index`. Returns the same as [`Self::count_receivers`].
+    pub fn publish(&self, topic: Topic, channel: &Bytes, payload: &Bytes, index: u64) -> usize {
+        let bulk = |bytes: &Bytes| Frame::Bulk(bytes.clone());
         let mut receivers = 0;
-        let patterns = patterns.map(|(name, audience)| (Topic::Pattern, Some(name), audience));
-        for (topic, pattern, audience) in exact.into_iter().chain(patterns) {
+        if let Some(audience) = self.of(topic).get(channel) {
+            let items = vec![topic.label("message"), bulk(channel), bulk(payload)];
+            deliver(audience, Frame::Push(items), index);
             receivers += audience.len();
-            let Some(payload) = payload else { continue };
-            let strings = pattern.into_iter().chain([channel, payload]).cloned().map(Frame::Bulk);
-            let message = Arc::new(Frame::Push(
-                [topic.label("message")].into_iter().chain(strings).collect(),
-            ));
-            audience
-                .values()
-                .filter(|(_, after_index)| {
-                    index > *after_index || planted(PlantedBug::PastMessagesPublished)
-                })
-                .for_each(|(client, _)| client.push(&message));
+        }
+        for (pattern, audience) in self.matching_patterns(topic, channel) {
+            let label = Topic::Pattern.label("message");
+            let items = vec![label, bulk(pattern), bulk(channel), bulk(payload)];
+            deliver(audience, Frame::Push(items), index);
+            receivers += audience.len();
         }
         receivers
     }
 
     /// Lists the clients with a subscription that their user does not allow.
-    pub fn forbidden(&self, users: &squall_kvserver_core::store::users::Users) -> Vec<Arc<Client>> {
+    pub fn forbidden_by(&self, users: &Users) -> Vec<Arc<Client>> {
         let mut clients = Vec::new();
-        for (topic, names) in Topic::ALL.into_iter().zip(&self.topics) {
-            for (name, audience) in paced(names) {
-                for (client, _) in audience.values() {
+        for topic in Topic::ALL {
+            for (name, audience) in paced(self.of(topic)) {
+                for Subscription { client, .. } in audience.values() {
                     let user = users.resolve(client.state().user());
                     let is_allowed = match topic {
                         Topic::Pattern => user.may_psubscribe(name),
-                        _ => user.may_subscribe(name),
+                        Topic::Channel | Topic::Shard => user.may_subscribe(name),
                     };
                     if !is_allowed {
                         clients.push(Arc::clone(client));
@@ -99,8 +120,20 @@ impl Subscribers {
         clients
     }
 
-    pub fn show(&self, line: Frame) {
+    pub fn show_to_monitors(&self, line: Frame) {
         let line = Arc::new(line);
-        self.monitors.values().for_each(|client| client.push(&line));
+        for client in self.monitors.values() {
+            client.push(&line);
+        }
+    }
+}
+
+fn deliver(audience: &Audience, message: Frame, index: u64) {
+    debug_assert!(!audience.is_empty());
+    let message = Arc::new(message);
+    for Subscription { client, after_index } in audience.values() {
+        if index > *after_index || planted(PlantedBug::PastMessagesPublished) {
+            client.push(&message);
+        }
     }
 }

@@ -16,7 +16,7 @@ use squall_rpc::tls::Stream;
 
 use super::admin::Admin;
 use super::http::{self, Response};
-use crate::frontend::{Right, Visit};
+use crate::frontend::{Addresses, ConsoleRequest, Permission};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// What the key browser sends. Other commands could block, or change the connection.
@@ -89,19 +89,19 @@ pub(super) fn serve(
 ) -> Result<Option<Response>, Response> {
     let Request { user, password, action } = &serde_json::from_slice(body)
         .map_err(|error| Response::text("400 Bad Request", error.to_string()))?;
-    let visit = Visit {
+    let request = ConsoleRequest {
         front: &admin.front_end,
-        addresses: [peer, admin.node.admin_address()],
+        addresses: Addresses { peer, local: admin.node.admin_address() },
         user,
         password,
     };
     let needed = match action {
-        Action::SignIn | Action::Command { .. } => Right::Keys,
-        Action::Report { .. } | Action::Page { .. } => Right::Observe,
-        _ => Right::Operate,
+        Action::SignIn | Action::Command { .. } => Permission::Keys,
+        Action::Report { .. } | Action::Page { .. } => Permission::Observe,
+        _ => Permission::Operate,
     };
-    let right = visit.right(needed == Right::Operate).map_err(refused)?;
-    if right < needed {
+    let permission = request.permission(needed).map_err(refused)?;
+    if permission < needed {
         return Err(Response::text("403 Forbidden", "NOPERM this user may not do that"));
     }
     let operator = |what: String| {
@@ -110,14 +110,14 @@ pub(super) fn serve(
     };
     let done = |result: Result<_, AdminError>| result.map(|_| Value::Null).map_err(failed);
     let value = match action {
-        Action::SignIn => json!({ "right": right, "node_id": admin.node.id }),
+        Action::SignIn => json!({ "right": permission, "node_id": admin.node.id }),
         Action::Command { database, arguments, string_bytes_max } => {
-            run(&visit, *database, arguments, *string_bytes_max)?
+            run(&request, *database, arguments, *string_bytes_max)?
         }
         Action::Report { window, language } => {
-            let is_in_doubt = visit.is_user_in_doubt();
+            let may_be_revoked = request.may_be_revoked();
             let mut nodes: Reports = admin.inspect_all(&InspectRequest::Report(*window));
-            if is_in_doubt {
+            if may_be_revoked {
                 nodes.values_mut().flatten().for_each(|report| hide_keys(&mut report.workload));
             }
             let mut workload = Workload::default();
@@ -152,7 +152,7 @@ fn hide_keys(workload: &mut Workload) {
 }
 
 fn run(
-    visit: &Visit,
+    request: &ConsoleRequest,
     database: u8,
     arguments: &[String],
     string_bytes_max: Option<usize>,
@@ -162,7 +162,7 @@ fn run(
     }
     let bytes = |text: &String| text.chars().map(u8::try_from).collect();
     let command: Vec<_> = arguments.iter().map(bytes).collect::<Result<_, _>>().map_err(failed)?;
-    visit.run(database, &command, string_bytes_max).map(to_json).map_err(refused)
+    request.run(database, &command, string_bytes_max).map(to_json).map_err(refused)
 }
 
 fn to_json(reply: Frame) -> Value {

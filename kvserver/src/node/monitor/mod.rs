@@ -60,7 +60,7 @@ impl Reading {
         Self {
             at: Instant::now(),
             end_ms: now_ms(executor) / SAMPLE_MS * SAMPLE_MS,
-            latency: executor.hub.stats.lock().activity.latency.counted(),
+            latency: executor.frontend.stats.lock().activity.latency.counted(),
             stages: stages.map(|(_, histogram)| histogram.counted()).collect(),
         }
     }
@@ -83,7 +83,7 @@ impl Monitor {
             reminders.iter_mut().flatten().for_each(|reminder| reminder.check(admin.node.id));
             let (now_ms, leader) = (now_ms(executor), status.raft.leader);
             let earlier_leader = leader.and_then(|leader| last_leader.replace(leader));
-            let mut stats = executor.hub.stats.lock();
+            let mut stats = executor.frontend.stats.lock();
             stats.activity.workload.leader_changes +=
                 u64::from(earlier_leader.is_some() && earlier_leader != leader);
             let outcomes = std::mem::take(&mut stats.activity.outcomes);
@@ -102,7 +102,7 @@ impl Monitor {
         let (now, resident_bytes) = (Reading::take(executor), resident_bytes());
         // Locked first, so that a report finds each request in exactly one place.
         let mut history = lock(&self.history);
-        let mut workload = executor.hub.stats.lock().activity.take_workload();
+        let mut workload = executor.frontend.stats.lock().activity.take_workload();
         workload.keep_largest(NAMES_MAX);
         let latency = now.latency.since(&last.latency);
         let stages = now.stages.iter().zip(&last.stages).map(|(now, last)| now.since(last));
@@ -130,7 +130,7 @@ impl Monitor {
         let within = end_ms.saturating_sub(window.length_ms)..=end_ms;
         let mut whole = Workload::default();
         if within.contains(&now_ms) {
-            whole = executor.hub.stats.lock().activity.workload.clone();
+            whole = executor.frontend.stats.lock().activity.workload.clone();
         }
         let samples = history.iter().filter(|(sample, _)| within.contains(&sample.end_ms));
         for (count, (_, workload)) in samples.enumerate() {

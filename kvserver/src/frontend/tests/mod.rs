@@ -1,92 +1,35 @@
 //! Tests the front end against one state machine.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+mod cluster;
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use squall_api::limits::Limits;
-use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command;
-use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
-use squall_resp::Reply;
 
+use self::cluster::TestCluster;
+use super::BatchKind::{Read, Write};
 use super::connection::BATCH_COMMANDS_MAX;
 use super::*;
-use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::config::Password;
 
-/// A backend that records its batches.
-struct Recorder {
-    machine: Mutex<KvStateMachine>,
-    change_feed: ChangeFeed,
-    batches: Mutex<Vec<(usize, bool)>>,
-    failure: Mutex<Option<BackendError>>,
-}
-
-impl Backend for Recorder {
-    fn execute(
-        &self,
-        _session: &mut ClientSession,
-        batch: Vec<Vec<Bytes>>,
-        read_only: bool,
-    ) -> Result<Vec<Reply>, BackendError> {
-        self.batches.lock().unwrap().push((batch.len(), read_only));
-        if let Some(error) = self.failure.lock().unwrap().clone() {
-            return Err(error);
-        }
-        let mut machine = self.machine.lock().unwrap();
-        if read_only {
-            return Ok(machine.query(1000, &batch));
-        }
-        let proposal = Proposal {
-            now_ms: 1000,
-            value_bytes_max: 1 << 20,
-            commands: batch,
-            ..Proposal::default()
-        };
-        let result = machine.apply(&proposal.encode());
-        self.change_feed.record(machine.take_changes());
-        result.map_err(|error| BackendError::Refused(error.to_string()))
-    }
-
-    fn changes(
-        &self,
-        seen: u64,
-        filter: &Filter,
-        count_max: usize,
-        wait: Duration,
-    ) -> Result<Page, Compacted> {
-        self.change_feed.read(seen, filter, count_max, wait)
-    }
-
-    fn info(&self) -> ServerInfo {
-        ServerInfo {
-            raft_role: "leader".into(),
-            raft_leader: Some(0),
-            machine: self.machine.lock().unwrap().stats(0),
-            ..ServerInfo::default()
-        }
-    }
-}
-
 struct Fixture {
-    backend: Arc<Recorder>,
+    cluster: Arc<TestCluster>,
     front: FrontEnd,
 }
 
 impl Fixture {
-    fn new(password: Option<&str>) -> Self {
-        let options = MachineOptions { hash_key: 0, sessions: SessionLimits::DEFAULT };
-        let backend = Arc::new(Recorder {
-            machine: Mutex::new(KvStateMachine::new(options)),
-            change_feed: ChangeFeed::new(1 << 20),
-            batches: Mutex::default(),
-            failure: Mutex::default(),
-        });
+    fn new() -> Self {
+        Self::with_password(None)
+    }
+
+    fn with_password(password: Option<Password>) -> Self {
+        let shared = Arc::new(SharedState::new(Default::default(), password.as_ref()));
+        let cluster = Arc::new(TestCluster::new(Arc::clone(&shared)));
         let limits = Limits { key_bytes_max: 10, value_bytes_max: 100, request_bytes_max: 1 << 20 };
-        let password = password.map(|password| Password::new(password).unwrap());
         let options = FrontEndOptions { password, limits, ..FrontEndOptions::default() };
-        Self { front: FrontEnd::new(backend.clone(), options), backend }
+        let front = FrontEnd::of_cluster(cluster.clone(), shared, options, NodeLimits::default());
+        Self { cluster, front }
     }
 
     /// Sends all input in one write, closes the stream, and returns the replies.
@@ -100,60 +43,60 @@ impl Fixture {
 
 #[test]
 fn consecutive_store_commands_are_one_batch() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let output = fixture.talk("SET a 1\nGET a\nINCR a\nPING\nGET a\nGET b\nNOSUCH\nGET a\n");
     assert_eq!(
         output,
         "+OK\r\n$1\r\n1\r\n:2\r\n+PONG\r\n$1\r\n2\r\n$-1\r\n-ERR unknown command 'NOSUCH', with \
          args beginning with: \r\n$1\r\n2\r\n"
     );
-    assert_eq!(*fixture.backend.batches.lock().unwrap(), [(3, false), (2, true), (1, true)]);
+    assert_eq!(*fixture.cluster.batches.lock(), [(3, Write), (2, Read), (1, Read)]);
     assert_eq!(fixture.front.commands_total(), 7);
 }
 
 #[test]
 fn a_long_pipeline_is_cut_into_batches() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let output = fixture.talk(&"GET a\n".repeat(2500));
     assert_eq!(output, "$-1\r\n".repeat(2500));
-    let batches = fixture.backend.batches.lock().unwrap();
+    let batches = fixture.cluster.batches.lock();
     assert!(batches.iter().all(|(commands, _)| *commands <= BATCH_COMMANDS_MAX));
 }
 
 #[test]
-fn refused_commands_never_reach_the_backend() {
-    let fixture = Fixture::new(None);
+fn refused_commands_never_reach_the_cluster() {
+    let fixture = Fixture::new();
     let output = fixture.talk("SET a\nSET a 1 EX x\nSET 01234567890 1\n");
     assert_eq!(
         output,
         "-ERR wrong number of arguments for 'set' command\r\n-ERR value is not an integer or out \
          of range\r\n-ERR key is 11 bytes, the limit is 10 (key_bytes_max)\r\n"
     );
-    assert!(fixture.backend.batches.lock().unwrap().is_empty());
+    assert!(fixture.cluster.batches.lock().is_empty());
 }
 
 #[test]
 fn a_failed_batch_answers_each_of_its_commands() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     for (error, text) in [
         (BackendError::NoLeader, "-CLUSTERDOWN no leader\r\n"),
         (BackendError::Refused("why".into()), "-ERR why\r\n"),
     ] {
-        *fixture.backend.failure.lock().unwrap() = Some(error);
+        *fixture.cluster.failure.lock() = Some(error);
         assert_eq!(fixture.talk("SET a 1\nSET b 2\nPING\n"), format!("{text}{text}+PONG\r\n"));
     }
 }
 
 #[test]
 fn after_a_protocol_error_nothing_more_is_read() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let output = fixture.talk("SET a 1\n*1\r\n$10737418240\r\nPING\nPING\n");
     assert_eq!(output, "+OK\r\n-ERR Protocol error: invalid bulk length\r\n");
 }
 
 #[test]
 fn an_oversized_argument_costs_only_its_own_request() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let value = "x".repeat(101);
     let output = fixture.talk(&format!(
         "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$101\r\n{value}\r\n*2\r\n$3\r\nGET\r\n$101\r\n{value}\r\n\
@@ -168,7 +111,7 @@ fn an_oversized_argument_costs_only_its_own_request() {
 
 #[test]
 fn queued_commands_run_as_one_transaction() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let output = fixture.talk(
         "SET a 1\nMULTI\nINCR a\nGET a\nNOSUCH2\nDISCARD\nMULTI\nINCR a\nGET b\nEXEC\nEXEC\n",
     );
@@ -178,7 +121,7 @@ fn queued_commands_run_as_one_transaction() {
          with: \r\n+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n$-1\r\n-ERR EXEC without \
          MULTI\r\n"
     );
-    assert_eq!(*fixture.backend.batches.lock().unwrap(), [(1, false), (1, false)]);
+    assert_eq!(*fixture.cluster.batches.lock(), [(1, Write), (1, Write)]);
     let output = fixture.talk(
         "MULTI\nGET a\nGET a\nEXEC\nMULTI\nEXEC\nMULTI\nCHANGES 0\nEXEC\nMULTI\nMULTI\nSET c\n\
          EXEC\nGET c\n",
@@ -195,7 +138,7 @@ fn queued_commands_run_as_one_transaction() {
 
 #[test]
 fn a_watched_key_that_was_changed_prevents_the_transaction() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let transaction = "MULTI\nSET b 1\nEXEC\n";
     let done = "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n";
     let prevented = "+OK\r\n+QUEUED\r\n*-1\r\n";
@@ -216,13 +159,13 @@ fn a_watched_key_that_was_changed_prevents_the_transaction() {
         fixture.talk("MULTI\nWATCH a\nDISCARD\nDISCARD\n"),
         "+OK\r\n-ERR WATCH inside MULTI is not allowed\r\n+OK\r\n-ERR DISCARD without MULTI\r\n"
     );
-    *fixture.backend.failure.lock().unwrap() = Some(BackendError::NoLeader);
+    *fixture.cluster.failure.lock() = Some(BackendError::NoLeader);
     assert_eq!(fixture.talk("WATCH a\n"), "-CLUSTERDOWN no leader\r\n");
 }
 
 #[test]
 fn changes_arrive_in_order_from_any_revision() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     fixture.talk("SET a 1 PXAT 90000\nAPPEND a 2\nSET b 1\nPERSIST a\nDEL a\nFLUSHALL\n");
     let output = fixture.talk("CHANGES 0 KEY a\n");
     assert_eq!(
@@ -252,20 +195,47 @@ fn changes_arrive_in_order_from_any_revision() {
 }
 
 #[test]
+fn databases_have_separate_keys() {
+    let output = Fixture::new().talk("SET a 0\nSELECT 1\nGET a\nSET a 1\nSELECT 0\nGET a\n");
+    assert_eq!(output, "+OK\r\n+OK\r\n$-1\r\n+OK\r\n+OK\r\n$1\r\n0\r\n");
+}
+
+#[test]
+fn a_denied_command_is_logged_and_the_rest_of_the_pipeline_runs() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.talk("ACL SETUSER ann on >pw ~* +get\n"), "+OK\r\n");
+    let output = fixture.talk("AUTH ann pw\nGET a\nDEL a\nGET a\n");
+    assert!(
+        output.starts_with("+OK\r\n$-1\r\n-NOPERM ") && output.ends_with("\r\n$-1\r\n"),
+        "{output}"
+    );
+    let log = fixture.talk("ACL LOG\n").replace("\r\n", " ");
+    let entry = "$7 command $7 context $8 toplevel $6 object $3 del $8 username $3 ann";
+    assert!(log.contains(entry), "{log}");
+}
+
+#[test]
+fn a_subscriber_receives_messages_before_its_next_reply() {
+    let output = Fixture::new().talk("HELLO 3\nPSUBSCRIBE a*\nPUBLISH ab x\nPUBLISH b x\nPING\n");
+    let end = ":1 :0 >4 $8 pmessage $2 a* $2 ab $1 x +PONG ";
+    assert!(output.replace("\r\n", " ").ends_with(end), "{output}");
+}
+
+#[test]
 fn quit_ends_the_connection_after_its_reply() {
-    assert_eq!(Fixture::new(None).talk("PING\nQUIT\nPING\n"), "+PONG\r\n+OK\r\n");
+    assert_eq!(Fixture::new().talk("PING\nQUIT\nPING\n"), "+PONG\r\n+OK\r\n");
 }
 
 #[test]
 fn an_http_request_is_cut_off_before_its_body() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     assert_eq!(fixture.talk("POST / HTTP/1.1\r\nHost: x\r\n\r\nSET a 1\r\n"), "");
-    assert!(fixture.backend.batches.lock().unwrap().is_empty());
+    assert!(fixture.cluster.batches.lock().is_empty());
 }
 
 #[test]
 fn a_password_guards_everything() {
-    let fixture = Fixture::new(Some("secret"));
+    let fixture = Fixture::with_password(Some(Password::new("secret").unwrap()));
     let no_auth = "-NOAUTH Authentication required.\r\n";
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     assert_eq!(fixture.talk("PING\nGET a\nINFO\n"), no_auth.repeat(3));
@@ -288,14 +258,8 @@ fn a_password_guards_everything() {
 }
 
 #[test]
-#[allow(deprecated, reason = "tests the alias")]
-fn output_buffer_keeps_its_released_name() {
-    let _: fn(super::OutputBuffer) = crate::resp::BacklogWriter::finish;
-}
-
-#[test]
 fn auth_without_a_password() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     assert!(
         fixture
             .talk("AUTH x\n")
@@ -306,7 +270,7 @@ fn auth_without_a_password() {
 
 #[test]
 fn hello_switches_the_protocol() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let output = fixture.talk("HELLO 3\nGET a\nHELLO 2\nGET a\n");
     assert!(output.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n"));
     assert!(output.contains("_\r\n*14\r\n$6\r\nserver\r\n"), "{output}");
@@ -322,7 +286,7 @@ fn hello_switches_the_protocol() {
 
 #[test]
 fn client_and_its_subcommands() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     assert_eq!(
         fixture.talk("CLIENT ID\nCLIENT GETNAME\nCLIENT SETNAME me\nCLIENT GETNAME\n"),
         ":1\r\n$-1\r\n+OK\r\n$2\r\nme\r\n"
@@ -353,7 +317,7 @@ fn client_and_its_subcommands() {
 
 #[test]
 fn the_commands_about_the_server() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     assert_eq!(fixture.talk("ECHO hi\nPING hi\n"), "$2\r\nhi\r\n".repeat(2));
     assert_eq!(fixture.talk("PING a b\n"), "-ERR wrong number of arguments for 'ping' command\r\n");
     assert_eq!(fixture.talk("SELECT 15\nSELECT 16\n"), "+OK\r\n-ERR DB index is out of range\r\n");
@@ -377,7 +341,7 @@ fn the_commands_about_the_server() {
 
 #[test]
 fn info_and_its_sections() {
-    let fixture = Fixture::new(None);
+    let fixture = Fixture::new();
     let all = fixture.talk("SET a 1\nINFO\n");
     for part in
         ["# Server\r\n", "redis_version:7.0.15\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"]

@@ -1,0 +1,109 @@
+//! The clients of one node, as other tasks see and reach them: their sockets, buffers and
+//! mailboxes. Nothing here executes a command.
+
+mod client;
+mod input;
+mod mailbox;
+mod memory;
+mod output_buffer;
+mod stalled;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use squall_rpc::tls::Stream;
+
+pub(crate) use self::client::{Addresses, Client, Login, QueuedCommands, SubscriptionCounts};
+pub(crate) use self::mailbox::{BlockedMail, Input, Mail};
+use self::memory::ClientMemory;
+pub use self::output_buffer::OutputBuffer;
+use self::stalled::BufferedClients;
+
+/// A client's id has a serial number in its lowest bits, and its node above them. Ids stay below
+/// 2^53, for clients that parse them as doubles.
+const ID_SERIAL_BITS: u32 = 40;
+const ID_NODE_BITS: u32 = 13;
+
+/// The connected clients of one node.
+#[derive(Debug, Default)]
+pub struct Clients {
+    /// By id.
+    connected: Mutex<BTreeMap<u64, Arc<Client>>>,
+    total: AtomicU64,
+    /// Differs by node, so that an id from another node names no client here.
+    id_base: u64,
+    pub(crate) memory: Arc<ClientMemory>,
+    buffered: Arc<BufferedClients>,
+}
+
+impl Clients {
+    pub(crate) fn of_node(node: u64) -> Self {
+        let node_part = node.saturating_sub(1) % (1 << ID_NODE_BITS);
+        Self { id_base: node_part << ID_SERIAL_BITS, ..Self::default() }
+    }
+
+    /// Counts the connected clients.
+    pub fn connected(&self) -> usize {
+        self.connected.lock().len()
+    }
+
+    /// Counts all connections since the start.
+    pub fn total(&self) -> u64 {
+        self.total.load(Relaxed)
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.connected.lock().get(&id).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
+        self.connected.lock().values().cloned().collect()
+    }
+
+    /// Adds a client with a new id.
+    pub(crate) fn register(
+        &self,
+        addresses: Addresses,
+        stream: Option<Arc<Stream>>,
+        message_bytes_max: usize,
+    ) -> Arc<Client> {
+        let serial = self.total.fetch_add(1, Relaxed) + 1;
+        let id = self.id_base + serial;
+        let client = Arc::new(Client::new(id, addresses, stream, &self.memory, message_bytes_max));
+        self.connected.lock().insert(id, Arc::clone(&client));
+        client
+    }
+
+    /// Creates the writer of a client, which may pause for as long as it may be idle.
+    pub(crate) fn output_buffer(
+        &self,
+        stream: Arc<Stream>,
+        client: &Arc<Client>,
+        bytes_max: usize,
+        idle_timeout: Option<Duration>,
+    ) -> io::Result<OutputBuffer> {
+        OutputBuffer::of_client(stream, self.buffered.insert(client), bytes_max, idle_timeout)
+    }
+
+    /// Removes a client, and ends the waits of its connection. May be called repeatedly.
+    pub(crate) fn unregister(&self, client: &Client) {
+        self.connected.lock().remove(&client.id);
+        let is_reading = client.mailbox.close();
+        if is_reading {
+            client.shut_down(Shutdown::Read);
+        }
+    }
+
+    /// Ends the input of a client that has lost its access. A client that deletes its own user
+    /// still receives the reply.
+    pub(crate) fn expel(&self, client: &Client) {
+        self.unregister(client);
+        client.shut_down(Shutdown::Read);
+    }
+}

@@ -1,0 +1,114 @@
+//! Collects consecutive commands of the store, runs them as one batch, and writes their replies.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_resp::Frame;
+
+use super::Connection;
+use crate::frontend::local::{pubsub, scripts, stats};
+
+/// The pipeline is drained at either limit, even if more requests have arrived.
+pub(in crate::frontend) const BATCH_COMMANDS_MAX: usize = 1024;
+const BATCH_BYTES_MAX: usize = 1024 * 1024;
+
+/// Checked calls that have not run yet.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// Invariant: all publish, or none does, because plain messages bypass the log.
+    calls: Vec<Call>,
+    /// The size of their arguments. A call with inner calls counts as a full batch.
+    bytes: usize,
+}
+
+impl Pipeline {
+    pub fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    fn is_full(&self) -> bool {
+        self.calls.len() >= BATCH_COMMANDS_MAX || self.bytes >= BATCH_BYTES_MAX
+    }
+
+    fn accepts(&self, call: &Call) -> bool {
+        self.calls.first().is_none_or(|first| publishes(first) == publishes(call))
+    }
+
+    fn push(&mut self, call: Call) {
+        debug_assert!(self.accepts(&call) && !self.is_full());
+        self.bytes += if call.inner.is_empty() {
+            call.args.iter().map(Bytes::len).sum()
+        } else {
+            BATCH_BYTES_MAX
+        };
+        self.calls.push(call);
+    }
+
+    pub fn take(&mut self) -> Vec<Call> {
+        std::mem::take(self).calls
+    }
+}
+
+fn publishes(call: &Call) -> bool {
+    call.spec.has(flag::PUBSUB)
+}
+
+impl Connection<'_> {
+    pub(super) fn add_to_pipeline(&mut self, call: Call) {
+        if !self.pipeline.accepts(&call) {
+            self.drain_pipeline();
+        }
+        // Monitors must see the commands of a script before the client's next one.
+        let must_run_now = call.spec.has(flag::LUA) && self.front.shared.is_monitored();
+        self.pipeline.push(call);
+        if self.pipeline.is_full() || must_run_now {
+            self.drain_pipeline();
+        }
+    }
+
+    /// Executes the collected calls and writes their replies. The store may postpone the end of a
+    /// batch, which then becomes the next one.
+    pub fn drain_pipeline(&mut self) {
+        let mut calls = self.pipeline.take();
+        while !calls.is_empty() && !self.has_left {
+            if !publishes(&calls[0])
+                && let Err(error) = self.confirm_access(&calls)
+            {
+                return self.reply_to(&calls, vec![error; calls.len()]);
+            }
+            let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
+            let batch = Arc::new(Batch {
+                may_postpone: has_scripts || calls.len() > 1,
+                trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
+                ..self.batch(calls)
+            });
+            let mut outcome = if publishes(&batch.calls[0]) {
+                self.wait_for_logged_messages(&batch.calls);
+                BatchOutcome::complete(pubsub::publish(self.front, &batch.calls))
+            } else {
+                self.execute_each(&batch)
+            };
+            if has_scripts {
+                scripts::finish_postponed(self, &batch, &mut outcome);
+            }
+            let (done, postponed) = batch.calls.split_at(outcome.replies.len());
+            self.reply_to(done, outcome.replies);
+            if self.has_failed() {
+                return;
+            }
+            calls = postponed.to_vec();
+        }
+    }
+
+    /// Counts calls that have ended in the statistics, and writes their replies.
+    #[inline]
+    fn reply_to(&mut self, calls: &[Call], replies: Vec<Frame>) {
+        debug_assert_eq!(calls.len(), replies.len());
+        stats::record(self, calls, &replies);
+        for reply in replies {
+            self.send(reply);
+        }
+    }
+}

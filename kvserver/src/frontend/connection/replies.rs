@@ -1,0 +1,76 @@
+//! Writes a connection's replies, and charges them to its user.
+//!
+//! No function here fails. A failed write ends the connection after the current request.
+
+use std::io::{self, Write};
+
+use squall_fiber::offload_if;
+use squall_kvserver_core::command;
+use squall_kvserver_core::store::users::Limit;
+use squall_resp::Frame;
+
+use super::Connection;
+
+/// A client that has not logged in must not fill an output buffer with errors that it never reads.
+const ANONYMOUS_REPLY_BYTES_MAX: usize = 128 * 1024;
+/// Freeing a reply is about this much faster than decoding a message of its size.
+const FREEING_SPEEDUP: usize = 8;
+
+impl Connection<'_> {
+    /// Writes a reply, unless the client has turned replies off.
+    pub(super) fn send(&mut self, reply: Frame) {
+        if self.replies.admits_next() || matches!(reply, Frame::Push(_)) {
+            self.write(reply);
+        }
+    }
+
+    /// Writes a frame, whatever `CLIENT REPLY` says.
+    pub(super) fn write(&mut self, frame: Frame) {
+        debug_assert!(self.pipeline.is_empty(), "it would overtake the pipeline's replies");
+        self.charge(&frame);
+        let written = frame.write_to(self.protocol, &mut self.out);
+        self.close_on_error(written);
+        // Freeing millions of items takes long enough to delay consensus.
+        let is_large = matches!(frame, Frame::Array(_))
+            && command::is_large_message(frame.encoded_bytes_min() / FREEING_SPEEDUP);
+        offload_if(is_large, || drop(frame));
+    }
+
+    /// Writes bytes that no [`Frame`] represents.
+    pub fn write_encoded(&mut self, bytes: &[u8]) {
+        let written = self.out.write_all(bytes);
+        self.close_on_error(written);
+    }
+
+    fn charge(&mut self, frame: &Frame) {
+        match &self.identity.meter {
+            Some(meter) => {
+                if self.identity.user.limit(Limit::Bytes).is_some() {
+                    meter.charge_reply(frame.encoded_bytes_min());
+                }
+            }
+            None => {
+                self.anonymous_reply_bytes += frame.encoded_bytes_min();
+                self.is_closing |= self.anonymous_reply_bytes > ANONYMOUS_REPLY_BYTES_MAX;
+            }
+        }
+    }
+
+    /// Sends what was written to the client.
+    pub fn flush(&mut self) {
+        let flushed = self.out.flush();
+        self.close_on_error(flushed);
+    }
+
+    /// Whether a write has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    pub(super) fn close_on_error(&mut self, written: io::Result<()>) {
+        if let Err(error) = written {
+            self.failure = Some(error);
+            self.is_closing = true;
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The scripts of this node's clients that need more than one trial, so that other clients can see
+//! and kill them. `local/scripts.rs` runs the trials.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use squall_kvserver_core::command::{Call, flag};
+use squall_resp::{Frame, error};
+
+#[derive(Default)]
+pub(crate) struct LongScripts {
+    /// Whether `running` has any, so that other commands need no lock. Changes under that lock.
+    is_any: AtomicBool,
+    /// The oldest is first.
+    running: Mutex<Vec<Arc<LongScript>>>,
+}
+
+pub(crate) struct LongScript {
+    pub call: Call,
+    pub started: Instant,
+    /// A `KILL` has requested that no further trial starts.
+    pub must_stop: AtomicBool,
+    /// Set at the end. False if the last trial has completed, even after a `KILL`.
+    pub was_killed: OnceLock<bool>,
+}
+
+impl LongScripts {
+    pub fn insert(&self, call: Call, started: Instant) -> Arc<LongScript> {
+        let script = Arc::new(LongScript {
+            call,
+            started,
+            must_stop: AtomicBool::new(false),
+            was_killed: OnceLock::new(),
+        });
+        let mut running = self.running.lock();
+        running.push(Arc::clone(&script));
+        self.is_any.store(true, Relaxed);
+        script
+    }
+
+    pub fn remove(&self, script: &Arc<LongScript>) {
+        let mut running = self.running.lock();
+        running.retain(|other| !Arc::ptr_eq(other, script));
+        self.is_any.store(!running.is_empty(), Relaxed);
+    }
+
+    #[inline]
+    pub fn oldest(&self) -> Option<Arc<LongScript>> {
+        if self.is_any.load(Relaxed) { self.running.lock().first().cloned() } else { None }
+    }
+}
+
+impl LongScript {
+    /// Returns the command whose `KILL` stops it.
+    pub fn family(&self) -> &'static str {
+        if self.call.spec.has(flag::CALLS_FUNCTION) { "FUNCTION" } else { "SCRIPT" }
+    }
+
+    /// Returns the reply to the commands that it keeps from running.
+    pub fn busy(&self) -> Frame {
+        error!(
+            "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE.",
+            self.family()
+        )
+    }
+}
