@@ -2,4 +2,5 @@
 //! threads change their network namespace and could take the shared workers with them.
 
 mod nodes;
+mod own_backend;
 mod resp_connection;

@@ -9,8 +9,10 @@ use squall_kvserver::client::KvClient;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::Node;
 
-fn config() -> ClusterConfig {
-    let listeners: Vec<_> = (0..9).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+/// Returns the configuration of a cluster on free ports.
+pub fn config(nodes: usize) -> ClusterConfig {
+    let listeners: Vec<_> =
+        (0..3 * nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let ports: Vec<u16> =
         listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
     let node = |n: usize| {
@@ -20,17 +22,17 @@ fn config() -> ClusterConfig {
              node{n}redisport={redis}\nnode{n}adminport={admin}\n"
         )
     };
-    let text: String = (0..3).map(node).collect();
+    let text: String = (0..nodes).map(node).collect();
     ClusterConfig::parse(Path::new("test.conf"), &text).unwrap()
 }
 
 /// Starts the node from a fiber, so that its tasks are fibers too.
-fn start(config: &ClusterConfig, id: u64, data: &Path) -> Node {
+pub fn start(config: &ClusterConfig, id: u64, data: &Path) -> Node {
     let (config, data) = (config.clone(), data.to_owned());
     squall_hook::spawn(move || Node::start(&config, id, &data)).join().unwrap().unwrap()
 }
 
-fn stop(node: Node) {
+pub fn stop(node: Node) {
     squall_hook::spawn(move || node.stop()).join().unwrap();
 }
 
@@ -46,7 +48,7 @@ fn redis(config: &ClusterConfig, id: u64, command: &str) -> String {
 #[test]
 fn three_nodes_serve_fail_over_and_recover_in_one_process() {
     let directory = tempfile::tempdir().unwrap();
-    let config = config();
+    let config = config(3);
     let mut nodes: Vec<Node> = (1..=3).map(|id| start(&config, id, directory.path())).collect();
     assert_eq!(redis(&config, 1, "SET greeting hello"), "+OK");
     for id in 1..=3 {
@@ -76,7 +78,7 @@ fn three_nodes_serve_fail_over_and_recover_in_one_process() {
 #[test]
 fn a_lone_node_waits_for_a_leader_and_says_that_there_is_none() {
     let directory = tempfile::tempdir().unwrap();
-    let mut config = config();
+    let mut config = config(3);
     config.settings.no_leader_wait_ms = 300;
     let node = start(&config, 2, directory.path());
     let started = Instant::now();
