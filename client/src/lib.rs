@@ -37,8 +37,6 @@ pub mod kvctl;
 pub mod latency;
 #[cfg(feature = "load-generator")]
 pub mod load_generator;
-#[cfg(feature = "kvctl")]
-mod refusal;
 mod reply_text;
 mod resp_client;
 mod runtime;

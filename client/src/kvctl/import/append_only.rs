@@ -5,14 +5,16 @@
 
 use anyhow::{Context, Result, bail};
 
-use super::super::{ScratchStore, Server};
+use super::DatabaseCommand;
 use super::commands::{Cursor, ReadError, read_transaction};
-use super::input::{Input, expect_end, is_at_command};
-use super::load::{Loader, Skipped, unix_ms};
+use super::expiry::unix_ms;
+use super::input::{Content, Input};
+use super::load::{LoadOptions, Loader, Skipped};
 use super::rehearsal::execute;
 use super::target::check_database;
 use super::translate::translate;
 use crate::features;
+use crate::kvctl::{ScratchStore, Server};
 use crate::limits::Limits;
 
 /// The cluster's limits apply to the result only.
@@ -27,15 +29,17 @@ struct Replay<'a> {
 
 /// Returns the state after all `parts`, and what it omits.
 pub fn convert(parts: &[Input], loader: &Loader, server: &dyn Server) -> Result<(Input, Skipped)> {
+    // As while Redis loads, no key expires: a later command may extend its life.
+    let options = LoadOptions { limits: NO_LIMITS, holds_expiries: true, ..loader.options };
     let mut replay = Replay {
-        // As while Redis loads, no key expires: a later command may extend its life.
-        loader: Loader::new(NO_LIMITS, true, loader.skips_modules, loader.progress),
+        loader: Loader::new(options, loader.progress),
         store: server.scratch_store(features::LEVEL, NO_LIMITS, unix_ms())?,
         skipped: Skipped::new(),
     };
-    for (part, count) in parts.iter().zip(1..) {
+    for (index, part) in parts.iter().enumerate() {
+        let may_be_truncated = index + 1 == parts.len();
         replay
-            .apply(part, count == parts.len())
+            .apply_part(part, may_be_truncated)
             .with_context(|| format!("in {}", part.path.display()))?;
     }
     let result = Input::temporary(|out| Ok(replay.store.export(out)?))?;
@@ -43,27 +47,25 @@ pub fn convert(parts: &[Input], loader: &Loader, server: &dyn Server) -> Result<
 }
 
 impl Replay<'_> {
-    fn apply(&mut self, part: &Input, is_last: bool) -> Result<()> {
-        let (Self { loader, store, skipped }, mut cursor) = (self, Cursor::default());
-        let (content, size) = &mut part.read()?;
-        if !content.fill_buf()?.is_empty() && !is_at_command(content)? {
-            let totals = loader.load(content, *size, "replaying", &mut |database, command| {
-                execute(&mut **store, database, command)
-            })?;
-            skipped.extend(totals.skipped);
-            cursor.offset = totals.bytes;
-            if !is_at_command(content)? {
-                return expect_end(content);
+    /// Applies a file that has RDB data, commands, or first one and then the other.
+    fn apply_part(&mut self, part: &Input, may_be_truncated: bool) -> Result<()> {
+        let progress = self.loader.progress;
+        let mut content = part.read()?;
+        let mut cursor = Cursor::default();
+        if !content.is_at_end()? && !content.is_at_command()? {
+            cursor.offset = self.apply_rdb(&mut content)?;
+            if !content.is_at_command()? {
+                return content.expect_end();
             }
         }
-        while !content.fill_buf()?.is_empty() {
+        while !content.is_at_end()? {
             let offset = cursor.offset;
-            loader.progress.show(format_args!("replaying: {} MiB", offset >> 20))?;
-            let commands = match read_transaction(content, &mut cursor) {
-                Ok(commands) => commands,
+            progress.show(format_args!("replaying: {} MiB", offset >> 20))?;
+            let transaction = match read_transaction(&mut content.reader, &mut cursor) {
+                Ok(transaction) => transaction,
                 // What a crash leaves. Redis omits it too, unless `aof-load-truncated` is off.
-                Err(ReadError::Ended) if is_last => {
-                    loader.progress.warn(format_args!(
+                Err(ReadError::Ended) if may_be_truncated => {
+                    progress.warn(format_args!(
                         "{} is truncated: omitted the unfinished command or transaction from byte \
                          {offset} on",
                         part.path.display()
@@ -73,14 +75,26 @@ impl Replay<'_> {
                 Err(ReadError::Io(error)) => return Err(error.into()),
                 Err(error) => bail!("{error}; copy it again, or see redis-check-aof"),
             };
-            for (database, command) in commands {
-                let mut apply = || {
-                    check_database(database)?;
-                    let mut translated = translate(loader, &command)?.into_iter();
-                    translated.try_for_each(|command| execute(&mut **store, database, command))
-                };
-                apply().with_context(|| format!("at byte {offset}"))?;
+            for command in &transaction {
+                self.apply_command(command).with_context(|| format!("at byte {offset}"))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Returns the size of the RDB data.
+    fn apply_rdb(&mut self, content: &mut Content) -> Result<u64> {
+        let totals = self.loader.load(content, "replaying", &mut |database, command| {
+            execute(&mut *self.store, database, command)
+        })?;
+        self.skipped.extend(totals.skipped);
+        Ok(totals.bytes)
+    }
+
+    fn apply_command(&mut self, logged: &DatabaseCommand) -> Result<()> {
+        check_database(logged.database)?;
+        for command in translate(&self.loader, &logged.command)? {
+            execute(&mut *self.store, logged.database, command)?;
         }
         Ok(())
     }

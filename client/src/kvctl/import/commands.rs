@@ -1,20 +1,18 @@
 //! Reads the commands that Redis writes to replicas and to append-only files.
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead};
 
-use bytes::Bytes;
+use squall_resp::stream::{self, StreamReader};
 
-use super::Command;
-use super::translate::{number, word};
-
-const LINE_BYTES_MAX: u64 = 4096;
-/// Lengths are untrusted: beyond this, memory grows only with the bytes that are present.
-const RESERVED_BYTES_MAX: u64 = 256 << 10;
+use super::DatabaseCommand;
+use super::words::{keyword, number};
 
 /// A place between two transactions.
 #[derive(Clone, Copy, Default)]
 pub struct Cursor {
+    /// The number of bytes before it.
     pub offset: u64,
+    /// The index in the last `SELECT` before it.
     pub database: u64,
 }
 
@@ -28,74 +26,44 @@ pub enum ReadError {
     Io(#[from] io::Error),
 }
 
+impl ReadError {
+    fn at(offset: u64, error: stream::ReadError) -> Self {
+        match error {
+            stream::ReadError::Ended => Self::Ended,
+            stream::ReadError::Malformed(_) => Self::Malformed(offset),
+            stream::ReadError::Io(error) => Self::Io(error),
+        }
+    }
+}
+
 /// Reads one command, or all from `MULTI` to `EXEC`, each with its database. An error leaves
 /// `cursor` as it was.
 pub fn read_transaction(
     input: &mut dyn BufRead,
     cursor: &mut Cursor,
-) -> Result<Vec<(u64, Command)>, ReadError> {
-    let mut parser = Parser { input, offset: cursor.offset };
-    let (mut commands, mut database, mut is_open) = (Vec::new(), cursor.database, false);
-    while is_open || parser.offset == cursor.offset {
-        let Some(command) = parser.command()? else { continue };
-        match (&*word(&command[0]), &command[1..]) {
-            ("MULTI", _) => is_open = true,
-            ("EXEC", _) => is_open = false,
-            ("SELECT", [index]) => database = number(index).map_err(|_| parser.malformed())?,
-            _ => commands.push((database, command)),
+) -> Result<Vec<DatabaseCommand>, ReadError> {
+    let mut reader = StreamReader::new(input);
+    let mut commands = Vec::new();
+    let mut database = cursor.database;
+    let mut is_in_multi = false;
+    loop {
+        let result = reader.read_command();
+        let offset = cursor.offset + reader.bytes_read();
+        // `None` is an annotation, such as a timestamp.
+        if let Some(command) = result.map_err(|error| ReadError::at(offset, error))? {
+            match (&*keyword(&command[0]), &command[1..]) {
+                ("MULTI", _) => is_in_multi = true,
+                ("EXEC", _) => is_in_multi = false,
+                ("SELECT", [index]) => {
+                    database = number(index).map_err(|_| ReadError::Malformed(offset))?;
+                }
+                _ => commands.push(DatabaseCommand { database, command }),
+            }
         }
-    }
-    *cursor = Cursor { offset: parser.offset, database };
-    Ok(commands)
-}
-
-struct Parser<'a> {
-    input: &'a mut dyn BufRead,
-    offset: u64,
-}
-
-impl Parser<'_> {
-    fn malformed(&self) -> ReadError {
-        ReadError::Malformed(self.offset)
-    }
-
-    /// Returns a command that is not empty, or `None` for an annotation such as a timestamp.
-    fn command(&mut self) -> Result<Option<Command>, ReadError> {
-        if self.input.fill_buf()?.starts_with(b"#") {
-            return self.line(b'#').map(|_| None);
+        if !is_in_multi {
+            *cursor = Cursor { offset, database };
+            return Ok(commands);
         }
-        match self.count(b'*')? {
-            0 => Err(self.malformed()),
-            count => (0..count).map(|_| self.argument()).collect::<Result<_, _>>().map(Some),
-        }
-    }
-
-    fn line(&mut self, prefix: u8) -> Result<Vec<u8>, ReadError> {
-        let mut line = Vec::new();
-        let bytes = self.input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
-        self.offset += bytes;
-        match line[..] {
-            [first, ..] if first != prefix => Err(self.malformed()),
-            [.., b'\n'] => Ok(line),
-            _ if bytes == LINE_BYTES_MAX => Err(self.malformed()),
-            _ => Err(ReadError::Ended),
-        }
-    }
-
-    fn count(&mut self, prefix: u8) -> Result<u64, ReadError> {
-        let count = squall_resp::parse_integer(self.line(prefix)?[1..].trim_ascii_end());
-        count.and_then(|count| count.try_into().ok()).ok_or_else(|| self.malformed())
-    }
-
-    fn argument(&mut self) -> Result<Bytes, ReadError> {
-        let length = self.count(b'$')? + 2;
-        let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX) as usize);
-        if (self.input.take(length).read_to_end(&mut bytes)? as u64) < length {
-            return Err(ReadError::Ended);
-        }
-        self.offset += length;
-        let length = bytes.strip_suffix(b"\r\n").ok_or_else(|| self.malformed())?.len();
-        Ok(Bytes::from(bytes).slice(..length))
     }
 }
 
@@ -113,7 +81,8 @@ mod tests {
             assert!(matches!(result, Err(ReadError::Ended)), "{length}");
             assert_eq!((cursor.offset, cursor.database), (0, 0));
         }
-        assert_eq!(read_transaction(&mut &bytes[..], cursor).unwrap(), [(3, command!["DEL", ""])]);
+        let expected = DatabaseCommand { database: 3, command: command!["DEL", ""] };
+        assert_eq!(read_transaction(&mut &bytes[..], cursor).unwrap(), [expected]);
         assert_eq!((cursor.offset, cursor.database), (bytes.len() as u64, 3));
     }
 

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use super::input::{Input, expect_end, is_at_command};
+use super::input::Input;
 use super::load::{Loader, Skipped};
 use super::manifest::{Manifest, is_named_as_part};
 use super::rehearsal::Rehearsal;
-use super::target::Target;
+use super::target::{ExistingKeys, Target};
 use super::{Cluster, Unusable, append_only};
 
 const ONLY_A_PART: &str = "it is one file of an appendonlydir, and lacks the writes in the others; \
@@ -20,21 +20,30 @@ pub fn run(
     cluster: &Cluster,
     loader: &Loader,
     mut target: Target,
-    flushes: bool,
+    existing: ExistingKeys,
 ) -> Result<()> {
-    let (started, name) = (Instant::now(), path.display());
+    let started = Instant::now();
     if !path.is_dir() {
+        // A file that cannot be opened is a failure, not unusable data.
         Input::open(path)?;
     }
     let verifier = Verifier { cluster, loader, rehearsal: Rehearsal::new(cluster, &target)? };
-    let (input, skipped) = verifier.verify(path).context(name.to_string()).context(Unusable)?;
-    target.begin(flushes)?;
+    let name = path.display().to_string();
+    let (input, skipped) = verifier.verify(path).context(name).context(Unusable)?;
+    target.begin(existing)?;
     let mut totals = loader
         .import(&input, &mut target)
         .context("the import is incomplete; repeat it with --flush or --merge")?;
     totals.skipped.extend(skipped);
     loader.report(totals, started);
     Ok(())
+}
+
+#[derive(PartialEq)]
+enum FileKind {
+    Rdb,
+    /// It has commands, possibly after RDB data.
+    AppendOnly,
 }
 
 struct Verifier<'a> {
@@ -46,7 +55,7 @@ struct Verifier<'a> {
 impl Verifier<'_> {
     /// Returns RDB data that the cluster accepts, and what a conversion has omitted.
     fn verify(&self, path: &Path) -> Result<(Input, Skipped)> {
-        let parts = if let Some(manifest) = Manifest::find(path, self.cluster.server)? {
+        let parts = if let Some(manifest) = Manifest::find(path)? {
             if manifest.path != path && !path.is_dir() {
                 let name = manifest.path.display();
                 self.loader.progress.warn(format_args!("importing all files that {name} lists"));
@@ -55,28 +64,29 @@ impl Verifier<'_> {
         } else {
             ensure!(!is_named_as_part(path), ONLY_A_PART);
             let input = Input::open(path)?;
-            if self.verify_as_rdb(&input)? {
+            if self.verify_if_rdb(&input)? == FileKind::Rdb {
                 return Ok((input, Skipped::new()));
             }
             vec![input]
         };
         let (input, skipped) = append_only::convert(&parts, self.loader, self.cluster.server)?;
-        self.verify_as_rdb(&input)?;
+        self.verify_if_rdb(&input)?;
         Ok((input, skipped))
     }
 
-    /// Returns false for an append-only file: it has commands, possibly after RDB data.
-    fn verify_as_rdb(&self, input: &Input) -> Result<bool> {
-        let (content, size) = &mut input.read()?;
-        if is_at_command(content)? {
-            return Ok(false);
+    /// Fails for an RDB file that the cluster would not accept.
+    fn verify_if_rdb(&self, input: &Input) -> Result<FileKind> {
+        let mut content = input.read()?;
+        if content.is_at_command()? {
+            return Ok(FileKind::AppendOnly);
         }
-        let (totals, bytes) = self.rehearsal.run(self.loader, content, *size)?;
-        if is_at_command(content)? {
-            return Ok(false);
+        let rehearsed = self.rehearsal.run(self.loader, &mut content)?;
+        if content.is_at_command()? {
+            return Ok(FileKind::AppendOnly);
         }
-        expect_end(content)?;
-        ensure!(!totals.is_base, ONLY_A_PART);
-        self.rehearsal.memory.check(bytes).map(|()| true)
+        content.expect_end()?;
+        ensure!(!rehearsed.totals.is_base, ONLY_A_PART);
+        self.rehearsal.memory.check_fits(rehearsed.store_bytes)?;
+        Ok(FileKind::Rdb)
     }
 }

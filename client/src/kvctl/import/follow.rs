@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::input::{Input, expect_end};
+use super::input::Input;
 use super::load::Loader;
 use super::rehearsal::Rehearsal;
-use super::source::{Control, Endpoint, Position, Replica, is_disconnection};
-use super::target::Target;
+use super::source::{Control, Endpoint, Fence, Position, Replica, Resync, is_disconnection};
+use super::target::{Delivery, ExistingKeys, Target};
 use super::translate::translate;
-use super::{Cluster, Progress, Unusable};
+use super::{Cluster, DatabaseCommand, Progress, Unusable};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The import fails if the source is unusable for this long.
@@ -26,32 +26,42 @@ const OUTAGE_MAX: Duration = Duration::from_secs(120);
 const COPIES_MAX: u32 = 3;
 /// A switch-over begins below this lag, plus a hundredth of the time since it was requested.
 const LAG_MAX: Duration = Duration::from_millis(200);
+/// How often the lag is measured.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the cluster is checked for evictions.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// After this much of the pause, expiries that are not due within the horizon are released later.
 const RELEASE_TIME: Duration = Duration::from_millis(300);
 const RELEASE_HORIZON: Duration = Duration::from_secs(10);
 
-/// These settings make a primary refuse writes. Every version knows them by their old names.
-const FENCE: [[&str; 2]; 2] = [["min-slaves-max-lag", "10"], ["min-slaves-to-write", "1000000"]];
-/// Ten years, for a source that forbids `CONFIG`.
-const ENDLESS_PAUSE_MS: &str = "315360000000";
+/// When to switch over, once the cluster has caught up.
+#[derive(Clone, Copy, PartialEq)]
+pub enum SwitchOver {
+    AtOnce,
+    /// After SIGUSR1, or the line `switch` on standard input.
+    OnRequest,
+}
 
+/// The state that outlasts a connection to the source.
 struct Follower<'a> {
     endpoint: &'a Endpoint<'a>,
     cluster: &'a Cluster,
     loader: &'a Loader<'a>,
     progress: &'a Progress,
     target: Target,
+    /// Every write before it is in the cluster, or in the target's batch.
     position: Position,
-    must_switch: Arc<AtomicBool>,
+    is_switch_requested: Arc<AtomicBool>,
     /// When the source last worked; `None` before it has begun a snapshot.
     worked_at: Option<Instant>,
+    /// Whether the import has changed the cluster.
     has_written: bool,
+    /// The full copies since the cluster last caught up.
     copies: u32,
+    /// The commands that were applied after copies.
     writes: u64,
-    /// The commands that make the source accept writes again.
-    undo: Vec<String>,
+    /// Is open whenever a connection begins.
+    fence: Fence,
 }
 
 pub fn run(
@@ -59,7 +69,7 @@ pub fn run(
     cluster: &Cluster,
     loader: &Loader,
     target: Target,
-    switches: bool,
+    when: SwitchOver,
 ) -> Result<()> {
     let mut follower = Follower {
         endpoint,
@@ -68,12 +78,12 @@ pub fn run(
         progress: loader.progress,
         target,
         position: Position::default(),
-        must_switch: listen_for_switch(switches)?,
+        is_switch_requested: listen_for_switch(when)?,
         worked_at: None,
         has_written: false,
         copies: 0,
         writes: 0,
-        undo: Vec::new(),
+        fence: Fence::default(),
     };
     let error = match follower.follow_with_retries() {
         Ok(paused_at) => return follower.finish(paused_at),
@@ -88,47 +98,70 @@ pub fn run(
     Err(error.context("not switched over (to start again, add --flush)"))
 }
 
-fn listen_for_switch(initially: bool) -> Result<Arc<AtomicBool>> {
-    let flag = Arc::new(AtomicBool::new(initially));
-    signal_hook::flag::register(signal_hook::consts::SIGUSR1, flag.clone())?;
-    if !initially {
-        let flag = flag.clone();
+/// Returns a flag that is set once a switch-over is requested.
+fn listen_for_switch(when: SwitchOver) -> Result<Arc<AtomicBool>> {
+    let is_requested = Arc::new(AtomicBool::new(when == SwitchOver::AtOnce));
+    // In either case, because the signal would otherwise end the process.
+    signal_hook::flag::register(signal_hook::consts::SIGUSR1, Arc::clone(&is_requested))?;
+    if when == SwitchOver::OnRequest {
+        let is_requested = Arc::clone(&is_requested);
         std::thread::Builder::new().spawn(move || {
             let mut lines = std::io::stdin().lines().map_while(Result::ok);
-            flag.fetch_or(lines.any(|line| line.trim() == "switch"), Relaxed);
+            if lines.any(|line| line.trim() == "switch") {
+                is_requested.store(true, Relaxed);
+            }
         })?;
     }
-    Ok(flag)
+    Ok(is_requested)
+}
+
+/// Fails before the copy if the switch-over would.
+fn check_source(control: &mut Control) -> Result<()> {
+    ensure!(
+        !control.is_shard()?,
+        "it is one shard of a Redis Cluster; import each shard's RDB file with --merge"
+    );
+    ensure!(
+        Fence::is_possible(control)?,
+        "it allows neither CONFIG nor CLIENT PAUSE WRITE, so kvctl could not stop its writes"
+    );
+    Ok(())
 }
 
 impl Follower<'_> {
     /// Returns when the source's writes stopped, once the cluster has them all.
     fn follow_with_retries(&mut self) -> Result<Instant> {
-        let mut warned_for = None;
+        // An outage is known by its start, and gets one warning.
+        let mut reported_outage = None;
         loop {
             let error = match self.follow() {
                 Ok(paused_at) => return Ok(paused_at),
                 Err(error) => error,
             };
-            self.reopen_source().with_context(|| format!("{error:#}"))?;
-            self.progress.check()?;
-            let is_recent = self.worked_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
-            ensure!(is_recent && is_disconnection(&error), error);
-            if std::mem::replace(&mut warned_for, self.worked_at) != self.worked_at {
+            self.fence.reopen(self.endpoint).with_context(|| format!("{error:#}"))?;
+            self.progress.check_interrupted()?;
+            let has_worked_recently = self.worked_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
+            if !has_worked_recently || !is_disconnection(&error) {
+                return Err(error);
+            }
+            if reported_outage != self.worked_at {
+                reported_outage = self.worked_at;
                 self.progress.warn(format_args!("{error:#}; reconnecting"));
             }
             std::thread::sleep(RETRY_PAUSE);
         }
     }
 
+    /// Connects, and follows up to the switch-over or an error.
     fn follow(&mut self) -> Result<Instant> {
         let control = &mut Control::connect(self.endpoint)?;
+        // This refuses a source that is not a primary.
         control.offset()?;
         if self.worked_at.is_none() {
-            self.check_source(control)?;
+            check_source(control)?;
         }
         let replica = &mut Replica::connect(self.endpoint, control, self.progress)?;
-        if let Some(start) = replica.resume(&mut self.position)? {
+        if let Resync::Full { start } = replica.resume(&mut self.position)? {
             self.copy(replica, start)?;
         }
         self.catch_up(control, replica)?;
@@ -138,19 +171,29 @@ impl Follower<'_> {
             json!({ "event": "following", "offset": self.position.cursor.offset, "pid": pid }),
             format_args!("following; to switch over, type `switch` or run `kill -USR1 {pid}`"),
         );
-        let (mut requested_at, mut checked_at) = (None, Instant::now());
+        self.apply_until_switch(control, replica)?;
+        self.switch_over(control, replica)
+    }
+
+    /// Applies writes until a switch-over is requested and the lag allows a short pause.
+    fn apply_until_switch(&mut self, control: &mut Control, replica: &mut Replica) -> Result<()> {
+        let mut requested_at = None;
+        let mut evictions_checked_at = Instant::now();
         loop {
-            if checked_at.elapsed() >= EVICTION_INTERVAL {
+            if evictions_checked_at.elapsed() >= EVICTION_INTERVAL {
                 self.target.check_nothing_evicted()?;
-                checked_at = Instant::now();
+                evictions_checked_at = Instant::now();
             }
             let lag = self.catch_up(control, replica)?;
-            if self.must_switch.load(Relaxed)
-                && lag < LAG_MAX + requested_at.get_or_insert_with(Instant::now).elapsed() / 100
-            {
-                return self.switch_over(control, replica);
+            if self.is_switch_requested.load(Relaxed) {
+                let waited = requested_at.get_or_insert_with(Instant::now).elapsed();
+                if lag < LAG_MAX + waited / 100 {
+                    return Ok(());
+                }
             }
-            let (writes, lag_ms, measured_at) = (self.writes, lag.as_millis(), Instant::now());
+            let measured_at = Instant::now();
+            let writes = self.writes;
+            let lag_ms = lag.as_millis();
             self.progress.show(format_args!("following: {writes} writes, {lag_ms} ms behind"))?;
             while measured_at.elapsed() < LAG_INTERVAL {
                 self.apply_arrived(replica)?;
@@ -158,23 +201,11 @@ impl Follower<'_> {
         }
     }
 
-    /// Fails before the copy if the switch-over would.
-    fn check_source(&self, control: &mut Control) -> Result<()> {
-        ensure!(
-            !control.info("cluster")?.contains("cluster_enabled:1"),
-            "it is one shard of a Redis Cluster; import each shard's RDB file with --merge"
-        );
-        ensure!(
-            control.setting(FENCE[0][0])?.is_some()
-                || control.try_call(&["CLIENT", "PAUSE", "0", "WRITE"])?.is_some(),
-            "it allows neither CONFIG nor CLIENT PAUSE WRITE, so kvctl could not stop its writes"
-        );
-        Ok(())
-    }
-
+    /// Replaces the cluster's keys by the snapshot that precedes `start`.
     fn copy(&mut self, replica: &mut Replica, start: Position) -> Result<()> {
+        let followed_id = &self.position.replication_id;
         ensure!(
-            self.position.id.is_empty() || self.position.id == start.id,
+            followed_id.is_none() || *followed_id == start.replication_id,
             "the source has restarted, and may have lost data that the cluster has"
         );
         self.copies += 1;
@@ -188,38 +219,43 @@ impl Follower<'_> {
         }
         let started = Instant::now();
         let snapshot = Input::temporary(|out| replica.receive_snapshot(out));
+        // Also after an error, so that a transfer that broke off is repeated.
         self.worked_at = Some(Instant::now());
         let snapshot = snapshot?;
         replica.keep_alive(|| self.replace_keys(&snapshot, started))?;
-        (self.position, self.worked_at) = (start, Some(Instant::now()));
+        self.position = start;
+        self.worked_at = Some(Instant::now());
         Ok(())
     }
 
     fn replace_keys(&mut self, snapshot: &Input, started: Instant) -> Result<()> {
         let rehearsal = Rehearsal::new(self.cluster, &self.target)?;
-        let verify = || {
-            let (content, size) = &mut snapshot.read()?;
-            let (_, bytes) = rehearsal.run(self.loader, content, *size)?;
-            expect_end(content)?;
-            rehearsal.memory.check(bytes)
-        };
-        let verified = verify().context("the source's snapshot");
-        if self.has_written { verified } else { verified.context(Unusable) }?;
+        if let Err(error) = self.verify(&rehearsal, snapshot).context("the source's snapshot") {
+            return Err(if self.has_written { error } else { error.context(Unusable) });
+        }
         self.has_written = true;
-        self.target.begin(true)?;
+        self.target.begin(ExistingKeys::Delete)?;
         let totals = self.loader.import(snapshot, &mut self.target)?;
         self.loader.report(totals, started);
         Ok(())
     }
 
+    fn verify(&self, rehearsal: &Rehearsal, snapshot: &Input) -> Result<()> {
+        let mut content = snapshot.read()?;
+        let rehearsed = rehearsal.run(self.loader, &mut content)?;
+        content.expect_end()?;
+        rehearsal.memory.check_fits(rehearsed.store_bytes)
+    }
+
     /// Commits all writes that the source has now, and returns how long that took.
     fn catch_up(&mut self, control: &mut Control, replica: &mut Replica) -> Result<Duration> {
-        let (started, goal) = (Instant::now(), control.offset()?);
+        let started = Instant::now();
+        let source_offset = control.offset()?;
         // A lost connection may have left commands in the batch.
         self.target.flush()?;
-        while self.position.cursor.offset < goal {
+        while self.position.cursor.offset < source_offset {
             if started.elapsed() > LAG_MAX {
-                let kib = (goal - self.position.cursor.offset) >> 10;
+                let kib = (source_offset - self.position.cursor.offset) >> 10;
                 self.progress.show(format_args!("catching up: {kib} KiB behind"))?;
             }
             self.apply_arrived(replica)?;
@@ -227,10 +263,11 @@ impl Follower<'_> {
         Ok(started.elapsed())
     }
 
+    /// Waits briefly for writes, and commits those that have begun to arrive.
     fn apply_arrived(&mut self, replica: &mut Replica) -> Result<()> {
         // After a diskless snapshot, the source sends nothing before an acknowledgement.
         replica.acknowledge(self.position.cursor.offset)?;
-        let end = self.position.cursor.offset + replica.wait()?;
+        let end = self.position.cursor.offset + replica.wait_for_input()?;
         while self.position.cursor.offset < end {
             self.take_transaction(replica)?;
         }
@@ -241,13 +278,14 @@ impl Follower<'_> {
 
     /// Adds one command, or all from `MULTI` to `EXEC`, to the batch.
     fn take_transaction(&mut self, replica: &mut Replica) -> Result<()> {
-        let mut commands = Vec::new();
-        for (database, command) in replica.read_transaction(&mut self.position.cursor)? {
-            let translated = translate(self.loader, &command)?;
-            commands.extend(translated.into_iter().map(|command| (database, command)));
+        let mut transaction = Vec::new();
+        for sent in replica.read_transaction(&mut self.position.cursor)? {
+            for command in translate(self.loader, &sent.command)? {
+                transaction.push(DatabaseCommand { database: sent.database, command });
+            }
         }
-        self.writes += commands.len() as u64;
-        if !self.target.push_together(commands)? {
+        self.writes += transaction.len() as u64;
+        if self.target.push_transaction(transaction)? == Delivery::InParts {
             self.progress.warn(format_args!(
                 "the write before offset {} exceeds request_bytes_max; applied it in parts",
                 self.position.cursor.offset
@@ -256,78 +294,48 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Pauses first, which clients do not notice if this fails, and which ends if kvctl dies. The
-    /// result does not depend on the pause: the last offset is read behind the fence.
+    /// Stops the source's writes and commits the last ones. Returns when the pause began.
     fn switch_over(&mut self, control: &mut Control, replica: &mut Replica) -> Result<Instant> {
-        let (paused_at, pause_ms) = (Instant::now(), self.endpoint.timeout.as_millis().to_string());
-        let pause = |ms| ["CLIENT", "PAUSE", ms, "WRITE"];
-        let is_paused = self.change(control, &pause(&pause_ms), "CLIENT UNPAUSE".into())?;
+        let paused_at = Instant::now();
+        self.fence.pause(control, self.endpoint.timeout)?;
         self.catch_up(control, replica)?;
-        let is_fenced = self.fence(control)?;
-        if !is_fenced {
-            control.call(&pause(ENDLESS_PAUSE_MS)).context("cannot stop the source's writes")?;
-        } else if !is_paused {
-            // Older servers let a transaction pass that was queued before the fence.
-            control.call(&["CLIENT", "KILL", "TYPE", "normal"])?;
-        }
+        self.fence.close(control)?;
         self.catch_up(control, replica)?;
         self.target.check_nothing_evicted()?;
-        if is_fenced && is_paused && control.try_call(&["CLIENT", "UNPAUSE"])?.is_some() {
-            self.undo.remove(0);
-        }
+        self.fence.end_pause(control)?;
         Ok(paused_at)
     }
 
-    /// Returns whether the source now refuses writes.
-    fn fence(&mut self, control: &mut Control) -> Result<bool> {
-        for [name, value] in FENCE {
-            let Some(old) = control.setting(name)? else { return Ok(false) };
-            let undo = format!("CONFIG SET {name} {old}");
-            if old != value && !self.change(control, &["CONFIG", "SET", name, value], undo)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Returns whether the source accepts the command. Keeps `undo` also if the reply is lost.
-    fn change(&mut self, control: &mut Control, command: &[&str], undo: String) -> Result<bool> {
-        self.undo.push(undo);
-        let is_accepted = control.try_call(command)?.is_some();
-        self.undo.pop_if(|_| !is_accepted);
-        Ok(is_accepted)
-    }
-
-    fn reopen_source(&mut self) -> Result<()> {
-        while let Some(command) = self.undo.last() {
-            Control::connect(self.endpoint)
-                .and_then(|mut control| control.call(&Vec::from_iter(command.split(' '))))
-                .with_context(|| {
-                    format!("the source may refuse writes until `{}`", self.undo.join("; "))
-                })?;
-            self.undo.pop();
-        }
-        Ok(())
-    }
-
+    /// Lets the cluster's keys expire, and reports the switch-over as early as that allows.
     fn finish(&mut self, paused_at: Instant) -> Result<()> {
         const SWITCHED: &str = "the cluster has all writes, and the source accepts no more";
-        let is_urgent = |due| due < RELEASE_HORIZON || paused_at.elapsed() < RELEASE_TIME;
-        while self.target.release_expiries().context(SWITCHED)?.is_some_and(is_urgent) {}
-        let (pause_ms, undo) = (paused_at.elapsed().as_millis() as u64, self.undo.join("; "));
-        let until = if undo.is_empty() { undo } else { format!(" or receives `{undo}`") };
-        self.progress.report(
-            json!({
-                "event": "switched", "pause_ms": pause_ms, "writes": self.writes,
-                "offset": self.position.cursor.offset, "undo": self.undo,
-            }),
-            format_args!(
-                "switched over with a pause of {pause_ms} ms: point the applications at the \
-                 cluster\nthe source accepts no writes until it restarts{until}"
-            ),
-        );
+        while let Some(next_due_in) = self.target.release_expiries().context(SWITCHED)? {
+            if next_due_in >= RELEASE_HORIZON && paused_at.elapsed() >= RELEASE_TIME {
+                break;
+            }
+        }
+        self.report_switch(paused_at);
         self.target.release_all_expiries().context(SWITCHED)?;
         self.progress.report(json!({ "event": "done" }), format_args!("done"));
         Ok(())
+    }
+
+    fn report_switch(&self, paused_at: Instant) {
+        let pause_ms = paused_at.elapsed().as_millis() as u64;
+        let undo = self.fence.undo_commands();
+        let or_undo = match undo {
+            [] => String::new(),
+            commands => format!(" or receives `{}`", commands.join("; ")),
+        };
+        self.progress.report(
+            json!({
+                "event": "switched", "pause_ms": pause_ms, "writes": self.writes,
+                "offset": self.position.cursor.offset, "undo": undo,
+            }),
+            format_args!(
+                "switched over with a pause of {pause_ms} ms: point the applications at the \
+                 cluster\nthe source accepts no writes until it restarts{or_undo}"
+            ),
+        );
     }
 }

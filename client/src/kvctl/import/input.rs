@@ -12,10 +12,18 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The length of the mark that ends a diskless transfer. `redis-cli --rdb -` leaves it in the file.
 const MARK_DIGITS: usize = 40;
 
-/// It stays open, so a server that replaces the file does not affect the import.
+/// An open file. It stays open, so a server that replaces the file does not affect the import.
 pub struct Input {
     file: File,
+    /// For messages. For a temporary file, its directory.
     pub path: PathBuf,
+}
+
+/// One pass over an [`Input`], without its compression.
+pub struct Content<'a> {
+    pub reader: Box<dyn BufRead + 'a>,
+    /// `None` if the file is compressed.
+    pub size_bytes: Option<u64>,
 }
 
 impl Input {
@@ -35,37 +43,48 @@ impl Input {
             write(&mut out)?;
             Ok(out.into_inner().map_err(io::Error::from)?)
         };
-        let file = fill().map_err(|error| match error.is::<io::Error>() {
-            true => error.context(format!("cannot write to {}; set TMPDIR", path.display())),
-            false => error,
-        })?;
-        Ok(Self { file, path })
+        match fill() {
+            Ok(file) => Ok(Self { file, path }),
+            // `write` wraps the I/O errors of its own source in other types.
+            Err(error) if error.is::<io::Error>() => {
+                Err(error.context(format!("cannot write to {}; set TMPDIR", path.display())))
+            }
+            Err(error) => Err(error),
+        }
     }
 
-    /// Returns the content from its start, and its size unless it is compressed.
-    pub fn read(&self) -> io::Result<(Box<dyn BufRead + '_>, Option<u64>)> {
+    /// Starts a pass at the first byte. All passes share the file's position, so an earlier one
+    /// must not continue.
+    pub fn read(&self) -> io::Result<Content<'_>> {
         let mut file = BufReader::with_capacity(BUFFER_BYTES, &self.file);
         file.rewind()?;
-        Ok(if file.fill_buf()?.starts_with(&GZIP_MAGIC) {
-            (Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file))), None)
-        } else {
-            (Box::new(file), Some(self.file.metadata()?.len()))
-        })
+        if file.fill_buf()?.starts_with(&GZIP_MAGIC) {
+            let reader = BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file));
+            return Ok(Content { reader: Box::new(reader), size_bytes: None });
+        }
+        Ok(Content { reader: Box::new(file), size_bytes: Some(self.file.metadata()?.len()) })
     }
 }
 
-/// Returns whether a command or an annotation of an append-only file comes next.
-pub fn is_at_command(content: &mut dyn BufRead) -> io::Result<bool> {
-    Ok(matches!(content.fill_buf()?, [b'*' | b'#', ..]))
-}
+impl Content<'_> {
+    pub fn is_at_end(&mut self) -> io::Result<bool> {
+        Ok(self.reader.fill_buf()?.is_empty())
+    }
 
-/// Reads what follows RDB data, and fails if that could be data too.
-pub fn expect_end(content: &mut dyn BufRead) -> Result<()> {
-    let mut rest = Vec::new();
-    content.take(MARK_DIGITS as u64 + 1).read_to_end(&mut rest)?;
-    ensure!(
-        rest.is_empty() || (rest.len() == MARK_DIGITS && rest.iter().all(u8::is_ascii_hexdigit)),
-        "unknown bytes follow the RDB data; copy or save it again"
-    );
-    Ok(())
+    /// Returns whether a command or an annotation of an append-only file comes next.
+    pub fn is_at_command(&mut self) -> io::Result<bool> {
+        Ok(matches!(self.reader.fill_buf()?, [b'*' | b'#', ..]))
+    }
+
+    /// Reads what follows RDB data, and fails if that could be data too.
+    pub fn expect_end(&mut self) -> Result<()> {
+        let mut rest = Vec::new();
+        self.reader.by_ref().take(MARK_DIGITS as u64 + 1).read_to_end(&mut rest)?;
+        let is_mark = rest.len() == MARK_DIGITS && rest.iter().all(u8::is_ascii_hexdigit);
+        ensure!(
+            rest.is_empty() || is_mark,
+            "unknown bytes follow the RDB data; copy or save it again"
+        );
+        Ok(())
+    }
 }

@@ -2,43 +2,38 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 use squall_rdb::{Cause, Element, Encoder, Item, Key, Kind, Reader};
 
-use super::super::output::quoted;
-use super::input::Input;
+use super::expiry::{hold, unix_ms};
+use super::input::{Content, Input};
 use super::target::{Target, check_database};
-use super::{Command, Progress};
-use crate::limits::{HELD_EXPIRIES_MS, Limits};
+use super::words::excerpt;
+use super::{Command, DEFAULT_DATABASE, Progress};
+use crate::limits::Limits;
 
-const PIECE_BYTES: usize = 256 << 10;
-/// 1978: in the past, but far enough from 0 that a corrected log time stays in the held range.
-const HELD_MS_MIN: u64 = 1 << 38;
+/// A command carries about this much of a collection.
+const COLLECTION_PIECE_BYTES: usize = 256 << 10;
+const STRING_PIECE_BYTES_MAX: usize = 4 << 20;
 
+/// Receives each command, after the index of its database.
 type Emit<'a> = &'a mut dyn FnMut(u64, Command) -> Result<()>;
-type Visit<'a> = &'a mut dyn FnMut(Element<'_>) -> Result<()>;
-
-pub fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
-}
-
-/// Moves an expiry into [`HELD_EXPIRIES_MS`]. It keeps the order of times, for `GT` and `LT`.
-pub fn hold(at_ms: u64) -> u64 {
-    let std::ops::Range { start, end } = HELD_EXPIRIES_MS;
-    if at_ms >= end { at_ms } else { (start + at_ms.max(HELD_MS_MIN)).min(end - 1) }
-}
+/// Receives each element of one key's value.
+type ElementSink<'a> = &'a mut dyn FnMut(Element<'_>) -> Result<()>;
 
 /// The number of omitted keys by module.
 pub type Skipped = BTreeMap<String, u64>;
 
+/// What RDB data has contained.
 #[derive(Default)]
 pub struct Totals {
     keys: u64,
+    /// Keys that were omitted because their time has passed.
     expired: u64,
+    /// Function libraries.
     functions: u64,
     scripts: u64,
     pub skipped: Skipped,
@@ -48,32 +43,34 @@ pub struct Totals {
     pub is_base: bool,
 }
 
-pub struct Loader<'a> {
+#[derive(Clone, Copy)]
+pub struct LoadOptions {
     pub limits: Limits,
-    holds_expiries: bool,
+    /// Whether every expiry is [held](hold), because commands follow the data.
+    pub holds_expiries: bool,
+    /// Whether the data of modules is omitted. Otherwise it is an error.
     pub skips_modules: bool,
+}
+
+pub struct Loader<'a> {
+    pub options: LoadOptions,
     pub progress: &'a Progress,
+    /// The commands of modules that have had their warning.
     omitted_commands: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Loader<'a> {
-    pub fn new(
-        limits: Limits,
-        holds_expiries: bool,
-        skips_modules: bool,
-        progress: &'a Progress,
-    ) -> Self {
-        let omitted_commands = RefCell::default();
-        Self { limits, holds_expiries, skips_modules, progress, omitted_commands }
+    pub fn new(options: LoadOptions, progress: &'a Progress) -> Self {
+        Self { options, progress, omitted_commands: RefCell::default() }
     }
 
     /// Writes RDB data to the cluster.
     pub fn import(&self, input: &Input, target: &mut Target) -> Result<Totals> {
-        let (content, size) = &mut input.read()?;
-        let totals = self
-            .load(content, *size, "importing", &mut |index, command| target.push(index, command))?;
+        let mut push = |database, command| target.push(database, command);
+        let totals = self.load(&mut input.read()?, "importing", &mut push)?;
         target.flush()?;
-        target.check_nothing_evicted().map(|()| totals)
+        target.check_nothing_evicted()?;
+        Ok(totals)
     }
 
     pub fn report(&self, totals: Totals, started: Instant) {
@@ -94,53 +91,46 @@ impl<'a> Loader<'a> {
         );
     }
 
-    /// Warns once for each command of a module.
-    pub fn note_omitted(&self, name: &str) {
+    /// Accepts the omission of a module's command if the user has allowed it, and warns once.
+    pub fn omit_module_command(&self, name: &str) -> Result<()> {
+        ensure!(self.options.skips_modules, "it belongs to a module; --skip-modules omits it");
         if self.omitted_commands.borrow_mut().insert(name.to_owned()) {
             let name = name.escape_default();
             self.progress.warn(format_args!("omitting each {name} that belongs to a module"));
         }
+        Ok(())
     }
 
-    pub fn load(
-        &self,
-        input: &mut dyn Read,
-        size: Option<u64>,
-        phase: &str,
-        emit: Emit,
-    ) -> Result<Totals> {
-        let mut reader = Reader::new(input)?.skip_module_keys(self.skips_modules);
-        let (mut totals, now_ms) = (Totals::default(), unix_ms());
-        let of = size.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
-        let advise = |error: squall_rdb::Error| match error.cause {
-            Cause::Module { .. } if !self.skips_modules => {
-                anyhow!("{error}, or add --skip-modules")
-            }
-            _ => error.into(),
-        };
-        while let Some(item) = reader.next_item().map_err(advise)? {
-            let (keys, mib) = (totals.keys, reader.offset() >> 20);
-            self.progress.show(format_args!("{phase}: {keys} keys, {mib}{of} MiB"))?;
+    /// Emits the commands for RDB data, and reads no further. `phase` starts the progress line.
+    pub fn load(&self, content: &mut Content, phase: &str, emit: Emit) -> Result<Totals> {
+        let mut reader =
+            Reader::new(&mut content.reader)?.skip_module_keys(self.options.skips_modules);
+        let of_total =
+            content.size_bytes.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
+        let now_ms = unix_ms();
+        let has_expired = |key: &Key| self.expiry(key.expiry_ms).is_some_and(|at| at <= now_ms);
+        let mut totals = Totals::default();
+        while let Some(item) = reader.next_item().map_err(|error| self.with_advice(error))? {
+            let mib = reader.offset() >> 20;
+            let keys = totals.keys;
+            self.progress.show(format_args!("{phase}: {keys} keys, {mib}{of_total} MiB"))?;
             match item {
-                Item::Key(key) if self.expiry(key.expiry_ms).is_some_and(|at| at <= now_ms) => {
-                    totals.expired += 1;
-                }
+                Item::Key(key) if has_expired(&key) => totals.expired += 1,
                 Item::Key(key) => {
-                    let name = &key.name[..key.name.len().min(128)];
                     let exists = self
-                        .load_key(&key, |visit| reader.read_value(visit), emit)
-                        .with_context(|| format!("at key {}", quoted(name)))?;
+                        .load_key(&key, |sink| reader.read_value(sink), emit)
+                        .with_context(|| format!("at key {}", excerpt(&key.name)))?;
                     totals.keys += u64::from(exists);
                 }
                 Item::Function(source) => {
-                    let line = source.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    emit(0, command!["FUNCTION", "LOAD", "REPLACE", source]).with_context(
-                        || format!("at library {}", quoted(&line[..line.len().min(128)])),
-                    )?;
+                    // The first line has the library's name.
+                    let first_line = source.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    emit(DEFAULT_DATABASE, command!["FUNCTION", "LOAD", "REPLACE", source])
+                        .with_context(|| format!("at library {}", excerpt(first_line)))?;
                     totals.functions += 1;
                 }
                 Item::Script(source) => {
-                    emit(0, command!["SCRIPT", "LOAD", source])?;
+                    emit(DEFAULT_DATABASE, command!["SCRIPT", "LOAD", source])?;
                     totals.scripts += 1;
                 }
                 Item::Skipped { module, key } => {
@@ -149,64 +139,129 @@ impl<'a> Loader<'a> {
                 Item::Aux { name, value } => totals.is_base |= name == b"aof-base" && value == b"1",
             }
         }
-        Ok(Totals { bytes: reader.offset(), ..totals })
+        totals.bytes = reader.offset();
+        Ok(totals)
     }
 
+    fn with_advice(&self, error: squall_rdb::Error) -> anyhow::Error {
+        match error.cause {
+            Cause::Module { .. } if !self.options.skips_modules => {
+                anyhow!("{error}, or add --skip-modules")
+            }
+            _ => error.into(),
+        }
+    }
+
+    /// Returns the time that the cluster gets for an expiry of the source.
     fn expiry(&self, at_ms: Option<u64>) -> Option<u64> {
-        if self.holds_expiries { at_ms.map(hold) } else { at_ms }
+        if self.options.holds_expiries { at_ms.map(hold) } else { at_ms }
     }
 
-    /// Emits the commands that replace a key by the elements that `read` visits. Returns false
-    /// for an empty collection, which Redis omits too.
+    /// Emits the commands that replace a key by the elements that `read_value` supplies. Returns
+    /// whether the key then exists: Redis omits an empty collection too.
     pub fn load_key(
         &self,
         key: &Key,
-        read: impl FnOnce(Visit) -> Result<()>,
+        read_value: impl FnOnce(ElementSink) -> Result<()>,
         emit: Emit,
     ) -> Result<bool> {
-        let Limits { key_bytes_max, value_bytes_max, .. } = self.limits;
         check_database(key.database)?;
-        check_size(&key.name, key_bytes_max, "key_bytes_max")?;
-        let mut is_first = true;
-        let mut emit_piece = |piece: &[u8]| {
-            self.progress.check()?;
-            check_size(piece, value_bytes_max, "value_bytes_max")?;
-            let command = match (key.kind, std::mem::take(&mut is_first)) {
-                (Kind::String, true) => command!["SET", key.name, piece],
-                (Kind::String, false) => command!["APPEND", key.name, piece],
-                (_, true) => command!["RESTORE", key.name, "0", piece, "REPLACE"],
-                (_, false) => command!["IMPORT", "EXTEND", key.name, piece],
-            };
-            emit(key.database, command)
+        check_size(&key.name, self.options.limits.key_bytes_max, "key_bytes_max")?;
+        let mut writer = KeyWriter {
+            loader: self,
+            key,
+            emit,
+            encoder: Encoder::new(key.kind),
+            encoded_bytes: 0,
+            exists: false,
         };
-        let piece_bytes = PIECE_BYTES.min(value_bytes_max as usize / 2);
-        let (mut encoder, mut bytes) = (Encoder::new(key.kind), 0);
-        read(&mut |mut element| {
-            match &mut element {
-                Element::Bytes([]) if key.kind == Kind::String => return emit_piece(&[]),
-                Element::Bytes(value) if key.kind == Kind::String => {
-                    check_size(value, value_bytes_max, "value_bytes_max")?;
-                    return value.chunks(16 * PIECE_BYTES).try_for_each(&mut emit_piece);
-                }
-                Element::Field { expiry_ms, .. } => *expiry_ms = self.expiry(*expiry_ms),
-                _ => {}
+        read_value(&mut |element| writer.push(element))?;
+        writer.finish()
+    }
+}
+
+/// Emits one key's value in pieces. The first replaces the key, and the others extend it.
+struct KeyWriter<'a> {
+    loader: &'a Loader<'a>,
+    key: &'a Key,
+    emit: Emit<'a>,
+    /// The elements of a collection that are not emitted yet.
+    encoder: Encoder,
+    /// The size of those elements.
+    encoded_bytes: usize,
+    /// Whether a piece has been emitted.
+    exists: bool,
+}
+
+impl KeyWriter<'_> {
+    fn push(&mut self, mut element: Element) -> Result<()> {
+        match &mut element {
+            Element::Bytes(value) if self.key.kind == Kind::String => {
+                return self.emit_string(value);
             }
-            if bytes > 0 && bytes + element.size() > piece_bytes {
-                emit_piece(&encoder.take_payload())?;
-                bytes = 0;
-            }
-            bytes += element.size();
-            encoder.push(element);
-            Ok(())
-        })?;
-        if bytes > 0 {
-            emit_piece(&encoder.take_payload())?;
+            Element::Field { expiry_ms, .. } => *expiry_ms = self.loader.expiry(*expiry_ms),
+            _ => {}
         }
+        // Half of the limit leaves space for the encoding.
+        let value_bytes_max = self.loader.options.limits.value_bytes_max as usize;
+        let piece_bytes = COLLECTION_PIECE_BYTES.min(value_bytes_max / 2);
+        if self.encoded_bytes + element.size() > piece_bytes {
+            self.emit_encoded()?;
+        }
+        self.encoded_bytes += element.size();
+        self.encoder.push(element);
+        Ok(())
+    }
+
+    /// Emits the rest, and returns whether the key exists.
+    fn finish(mut self) -> Result<bool> {
+        self.emit_encoded()?;
         // Last, because a piece would create the key again if it expired halfway.
-        if let Some(at_ms) = self.expiry(key.expiry_ms).filter(|_| !is_first) {
-            emit(key.database, command!["PEXPIREAT", key.name, at_ms.to_string()])?;
+        if self.exists
+            && let Some(at_ms) = self.loader.expiry(self.key.expiry_ms)
+        {
+            let command = command!["PEXPIREAT", self.key.name, at_ms.to_string()];
+            (self.emit)(self.key.database, command)?;
         }
-        Ok(!is_first)
+        Ok(self.exists)
+    }
+
+    fn emit_string(&mut self, value: &[u8]) -> Result<()> {
+        self.check_value_size(value)?;
+        if value.is_empty() {
+            return self.emit_piece(value);
+        }
+        for piece in value.chunks(STRING_PIECE_BYTES_MAX) {
+            self.emit_piece(piece)?;
+        }
+        Ok(())
+    }
+
+    fn emit_encoded(&mut self) -> Result<()> {
+        if self.encoded_bytes == 0 {
+            return Ok(());
+        }
+        self.encoded_bytes = 0;
+        let payload = self.encoder.take_payload();
+        self.emit_piece(&payload)
+    }
+
+    fn emit_piece(&mut self, piece: &[u8]) -> Result<()> {
+        self.loader.progress.check_interrupted()?;
+        self.check_value_size(piece)?;
+        let name = &self.key.name;
+        let command = match self.key.kind {
+            Kind::String if self.exists => command!["APPEND", name, piece],
+            Kind::String => command!["SET", name, piece],
+            _ if self.exists => command!["IMPORT", "EXTEND", name, piece],
+            _ => command!["RESTORE", name, "0", piece, "REPLACE"],
+        };
+        self.exists = true;
+        (self.emit)(self.key.database, command)
+    }
+
+    fn check_value_size(&self, value: &[u8]) -> Result<()> {
+        check_size(value, self.loader.options.limits.value_bytes_max, "value_bytes_max")
     }
 }
 

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use squall_resp::split_inline;
 
-use super::super::Server;
 use super::input::Input;
-use super::translate::number;
+use super::words::number;
 
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
@@ -22,27 +22,32 @@ pub struct Manifest {
     history: Vec<PathBuf>,
 }
 
-/// Returns a file's name as it was before gzip.
-fn plain_name(path: &Path) -> &[u8] {
+fn name_without_gz(path: &Path) -> &[u8] {
     let name = path.file_name().unwrap_or_default().as_bytes();
     name.strip_suffix(b".gz").unwrap_or(name)
 }
 
 fn is_manifest(path: &Path) -> bool {
-    plain_name(path).ends_with(b".manifest")
+    name_without_gz(path).ends_with(b".manifest")
 }
 
 fn manifests_in(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
-    let mut paths = paths.collect::<std::io::Result<Vec<_>>>()?;
-    paths.retain(|path| is_manifest(path) && !plain_name(path).starts_with(b"temp-"));
+    let mut paths = Vec::new();
+    for entry in directory.read_dir()? {
+        let path = entry?.path();
+        // Redis writes a new manifest under this name, and then renames it.
+        let is_unfinished = name_without_gz(&path).starts_with(b"temp-");
+        if is_manifest(&path) && !is_unfinished {
+            paths.push(path);
+        }
+    }
     Ok(paths)
 }
 
-/// Returns whether Redis has named the file as one of several.
+/// Returns whether Redis has named the file as one of several, such as `appendonly.aof.1.base.rdb`.
 pub fn is_named_as_part(path: &Path) -> bool {
     let ends = [".base.rdb", ".base.aof", ".incr.aof"];
-    ends.iter().filter_map(|end| plain_name(path).strip_suffix(end.as_bytes())).any(|stem| {
+    ends.iter().filter_map(|end| name_without_gz(path).strip_suffix(end.as_bytes())).any(|stem| {
         let sequence = stem.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
         number::<u64>(sequence).is_ok()
     })
@@ -50,54 +55,64 @@ pub fn is_named_as_part(path: &Path) -> bool {
 
 impl Manifest {
     /// Returns the manifest that `path` is, contains, or is listed in.
-    pub fn find(path: &Path, server: &dyn Server) -> Result<Option<Self>> {
+    pub fn find(path: &Path) -> Result<Option<Self>> {
         if path.is_dir() {
             return match &manifests_in(path)?[..] {
-                [manifest] => Self::read(manifest, server).map(Some),
+                [manifest] => Self::read(manifest).map(Some),
                 [] => bail!("it has no manifest; name an appendonlydir, or a file"),
                 _ => bail!("it has several manifests; name one"),
             };
         }
         if is_manifest(path) {
-            return Self::read(path, server).map(Some);
+            return Self::read(path).map(Some);
         }
-        // An ordinary file may be in an unreadable directory, or beside other programs' manifests.
-        let directory = path.canonicalize().ok().and_then(|path| Some(path.parent()?.to_owned()));
-        let others = directory.and_then(|directory| manifests_in(&directory).ok());
-        let mut others = others.iter().flatten().filter_map(|path| Self::read(path, server).ok());
-        Ok(others.find(|Self { parts, history, .. }| {
-            parts.iter().chain(history).any(|listed| plain_name(listed) == plain_name(path))
-        }))
+        Ok(Self::listing(path))
     }
 
-    fn read(path: &Path, server: &dyn Server) -> Result<Self> {
+    /// Returns the manifest beside `file` that lists it. Errors are ignored: an ordinary file may
+    /// be in an unreadable directory, or beside other programs' manifests.
+    fn listing(file: &Path) -> Option<Self> {
+        let candidates = manifests_in(file.canonicalize().ok()?.parent()?).ok()?;
+        let mut manifests = candidates.iter().filter_map(|path| Self::read(path).ok());
+        manifests.find(|manifest| manifest.lists(file))
+    }
+
+    fn lists(&self, file: &Path) -> bool {
+        let mut listed = self.parts.iter().chain(&self.history);
+        listed.any(|listed| name_without_gz(listed) == name_without_gz(file))
+    }
+
+    fn read(path: &Path) -> Result<Self> {
         let input = Input::open(path)?;
-        let mut content = input.read()?.0.take(MANIFEST_BYTES_MAX);
-        let mut this = Self { path: path.to_owned(), parts: Vec::new(), history: Vec::new() };
-        let (mut base, mut latest) = (None, 0);
-        for (line, count) in content.by_ref().split(b'\n').zip(1_u64..) {
+        let mut content = input.read()?.reader.take(MANIFEST_BYTES_MAX);
+        let mut base = None;
+        let mut increments = Vec::new();
+        let mut last_sequence = 0;
+        let mut history = Vec::new();
+        for (line, line_number) in content.by_ref().split(b'\n').zip(1_u64..) {
             let line = line?;
-            if matches!(line.trim_ascii(), [] | [b'#', ..]) {
+            let line = line.trim_ascii();
+            if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            let malformed = || format!("line {count} of {} is malformed", path.display());
-            let words = server.split_inline(line.trim_ascii()).with_context(malformed)?;
-            let (name, sequence, kind) = entry(&words).with_context(malformed)?;
-            let file = path.with_file_name(name);
-            match kind {
-                b"b" if base.is_none() => base = Some(file),
-                b"i" if sequence > latest => {
-                    latest = sequence;
-                    this.parts.push(file);
+            let malformed = || format!("line {line_number} of {} is malformed", path.display());
+            let words = split_inline(line).with_context(malformed)?;
+            let entry = Entry::parse(&words).with_context(malformed)?;
+            let file = path.with_file_name(entry.name);
+            match entry.role {
+                Role::Base if base.is_none() => base = Some(file),
+                Role::Increment if entry.sequence > last_sequence => {
+                    last_sequence = entry.sequence;
+                    increments.push(file);
                 }
-                b"h" => this.history.push(file),
-                _ => bail!(malformed()),
+                Role::History => history.push(file),
+                Role::Base | Role::Increment => bail!(malformed()),
             }
         }
         ensure!(content.limit() > 0, "{} is too large for a manifest", path.display());
-        this.parts.splice(..0, base);
-        ensure!(!this.parts.is_empty(), "{} lists no file", path.display());
-        Ok(this)
+        let parts: Vec<_> = base.into_iter().chain(increments).collect();
+        ensure!(!parts.is_empty(), "{} lists no file", path.display());
+        Ok(Self { path: path.to_owned(), parts, history })
     }
 
     /// Opens all files at once, before a running server can replace them.
@@ -111,12 +126,35 @@ impl Manifest {
     }
 }
 
-/// Returns name, sequence number and type. Later servers add other pairs.
-fn entry(words: &[Bytes]) -> Option<(&OsStr, u64, &[u8])> {
-    let (pairs, []) = words.as_chunks() else { return None };
-    let value = |wanted: &[u8]| {
-        pairs.iter().find(|[key, _]| key.eq_ignore_ascii_case(wanted)).map(|[_, value]| &value[..])
-    };
-    let name = value(b"file").filter(|name| !name.contains(&b'/'))?;
-    Some((OsStr::from_bytes(name), number(value(b"seq")?).ok()?, value(b"type")?))
+/// A line of a manifest, such as `file appendonly.aof.1.base.rdb seq 1 type b`.
+struct Entry<'a> {
+    /// Has no slash, so the file is in the manifest's directory.
+    name: &'a OsStr,
+    sequence: u64,
+    role: Role,
+}
+
+enum Role {
+    Base,
+    Increment,
+    History,
+}
+
+impl<'a> Entry<'a> {
+    /// Ignores the other pairs that later servers add.
+    fn parse(words: &'a [Bytes]) -> Option<Self> {
+        let (pairs, []) = words.as_chunks() else { return None };
+        let value = |wanted: &[u8]| {
+            let [_, value] = pairs.iter().find(|[key, _]| key.eq_ignore_ascii_case(wanted))?;
+            Some(&value[..])
+        };
+        let name = value(b"file").filter(|name| !name.contains(&b'/'))?;
+        let role = match value(b"type")? {
+            b"b" => Role::Base,
+            b"i" => Role::Increment,
+            b"h" => Role::History,
+            _ => return None,
+        };
+        Some(Self { name: OsStr::from_bytes(name), sequence: number(value(b"seq")?).ok()?, role })
+    }
 }

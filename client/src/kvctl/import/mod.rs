@@ -1,31 +1,27 @@
 //! `kvctl import`: its options and exit codes.
 //!
 //! `file.rs` directs the import of files, and `follow.rs` that of a running server, whose
-//! replication protocol `source.rs` speaks. Both obtain RDB data, and try it in `rehearsal.rs`
-//! before they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
-//! `commands.rs` reads the commands that follow RDB data, and `translate.rs` adapts them.
-
-/// Builds a [`Command`] from strings and bytes.
-macro_rules! command {
-    ($($word:expr),*) => { Vec::from([$(bytes::Bytes::copy_from_slice($word.as_ref())),*]) };
-}
+//! replication protocol `source/` speaks. Both obtain RDB data, and try it in `rehearsal.rs` before
+//! they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
+//! `commands.rs` reads the commands that follow RDB data, and `translate/` adapts them.
 
 mod append_only;
 mod commands;
+mod expiry;
 mod file;
 mod follow;
 #[cfg(fuzzing)]
 pub(super) mod fuzzing;
-mod gauges;
 mod input;
 mod load;
 mod manifest;
 mod memory;
+mod metrics;
 mod rehearsal;
-mod scripts;
 mod source;
 mod target;
 mod translate;
+mod words;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -33,12 +29,21 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::progress::Progress;
-use super::{Cluster, NOT_DONE};
-use load::Loader;
-use target::Target;
+use super::output::Progress;
+use super::{Cluster, Command, NOT_DONE};
+use follow::SwitchOver;
+use load::{LoadOptions, Loader};
+use target::{ExistingKeys, Target};
 
-type Command = Vec<bytes::Bytes>;
+/// The database in which a connection starts. Commands that concern no database run there.
+const DEFAULT_DATABASE: u64 = 0;
+
+/// A command, and the index of the database that it applies to.
+#[derive(Debug, PartialEq)]
+struct DatabaseCommand {
+    database: u64,
+    command: Command,
+}
 
 /// The context of an error in the input that showed before the cluster was changed.
 #[derive(Debug, thiserror::Error)]
@@ -99,7 +104,7 @@ impl Import {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         let target = Target::new(cluster)?;
         let keys = Target::count_keys(cluster)?;
-        let progress = &Progress::start(cluster.json)?;
+        let progress = &Progress::interruptible(cluster.format)?;
         if keys > 0 && !(self.flush || self.merge || self.release_expiries) {
             let merge = if self.input.is_some() { ", or --merge to keep them" } else { "" };
             progress.warn(format_args!(
@@ -110,7 +115,8 @@ impl Import {
         }
         match self.import(cluster, target, progress) {
             Err(error) if error.is::<Unusable>() => {
-                progress.check().context(Unusable)?;
+                // An interruption is no fault of the input, and has another exit code.
+                progress.check_interrupted().context(Unusable)?;
                 progress.warn(format_args!("{error:#}"));
                 Ok(NOT_DONE.into())
             }
@@ -119,10 +125,15 @@ impl Import {
     }
 
     fn import(&self, cluster: &Cluster, mut target: Target, progress: &Progress) -> Result<()> {
-        let limits = cluster.config.settings.limits();
-        let loader = &Loader::new(limits, self.from.is_some(), self.skip_modules, progress);
+        let options = LoadOptions {
+            limits: cluster.config.settings.limits(),
+            holds_expiries: self.from.is_some(),
+            skips_modules: self.skip_modules,
+        };
+        let loader = &Loader::new(options, progress);
         if let Some(path) = &self.input {
-            return file::run(path, cluster, loader, target, self.flush);
+            let existing = if self.flush { ExistingKeys::Delete } else { ExistingKeys::Keep };
+            return file::run(path, cluster, loader, target, existing);
         }
         if let Some(address) = &self.from {
             let endpoint = source::Endpoint {
@@ -131,8 +142,10 @@ impl Import {
                 password: self.password()?,
                 timeout: cluster.timeout,
             };
-            return follow::run(&endpoint, cluster, loader, target, self.switch_over);
+            let when = if self.switch_over { SwitchOver::AtOnce } else { SwitchOver::OnRequest };
+            return follow::run(&endpoint, cluster, loader, target, when);
         }
+        debug_assert!(self.release_expiries, "clap requires one option of the group `source`");
         target.release_all_expiries()?;
         progress.report(json!({ "event": "done" }), format_args!("no expiry is held back"));
         Ok(())

@@ -2,21 +2,23 @@
 //!
 //! The store is the server's own, so it refuses what the cluster would refuse.
 
-use std::io::Read;
-
 use anyhow::{Result, anyhow, bail};
 use squall_rdb::Payload;
 
-use super::super::ScratchStore;
-use super::load::{Loader, Totals, unix_ms};
+use super::expiry::unix_ms;
+use super::input::Content;
+use super::load::{Loader, Totals};
 use super::memory::Memory;
-use super::target::{Target, describe};
-use super::{Cluster, Command, gauges};
+use super::target::Target;
+use super::words::describe;
+use super::{Cluster, Command, DEFAULT_DATABASE, metrics};
 use crate::Reply;
+use crate::kvctl::ScratchStore;
 
 /// The scratch store drops its keys at this size, so the data need not fit in memory.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
+/// Executes a command in a scratch store. An error reply is a failure.
 pub fn execute(store: &mut dyn ScratchStore, database: u64, command: Command) -> Result<()> {
     store
         .execute(database, &command)
@@ -26,10 +28,17 @@ pub fn execute(store: &mut dyn ScratchStore, database: u64, command: Command) ->
 /// What decides whether the cluster accepts data.
 pub struct Rehearsal<'a> {
     cluster: &'a Cluster,
-    level: u32,
+    feature_level: u32,
     pub memory: Memory,
-    /// An import keeps them, and the names of their functions are taken.
+    /// The sources of the cluster's function libraries. An import keeps them, so the names of their
+    /// functions are taken.
     libraries: Vec<Vec<u8>>,
+}
+
+pub struct Rehearsed {
+    pub totals: Totals,
+    /// The memory that the keys need in the store.
+    pub store_bytes: u64,
 }
 
 impl<'a> Rehearsal<'a> {
@@ -39,29 +48,27 @@ impl<'a> Rehearsal<'a> {
             bail!("the cluster's reply to FUNCTION DUMP has an unknown form");
         };
         let libraries = Payload::new(dump, u64::MAX)?.functions()?;
-        Ok(Self { cluster, level: gauges::feature_level(cluster)?, memory, libraries })
+        let feature_level = metrics::feature_level(cluster)?;
+        Ok(Self { cluster, feature_level, memory, libraries })
     }
 
-    /// Returns the totals, and the memory that the keys need in the store.
-    pub fn run(
-        &self,
-        loader: &Loader,
-        content: &mut dyn Read,
-        size: Option<u64>,
-    ) -> Result<(Totals, u64)> {
-        let mut store = self.cluster.server.scratch_store(self.level, loader.limits, unix_ms())?;
+    /// Reads RDB data to its end, and fails at the first command that the store refuses.
+    pub fn run(&self, loader: &Loader, content: &mut Content) -> Result<Rehearsed> {
+        let limits = loader.options.limits;
+        let store =
+            &mut *self.cluster.server.scratch_store(self.feature_level, limits, unix_ms())?;
         for source in &self.libraries {
-            execute(&mut *store, 0, command!["FUNCTION", "LOAD", source])?;
+            execute(store, DEFAULT_DATABASE, command!["FUNCTION", "LOAD", source])?;
         }
         let mut dropped_bytes = 0;
-        let totals = loader.load(content, size, "verifying", &mut |database, command| {
+        let totals = loader.load(content, "verifying", &mut |database, command| {
             // Only before a command that can create its key: an expiry needs memory too.
             if store.bytes() > KEPT_BYTES_MAX && command[0] != "PEXPIREAT" {
                 dropped_bytes += store.bytes();
-                execute(&mut *store, 0, command!["FLUSHALL"])?;
+                execute(store, DEFAULT_DATABASE, command!["FLUSHALL"])?;
             }
-            execute(&mut *store, database, command)
+            execute(store, database, command)
         })?;
-        Ok((totals, dropped_bytes + store.bytes()))
+        Ok(Rehearsed { totals, store_bytes: dropped_bytes + store.bytes() })
     }
 }

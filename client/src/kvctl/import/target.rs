@@ -5,26 +5,68 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::super::output::quoted;
-use super::gauges::EvictionWatch;
 use super::memory::Memory;
-use super::{Cluster, Command};
+use super::metrics::EvictionWatch;
+use super::words::describe;
+use super::{Cluster, Command, DEFAULT_DATABASE, DatabaseCommand};
+use crate::kvctl::replies::integer;
 use crate::{KvClient, Reply};
 
 const DATABASES: u64 = 16;
+/// A batch of this size is full.
 const BATCH_BYTES: usize = 512 << 10;
+/// Bounds what a log entry adds to a command, including a change of the database.
+const COMMAND_OVERHEAD_BYTES: usize = 64;
+/// Bounds what a log entry adds to each word of a command.
+const WORD_OVERHEAD_BYTES: usize = 8;
 /// An import must outlast elections and restarts: after a timeout, a batch's outcome is unknown.
 pub const TIMEOUT_MIN: Duration = Duration::from_secs(120);
 
+/// The cluster that an import writes to.
 pub struct Target {
     client: KvClient,
-    batch: Vec<Command>,
-    bytes: usize,
+    batch: Batch,
     request_bytes_max: usize,
-    /// The database at the end of the batch.
-    database: u64,
+    /// The setting; 0 without a limit.
     pub memory_bytes_max: u64,
     evictions: EvictionWatch,
+}
+
+/// What a copy does with the keys that the cluster has already.
+#[derive(Clone, Copy, PartialEq)]
+pub enum ExistingKeys {
+    Keep,
+    Delete,
+}
+
+/// How the commands of a transaction reach the cluster.
+#[derive(PartialEq)]
+pub enum Delivery {
+    Atomic,
+    /// Their size forces several batches.
+    InParts,
+}
+
+/// The commands that are not sent yet.
+struct Batch {
+    commands: Vec<Command>,
+    /// An upper bound of their size in a log entry.
+    bytes: usize,
+    /// The database after the last command. A selection ends with its batch.
+    database: u64,
+}
+
+impl Batch {
+    const EMPTY: Self = Self { commands: Vec::new(), bytes: 0, database: DEFAULT_DATABASE };
+
+    fn push(&mut self, database: u64, command: Command) {
+        if self.database != database {
+            self.database = database;
+            self.commands.push(select(database));
+        }
+        self.bytes += entry_bytes(&command);
+        self.commands.push(command);
+    }
 }
 
 pub fn check_database(index: u64) -> Result<()> {
@@ -32,24 +74,22 @@ pub fn check_database(index: u64) -> Result<()> {
     Ok(())
 }
 
-/// Names a command and its key, but no value.
-pub fn describe(command: &Command) -> String {
-    let words = command.iter().take(2).map(|word| quoted(&word[..word.len().min(128)]));
-    Vec::from_iter(words).join(" ")
-}
-
 fn select(database: u64) -> Command {
     command!["IMPORT", "SELECT", database.to_string()]
 }
 
-/// Bounds a command's share of a log entry, including a change of the database.
-fn size(command: &Command) -> usize {
-    command.iter().fold(64, |sum, argument| sum + argument.len() + 8)
+/// Bounds a command's share of a log entry.
+fn entry_bytes(command: &Command) -> usize {
+    let words_bytes: usize = command.iter().map(|word| word.len() + WORD_OVERHEAD_BYTES).sum();
+    COMMAND_OVERHEAD_BYTES + words_bytes
 }
 
-fn execute(client: &KvClient, batch: &[Command]) -> Result<Vec<Reply>> {
-    let replies = client.execute(batch.to_vec(), false).context("cannot write to the cluster")?;
-    for (command, reply) in batch.iter().zip(&replies) {
+/// Executes commands as one log entry. An error reply is a failure.
+fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
+    let read_only = false;
+    let replies =
+        client.execute(commands.to_vec(), read_only).context("cannot write to the cluster")?;
+    for (command, reply) in commands.iter().zip(&replies) {
         if let Reply::Error(text) = reply {
             bail!("the cluster refuses {}: {text}", describe(command));
         }
@@ -59,25 +99,22 @@ fn execute(client: &KvClient, batch: &[Command]) -> Result<Vec<Reply>> {
 
 impl Target {
     pub fn new(cluster: &Cluster) -> Result<Self> {
-        let client = KvClient::new(&cluster.config)?.with_timeout(cluster.timeout.max(TIMEOUT_MIN));
-        let request_bytes_max = cluster.config.settings.limits().request_bytes_max as usize;
-        let memory_bytes_max = cluster.config.settings.memory_bytes_max;
-        let evictions = EvictionWatch::new(cluster);
+        let settings = &cluster.config.settings;
         Ok(Self {
-            client,
-            memory_bytes_max,
-            evictions,
-            batch: Vec::new(),
-            bytes: 0,
-            request_bytes_max,
-            database: 0,
+            client: KvClient::new(&cluster.config)?.with_timeout(cluster.timeout.max(TIMEOUT_MIN)),
+            batch: Batch::EMPTY,
+            request_bytes_max: settings.limits().request_bytes_max as usize,
+            memory_bytes_max: settings.memory_bytes_max,
+            evictions: EvictionWatch::new(cluster),
         })
     }
 
+    /// Counts the keys of all databases. It has the user's timeout, so an import into a cluster
+    /// without a leader fails soon.
     pub fn count_keys(cluster: &Cluster) -> Result<i64> {
-        let batch = (0..DATABASES).flat_map(|index| [select(index), command!["DBSIZE"]]);
-        let replies = execute(cluster.kv_client()?, &Vec::from_iter(batch))?;
-        Ok(replies.iter().map(|reply| if let Reply::Integer(n) = reply { *n } else { 0 }).sum())
+        let commands: Vec<_> =
+            (0..DATABASES).flat_map(|index| [select(index), command!["DBSIZE"]]).collect();
+        Ok(execute(cluster.kv_client()?, &commands)?.iter().filter_map(integer).sum())
     }
 
     /// Runs commands outside the batch.
@@ -86,9 +123,9 @@ impl Target {
     }
 
     /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
-    pub fn begin(&mut self, deletes_keys: bool) -> Result<()> {
+    pub fn begin(&mut self, existing: ExistingKeys) -> Result<()> {
         self.flush()?;
-        if deletes_keys {
+        if existing == ExistingKeys::Delete {
             self.execute(&[command!["FLUSHALL"]])?;
         }
         self.evictions.reset()
@@ -97,52 +134,50 @@ impl Target {
     /// Also fails if the cluster exceeds its limit, since an eviction may be about to follow.
     pub fn check_nothing_evicted(&mut self) -> Result<()> {
         let memory = Memory::of(self)?;
-        memory.check(memory.used_bytes)?;
+        memory.check_fits(memory.used_bytes)?;
         self.evictions.check()
-    }
-
-    fn add(&mut self, database: u64, command: Command) {
-        if std::mem::replace(&mut self.database, database) != database {
-            self.batch.push(select(database));
-        }
-        self.bytes += size(&command);
-        self.batch.push(command);
     }
 
     /// Adds a command, and sends the batch if it is full.
     pub fn push(&mut self, database: u64, command: Command) -> Result<()> {
-        self.add(database, command);
+        self.batch.push(database, command);
         self.flush_if_full()
     }
 
-    /// Adds commands to one batch. Returns false if their size forces it to use several.
-    pub fn push_together(&mut self, commands: Vec<(u64, Command)>) -> Result<bool> {
+    /// Adds commands to one batch, if their size allows it.
+    pub fn push_transaction(&mut self, transaction: Vec<DatabaseCommand>) -> Result<Delivery> {
+        let bytes: usize = transaction.iter().map(|each| entry_bytes(&each.command)).sum();
         // A log entry has space for the largest request and a full batch.
-        let bytes: usize = commands.iter().map(|(_, command)| size(command)).sum();
-        let fits = bytes <= self.request_bytes_max;
-        for (database, command) in commands {
+        let delivery =
+            if bytes <= self.request_bytes_max { Delivery::Atomic } else { Delivery::InParts };
+        for DatabaseCommand { database, command } in transaction {
             check_database(database)?;
-            self.add(database, command);
-            if !fits {
+            self.batch.push(database, command);
+            if delivery == Delivery::InParts {
                 self.flush_if_full()?;
             }
         }
-        self.flush_if_full().map(|()| fits)
+        self.flush_if_full()?;
+        Ok(delivery)
     }
 
     fn flush_if_full(&mut self) -> Result<()> {
-        if self.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+        if self.batch.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
+    /// Sends the batch, and waits until the cluster has applied it.
     pub fn flush(&mut self) -> Result<()> {
-        (self.bytes, self.database) = (0, 0);
-        let batch = std::mem::take(&mut self.batch);
-        if batch.is_empty() { Ok(()) } else { execute(&self.client, &batch).map(drop) }
+        let batch = std::mem::replace(&mut self.batch, Batch::EMPTY);
+        if !batch.commands.is_empty() {
+            self.execute(&batch.commands)?;
+        }
+        Ok(())
     }
 
     /// Releases the earliest held expiries. Returns when the next one is due, if one is left.
     pub fn release_expiries(&mut self) -> Result<Option<Duration>> {
-        let replies = execute(&self.client, &[command!["IMPORT", "RELEASE"]])
+        let replies = self
+            .execute(&[command!["IMPORT", "RELEASE"]])
             .context("some keys do not expire until you run `kvctl import --release-expiries`")?;
         let [Reply::Integer(due_ms)] = replies[..] else { return Ok(None) };
         Ok(Some(Duration::from_millis(due_ms.unsigned_abs())))

@@ -1,0 +1,146 @@
+//! `kvctl member` and `kvctl transfer`: list and change the members, and transfer leadership.
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use crate::admin_client::MemberInfo;
+use crate::config::NodeConfig;
+use crate::kvctl::Cluster;
+use crate::kvctl::output::{Column, OutputFormat, Table, say};
+
+const MEMBERS: Table<7> = Table([
+    Column::left("node", 5),
+    Column::left("part", 9),
+    Column::left("leader", 6),
+    Column::right("matched", 11),
+    Column::left("heard", 5).gap(2),
+    Column::left("incarnation", 16).gap(2),
+    Column::last("address").gap(2),
+]);
+
+#[derive(Subcommand)]
+pub enum Member {
+    /// Show the members, as the leader knows them.
+    List,
+    /// Add a node as a learner: it gets the data and does not vote yet.
+    Add {
+        /// An unused node id.
+        id: u64,
+        /// HOST:PORT for its peers; by default from the configuration file.
+        address: Option<String>,
+        /// Its port for Redis clients; by default from the file, or PORT + 1000.
+        #[arg(long, requires = "address")]
+        redis_port: Option<u16>,
+        /// Its port for status and metrics; by default from the file, or PORT + 2000.
+        #[arg(long, requires = "address")]
+        admin_port: Option<u16>,
+    },
+    /// Make a learner a voter; waits until it has caught up.
+    Promote {
+        /// The learner's id.
+        id: u64,
+        /// Even if no majority of the new voters responds; the cluster stops until one does.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove a member, which then stops. A leader transfers leadership first.
+    ///
+    /// The cluster refuses if no majority of the remaining voters responds. If the majority is
+    /// lost already, see `kvserver recover --help`.
+    Remove {
+        /// The member's id, as in `kvctl member list`. Node 2 has the lines node1… in the file.
+        id: u64,
+        /// Even if no majority of the other voters responds; the cluster stops until one does.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl Member {
+    pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let mut admin = cluster.admin();
+        let members = match self {
+            Member::List => admin.members()?,
+            Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
+            Member::Add { id, address: Some(address), redis_port, admin_port } => {
+                admin.add_at(id, &address, redis_port, admin_port)?
+            }
+            Member::Promote { id, force } => admin.with_force(force).promote(id)?,
+            Member::Remove { id, force } => {
+                let mut admin = admin.with_force(force);
+                let members = admin.remove(id)?;
+                if cluster.format == OutputFormat::Text {
+                    eprintln!("removed {}", admin.describe(id));
+                }
+                members
+            }
+        };
+        print(cluster, &members);
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Transfer {
+    /// The new leader's id.
+    node: Option<u64>,
+}
+
+impl Transfer {
+    pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        print(cluster, &cluster.admin().transfer(self.node)?);
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn print(cluster: &Cluster, members: &[MemberInfo]) {
+    let cluster_id = format!("{:032x}", cluster.config.settings.cluster_id);
+    match cluster.format {
+        OutputFormat::Text => {
+            say!("cluster_id={cluster_id}");
+            say!("{}", MEMBERS.header());
+            for member in members {
+                say!("{}", to_row(member));
+            }
+        }
+        OutputFormat::Json => {
+            let members: Value = members.iter().map(to_json).collect();
+            say!("{:#}", json!({ "cluster_id": cluster_id, "members": members }));
+        }
+    }
+}
+
+fn to_row(member: &MemberInfo) -> String {
+    let leader = if member.leads { "yes" } else { "" };
+    let recently_active = if member.recently_active { "yes" } else { "no" };
+    let address = rpc_address(member).map_or_else(|| "?".to_owned(), |address| address.to_string());
+    MEMBERS.row([
+        &member.id,
+        &member.part,
+        &leader,
+        &member.matched,
+        &recently_active,
+        &format!("{:016x}", member.incarnation),
+        &address,
+    ])
+}
+
+fn to_json(member: &MemberInfo) -> Value {
+    json!({
+        "node_id": member.id,
+        "peer_role": member.part,
+        "part": member.part, // The old name.
+        "leader": member.leads,
+        "incarnation": format!("{:016x}", member.incarnation),
+        "rpc": rpc_address(member),
+        "matched": member.matched,
+        "recently_active": member.recently_active,
+    })
+}
+
+fn rpc_address(member: &MemberInfo) -> Option<SocketAddr> {
+    member.node.as_ref().map(NodeConfig::rpc_address)
+}

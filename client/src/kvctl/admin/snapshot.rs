@@ -1,0 +1,195 @@
+//! `kvctl snapshot`: saves, verifies and restores backups.
+
+use std::fs;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::percent_received;
+use super::staging::StagingDir;
+use crate::kvctl::output::{Column, OutputFormat, Table, say};
+use crate::kvctl::{Backup, Cluster, Server};
+use crate::{ClusterConfig, config, signals};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+const PROPERTIES: Table<2> = Table([Column::left("property", 10), Column::last("value")]);
+
+const SAVE_HELP: &str = "\
+The backup includes every write that was acknowledged before this command. It replaces an existing
+file only once it is complete, verified and durable.
+
+Example, for a nightly job:
+  kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";
+
+const RESTORE_HELP: &str = "\
+The configuration file (-f) describes the new cluster. Its id must differ from the old cluster's, so
+that the two cannot mix. Restore the same backup on every node. Keys that have expired are dropped.
+
+Examples, for all nodes on this machine and for node 2 on its own:
+  kvctl -f new.conf snapshot restore monday.snap --data-dir squall-new
+  kvctl -f new.conf snapshot restore monday.snap --data-dir /var/lib/squall --id 2
+Then start the nodes: kvserver node --id 2 -f new.conf --data-dir /var/lib/squall";
+
+#[derive(Subcommand)]
+pub enum Snapshot {
+    /// Save a backup of the running cluster.
+    #[command(after_help = SAVE_HELP)]
+    Save {
+        /// The file to write.
+        output: PathBuf,
+        /// Back up this node instead of the leader; it may lack the latest writes.
+        #[arg(long, value_name = "ID")]
+        node: Option<u64>,
+    },
+    /// Verify a backup and describe it. Exit code 1: it is damaged.
+    Status {
+        /// The backup file.
+        input: PathBuf,
+    },
+    /// Create the data directories of a new cluster from a backup. Its nodes must be stopped.
+    #[command(after_help = RESTORE_HELP)]
+    Restore {
+        /// The backup file.
+        input: PathBuf,
+        /// The new data directory; each node gets a subdirectory.
+        #[arg(long, alias = "data", value_name = "DIR")]
+        data_dir: PathBuf,
+        /// Restore only this node; by default all nodes of the configuration.
+        #[arg(long, value_name = "ID")]
+        id: Option<u64>,
+    },
+}
+
+/// Saves the state of `node`, by default of the leader.
+pub fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<ExitCode> {
+    let started = Instant::now();
+    let backup = replace_file(cluster, output, node)
+        .with_context(|| format!("cannot save to {}", output.display()))?;
+    print(&backup, cluster.format);
+    if cluster.format == OutputFormat::Text {
+        say!("saved to {} in {}", output.display(), squall_hook::Rounded(started.elapsed()));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the backup that `output` then holds.
+fn replace_file(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<Backup> {
+    let staging = StagingDir::beside(output)?;
+    let staged = staging.path("backup");
+    let modified_at_start = modified_at(output);
+    let backup = download(cluster, &staged, node)?;
+    // A job that began later may have finished first, and has reported writes as saved.
+    if modified_at(output) != modified_at_start
+        && let Ok(other) = cluster.server.verify(output)
+        && other.cluster_id == backup.cluster_id
+        && other.index > backup.index
+    {
+        eprintln!("kvctl: another job has saved a newer backup meanwhile, which is kept");
+        return Ok(other);
+    }
+    staging.publish(&staged)?;
+    Ok(backup)
+}
+
+fn modified_at(file: &Path) -> Option<SystemTime> {
+    fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
+}
+
+/// Writes a verified backup to `file`, and shows the progress on a terminal.
+fn download(cluster: &Cluster, file: &Path, node: Option<u64>) -> Result<Backup> {
+    let shows_progress = std::io::stderr().is_terminal() && cluster.format == OutputFormat::Text;
+    let mut shown_at: Option<Instant> = None;
+    let result = cluster.server.save(&mut cluster.admin(), node, file, &mut |now| {
+        let is_due = shown_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL);
+        if shows_progress && (is_due || now.bytes == now.total_bytes) {
+            let percent = percent_received(&now);
+            let mib = now.total_bytes >> 20;
+            eprint!("\rnode {}, entry {}: {percent:3} % of {mib} MiB ", now.node, now.index);
+            shown_at = Some(Instant::now());
+        }
+        // A signal needs no cancellation: the staging directory's handler ends the process.
+        true
+    });
+    if shown_at.is_some() {
+        eprintln!();
+    }
+    result
+}
+
+/// Verifies a file; needs no cluster.
+pub fn status(server: &dyn Server, input: &Path, format: OutputFormat) -> Result<ExitCode> {
+    print(&server.verify(input)?, format);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Creates the data of `node`, by default of all nodes, of the new cluster that `config` describes.
+pub fn restore(
+    server: &dyn Server,
+    config: &ClusterConfig,
+    input: &Path,
+    data_dir: &Path,
+    node: Option<u64>,
+    format: OutputFormat,
+) -> Result<ExitCode> {
+    let ids = match node {
+        Some(id) => vec![config.node(id)?.id],
+        None => config.nodes.iter().map(|node| node.id).collect(),
+    };
+    signals::remove_new_on_stop(ids.iter().map(|id| config::data_dir(data_dir, *id)))?;
+    let backup = server.restore(input, config, &ids, data_dir)?;
+    match format {
+        OutputFormat::Text => {
+            let names = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+            say!("{} keys for node {names} in {}: start them", backup.keys, data_dir.display());
+            if ids.len() < config.nodes.len() {
+                say!("restore the same backup for every other node before it starts");
+            }
+        }
+        OutputFormat::Json => say!("{:#}", json!({ "backup": to_json(&backup), "nodes": ids })),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn to_json(backup: &Backup) -> Value {
+    json!({
+        "cluster_id": format!("{:032x}", backup.cluster_id),
+        "node_id": backup.node_id,
+        "index": backup.index,
+        "term": backup.term,
+        "bytes": backup.bytes,
+        "keys": backup.keys,
+        "revision": backup.revision,
+        "log_time_ms": backup.log_time_ms,
+    })
+}
+
+fn print(backup: &Backup, format: OutputFormat) {
+    if format == OutputFormat::Json {
+        return say!("{:#}", to_json(backup));
+    }
+    let properties = [
+        ("cluster", format!("{:032x}, as node {} had it", backup.cluster_id, backup.node_id)),
+        ("entry", format!("{} of term {}", backup.index, backup.term)),
+        ("keys", format!("{}, revision {}", backup.keys, backup.revision)),
+        ("last write", format!("{} ago", age(backup.log_time_ms))),
+        ("bytes", format!("{}, every one of them verified", backup.bytes)),
+    ];
+    for (name, value) in properties {
+        say!("{}", PROPERTIES.row([&name, &value]));
+    }
+}
+
+/// Formats the time since a Unix time, such as `3 d 04:05:06`.
+fn age(at_ms: u64) -> String {
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let seconds = now_s.saturating_sub(at_ms / 1000);
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
+    format!("{} d {:02}:{:02}:{:02}", hours / 24, hours % 24, minutes % 60, seconds % 60)
+}

@@ -1,0 +1,31 @@
+//! The subcommands that read, write and watch keys.
+
+pub mod exec;
+pub mod keys;
+pub mod list;
+pub mod shell;
+pub mod watch;
+
+/// A type other than string.
+struct Collection {
+    /// The reply to `TYPE`.
+    type_name: &'static str,
+    /// The command that reads all of a key.
+    read_command: &'static str,
+    /// What follows the key in that command.
+    read_arguments: &'static str,
+}
+
+impl Collection {
+    const ALL: [Self; 5] = [
+        Self { type_name: "hash", read_command: "HGETALL", read_arguments: "" },
+        Self { type_name: "list", read_command: "LRANGE", read_arguments: " 0 -1" },
+        Self { type_name: "set", read_command: "SMEMBERS", read_arguments: "" },
+        Self { type_name: "zset", read_command: "ZRANGE", read_arguments: " 0 -1 WITHSCORES" },
+        Self { type_name: "stream", read_command: "XRANGE", read_arguments: " - +" },
+    ];
+
+    fn named(type_name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|collection| collection.type_name.as_bytes() == type_name)
+    }
+}

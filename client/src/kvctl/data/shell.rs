@@ -1,0 +1,141 @@
+//! `kvctl shell`: executes commands from a prompt or a pipe. Each command runs exactly once.
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use rustyline::error::ReadlineError;
+use squall_resp::split_inline;
+
+use crate::kvctl::output::{print_reply, say};
+use crate::kvctl::{Cluster, Command, FAILED};
+
+const HELP: &str = "\
+Type a Redis command: SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
+COMMANDS lists all commands; EXIT or Ctrl-D quits.
+To run several atomically: TRANSACTION 0 3 SET a 1 2 INCR b";
+
+/// The result of a command, which decides whether the next one runs.
+#[derive(PartialEq)]
+enum Outcome {
+    Done,
+    Failed,
+    Exit,
+}
+
+pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    if std::io::stdin().is_terminal() { run_prompt(cluster) } else { run_script(cluster) }
+}
+
+fn run_prompt(cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    say!("Connected to a cluster of {} nodes. Type HELP for examples.", cluster.config.nodes.len());
+    let mut editor = rustyline::DefaultEditor::new()?;
+    let history = history_file();
+    if let Some(file) = &history {
+        // The file is missing on first use.
+        let _ = editor.load_history(file);
+    }
+    loop {
+        match editor.readline("squall> ") {
+            Ok(line) if line.trim().is_empty() => {}
+            Ok(line) => {
+                editor.add_history_entry(&line)?;
+                if execute(cluster, &line) == Outcome::Exit {
+                    break;
+                }
+            }
+            Err(ReadlineError::Interrupted) => {}
+            Err(ReadlineError::Eof) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if let Some(file) = &history
+        && let Err(error) = editor.save_history(file)
+    {
+        eprintln!("kvctl: the history is not kept in {}: {error}", file.display());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Executes standard input line by line, up to the first error.
+fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    for line in std::io::stdin().lines() {
+        match execute(cluster, &line?) {
+            Outcome::Done => {}
+            Outcome::Failed => return Ok(ExitCode::from(FAILED)),
+            Outcome::Exit => break,
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Executes the commands of `input`, which has several lines after a paste, up to the first error.
+fn execute(cluster: &Cluster, input: &str) -> Outcome {
+    let Some(commands) = split_commands(input) else {
+        eprintln!("kvctl: a quotation mark is missing in: {input}");
+        return Outcome::Failed;
+    };
+    let mut commands = commands.into_iter();
+    while let Some(command) = commands.next() {
+        let outcome = execute_one(cluster, command);
+        if outcome == Outcome::Failed && commands.len() > 0 {
+            eprintln!("kvctl: commands after it that were not run: {}", commands.len());
+        }
+        if outcome != Outcome::Done {
+            return outcome;
+        }
+    }
+    Outcome::Done
+}
+
+/// Ends a command at each line end outside quotation marks. `None` if one of those is missing.
+fn split_commands(input: &str) -> Option<Vec<Command>> {
+    let mut commands = Vec::new();
+    // The lines of a command whose quotation is still open.
+    let mut unfinished = String::new();
+    for line in input.split_inclusive(['\n', '\r']) {
+        unfinished += line;
+        let Some(words) = split_inline(unfinished.as_bytes()) else { continue };
+        if !words.is_empty() {
+            commands.push(words);
+        }
+        unfinished.clear();
+    }
+    unfinished.is_empty().then_some(commands)
+}
+
+/// Executes one of the shell's own commands, which have no arguments, or a Redis command.
+fn execute_one(cluster: &Cluster, command: Command) -> Outcome {
+    let [word] = &command[..] else { return execute_in_cluster(cluster, command) };
+    match &word.to_ascii_lowercase()[..] {
+        b"exit" | b"quit" => return Outcome::Exit,
+        b"help" => say!("{HELP}"),
+        b"commands" => say!("{}", cluster.server.command_names().join(" ").to_uppercase()),
+        _ => return execute_in_cluster(cluster, command),
+    }
+    Outcome::Done
+}
+
+fn execute_in_cluster(cluster: &Cluster, command: Command) -> Outcome {
+    match cluster.execute(command) {
+        Ok(reply) => {
+            print_reply(&reply, cluster.format);
+            if reply.is_error() { Outcome::Failed } else { Outcome::Done }
+        }
+        Err(error) => {
+            eprintln!("kvctl: {}", crate::explain(error.as_ref()));
+            Outcome::Failed
+        }
+    }
+}
+
+/// Follows the XDG base directory specification.
+fn history_file() -> Option<PathBuf> {
+    let state = match std::env::var_os("XDG_STATE_HOME") {
+        Some(state) => PathBuf::from(state),
+        None => PathBuf::from(std::env::var_os("HOME")?).join(".local/state"),
+    };
+    let folder = state.join("squall");
+    std::fs::create_dir_all(&folder).ok()?;
+    Some(folder.join("kvctl-history"))
+}

@@ -1,0 +1,107 @@
+//! `kvctl status --since`: prints the cluster's availability over a period.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde_json::{Value, json};
+use squall_health::{Availability, InspectRequest, Span, Totals};
+
+use crate::kvctl::Cluster;
+use crate::kvctl::output::{Column, OutputFormat, Table, say, utc};
+
+const OUTAGES_SHOWN_MAX: usize = 10;
+
+const NODES: Table<5> = Table([
+    Column::left("node", 5),
+    Column::right("running", 11),
+    Column::right("unavailable", 12),
+    Column::right("commands", 15),
+    Column::right("unanswered", 13),
+]);
+
+pub fn run(cluster: &Cluster, period: Duration) -> anyhow::Result<ExitCode> {
+    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    let records = fetch_records(cluster, period_ms);
+    // A later end would count a node as down only because its record is not written yet.
+    let record_ends = records.values().filter_map(|spans| Some(spans.last()?.end_ms));
+    let end_ms = record_ends.min().context("no node that responds has a record yet")?;
+    let start_ms = end_ms.saturating_sub(period_ms);
+
+    let all_spans: Vec<Span> = records.values().flatten().copied().collect();
+    let availability = Availability::of(&all_spans, start_ms, end_ms);
+    let nodes = records.iter().map(|(id, spans)| (*id, totals_since(spans, start_ms))).collect();
+    match cluster.format {
+        OutputFormat::Text => {
+            print_summary(&availability);
+            print_nodes(&nodes);
+            print_outages(availability);
+        }
+        OutputFormat::Json => say!("{:#}", to_json(&availability, &nodes)),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the spans of each node that responds, by its id.
+fn fetch_records(cluster: &Cluster, period_ms: u64) -> BTreeMap<u64, Vec<Span>> {
+    let mut records = BTreeMap::new();
+    for (id, response) in cluster.admin().inspect(&InspectRequest::Availability(period_ms)) {
+        match response {
+            Ok(spans) => {
+                records.insert(id, spans);
+            }
+            Err(error) => eprintln!("kvctl: the figures lack node {id}: {error}"),
+        }
+    }
+    records
+}
+
+fn totals_since(spans: &[Span], start_ms: u64) -> Totals {
+    let within = spans.iter().filter_map(|span| span.since(start_ms));
+    within.fold(Totals::default(), |sum, span| sum.plus(&span))
+}
+
+fn to_json(availability: &Availability, nodes: &BTreeMap<u64, Totals>) -> Value {
+    let mut report = json!(availability);
+    report["availability"] = availability.share().into();
+    report["nodes"] = json!(nodes);
+    report
+}
+
+fn print_summary(availability: &Availability) {
+    // Rounded down to four decimals, so that an outage never shows as 100 %.
+    let percent = (availability.share() * 1e6).floor() / 1e4;
+    say!("available    {percent:.4} % of the {} on record", duration(availability.recorded_ms));
+    say!(
+        "unavailable  {}, on all nodes together {}",
+        duration(availability.unavailable_ms),
+        duration(availability.down_ms)
+    );
+}
+
+fn print_nodes(nodes: &BTreeMap<u64, Totals>) {
+    say!("\n{}", NODES.header());
+    for (id, totals) in nodes {
+        let running = duration(totals.running_ms);
+        let unavailable = duration(totals.unavailable_ms);
+        say!("{}", NODES.row([id, &running, &unavailable, &totals.commands, &totals.unanswered]));
+    }
+}
+
+fn print_outages(availability: Availability) {
+    let mut outages_ms = availability.outages_ms;
+    if outages_ms.is_empty() {
+        return;
+    }
+    say!("\noutages: {}, the longest first", outages_ms.len());
+    outages_ms.sort_by_key(|[start_ms, end_ms]| Reverse(end_ms - start_ms));
+    for [start_ms, end_ms] in outages_ms.into_iter().take(OUTAGES_SHOWN_MAX) {
+        say!("{} {:>9}", utc(start_ms), duration(end_ms - start_ms));
+    }
+}
+
+fn duration(ms: u64) -> String {
+    squall_hook::Rounded(Duration::from_millis(ms)).to_string()
+}

@@ -1,0 +1,217 @@
+//! `kvctl status`: prints the status of every member.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::config::NodeConfig;
+use crate::explain;
+use crate::http::StatusError;
+use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say, warn_about_node};
+use crate::kvctl::refusal::is_refusal;
+use crate::kvctl::{Cluster, FAILED, NO_LEADER_HINT};
+use crate::status::{NodeStatus, RaftStatus};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The role that is shown for a member without a status.
+const UNREACHABLE: &str = "unreachable";
+
+const NODES: Table<10> = Table([
+    Column::left("node", 5),
+    Column::left("role", 13),
+    Column::right("term", 5),
+    Column::right("leader", 6).gap(2),
+    Column::right("commit", 11),
+    Column::right("applied", 11),
+    Column::right("keys", 11),
+    Column::right("log MiB", 9),
+    Column::right("snapshot MiB", 13),
+    Column::last("redis").gap(2),
+]);
+
+#[derive(clap::Args)]
+pub struct Status {
+    /// Wait until every member has caught up with a leader, or fail after the timeout. Use it after
+    /// each step of a rolling restart.
+    #[arg(long)]
+    wait: bool,
+    /// Show the cluster's availability over this period instead, such as 30d or 12h.
+    #[arg(long, value_name = "PERIOD", conflicts_with = "wait")]
+    since: Option<humantime::Duration>,
+}
+
+/// A member, and its response.
+struct Member {
+    node: NodeConfig,
+    page: Result<Page, StatusError>,
+}
+
+/// The admin port's `/status`.
+struct Page {
+    status: NodeStatus,
+    /// As it was sent, so that `--json` also prints what a later release adds.
+    json: Value,
+}
+
+impl Status {
+    /// Succeeds if a member is the leader and, with `--wait`, all have caught up with it.
+    pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        if let Some(period) = self.since {
+            return super::availability::run(cluster, period.into());
+        }
+        let (members, is_healthy) = if self.wait {
+            wait_until_caught_up(cluster)
+        } else {
+            let members = fetch_members(cluster);
+            let has_leader = leader(&members).is_some();
+            (members, has_leader)
+        };
+        match cluster.format {
+            OutputFormat::Text => {
+                print_table(&members);
+                print_warnings(&members);
+            }
+            OutputFormat::Json => {
+                say!("{:#}", members.iter().map(Member::to_json).collect::<Value>());
+            }
+        }
+        if self.wait && !is_healthy {
+            eprintln!(
+                "kvctl: not every member has caught up with a leader within {}",
+                squall_hook::Rounded(cluster.timeout)
+            );
+        }
+        Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
+    }
+}
+
+/// Returns the last responses, and whether all members had caught up before the timeout.
+fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
+    let started = Instant::now();
+    // The first commit index that a leader reports: under load, followers never reach the latest.
+    let mut goal = None;
+    loop {
+        let members = fetch_members(cluster);
+        let mut have_caught_up = false;
+        if let Some(leader) = leader(&members) {
+            let goal = *goal.get_or_insert(leader.commit);
+            have_caught_up = members.iter().all(|member| member.follows_up_to(goal));
+        }
+        if have_caught_up || started.elapsed() >= cluster.timeout {
+            return (members, have_caught_up);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn fetch_members(cluster: &Cluster) -> Vec<Member> {
+    let fetch = |node| Member { page: fetch_page(cluster, &node), node };
+    cluster.members().into_iter().map(fetch).collect()
+}
+
+fn fetch_page(cluster: &Cluster, node: &NodeConfig) -> Result<Page, StatusError> {
+    let mut json = cluster.get_json(node, "/status")?;
+    let status = NodeStatus::deserialize(&json).map_err(|_| StatusError::Malformed("a status"))?;
+    // A node of an earlier release sends only the old name.
+    if let Some(Value::Array(members)) = json.get_mut("members") {
+        for member in members {
+            if let Some(role) = member.get("part").cloned() {
+                member["peer_role"] = role;
+            }
+        }
+    }
+    Ok(Page { status, json })
+}
+
+fn leader(members: &[Member]) -> Option<&RaftStatus> {
+    members.iter().filter_map(Member::status).find(|status| status.is_leader())?.raft.as_ref()
+}
+
+impl Member {
+    fn status(&self) -> Option<&NodeStatus> {
+        self.page.as_ref().ok().map(|page| &page.status)
+    }
+
+    fn raft(&self) -> Option<&RaftStatus> {
+        self.status()?.raft.as_ref()
+    }
+
+    /// Returns whether the member knows a leader, and has applied the entry `index`.
+    fn follows_up_to(&self, index: u64) -> bool {
+        self.raft().is_some_and(|raft| raft.leader.is_some() && raft.applied >= index)
+    }
+
+    fn refuses_this_client(&self) -> bool {
+        self.page.as_ref().is_err_and(|error| is_refusal(&explain(error)))
+    }
+
+    fn to_json(&self) -> Value {
+        match &self.page {
+            Ok(page) => page.json.clone(),
+            Err(error) => {
+                json!({ "node_id": self.node.id, "role": UNREACHABLE, "error": explain(error) })
+            }
+        }
+    }
+
+    fn to_row(&self) -> String {
+        let status = self.status();
+        let raft = self.raft();
+        NODES.row([
+            &self.node.id,
+            &status.map_or(UNREACHABLE, |status| status.role.name()),
+            &or_dash(raft.map(|raft| raft.term)),
+            &or_dash(raft.and_then(|raft| raft.leader)),
+            &or_dash(raft.map(|raft| raft.commit)),
+            &or_dash(raft.map(|raft| raft.applied)),
+            &or_dash(status.map(|status| status.keys)),
+            &or_dash(raft.map(|raft| mib(raft.log_bytes))),
+            &or_dash(raft.map(|raft| mib(raft.snapshot_bytes))),
+            &self.node.redis_address(),
+        ])
+    }
+}
+
+fn print_table(members: &[Member]) {
+    say!("{}", NODES.header());
+    for member in members {
+        say!("{}", member.to_row());
+    }
+}
+
+fn print_warnings(members: &[Member]) {
+    for member in members {
+        if let Err(error) = &member.page {
+            warn_about_node(member.node.id, error);
+        }
+    }
+    for status in members.iter().filter_map(Member::status) {
+        print_clock_and_file_warnings(status);
+    }
+    for status in members.iter().filter_map(Member::status) {
+        if status.raft.as_ref().is_some_and(|raft| raft.disk_full) {
+            let id = status.node_id;
+            eprintln!("kvctl: node {id}: its disk is full; delete keys or free space");
+        }
+    }
+    // A cluster that refuses this client may be well.
+    if leader(members).is_none() && !members.iter().any(Member::refuses_this_client) {
+        eprintln!("{NO_LEADER_HINT}");
+    }
+}
+
+fn print_clock_and_file_warnings(status: &NodeStatus) {
+    let NodeStatus { node_id: id, clock_offset_ms, clock_jumps, damaged_files, .. } = *status;
+    if status.clock_is_off {
+        eprintln!("kvctl: node {id}: its clock is {clock_offset_ms} ms off the cluster's time");
+    }
+    if clock_jumps > 0 {
+        eprintln!("kvctl: node {id}: jumps of its clock since its start: {clock_jumps}");
+    }
+    if damaged_files > 0 {
+        eprintln!("kvctl: node {id}: damaged files since its start: {damaged_files}");
+    }
+}
