@@ -8,20 +8,23 @@ use crate::host::io::{self, Read};
 
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
+/// Set in each byte of a varint but the last. The other seven bits are digits, lowest first.
+const CONTINUES: u8 = 0x80;
+
 /// The largest allocation that an untrusted length field can cause.
 const TRUSTED_BYTES_MAX: usize = 64 * 1024;
 
 /// Appends `value` in LEB128.
 pub(crate) fn put_varint(out: &mut impl BufMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
+    while value >= u64::from(CONTINUES) {
+        out.put_u8(value as u8 | CONTINUES);
         value >>= 7;
     }
     out.put_u8(value as u8);
 }
 
 /// Maps an optional number to its stored form: 0 for none, else the number plus one.
-pub fn optional(number: Option<u64>) -> u64 {
+pub(crate) fn optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
 }
 
@@ -41,7 +44,10 @@ pub(crate) fn take_optional(input: &mut impl Buf) -> Option<Option<u64>> {
 pub(crate) type Sink<'a> = dyn FnMut(&[u8]) + 'a;
 
 /// The bytes of a varint, without an allocation.
-pub(crate) struct Varint([u8; VARINT_BYTES_MAX], usize);
+pub(crate) struct Varint {
+    bytes: [u8; VARINT_BYTES_MAX],
+    length: usize,
+}
 
 impl Varint {
     #[inline]
@@ -50,7 +56,7 @@ impl Varint {
         let mut rest = &mut bytes[..];
         put_varint(&mut rest, value);
         let length = VARINT_BYTES_MAX - rest.len();
-        Self(bytes, length)
+        Self { bytes, length }
     }
 }
 
@@ -58,7 +64,7 @@ impl core::ops::Deref for Varint {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0[..self.1]
+        &self.bytes[..self.length]
     }
 }
 
@@ -74,13 +80,13 @@ fn decode_varint<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u6
     let mut value = 0_u64;
     for index in 0..VARINT_BYTES_MAX {
         let byte = next()?;
-        let bits = u64::from(byte & 0x7f);
+        let bits = u64::from(byte & !CONTINUES);
         // The tenth byte holds only the 64th bit.
         if index == VARINT_BYTES_MAX - 1 && bits > 1 {
             return Ok(None);
         }
         value |= bits << (7 * index);
-        if byte & 0x80 == 0 {
+        if byte & CONTINUES == 0 {
             // One value has one encoding, so that equal states are equal bytes.
             let minimal = byte != 0 || index == 0;
             return Ok(minimal.then_some(value));
@@ -92,7 +98,7 @@ fn decode_varint<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u6
 /// Takes a varint off the front; `None` when the input is too short or not a minimal encoding.
 #[inline]
 pub(crate) fn take_varint(input: &mut impl Buf) -> Option<u64> {
-    if let [short @ ..0x80, ..] = *input.chunk() {
+    if let [short @ ..CONTINUES, ..] = *input.chunk() {
         input.advance(1);
         return Some(short.into());
     }
@@ -102,12 +108,13 @@ pub(crate) fn take_varint(input: &mut impl Buf) -> Option<u64> {
 /// Takes a length-prefixed byte string off the front.
 #[inline(always)] // It is the inner loop of every search in a leaf.
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let [length @ ..0x80, ref rest @ ..] = **input else { return take_long_slice(input) };
+    let [length @ ..CONTINUES, ref rest @ ..] = **input else { return take_long_slice(input) };
     let (slice, rest) = rest.split_at_checked(length.into())?;
     *input = rest;
     Some(slice)
 }
 
+/// The rare case of [`take_slice`]: a length of several bytes.
 fn take_long_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(input)?).ok()?;
     input.split_off(..length)
@@ -125,7 +132,7 @@ pub(crate) fn read_varint(input: &mut impl Read) -> io::Result<u64> {
 }
 
 /// Reads a length-prefixed byte string of at most `bytes_max` bytes.
-pub fn read_bytes(input: &mut impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_bytes(input: &mut impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let length = read_varint(input)?;
     if length > bytes_max {
         let message = format!("a length of {length} bytes where at most {bytes_max} are possible");

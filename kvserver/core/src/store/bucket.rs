@@ -2,16 +2,22 @@
 //!
 //! A bucket is a sorted vector. One hash tag can put a million keys into a slot, so a long vector
 //! is divided by the next bits of the position: no write copies or moves more than a piece.
+//!
+//! Throughout, `bits` is the number of lowest bits in which the positions of a bucket differ:
+//! [`HASH_BITS`] for a slot, and [`PIECE_BITS`] fewer for each division.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use super::Record;
 use super::hash::HASH_BITS;
 
+/// A vector of this length is divided before its next change.
 const RECORDS_MAX: usize = 1024;
 const PIECE_BITS: u32 = 4;
+const PIECES: usize = 1 << PIECE_BITS;
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum Bucket {
@@ -20,25 +26,33 @@ pub(super) enum Bucket {
     Empty,
     /// Invariant: sorted by position, then key; no key twice.
     Whole(Arc<Vec<Record>>),
-    Divided(Arc<[Bucket; 1 << PIECE_BITS]>),
+    /// Invariant: each record is in the piece that [`piece_of`] gives its position.
+    Divided(Arc<[Bucket; PIECES]>),
 }
 
-/// Returns the piece of a bucket whose positions differ in the lowest `bits`.
+/// Returns the index of the piece that holds a position.
 fn piece_of(position: u64, bits: u32) -> usize {
-    (position >> (bits - PIECE_BITS)) as usize % (1 << PIECE_BITS)
+    (position >> (bits - PIECE_BITS)) as usize % PIECES
+}
+
+fn must_divide(records: &[Record], bits: u32) -> bool {
+    records.len() >= RECORDS_MAX && bits >= PIECE_BITS
 }
 
 /// Estimates the index of a position: positions are evenly distributed.
 fn guess(records: &[Record], position: u64, bits: u32) -> usize {
-    ((position % (1 << bits) * records.len() as u64) >> bits) as usize
+    let within_bucket = position % (1 << bits);
+    ((within_bucket * records.len() as u64) >> bits) as usize
 }
 
 /// Returns the index of the first record at or after `position`. A walk from the estimate reads
 /// adjacent cache lines, where a binary search waits for each of its own.
 pub(super) fn lower_bound(records: &[Record], guess: usize, position: u64) -> usize {
     let (before, after) = records.split_at(guess);
-    before.len() + after.iter().take_while(|record| record.position() < position).count()
-        - before.iter().rev().take_while(|record| record.position() >= position).count()
+    // The records are sorted, so one of the two counts is 0.
+    let forward = after.iter().take_while(|record| record.position() < position).count();
+    let back = before.iter().rev().take_while(|record| record.position() >= position).count();
+    guess + forward - back
 }
 
 /// Returns the index of a key, or the index where it belongs.
@@ -46,18 +60,18 @@ fn search(records: &[Record], guess: usize, position: u64, key: &[u8]) -> Result
     let mut index = lower_bound(records, guess, position);
     while let Some(record) = records.get(index).filter(|record| record.position() == position) {
         match record.key().cmp(key) {
-            core::cmp::Ordering::Less => index += 1,
-            core::cmp::Ordering::Equal => return Ok(index),
-            core::cmp::Ordering::Greater => break,
+            Ordering::Less => index += 1,
+            Ordering::Equal => return Ok(index),
+            Ordering::Greater => break,
         }
     }
     Err(index)
 }
 
 impl Bucket {
-    /// Makes a bucket of sorted records whose positions differ in the lowest `bits`.
+    /// Makes a bucket of sorted records.
     pub fn new(mut records: Vec<Record>, bits: u32) -> Self {
-        if records.len() < RECORDS_MAX || bits < PIECE_BITS {
+        if !must_divide(&records, bits) {
             records.shrink_to_fit();
             return Bucket::Whole(Arc::new(records));
         }
@@ -72,13 +86,15 @@ impl Bucket {
 
     /// Returns the records around a position, and an estimate of its index.
     pub fn around(&self, position: u64) -> (&[Record], usize) {
-        let (mut bucket, mut bits) = (self, HASH_BITS);
+        let mut bucket = self;
+        let mut bits = HASH_BITS;
         loop {
             match bucket {
                 Bucket::Empty => return (&[], 0),
                 Bucket::Whole(records) => return (records, guess(records, position, bits)),
                 Bucket::Divided(pieces) => {
-                    (bucket, bits) = (&pieces[piece_of(position, bits)], bits - PIECE_BITS)
+                    bucket = &pieces[piece_of(position, bits)];
+                    bits -= PIECE_BITS;
                 }
             }
         }
@@ -98,7 +114,7 @@ impl Bucket {
     ) -> (&mut Vec<Record>, Result<usize, usize>) {
         match self {
             Bucket::Empty => *self = Bucket::Whole(Arc::default()),
-            Bucket::Whole(records) if records.len() >= RECORDS_MAX && bits >= PIECE_BITS => {
+            Bucket::Whole(records) if must_divide(records, bits) => {
                 *self = Bucket::new(core::mem::take(Arc::make_mut(records)), bits);
             }
             _ => {}
@@ -108,11 +124,10 @@ impl Bucket {
                 let found = search(records, guess(records, position, bits), position, key);
                 (Arc::make_mut(records), found)
             }
-            Bucket::Divided(pieces) => Arc::make_mut(pieces)[piece_of(position, bits)].entry(
-                position,
-                key,
-                bits - PIECE_BITS,
-            ),
+            Bucket::Divided(pieces) => {
+                let piece = &mut Arc::make_mut(pieces)[piece_of(position, bits)];
+                piece.entry(position, key, bits - PIECE_BITS)
+            }
             Bucket::Empty => unreachable!("it was replaced above"),
         }
     }
@@ -121,9 +136,10 @@ impl Bucket {
     pub fn records_from(&self, start: u64, bits: u32) -> Box<dyn Iterator<Item = &Record> + '_> {
         match self {
             Bucket::Empty => Box::new(core::iter::empty()),
-            Bucket::Whole(records) => Box::new(
-                records[records.partition_point(|record| record.position() < start)..].iter(),
-            ),
+            Bucket::Whole(records) => {
+                let first = records.partition_point(|record| record.position() < start);
+                Box::new(records[first..].iter())
+            }
             Bucket::Divided(pieces) => {
                 Box::new(records_from(&pieces[piece_of(start, bits)..], start, bits - PIECE_BITS))
             }
@@ -137,6 +153,7 @@ pub(super) fn records_from(
     start: u64,
     bits: u32,
 ) -> impl Iterator<Item = &Record> {
+    // Skipping the empty ones saves a boxed iterator for each.
     let used = buckets.iter().enumerate().filter(|(_, bucket)| !matches!(bucket, Bucket::Empty));
     used.flat_map(move |(index, bucket)| {
         bucket.records_from(if index == 0 { start } else { 0 }, bits)

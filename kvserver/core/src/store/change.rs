@@ -9,6 +9,8 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
+use super::ChangeRef;
+
 /// One change of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -45,10 +47,11 @@ pub enum ChangeKind {
 impl Change {
     /// Returns the changed key, or `None` if all keys changed.
     pub fn key(&self) -> Option<&[u8]> {
-        super::ChangeRef::from(&self.kind).key()
+        ChangeRef::from(&self.kind).key()
     }
 
     /// Estimates its size in memory.
+    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         let payload = match &self.kind {
             ChangeKind::Set { value, .. } => value.len(),

@@ -6,7 +6,7 @@ use core::sync::atomic::Ordering::Relaxed;
 /// Only the owner of the store uses it. It is atomic because a long read borrows the store on a
 /// thread of the blocking pool, while the owner waits.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicUsize);
+pub(crate) struct Counter(AtomicUsize);
 
 impl Counter {
     #[inline]

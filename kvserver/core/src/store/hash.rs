@@ -17,7 +17,8 @@ pub(crate) fn siphash_1_3(key0: u64, key1: u64, bytes: &[u8]) -> u64 {
 /// A scan cursor of this size is exact in clients that store numbers as doubles.
 pub(super) const POSITION_BITS: u32 = 48;
 
-pub(super) fn position(hash_key: u128, bytes: &[u8]) -> u64 {
+/// Returns the keyed hash of `bytes`, cut to the size of a position.
+fn position(hash_key: u128, bytes: &[u8]) -> u64 {
     siphash_1_3(hash_key as u64, (hash_key >> 64) as u64, bytes) >> (u64::BITS - POSITION_BITS)
 }
 
@@ -31,9 +32,11 @@ static CRC16: crc::Crc<u16, crc::Table<16>> =
 /// How the keys of a database, and the members of its collections, are ordered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Order {
+    /// The cluster's secret.
     pub hash_key: u128,
     /// Keys the hash of members.
     pub seed: u64,
+    /// From [`TYPES`](squall_api::features::TYPES) on.
     pub is_by_slot: bool,
 }
 
@@ -65,13 +68,17 @@ impl Order {
 
 /// Returns the slot that Redis Cluster gives a key: that of its `{tag}`, if it has one.
 pub fn key_slot(key: &[u8]) -> usize {
-    let tag = memchr::memchr(b'{', key).and_then(|open| {
-        let rest = &key[open + 1..];
-        Some(&rest[..memchr::memchr(b'}', rest).filter(|close| *close > 0)?])
-    });
-    usize::from(CRC16.checksum(tag.unwrap_or(key))) % SLOTS
+    usize::from(CRC16.checksum(hash_tag(key).unwrap_or(key))) % SLOTS
 }
 
+/// Returns what lies between the first `{` and the next `}`, unless that is empty.
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let after_brace = &key[memchr::memchr(b'{', key)? + 1..];
+    let tag = &after_brace[..memchr::memchr(b'}', after_brace)?];
+    if tag.is_empty() { None } else { Some(tag) }
+}
+
+/// Returns the position within a slot that the lower bits of `hash` select.
 pub(super) fn position_in_slot(slot: usize, hash: u64) -> u64 {
     (slot as u64) << HASH_BITS | (hash % (1 << HASH_BITS))
 }

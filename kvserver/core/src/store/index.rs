@@ -1,4 +1,4 @@
-//! The keys in the order of their bytes, for ranges. Owned by the store.
+//! The keys in the order of their bytes, for ranges. Owned by a database.
 //!
 //! Keys are packed into leaves, each key after its length: a pointer and an allocation for each
 //! would take three times the memory of a short key.
@@ -16,7 +16,9 @@ const LEAF_BYTES_MAX: usize = 1536;
 /// A leaf grows by this much, not by doubling.
 const GROWTH_BYTES: usize = 128;
 
-/// Leaves by a lower bound of their keys. Invariant: no leaf is empty.
+/// Leaves by a lower bound of their keys.
+///
+/// Invariants: no leaf is empty; its keys ascend, and are below the bound of the next leaf.
 #[derive(Debug, Default)]
 pub(super) struct KeyIndex(BTreeMap<Box<[u8]>, Vec<u8>>);
 
@@ -28,14 +30,29 @@ fn keys_of(leaf: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 
 /// Returns where `key` is, or belongs.
 fn offset_of(leaf: &[u8], key: &[u8]) -> usize {
-    // The first words decide most comparisons without a call.
+    // The first 16 bytes, as a number, decide most comparisons without a call.
     let head = |key: &[u8]| key.first_chunk().map(|head| u128::from_be_bytes(*head));
-    let own = head(key);
-    let is_at_least = |other: &[u8]| match (head(other), own) {
-        (Some(other), Some(own)) if other != own => other > own,
+    let key_head = head(key);
+    let is_at_least = |other: &[u8]| match (head(other), key_head) {
+        (Some(other_head), Some(key_head)) if other_head != key_head => other_head > key_head,
         _ => other >= key,
     };
-    keys_of(leaf).find(|(_, other)| is_at_least(other)).map_or(leaf.len(), |(at, _)| at)
+    keys_of(leaf).find(|(_, other)| is_at_least(other)).map_or(leaf.len(), |(offset, _)| offset)
+}
+
+fn key_at(leaf: &[u8], offset: usize) -> Option<&[u8]> {
+    codec::take_slice(&mut &leaf[offset..])
+}
+
+/// Splits a leaf at the key nearest to its middle. Returns that key with the upper half, or `None`
+/// if the leaf has a single key.
+fn split(leaf: &mut Vec<u8>) -> Option<(Box<[u8]>, Vec<u8>)> {
+    let half = leaf.len() / 2;
+    let (middle, first_key) = keys_of(leaf).skip(1).min_by_key(|(at, _)| at.abs_diff(half))?;
+    let bound = first_key.into();
+    let upper = leaf.split_off(middle);
+    leaf.shrink_to_fit();
+    Some((bound, upper))
 }
 
 /// Returns the bounds whose last leaf has `key`, or is its place.
@@ -46,11 +63,15 @@ fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
 impl KeyIndex {
     /// Builds an index of distinct keys in ascending order.
     pub fn from_sorted<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        let (mut keys, mut leaf) = (keys.peekable(), Vec::new());
+        let mut keys = keys.peekable();
+        let mut leaf = Vec::new();
         let leaves = core::iter::from_fn(|| {
             let first = *keys.peek()?;
             leaf.clear();
-            while let Some(key) = keys.next_if(|_| leaf.len() < LEAF_BYTES_MAX / 2) {
+            // A leaf starts half full, so that the first insertions do not split it.
+            while leaf.len() < LEAF_BYTES_MAX / 2
+                && let Some(key) = keys.next()
+            {
                 codec::put_bytes(&mut leaf, key);
             }
             Some((first.into(), leaf.clone()))
@@ -62,22 +83,22 @@ impl KeyIndex {
     pub fn insert(&mut self, key: &[u8]) {
         let leaf = match self.0.range_mut::<[u8], _>(up_to(key)).next_back() {
             Some((_, leaf)) => leaf,
+            // The key is below every bound, and the empty bound is below every key.
             None => self.0.entry(Box::default()).or_default(),
         };
-        let (at, end) = (offset_of(leaf, key), leaf.len());
-        if leaf.capacity() < end + key.len() + codec::VARINT_BYTES_MAX {
+        let offset = offset_of(leaf, key);
+        debug_assert_ne!(key_at(leaf, offset), Some(key));
+        let old_len = leaf.len();
+        if leaf.capacity() < old_len + key.len() + codec::VARINT_BYTES_MAX {
             leaf.reserve_exact(key.len() + GROWTH_BYTES);
         }
+        // Appends the key, then moves the later keys behind it.
         codec::put_bytes(leaf, key);
-        leaf[at..].rotate_left(end - at);
+        leaf[offset..].rotate_left(old_len - offset);
         if leaf.len() > LEAF_BYTES_MAX
-            && let Some((middle, first)) =
-                keys_of(leaf).skip(1).min_by_key(|(at, _)| at.abs_diff(leaf.len() / 2))
+            && let Some((bound, upper)) = split(leaf)
         {
-            let (first, upper) = (first.into(), leaf[middle..].to_vec());
-            leaf.truncate(middle);
-            leaf.shrink_to_fit();
-            self.0.insert(first, upper);
+            self.0.insert(bound, upper);
         }
     }
 
@@ -86,9 +107,12 @@ impl KeyIndex {
         let Some((bound, leaf)) = self.0.range_mut::<[u8], _>(up_to(key)).next_back() else {
             return;
         };
-        let at = offset_of(leaf, key);
-        let end = keys_of(&leaf[at..]).nth(1).map_or(leaf.len(), |(next, _)| at + next);
-        leaf.drain(at..end);
+        let start = offset_of(leaf, key);
+        debug_assert_eq!(key_at(leaf, start), Some(key));
+        let mut later_keys = &leaf[start..];
+        codec::take_slice(&mut later_keys);
+        let end = leaf.len() - later_keys.len();
+        leaf.drain(start..end);
         if leaf.is_empty() {
             let bound = bound.clone();
             self.0.remove(&bound);
@@ -139,7 +163,9 @@ impl KeyIndex {
 
     /// Frees up to `count` leaves of an index that is no longer used.
     pub fn free_leaves(&mut self, count: usize) {
-        (0..count).map_while(|_| self.0.pop_first()).for_each(drop);
+        for _ in 0..count.min(self.0.len()) {
+            self.0.pop_first();
+        }
     }
 }
 
@@ -156,7 +182,8 @@ mod tests {
             let number = random.usize(..600);
             number.to_string().repeat([0, 1, 8, 60, 900][number % 5]).into_bytes()
         };
-        let (mut index, mut model) = (KeyIndex::default(), BTreeSet::<Vec<u8>>::new());
+        let mut index = KeyIndex::default();
+        let mut model = BTreeSet::<Vec<u8>>::new();
         for round in 0..5000 {
             let changed = key();
             if model.remove(&changed) {
@@ -170,7 +197,7 @@ mod tests {
             }
             let mut ends = [key(), key()];
             ends.sort();
-            let (from, to) = (&ends[0][..], &ends[1][..]);
+            let [from, to] = ends.each_ref().map(Vec::as_slice);
             let (from, to) = [
                 (Excluded(from), Included(to)),
                 (Included(from), Excluded(to)),

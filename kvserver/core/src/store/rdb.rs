@@ -12,6 +12,7 @@ use super::types::stream::{Counters, Id, Pending};
 use super::types::{Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
 use super::{Event, Record, Store, WrongType};
 
+/// The event of a key that `RESTORE` or an import has set.
 pub(crate) const RESTORED: Event = Event::generic("restore");
 
 /// Why a payload cannot become a value.
@@ -33,19 +34,28 @@ impl From<squall_rdb::Error> for LoadError {
 pub(crate) struct Loader {
     now_ms: u64,
     skew_ms: i64,
+    /// For the sum of all elements.
     bytes_max: u64,
+    /// The last group of a stream so far. The consumers that follow are its own.
     group: Vec<u8>,
+    /// The last consumer so far. The pending entries that follow are its own.
     consumer: Vec<u8>,
 }
 
 impl Loader {
     pub fn new(store: &Store, now_ms: u64, bytes_max: u64) -> Self {
-        let (group, consumer) = Default::default();
-        Self { now_ms, skew_ms: store.skew_ms(), bytes_max, group, consumer }
+        Self {
+            now_ms,
+            skew_ms: store.skew_ms(),
+            bytes_max,
+            group: Vec::new(),
+            consumer: Vec::new(),
+        }
     }
 
     pub fn load(mut self, payload: Payload, collection: &mut impl Load) -> Result<(), LoadError> {
-        let (mut bytes, bytes_max) = (0, self.bytes_max);
+        let bytes_max = self.bytes_max;
+        let mut bytes = 0;
         payload.read_value(|element| {
             bytes += element.size() as u64;
             if let Element::Consumer { .. } | Element::Pending { .. } = element {
@@ -55,8 +65,9 @@ impl Loader {
             if bytes > bytes_max {
                 return Err(LoadError::TooLarge { bytes, bytes_max });
             }
-            collection.load(element, &mut self).then_some(()).ok_or(LoadError::Malformed)
+            collection.load(element, &mut self)
         })?;
+        // A collection without elements does not exist.
         if bytes == 0 { Err(LoadError::Malformed) } else { Ok(()) }
     }
 
@@ -65,59 +76,74 @@ impl Loader {
     }
 }
 
+/// A collection that takes the elements of a payload.
 pub(crate) trait Load: Typed {
-    /// Returns false for an element that is repeated or out of order.
-    fn load(&mut self, element: Element, loader: &mut Loader) -> bool;
+    /// Refuses an element that is of another type, repeated or out of order.
+    fn load(&mut self, element: Element, loader: &mut Loader) -> Result<(), LoadError>;
+}
+
+fn refuse_repeated(is_new: bool) -> Result<(), LoadError> {
+    if is_new { Ok(()) } else { Err(LoadError::Malformed) }
 }
 
 impl Load for List {
-    fn load(&mut self, element: Element, _: &mut Loader) -> bool {
-        let Element::Bytes(bytes) = element else { return false };
+    fn load(&mut self, element: Element, _: &mut Loader) -> Result<(), LoadError> {
+        let Element::Bytes(bytes) = element else { return Err(LoadError::Malformed) };
         self.push(&[bytes]);
-        true
+        Ok(())
     }
 }
 
 impl Load for Set {
-    fn load(&mut self, element: Element, _: &mut Loader) -> bool {
-        matches!(element, Element::Bytes(member) if self.add(member))
+    fn load(&mut self, element: Element, _: &mut Loader) -> Result<(), LoadError> {
+        let Element::Bytes(member) = element else { return Err(LoadError::Malformed) };
+        refuse_repeated(self.add(member))
     }
 }
 
 impl Load for SortedSet {
-    fn load(&mut self, element: Element, _: &mut Loader) -> bool {
-        let Element::Scored { member, score } = element else { return false };
+    fn load(&mut self, element: Element, _: &mut Loader) -> Result<(), LoadError> {
+        let Element::Scored { member, score } = element else { return Err(LoadError::Malformed) };
         let old = self.score(member);
         self.set(member, old, score);
-        old.is_none()
+        refuse_repeated(old.is_none())
     }
 }
 
 impl Load for Hash {
-    fn load(&mut self, element: Element, loader: &mut Loader) -> bool {
-        let Element::Field { name, value, expiry_ms } = element else { return false };
+    fn load(&mut self, element: Element, loader: &mut Loader) -> Result<(), LoadError> {
+        let Element::Field { name, value, expiry_ms } = element else {
+            return Err(LoadError::Malformed);
+        };
         let expiry_ms = expiry_ms.map(|at_ms| loader.log_time_ms(at_ms));
-        expiry_ms.is_some_and(|at_ms| at_ms <= loader.now_ms) || self.set(name, value, expiry_ms)
+        if expiry_ms.is_some_and(|at_ms| at_ms <= loader.now_ms) {
+            return Ok(());
+        }
+        refuse_repeated(self.set(name, value, expiry_ms))
     }
 }
 
 impl Load for Stream {
-    fn load(&mut self, element: Element, loader: &mut Loader) -> bool {
-        let highest = self.last().map(|entry| entry.id.0);
+    fn load(&mut self, element: Element, loader: &mut Loader) -> Result<(), LoadError> {
+        let highest = self.last().map(|entry| entry.id);
         match element {
-            Element::Entry { id, fields } if highest < Some(id) => {
+            Element::Entry { id, fields } if highest.is_none_or(|highest| highest < Id(id)) => {
                 let fields = fields.iter().copied().map(Bytes::copy_from_slice);
                 self.add(Id(id), &Vec::from_iter(fields));
             }
             Element::Counters { last_id, max_deleted_id, entries_added }
-                if highest <= Some(last_id) =>
+                if highest.is_none_or(|highest| highest <= Id(last_id)) =>
             {
-                let (last_id, max_deleted_id) = (Id(last_id), Id(max_deleted_id));
-                self.set_counters(Counters { last_id, max_deleted_id, entries_added });
+                self.set_counters(Counters {
+                    last_id: Id(last_id),
+                    max_deleted_id: Id(max_deleted_id),
+                    entries_added,
+                });
             }
             Element::Group { name, last_id, entries_read } => {
                 let group = self.group_mut(name);
-                (group.last_id, group.entries_read) = (Id(last_id), entries_read);
+                group.last_id = Id(last_id);
+                group.entries_read = entries_read;
                 name.clone_into(&mut loader.group);
             }
             Element::Consumer { name, seen_ms } => {
@@ -125,30 +151,34 @@ impl Load for Stream {
                 name.clone_into(&mut loader.consumer);
             }
             Element::Pending { id, delivered_ms, deliveries } => {
-                let (delivered_ms, consumer) = (loader.log_time_ms(delivered_ms), &loader.consumer);
-                let pending = Pending { id: Id(id), delivered_ms, deliveries, consumer };
-                self.group_mut(&loader.group).assign(pending);
+                self.group_mut(&loader.group).assign(Pending {
+                    id: Id(id),
+                    delivered_ms: loader.log_time_ms(delivered_ms),
+                    deliveries,
+                    consumer: &loader.consumer,
+                });
             }
-            _ => return false,
+            _ => return Err(LoadError::Malformed),
         }
-        true
+        Ok(())
     }
+}
+
+fn encode<'a>(kind: Kind, elements: impl IntoIterator<Item = Element<'a>>) -> Encoder {
+    let mut out = Encoder::new(kind);
+    for element in elements {
+        out.push(element);
+    }
+    out
 }
 
 impl Store {
     /// Encodes a value without the fields that have expired.
     #[doc(hidden)]
     pub fn dump(&self, record: &Record, now_ms: u64) -> Result<Encoder, WrongType> {
-        fn encode<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Encoder {
-            let mut out = Encoder::new(kind);
-            elements.for_each(|element| out.push(element));
-            out
-        }
         let seed = self.seed();
         Ok(match record.value_type() {
-            Type::String => {
-                encode(Kind::String, [Element::Bytes(record.value_slice())].into_iter())
-            }
+            Type::String => encode(Kind::String, [Element::Bytes(record.value_slice())]),
             Type::List => {
                 encode(Kind::List, record.collection::<List>(seed)?.iter().map(Element::Bytes))
             }
@@ -160,18 +190,21 @@ impl Store {
                 let scored = |(member, score)| Element::Scored { member, score };
                 encode(Kind::SortedSet, set.iter().map(scored))
             }
-            Type::Hash => {
-                let hash = record.collection::<Hash>(seed)?;
-                let fields = hash.iter().filter_map(|(name, value)| {
-                    let at_ms = hash.expiry_ms(name);
-                    let expiry_ms = at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-                    let is_live = at_ms.is_none_or(|at_ms| at_ms > now_ms);
-                    is_live.then_some(Element::Field { name, value, expiry_ms })
-                });
-                encode(Kind::Hash, fields)
-            }
+            Type::Hash => self.dump_hash(&*record.collection(seed)?, now_ms),
             Type::Stream => self.dump_stream(&*record.collection(seed)?),
         })
+    }
+
+    fn dump_hash(&self, hash: &Hash, now_ms: u64) -> Encoder {
+        let mut out = Encoder::new(Kind::Hash);
+        for (name, value) in hash.iter() {
+            let expiry_ms = hash.expiry_ms(name);
+            if expiry_ms.is_none_or(|at_ms| at_ms > now_ms) {
+                let expiry_ms = expiry_ms.map(|at_ms| self.to_unix_ms(at_ms));
+                out.push(Element::Field { name, value, expiry_ms });
+            }
+        }
+        out
     }
 
     fn dump_stream(&self, stream: &Stream) -> Encoder {
@@ -179,17 +212,26 @@ impl Store {
         for entry in stream.range(Id::MIN..=Id::MAX, Direction::Forward) {
             out.push(Element::Entry { id: entry.id.0, fields: &Vec::from_iter(entry.fields()) });
         }
-        let Counters { last_id: Id(last_id), max_deleted_id, entries_added } = stream.counters();
-        out.push(Element::Counters { last_id, max_deleted_id: max_deleted_id.0, entries_added });
+        let counters = stream.counters();
+        out.push(Element::Counters {
+            last_id: counters.last_id.0,
+            max_deleted_id: counters.max_deleted_id.0,
+            entries_added: counters.entries_added,
+        });
         for (name, group) in stream.groups() {
-            let (last_id, entries_read) = (group.last_id.0, group.entries_read);
-            out.push(Element::Group { name, last_id, entries_read });
+            out.push(Element::Group {
+                name,
+                last_id: group.last_id.0,
+                entries_read: group.entries_read,
+            });
             for (name, consumer) in group.consumers() {
                 out.push(Element::Consumer { name, seen_ms: self.to_unix_ms(consumer.seen_ms) });
                 for pending in group.pending_in(Id::MIN..=Id::MAX, Some(name)) {
-                    let (id, deliveries) = (pending.id.0, pending.deliveries);
-                    let delivered_ms = self.to_unix_ms(pending.delivered_ms);
-                    out.push(Element::Pending { id, delivered_ms, deliveries });
+                    out.push(Element::Pending {
+                        id: pending.id.0,
+                        delivered_ms: self.to_unix_ms(pending.delivered_ms),
+                        deliveries: pending.deliveries,
+                    });
                 }
             }
         }

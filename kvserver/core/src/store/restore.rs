@@ -4,13 +4,14 @@
 //! their keys. The merged result does not depend on timing.
 
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::mem;
 
 use super::hash::Order;
 use super::index::KeyIndex;
 use super::record::Value;
-use super::snapshot::{BYTES_MAX, SnapshotError, TYPE_BITS};
-use super::types::Collection;
+use super::snapshot::{KEY_BYTES_MAX, SnapshotError, TYPE_BITS};
+use super::types::{Collection, Type};
 use super::{Database, Record, StringLayout};
 use crate::codec;
 use crate::host::io::{self, BufRead};
@@ -20,13 +21,17 @@ use crate::host::thread;
 /// More threads gain little: one thread reads and checksums the stream.
 const THREADS: usize = 3;
 /// Fewer records are not worth a thread. Simulations have no threads, and stay below this.
-const PARALLEL_FROM: u64 = 100_000;
+const PARALLEL_RECORDS_MIN: u64 = 100_000;
+/// A chunk ends with the first record or buffer that reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
+/// The chunks that may wait for each thread.
+const QUEUED_CHUNKS_MAX: usize = 2;
 
 /// What decoding needs to know of the store.
 #[derive(Clone, Copy)]
 struct Format {
     order: Order,
+    /// No record's version is higher.
     revision: u64,
 }
 
@@ -35,20 +40,29 @@ struct Format {
 struct Decoded {
     /// One large allocation returns to the system. Small ones would fragment the heap.
     records: Vec<Record>,
-    /// Sorted by key. The prefix decides most comparisons without a cache miss.
-    keys: Vec<(u128, Record)>,
+    /// The same records, which [`Decoded::sorted`] sorts by key.
+    keys: Vec<SortKey>,
 }
 
-/// Returns the key's prefix as a number of the same order.
-fn first_bytes(key: &[u8]) -> u128 {
-    let mut first = [0; size_of::<u128>()];
-    let count = key.len().min(first.len());
-    first[..count].copy_from_slice(&key[..count]);
-    u128::from_be_bytes(first)
+/// A record in the order of keys.
+struct SortKey {
+    /// The key's first bytes, as a number of the same order. It decides most comparisons without a
+    /// cache miss.
+    head: u128,
+    record: Record,
 }
 
-fn by_key(a: &(u128, Record), b: &(u128, Record)) -> core::cmp::Ordering {
-    a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key()))
+impl SortKey {
+    fn new(record: Record) -> Self {
+        let mut head = [0; size_of::<u128>()];
+        let count = record.key().len().min(head.len());
+        head[..count].copy_from_slice(&record.key()[..count]);
+        Self { head: u128::from_be_bytes(head), record }
+    }
+
+    fn order(&self, other: &Self) -> Ordering {
+        self.head.cmp(&other.head).then_with(|| self.record.key().cmp(other.record.key()))
+    }
 }
 
 /// Reads `count` records into an empty database of a store at `revision`.
@@ -59,9 +73,9 @@ pub(super) fn read(
     input: &mut impl BufRead,
 ) -> Result<(), SnapshotError> {
     let format = Format { order: database.order, revision };
-    let decoded = if count < PARALLEL_FROM {
+    let decoded = if count < PARALLEL_RECORDS_MIN {
         let mut decoded = Decoded::default();
-        split(count, input, |chunk| decoded.take(chunk, format))?;
+        split(count, input, |chunk| decoded.add_chunk(&chunk, format))?;
         vec![decoded.sorted()]
     } else {
         decode_in_parallel(count, input, format)?
@@ -75,11 +89,13 @@ fn decode_in_parallel(
     format: Format,
 ) -> Result<Vec<Decoded>, SnapshotError> {
     thread::scope(|scope| {
-        let start = |_| {
-            let (sender, chunks) = mpsc::sync_channel(2);
-            (sender, scope.spawn(move || decode(&chunks, format)))
-        };
-        let (senders, threads): (Vec<_>, Vec<_>) = (0..THREADS).map(start).unzip();
+        let mut senders = Vec::new();
+        let mut threads = Vec::new();
+        for _ in 0..THREADS {
+            let (sender, chunks) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
+            senders.push(sender);
+            threads.push(scope.spawn(move || decode(&chunks, format)));
+        }
         // Round robin: the chunks have about the same size.
         let mut next = 0;
         let result = split(count, input, |chunk| {
@@ -101,7 +117,7 @@ fn decode(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Decoded, Snapsho
     let mut result = Ok(());
     for chunk in chunks {
         // Drain the channel after an error, too: the reader keeps sending.
-        result = result.and_then(|()| decoded.take(chunk, format));
+        result = result.and_then(|()| decoded.add_chunk(&chunk, format));
     }
     result.map(|()| decoded.sorted())
 }
@@ -119,42 +135,61 @@ fn split(
         if buffered.is_empty() {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        let mut whole = 0;
+        let mut whole_bytes = 0;
         while left > 0
-            && let Some(bytes) = record_bytes(&buffered[whole..])
+            && let Some(bytes) = record_bytes(&buffered[whole_bytes..])
         {
-            whole += bytes;
+            whole_bytes += bytes;
             left -= 1;
         }
-        chunk.extend_from_slice(&buffered[..whole]);
-        input.consume(whole);
+        chunk.extend_from_slice(&buffered[..whole_bytes]);
+        input.consume(whole_bytes);
         if left > 0 {
             // The next record extends beyond the buffer.
             copy_record(input, &mut chunk)?;
             left -= 1;
         }
         if chunk.len() >= CHUNK_BYTES || left == 0 {
-            let bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
-            emit(mem::replace(&mut chunk, bytes))?;
+            let next_chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
+            emit(mem::replace(&mut chunk, next_chunk))?;
         }
     }
     Ok(())
 }
 
+/// The fields of a record in a snapshot; see `snapshot.rs`.
+struct StoredRecord<'a> {
+    /// With the type in its lowest bits, from the feature level that has types on.
+    version: u64,
+    expires_at_ms: Option<u64>,
+    key: &'a [u8],
+    value: &'a [u8],
+}
+
+impl<'a> StoredRecord<'a> {
+    #[inline]
+    fn take(input: &mut &'a [u8]) -> Option<Self> {
+        Some(Self {
+            version: codec::take_varint(input)?,
+            expires_at_ms: codec::take_optional(input)?,
+            key: codec::take_slice(input)?,
+            value: codec::take_slice(input)?,
+        })
+    }
+}
+
 /// Returns the length of the first record; `None` if it is incomplete or damaged.
 fn record_bytes(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
-    codec::take_varint(&mut rest)?;
-    codec::take_varint(&mut rest)?;
-    codec::take_slice(&mut rest)?;
-    codec::take_slice(&mut rest)?;
+    StoredRecord::take(&mut rest)?;
     Some(bytes.len() - rest.len())
 }
 
+/// Copies the fields of one [`StoredRecord`].
 fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), SnapshotError> {
     codec::put_varint(out, codec::read_varint(input)?);
     codec::put_varint(out, codec::read_varint(input)?);
-    codec::put_bytes(out, &codec::read_bytes(input, BYTES_MAX)?);
+    codec::put_bytes(out, &codec::read_bytes(input, KEY_BYTES_MAX)?);
     // A collection has no limit. Memory grows only with the bytes that arrive.
     let length = codec::read_varint(input)?;
     codec::put_varint(out, length);
@@ -165,8 +200,7 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
 }
 
 impl Decoded {
-    fn take(&mut self, chunk: Vec<u8>, format: Format) -> Result<(), SnapshotError> {
-        let mut rest = &chunk[..];
+    fn add_chunk(&mut self, mut rest: &[u8], format: Format) -> Result<(), SnapshotError> {
         let mut scratch = Vec::new();
         while !rest.is_empty() {
             let record = take_record(&mut rest, format, &mut scratch)
@@ -174,26 +208,25 @@ impl Decoded {
             if !(1..=format.revision).contains(&record.version()) {
                 return Err(SnapshotError::Damaged("a version that the store has not reached"));
             }
-            self.keys.push((first_bytes(record.key()), record.clone()));
+            self.keys.push(SortKey::new(record.clone()));
             self.records.push(record);
         }
         Ok(())
     }
 
     fn sorted(mut self) -> Self {
-        self.keys.sort_unstable_by(by_key);
+        self.keys.sort_unstable_by(SortKey::order);
         self
     }
 }
 
 fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Option<Record> {
-    let tagged = codec::take_varint(bytes)?;
+    let StoredRecord { version, expires_at_ms, key, value } = StoredRecord::take(bytes)?;
     let type_bits = if format.order.is_by_slot { TYPE_BITS } else { 0 };
-    let (version, type_number) = (tagged >> type_bits, (tagged % (1 << type_bits)) as u8);
-    let expires_at_ms = codec::take_varint(bytes)?.checked_sub(1);
-    let (key, value) = (codec::take_slice(bytes)?, codec::take_slice(bytes)?);
+    let type_number = (version % (1 << type_bits)) as u8;
+    let version = version >> type_bits;
     let collection;
-    let value = if type_number == 0 {
+    let value = if type_number == Type::String as u8 {
         StringLayout::PackedIfShort.copy(value)
     } else {
         collection = Collection::decode(type_number, value, format.order.seed)?;
@@ -202,6 +235,7 @@ fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Opti
     Some(Record::new(format.order.position(key), key, value, expires_at_ms, version, scratch))
 }
 
+/// Merges the output of the threads into an empty database.
 fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), SnapshotError> {
     let mut records = Vec::new();
     let mut keys = Vec::new();
@@ -209,13 +243,14 @@ fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), Snapsh
         records.extend(decoded.records);
         keys.extend(decoded.keys);
     }
-    // Merges the threads' runs; only those of a cluster with another hash key need more.
+    // This sort merges sorted runs in linear time. Only the records of a cluster with another hash
+    // key need more.
     records.sort_by(Record::order);
     if records.windows(2).any(|pair| pair[0].order(&pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
-    keys.sort_by(by_key);
-    database.fill(records, KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key())));
+    keys.sort_by(SortKey::order);
+    database.fill(records, KeyIndex::from_sorted(keys.iter().map(|sorted| sorted.record.key())));
     Ok(())
 }
 
@@ -249,11 +284,10 @@ mod tests {
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
         let format = Format { order: store.databases[0].order, revision: store.revision };
-        match parallel {
-            true => {
-                assemble(&mut store.databases[0], decode_in_parallel(count, &mut input, format)?)?
-            }
-            false => read(&mut store.databases[0], store.revision, count, &mut input)?,
+        if parallel {
+            assemble(&mut store.databases[0], decode_in_parallel(count, &mut input, format)?)?;
+        } else {
+            read(&mut store.databases[0], store.revision, count, &mut input)?;
         }
         Ok(store)
     }

@@ -30,6 +30,7 @@ macro_rules! settings {
 
 // A log is replayed with the defaults, so they never change.
 settings! {
+    /// The classes of events that are published, as bits; see `events.rs`.
     KeyspaceEvents = 0, "notify-keyspace-events";
     /// A limit in addition to `memory_bytes_max` of the configuration file; 0 for none.
     MemoryBytesMax = 0, "maxmemory";
@@ -37,6 +38,7 @@ settings! {
     ScriptMemoryBytesMax = squall_script::Limits::DEFAULT.memory_bytes_max, "script-memory-max";
     /// The unit of approximate trimming.
     StreamNodeEntries = 100, "stream-node-max-entries";
+    /// A larger HyperLogLog becomes dense.
     SparseBytesMax = 3000, "hll-sparse-max-bytes";
     /// This and the following decide what `OBJECT ENCODING` replies.
     HashEntries = 512, "hash-max-listpack-entries";
@@ -49,30 +51,52 @@ settings! {
 }
 
 /// Which keys are evicted first.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionOrder {
+    /// The least recently used.
     Lru,
+    /// The least frequently used.
     Lfu,
     Random,
+    /// Those that expire first.
     Ttl,
 }
 
-#[derive(Clone, Copy)]
+/// A `maxmemory-policy` that evicts.
+#[derive(Clone, Copy, Debug)]
 pub struct Eviction {
     pub order: EvictionOrder,
     /// Only keys with an expiry are evicted.
     pub is_volatile: bool,
 }
 
-const POLICIES: [(&str, Option<EvictionOrder>); 8] = [
-    ("noeviction", None),
-    ("allkeys-lru", Some(EvictionOrder::Lru)),
-    ("allkeys-lfu", Some(EvictionOrder::Lfu)),
-    ("allkeys-random", Some(EvictionOrder::Random)),
-    ("volatile-lru", Some(EvictionOrder::Lru)),
-    ("volatile-lfu", Some(EvictionOrder::Lfu)),
-    ("volatile-random", Some(EvictionOrder::Random)),
-    ("volatile-ttl", Some(EvictionOrder::Ttl)),
+/// A value of `maxmemory-policy`.
+#[derive(Clone, Copy)]
+struct Policy {
+    name: &'static str,
+    eviction: Option<Eviction>,
+}
+
+impl Policy {
+    const fn all_keys(name: &'static str, order: EvictionOrder) -> Self {
+        Self { name, eviction: Some(Eviction { order, is_volatile: false }) }
+    }
+
+    const fn volatile(name: &'static str, order: EvictionOrder) -> Self {
+        Self { name, eviction: Some(Eviction { order, is_volatile: true }) }
+    }
+}
+
+/// Snapshots store an index of this list: add new policies at the end.
+const POLICIES: [Policy; 8] = [
+    Policy { name: "noeviction", eviction: None },
+    Policy::all_keys("allkeys-lru", EvictionOrder::Lru),
+    Policy::all_keys("allkeys-lfu", EvictionOrder::Lfu),
+    Policy::all_keys("allkeys-random", EvictionOrder::Random),
+    Policy::volatile("volatile-lru", EvictionOrder::Lru),
+    Policy::volatile("volatile-lfu", EvictionOrder::Lfu),
+    Policy::volatile("volatile-random", EvictionOrder::Random),
+    Policy::volatile("volatile-ttl", EvictionOrder::Ttl),
 ];
 
 impl Setting {
@@ -82,12 +106,16 @@ impl Setting {
         Self::ALL.iter().find(|(_, known)| *known == name).map(|(setting, _)| *setting)
     }
 
+    /// Parses a value of `CONFIG SET`.
+    ///
+    /// # Errors
+    /// The end of the error reply.
     pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
         match self {
             Setting::KeyspaceEvents => events::parse_classes(text)
                 .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             Setting::EvictionPolicy => {
-                let is_named = |(name, _): &(&str, _)| text.eq_ignore_ascii_case(name.as_bytes());
+                let is_named = |policy: &Policy| text.eq_ignore_ascii_case(policy.name.as_bytes());
                 POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(
                     "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
                      volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
@@ -116,31 +144,36 @@ pub fn parse_amount(text: &[u8]) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
+/// The value of each [`Setting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings([u64; Setting::ALL.len()]);
 
 impl Settings {
+    #[inline]
     pub fn get(&self, setting: Setting) -> u64 {
         self.0[setting as usize]
     }
 
-    pub fn set(&mut self, setting: Setting, value: u64) {
+    pub(crate) fn set(&mut self, setting: Setting, value: u64) {
         self.0[setting as usize] = value;
     }
 
-    fn policy(&self) -> (&'static str, Option<EvictionOrder>) {
+    fn policy(&self) -> Policy {
+        // A snapshot may hold any number.
         POLICIES[self.get(Setting::EvictionPolicy) as usize % POLICIES.len()]
     }
 
+    /// Returns `None` for `noeviction`.
+    #[inline]
     pub fn eviction(&self) -> Option<Eviction> {
-        let (name, order) = self.policy();
-        Some(Eviction { order: order?, is_volatile: name.starts_with("volatile") })
+        self.policy().eviction
     }
 
+    /// Returns the value as `CONFIG GET` shows it.
     pub fn format(&self, setting: Setting) -> String {
         match setting {
             Setting::KeyspaceEvents => events::format_classes(self.get(setting)),
-            Setting::EvictionPolicy => self.policy().0.into(),
+            Setting::EvictionPolicy => self.policy().name.into(),
             _ => self.get(setting).to_string(),
         }
     }
@@ -150,15 +183,16 @@ impl Settings {
         let count = if level >= USERS { self.0.len() } else { Setting::EvictionPolicy as usize };
         let values = &self.0[..count];
         codec::put_varint(out, values.len() as u64);
-        values.iter().for_each(|value| codec::put_varint(out, *value));
+        for value in values {
+            codec::put_varint(out, *value);
+        }
     }
 
     pub(super) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let mut settings = Self::default();
         let count = codec::read_varint(input)? as usize;
-        for value in
-            settings.0.get_mut(..count).ok_or(SnapshotError::Damaged("an unknown setting"))?
-        {
+        let values = settings.0.get_mut(..count);
+        for value in values.ok_or(SnapshotError::Damaged("an unknown setting"))? {
             *value = codec::read_varint(input)?;
         }
         Ok(settings)

@@ -37,8 +37,8 @@ use crate::host::io::{self, BufRead, Write};
 
 /// The lowest bits of a stored version, which hold the record's type.
 pub(super) const TYPE_BITS: u32 = 3;
-/// The longest key: the protocol's limit for a bulk string.
-pub(super) const BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// The protocol's limit for a bulk string.
+pub(super) const KEY_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// A failure to read a snapshot. Except for `Io`, the bytes are damaged or of an unknown format.
 #[derive(Debug, thiserror::Error)]

@@ -218,7 +218,9 @@ proptest! {
                     due.sort_unstable();
                     due.truncate(max);
                     prop_assert_eq!(store.purge_expired(now_ms, max), due.len());
-                    due.iter().for_each(|(_, key)| drop(model.remove(key)));
+                    for (_, key) in &due {
+                        model.remove(key);
+                    }
                 }
                 Action::View => views.push((store.view(), model.clone())),
                 Action::Clear => {

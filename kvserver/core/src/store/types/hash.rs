@@ -12,21 +12,34 @@ use crate::codec::{self, Varint};
 pub(crate) struct Hash {
     /// The payload is the expiry plus one, or 0, as a varint, then the value.
     fields: Table,
-    /// The expiry and the name of each field that has one, sorted.
+    /// Invariant: the expiry and the name of exactly the fields that have one, sorted.
     expiries: Tree,
 }
 
-fn split(mut payload: &[u8]) -> (Option<u64>, &[u8]) {
-    (codec::take_varint(&mut payload).and_then(|expiry| expiry.checked_sub(1)), payload)
+/// The payload of a field.
+struct Field<'a> {
+    expiry_ms: Option<u64>,
+    value: &'a [u8],
+}
+
+impl<'a> Field<'a> {
+    fn decode(mut payload: &'a [u8]) -> Self {
+        let expiry_ms = codec::take_optional(&mut payload).flatten();
+        Self { expiry_ms, value: payload }
+    }
 }
 
 impl Hash {
     pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
-        Some(split(self.fields.payload(field)?).1)
+        Some(Field::decode(self.fields.payload(field)?).value)
     }
 
     pub fn expiry_ms(&self, field: &[u8]) -> Option<u64> {
-        self.next_expiry_ms().and_then(|_| split(self.fields.payload(field)?).0)
+        // Most hashes have no expiries, and need no search.
+        if self.expiries.len() == 0 {
+            return None;
+        }
+        Field::decode(self.fields.payload(field)?).expiry_ms
     }
 
     /// Returns whether the field is new.
@@ -39,6 +52,7 @@ impl Hash {
         self.fields.put(field, [&expiry, value], self.len())
     }
 
+    /// Does nothing if the field is absent.
     pub fn set_expiry(&mut self, field: &[u8], expiry_ms: Option<u64>) {
         if let Some(value) = self.get(field).map(<[u8]>::to_vec) {
             self.set(field, &value, expiry_ms);
@@ -57,12 +71,13 @@ impl Hash {
         }
     }
 
+    /// Returns the names and values.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.range(0..self.len())
     }
 
     pub fn range(&self, ranks: Range<usize>) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.fields.pairs_in(ranks).map(|(field, payload)| (field, split(payload).1))
+        self.fields.pairs_in(ranks).map(|(field, payload)| (field, Field::decode(payload).value))
     }
 
     /// See [`Table::scan`].
@@ -71,20 +86,22 @@ impl Hash {
     }
 
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.get(0).map(|entry| split_u64(entry).0)
+        let (at_ms, _) = split_u64(self.expiries.get(0)?);
+        Some(at_ms)
     }
 
     /// Counts the fields that have expired at `now_ms`.
     pub fn expired_len(&self, now_ms: u64) -> usize {
-        self.expiries.seek(&now_ms.saturating_add(1).to_be_bytes()).0
+        self.expiries.count_below(&now_ms.saturating_add(1).to_be_bytes())
     }
 
     /// Removes the fields that have expired at `now_ms`.
     pub fn purge(&mut self, now_ms: u64) {
         let expired = 0..self.expired_len(now_ms);
-        self.expiries
-            .range(expired.clone(), Direction::Forward)
-            .for_each(|entry| _ = self.fields.remove(split_u64(entry).1));
+        for entry in self.expiries.range(expired.clone(), Direction::Forward) {
+            let (_, field) = split_u64(entry);
+            self.fields.remove(field);
+        }
         self.expiries.remove(expired);
     }
 }

@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use super::{Contents, Direction, Tree};
 
-pub type List = Tree;
+pub(crate) type List = Tree;
 
 /// An end of a list. For a sorted set, `Left` has the lowest score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,10 @@ impl End {
 
 impl List {
     pub fn push_at(&mut self, end: End, element: &[u8]) {
-        self.insert(end.ranks(0, self.len()).start, &[element]);
+        match end {
+            End::Left => self.insert(0, &[element]),
+            End::Right => self.push(&[element]),
+        }
     }
 
     pub fn pop_at(&mut self, end: End) -> Option<Vec<u8>> {

@@ -12,11 +12,10 @@ mod table;
 use alloc::vec::Vec;
 
 pub(crate) use hash::Hash;
-pub(crate) use list::End;
-pub use list::List;
-pub use set::Set;
+pub(crate) use list::{End, List};
+pub(crate) use set::Set;
 pub(crate) use sorted_set::SortedSet;
-pub use stream::Stream;
+pub(crate) use stream::Stream;
 use table::Table;
 
 use super::tree::Tree;
@@ -39,12 +38,15 @@ impl Direction {
 pub(crate) trait Contents: Sized {
     /// Makes an empty one. `seed` keys the hash that orders members.
     fn new(seed: u64) -> Self;
+    /// Counts the elements.
     fn len(&self) -> usize;
     /// Returns the size of the content, the same on every replica.
     fn bytes(&self) -> usize;
     /// Returns a number that every change raises.
     fn edits(&self) -> u64;
+    /// Writes the encoding, which is the same on every replica.
     fn encode(&self, out: &mut Sink<'_>);
+    /// Takes an encoding off the front; `None` if it is malformed.
     fn decode(input: &mut &[u8], seed: u64) -> Option<Self>;
 }
 
@@ -55,6 +57,7 @@ pub(crate) trait Typed: Contents + Clone + Into<Collection> + 'static {
     fn of_mut(collection: &mut Collection) -> Option<&mut Self>;
 }
 
+/// Defines [`Type`] and [`Collection`] from rows of the form `Type = number, "name", event class;`.
 macro_rules! types {
     ($($type:ident = $number:literal, $name:literal, $class:literal;)*) => {
         /// The type of a value. Snapshots store the numbers.
@@ -93,6 +96,7 @@ macro_rules! types {
                 match self { $(Self::$type(typed) => typed.encode(out)),* }
             }
 
+            /// Returns `None` unless `input` is exactly one collection that a key can hold.
             pub fn decode(type_number: u8, mut input: &[u8], seed: u64) -> Option<Self> {
                 let collection: Self = match type_number {
                     $($number => <$type as Contents>::decode(&mut input, seed)?.into(),)*
@@ -137,7 +141,7 @@ impl Type {
     }
 }
 
-/// Each access to a collection within its record copies it.
+/// Each access to a packed collection copies it, so only a small one is packed.
 const PACKED_BYTES_MAX: usize = 512;
 
 impl Collection {

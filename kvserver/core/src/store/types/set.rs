@@ -6,7 +6,7 @@ use squall_resp::parse_integer;
 
 use super::{Contents, Table};
 
-pub type Set = Table;
+pub(crate) type Set = Table;
 
 impl Set {
     pub fn contains(&self, member: &[u8]) -> bool {
@@ -15,10 +15,22 @@ impl Set {
 
     /// Returns whether the member is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
-        let number = if self.is_hashed() { None } else { parse_integer(member) };
-        let place =
-            number.and_then(|_| self.members().position(|other| parse_integer(other) > number));
-        !self.contains(member) && self.put(member, [&[], &[]], place.unwrap_or(self.len()))
+        let rank = self.rank_for(member);
+        if self.contains(member) {
+            return false;
+        }
+        self.put(member, [&[], &[]], rank)
+    }
+
+    /// Returns where a new member goes in a small set: an integer before the first larger one.
+    fn rank_for(&self, member: &[u8]) -> usize {
+        if !self.is_hashed()
+            && let Some(number) = parse_integer(member)
+        {
+            let is_larger = |other| parse_integer(other).is_some_and(|other| other > number);
+            return self.members().position(is_larger).unwrap_or(self.len());
+        }
+        self.len()
     }
 
     pub fn members(&self) -> impl Iterator<Item = &[u8]> {

@@ -8,9 +8,10 @@ use super::{Contents, Direction, Sink, Table, Tree, join_u64, split_u64};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SortedSet {
-    /// The [`ordinal`] of each score, then its member.
+    /// The [`ordinal`] of each score, then its member. Invariant: sorted.
     by_score: Tree,
-    /// The ordinal of each member. Empty until the set is too large for a linear search.
+    /// The ordinal of each member. Invariant: empty until the set is too large for a linear search;
+    /// from then on hashed, with exactly the members of `by_score`.
     index: Table,
 }
 
@@ -18,25 +19,51 @@ const SIGN: u64 = 1 << 63;
 
 /// Maps scores to integers of the same order. Both zeros are one score.
 fn ordinal(score: f64) -> u64 {
+    // The addition turns -0 into 0. Negative numbers descend with their bits, so these are flipped.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
+/// The reverse of [`ordinal`].
+fn score_of(ordinal: u64) -> f64 {
+    f64::from_bits(if ordinal & SIGN == 0 { !ordinal } else { ordinal ^ SIGN })
+}
+
+/// Returns the entry of `by_score`.
+fn entry(member: &[u8], score: f64) -> Vec<u8> {
+    join_u64(ordinal(score), member)
+}
+
+/// The reverse of [`entry`].
 fn split(entry: &[u8]) -> (&[u8], f64) {
     let (ordinal, member) = split_u64(entry);
-    (member, f64::from_bits(if ordinal & SIGN == 0 { !ordinal } else { ordinal ^ SIGN }))
+    (member, score_of(ordinal))
+}
+
+fn add_to_index(index: &mut Table, member: &[u8], score: f64) {
+    // Any rank will do: the index is read only once it is hashed.
+    index.put(member, [&ordinal(score).to_be_bytes(), &[]], 0);
+}
+
+fn indexed_score(payload: &[u8]) -> f64 {
+    let (ordinal, _) = split_u64(payload);
+    score_of(ordinal)
 }
 
 impl SortedSet {
+    fn is_indexed(&self) -> bool {
+        self.index.is_hashed()
+    }
+
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        if self.index.is_hashed() {
-            return self.index.payload(member).map(|ordinal| split(ordinal).1);
+        if self.is_indexed() {
+            return self.index.payload(member).map(indexed_score);
         }
         self.iter().find_map(|(other, score)| (other == member).then_some(score))
     }
 
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        Some(self.by_score.seek(&join_u64(ordinal(self.score(member)?), member)).0)
+        Some(self.by_score.count_below(&entry(member, self.score(member)?)))
     }
 
     /// Sets the score of a member whose current score is `old`.
@@ -45,16 +72,15 @@ impl SortedSet {
             return;
         }
         if let Some(old) = old {
-            self.by_score.remove_sorted(&join_u64(ordinal(old), member));
+            self.by_score.remove_sorted(&entry(member, old));
         }
-        self.by_score.insert_sorted(&join_u64(ordinal(score), member));
-        let is_indexed = self.index.is_hashed();
-        let mut index =
-            |(member, score)| _ = self.index.put(member, [&ordinal(score).to_be_bytes(), &[]], 0);
-        if is_indexed {
-            index((member, score));
+        self.by_score.insert_sorted(&entry(member, score));
+        if self.is_indexed() {
+            add_to_index(&mut self.index, member, score);
         } else if self.by_score.len() > SMALL_LEN_MAX {
-            self.by_score.iter().map(split).for_each(index);
+            for (member, score) in self.by_score.iter().map(split) {
+                add_to_index(&mut self.index, member, score);
+            }
         }
     }
 
@@ -62,23 +88,23 @@ impl SortedSet {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let Some(score) = self.score(member) else { return false };
         self.index.remove(member);
-        self.by_score.remove_sorted(&join_u64(ordinal(score), member))
+        self.by_score.remove_sorted(&entry(member, score))
     }
 
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        self.by_score
-            .range(ranks.clone(), Direction::Forward)
-            .for_each(|entry| _ = self.index.remove(split(entry).0));
+        for (member, _) in self.by_score.range(ranks.clone(), Direction::Forward).map(split) {
+            self.index.remove(member);
+        }
         self.by_score.remove(ranks);
     }
 
     pub fn count_below_score(&self, score: f64) -> usize {
-        self.by_score.seek(&ordinal(score).to_be_bytes()).0
+        self.by_score.count_below(&ordinal(score).to_be_bytes())
     }
 
     /// Counts the members with this score or a lower one.
     pub fn count_up_to_score(&self, score: f64) -> usize {
-        self.by_score.seek(&(ordinal(score) + 1).to_be_bytes()).0
+        self.by_score.count_below(&(ordinal(score) + 1).to_be_bytes())
     }
 
     /// Counts the lower members of a set whose scores are all equal.
@@ -118,14 +144,14 @@ impl SortedSet {
         self.by_score.range(ranks, direction).map(split)
     }
 
-    /// See [`Table::scan`].
+    /// Returns the next cursor, or 0 at the end, and about `count` members with their scores.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<(&[u8], f64)>) {
-        if !self.index.is_hashed() {
+        if !self.is_indexed() {
             return (0, self.iter().collect());
         }
         let (next, ranks) = self.index.scan(cursor, count);
         let pairs = self.index.pairs_in(ranks);
-        (next, pairs.map(|(member, ordinal)| (member, split(ordinal).1)).collect())
+        (next, pairs.map(|(member, ordinal)| (member, indexed_score(ordinal))).collect())
     }
 }
 

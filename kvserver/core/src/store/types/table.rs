@@ -13,12 +13,15 @@ use crate::store::hash::siphash_1_3;
 
 /// Up to this many members are searched linearly.
 pub(super) const SMALL_LEN_MAX: usize = 128;
-const HASH_BYTES: usize = 4;
+const HASH_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone, Debug)]
-pub struct Table {
+pub(crate) struct Table {
+    /// Invariants: no member occurs twice; sorted if `is_hashed`.
     entries: Tree,
+    /// Keys the hash of members.
     seed: u64,
+    /// Whether it has ever had more than [`SMALL_LEN_MAX`] members.
     is_hashed: bool,
 }
 
@@ -27,18 +30,21 @@ impl Table {
         self.is_hashed
     }
 
+    /// Returns the member and the payload.
     fn split<'a>(&self, entry: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let mut rest =
             if self.is_hashed { entry.get(HASH_BYTES..).unwrap_or_default() } else { entry };
-        (codec::take_slice(&mut rest).unwrap_or_default(), rest)
+        let member = codec::take_slice(&mut rest).unwrap_or_default();
+        (member, rest)
     }
 
-    /// Returns what the member's entry begins with.
+    /// Returns what the member's entry begins with in a hashed table.
     fn key(&self, member: &[u8]) -> Vec<u8> {
         let hash = siphash_1_3(self.seed, 0, member).to_be_bytes();
         [&hash[..HASH_BYTES], &Varint::new(member.len() as u64), member].concat()
     }
 
+    /// Returns the rank and the payload.
     fn find(&self, member: &[u8]) -> Option<(usize, &[u8])> {
         if self.is_hashed {
             return self.entries.find(&self.key(member)).ok();
@@ -52,28 +58,44 @@ impl Table {
         self.find(member).map(|(_, payload)| payload)
     }
 
-    /// Sets the payload, given in two parts. A new member of a small table gets the rank `place`.
+    /// Sets the payload, given in two parts. A new member of a small table gets `rank_if_small`.
     /// Returns whether the member is new.
-    pub(super) fn put(&mut self, member: &[u8], [first, second]: [&[u8]; 2], place: usize) -> bool {
-        let (key, length);
-        let (found, parts) = if self.is_hashed {
-            key = self.key(member);
-            (self.entries.find(&key).map(|(rank, _)| rank), [&key, &[][..], first, second])
-        } else {
-            length = Varint::new(member.len() as u64);
-            (self.find(member).map(|(rank, _)| rank).ok_or(place), [&length, member, first, second])
-        };
-        match found {
-            Ok(rank) => self.entries.replace(rank, &parts),
-            Err(rank) => self.entries.insert(rank, &parts),
+    pub(super) fn put(&mut self, member: &[u8], payload: [&[u8]; 2], rank_if_small: usize) -> bool {
+        if self.is_hashed {
+            return self.put_hashed(member, payload);
         }
-        if !self.is_hashed && self.len() > SMALL_LEN_MAX {
-            let small = self.clone();
-            self.entries.remove(0..small.len());
-            self.is_hashed = true;
-            small.pairs().for_each(|(member, payload)| _ = self.put(member, [payload, &[]], 0));
+        let length = Varint::new(member.len() as u64);
+        let entry = [&length, member, payload[0], payload[1]];
+        let known_rank = self.find(member).map(|(rank, _)| rank);
+        match known_rank {
+            Some(rank) => self.entries.replace(rank, &entry),
+            None => self.entries.insert(rank_if_small, &entry),
+        }
+        if self.len() > SMALL_LEN_MAX {
+            self.convert_to_hashed();
+        }
+        known_rank.is_none()
+    }
+
+    fn put_hashed(&mut self, member: &[u8], payload: [&[u8]; 2]) -> bool {
+        let key = self.key(member);
+        let entry = [&key, payload[0], payload[1]];
+        let found = self.entries.find(&key).map(|(rank, _)| rank);
+        match found {
+            Ok(rank) => self.entries.replace(rank, &entry),
+            Err(rank) => self.entries.insert(rank, &entry),
         }
         found.is_err()
+    }
+
+    fn convert_to_hashed(&mut self) {
+        let small = self.clone();
+        // A new tree would restart the count of edits.
+        self.entries.remove(0..small.len());
+        self.is_hashed = true;
+        for (member, payload) in small.pairs() {
+            self.put_hashed(member, [payload, &[]]);
+        }
     }
 
     /// Returns whether the member existed.
@@ -100,16 +122,23 @@ impl Table {
         if !self.is_hashed {
             return (0, 0..self.len());
         }
-        let rank = |cursor: u64| {
-            u32::try_from(cursor)
-                .map_or(self.len(), |hash| self.entries.seek(&hash.to_be_bytes()).0)
+        let start = self.rank_of_cursor(cursor);
+        let last_entry = self.entries.get(start.saturating_add(count - 1));
+        let Some(last_hash) = last_entry.and_then(<[u8]>::first_chunk) else {
+            return (0, start..self.len());
         };
-        let start = rank(cursor);
         // A page ends after all members of one hash: a cursor cannot point between them.
-        let last = self.entries.get(start.saturating_add(count - 1)).and_then(<[u8]>::first_chunk);
-        let next = last.map_or(u64::MAX, |hash| u64::from(u32::from_be_bytes(*hash)) + 1);
-        let end = rank(next);
-        (if end == self.len() { 0 } else { next }, start..end)
+        let next_cursor = u64::from(u32::from_be_bytes(*last_hash)) + 1;
+        let end = self.rank_of_cursor(next_cursor);
+        (if end == self.len() { 0 } else { next_cursor }, start..end)
+    }
+
+    /// Counts the members whose hash is below `cursor`.
+    fn rank_of_cursor(&self, cursor: u64) -> usize {
+        match u32::try_from(cursor) {
+            Ok(hash) => self.entries.count_below(&hash.to_be_bytes()),
+            Err(_) => self.len(),
+        }
     }
 }
 
@@ -130,7 +159,7 @@ impl Contents for Table {
         self.entries.edits()
     }
 
-    /// The seed is part of a sorted table, so a backup opens in a cluster with another one.
+    /// The seed is part of a hashed table, so a backup opens in a cluster with another one.
     fn encode(&self, out: &mut Sink<'_>) {
         out(&[self.is_hashed.into()]);
         if self.is_hashed {

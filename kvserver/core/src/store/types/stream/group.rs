@@ -1,0 +1,191 @@
+//! A consumer group: its consumers, and the entries that they have not acknowledged.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use core::ops::RangeInclusive;
+
+use super::id::{Id, ranks};
+use super::{Contents, Direction, Sink, Tree, decode_named, encode_named};
+use crate::codec::{self, Varint};
+use crate::store::types::split_u64;
+
+/// The memory accounted to a group or a consumer, without its name.
+const NAMED_BYTES: usize = 128;
+/// The id, the time and the count of a pending entry.
+const PENDING_BYTES: usize = 32;
+
+/// Returns the memory accounted to pending entries of this size: half as much again, for the
+/// consumers' copies of their ids.
+fn with_consumer_copies(pending_bytes: usize) -> usize {
+    pending_bytes * 3 / 2
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, Copy)]
+pub(crate) struct Pending<'a> {
+    pub id: Id,
+    /// In log time.
+    pub delivered_ms: u64,
+    pub deliveries: u64,
+    pub consumer: &'a [u8],
+}
+
+impl<'a> Pending<'a> {
+    fn decode(mut entry: &'a [u8]) -> Self {
+        let id = Id::take(&mut entry).unwrap_or_default();
+        let (delivered_ms, rest) = split_u64(entry);
+        let (deliveries, consumer) = split_u64(rest);
+        Self { id, delivered_ms, deliveries, consumer }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Consumer {
+    /// In log time.
+    pub seen_ms: u64,
+    /// Invariant: the ids of the group's pending entries that name this consumer, sorted.
+    pending: Tree,
+}
+
+impl Consumer {
+    pub fn pending_len(&self) -> usize {
+        self.pending.len()
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Group {
+    /// Of the last entry that was delivered.
+    pub last_id: Id,
+    /// `None` if deletions have made the count unknown.
+    pub entries_read: Option<u64>,
+    /// Each entry has the fields of a [`Pending`], in their order. Invariant: sorted.
+    pending: Tree,
+    consumers: BTreeMap<Arc<[u8]>, Consumer>,
+    /// Invariant: the size of the names in `consumers`.
+    name_bytes: usize,
+}
+
+impl Group {
+    pub fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
+        &self.consumers
+    }
+
+    /// Updates a consumer's `seen_ms`, and returns whether the consumer is new.
+    pub fn touch(&mut self, consumer: &[u8], now_ms: u64) -> bool {
+        let known = self.consumers.len();
+        self.consumers.entry(consumer.into()).or_default().seen_ms = now_ms;
+        let is_new = self.consumers.len() > known;
+        if is_new {
+            self.name_bytes += consumer.len();
+        }
+        is_new
+    }
+
+    /// Estimates by how much the group grows if a consumer gets `entries` more pending entries.
+    pub fn growth_bytes(&self, consumer: &[u8], entries: usize) -> usize {
+        let is_known = self.consumers.contains_key(consumer);
+        let consumer_bytes = if is_known { 0 } else { NAMED_BYTES + consumer.len() };
+        // Each pending entry has a copy of the name.
+        let entry_bytes = with_consumer_copies(PENDING_BYTES + consumer.len());
+        entries.saturating_mul(entry_bytes).saturating_add(consumer_bytes)
+    }
+
+    /// Removes a consumer with its pending entries, and counts those.
+    pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
+        let Some(consumer) = self.consumers.remove(name) else { return 0 };
+        self.name_bytes -= name.len();
+        let mut removed = 0;
+        for id in consumer.pending.iter() {
+            if self.pending.remove_sorted(id) {
+                removed += 1;
+            }
+        }
+        removed
+    }
+
+    pub fn pending_len(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Returns the lowest and the highest pending id.
+    pub fn pending_bounds(&self) -> Option<(Id, Id)> {
+        Some((Id::of(self.pending.get(0)?), Id::of(self.pending.last()?)))
+    }
+
+    pub fn pending(&self, id: Id) -> Option<Pending<'_>> {
+        let (_, entry) = self.pending.seek(&id.key());
+        entry.map(Pending::decode).filter(|pending| pending.id == id)
+    }
+
+    /// Returns the pending entries of one consumer, or of all.
+    pub fn pending_in<'a>(
+        &'a self,
+        ids: RangeInclusive<Id>,
+        consumer: Option<&[u8]>,
+    ) -> impl Iterator<Item = Pending<'a>> + use<'a> {
+        let tree = match consumer {
+            Some(name) => self.consumers.get(name).map(|consumer| &consumer.pending),
+            None => Some(&self.pending),
+        };
+        // An unknown consumer has none.
+        let entries = tree.map(|tree| tree.range(ranks(tree, ids), Direction::Forward));
+        entries.into_iter().flatten().filter_map(|entry| self.pending(Id::of(entry)))
+    }
+
+    /// Makes an entry pending for a known consumer, and for no other.
+    pub fn assign(&mut self, Pending { id, delivered_ms, deliveries, consumer }: Pending<'_>) {
+        self.acknowledge(id);
+        if let Some(owner) = self.consumers.get_mut(consumer) {
+            owner.pending.insert_sorted(&id.key());
+            let parts =
+                [&id.key()[..], &delivered_ms.to_be_bytes(), &deliveries.to_be_bytes(), consumer];
+            self.pending.insert(self.pending.count_below(&id.key()), &parts);
+        }
+    }
+
+    /// Returns whether the entry was pending.
+    pub fn acknowledge(&mut self, id: Id) -> bool {
+        let (rank, entry) = self.pending.seek(&id.key());
+        let Some(pending) = entry.map(Pending::decode).filter(|pending| pending.id == id) else {
+            return false;
+        };
+        if let Some(owner) = self.consumers.get_mut(pending.consumer) {
+            owner.pending.remove_sorted(&id.key());
+        }
+        self.pending.remove(rank..rank + 1);
+        true
+    }
+
+    /// Returns the memory accounted to it, without any name.
+    pub(super) fn bytes(&self) -> usize {
+        with_consumer_copies(self.pending.bytes()) + NAMED_BYTES * (1 + self.consumers.len())
+    }
+
+    /// Returns the size of the names of its consumers.
+    pub(super) fn name_bytes(&self) -> usize {
+        self.name_bytes
+    }
+
+    pub(super) fn encode(&self, out: &mut Sink<'_>) {
+        out(&self.last_id.key());
+        out(&Varint::new(codec::optional(self.entries_read)));
+        self.pending.encode(out);
+        encode_named(&self.consumers, out, |consumer, out| {
+            out(&Varint::new(consumer.seen_ms));
+            consumer.pending.encode(out);
+        });
+    }
+
+    pub(super) fn decode(input: &mut &[u8]) -> Option<Self> {
+        let last_id = Id::take(input)?;
+        let entries_read = codec::take_optional(input)?;
+        let pending = Tree::decode(input)?;
+        let consumers = decode_named(input, |input| {
+            let seen_ms = codec::take_varint(input)?;
+            Some(Consumer { seen_ms, pending: Tree::decode(input)? })
+        })?;
+        let name_bytes = consumers.keys().map(|name| name.len()).sum();
+        Some(Self { last_id, entries_read, pending, consumers, name_bytes })
+    }
+}

@@ -1,0 +1,257 @@
+//! A stream: entries by id, and consumer groups with their pending entries.
+
+mod group;
+mod id;
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+pub(crate) use group::{Group, Pending};
+pub(crate) use id::Id;
+use id::ranks;
+
+use super::{Contents, Direction, Sink, Tree};
+use crate::codec::{self, Varint};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Entry<'a> {
+    pub(crate) id: Id,
+    /// Each after its length.
+    fields: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    fn decode(mut entry: &'a [u8]) -> Self {
+        let id = Id::take(&mut entry).unwrap_or_default();
+        Self { id, fields: entry }
+    }
+
+    pub fn bytes(self) -> usize {
+        self.fields.len()
+    }
+
+    /// Returns names and values in turn.
+    pub fn fields(mut self) -> impl Iterator<Item = &'a [u8]> {
+        core::iter::from_fn(move || codec::take_slice(&mut self.fields))
+    }
+}
+
+/// Counters that outlive deleted entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    /// The next entry needs a higher id.
+    pub last_id: Id,
+    /// Of `XDEL`; trimming does not raise it.
+    pub max_deleted_id: Id,
+    pub entries_added: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stream {
+    /// Each is an id, then the fields. Invariant: sorted.
+    entries: Tree,
+    counters: Counters,
+    groups: BTreeMap<Arc<[u8]>, Arc<Group>>,
+    /// Counts the changes outside `entries`.
+    edits: u64,
+}
+
+impl Stream {
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    pub fn set_counters(&mut self, counters: Counters) {
+        self.edits += 1;
+        self.counters = counters;
+    }
+
+    /// Appends an entry whose id is above the last one.
+    pub fn add(&mut self, id: Id, fields: &[Bytes]) {
+        let mut encoded = Vec::new();
+        for field in fields {
+            codec::put_bytes(&mut encoded, field);
+        }
+        self.entries.push(&[&id.key(), &encoded]);
+        self.counters.last_id = id;
+        self.counters.entries_added = self.counters.entries_added.saturating_add(1);
+    }
+
+    /// Returns whether the entry existed.
+    pub fn delete(&mut self, id: Id) -> bool {
+        let existed = self.entries.remove_sorted(&id.key());
+        if existed {
+            self.counters.max_deleted_id = self.counters.max_deleted_id.max(id);
+        }
+        existed
+    }
+
+    /// Removes the oldest `count` entries.
+    pub fn trim(&mut self, count: usize) {
+        self.entries.remove(0..count);
+    }
+
+    pub fn count_below(&self, id: Id) -> usize {
+        self.entries.count_below(&id.key())
+    }
+
+    pub fn get(&self, id: Id) -> Option<Entry<'_>> {
+        self.entries.find(&id.key()).ok().map(|(_, fields)| Entry { id, fields })
+    }
+
+    pub fn first(&self) -> Option<Entry<'_>> {
+        self.entries.get(0).map(Entry::decode)
+    }
+
+    pub fn last(&self) -> Option<Entry<'_>> {
+        self.entries.last().map(Entry::decode)
+    }
+
+    pub fn range(
+        &self,
+        ids: RangeInclusive<Id>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Entry<'_>> {
+        self.entries.range(ranks(&self.entries, ids), direction).map(Entry::decode)
+    }
+
+    /// Returns the entries with a higher id.
+    pub fn after(&self, id: Id) -> impl Iterator<Item = Entry<'_>> {
+        id.next().into_iter().flat_map(|next| self.range(next..=Id::MAX, Direction::Forward))
+    }
+
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+        self.groups.iter().map(|(name, group)| (&**name, &**group))
+    }
+
+    pub fn group(&self, name: &[u8]) -> Option<&Group> {
+        self.groups.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns the size of the names of groups and consumers, which [`Contents::bytes`] omits.
+    pub fn name_bytes(&self) -> usize {
+        self.groups.iter().map(|(name, group)| name.len() + group.name_bytes()).sum()
+    }
+
+    /// Returns a group for a change; creates it if it is absent.
+    pub fn group_mut(&mut self, name: &[u8]) -> &mut Group {
+        self.edits += 1;
+        Arc::make_mut(self.groups.entry(name.into()).or_default())
+    }
+
+    /// Returns whether the group existed.
+    pub fn remove_group(&mut self, name: &[u8]) -> bool {
+        let existed = self.groups.remove(name).is_some();
+        if existed {
+            self.edits += 1;
+        }
+        existed
+    }
+
+    /// Whether an entry from `id` on may have been deleted from the middle.
+    fn has_gap_from(&self, id: Id) -> bool {
+        let deleted = self.counters.max_deleted_id;
+        self.first().is_some_and(|first| first.id <= deleted && id <= deleted)
+    }
+
+    /// Returns how many entries were ever added up to `id`, if the counters determine that.
+    fn added_up_to(&self, id: Id) -> Option<u64> {
+        let Counters { last_id, entries_added, .. } = self.counters;
+        if entries_added == 0 || id == last_id || (self.len() == 0 && id < last_id) {
+            return Some(entries_added);
+        }
+        // Without a gap, all entries that are gone precede the first one.
+        let first = self.first()?;
+        if id > first.id || self.has_gap_from(Id::MIN) {
+            return None;
+        }
+        let before_first = entries_added.saturating_sub(self.len() as u64);
+        Some(if id == first.id { before_first + 1 } else { before_first })
+    }
+
+    /// Returns a group's count of read entries after it has read `id`, too.
+    pub fn count_read(&self, read: Option<u64>, id: Id) -> Option<u64> {
+        match read {
+            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+            _ => self.added_up_to(id),
+        }
+    }
+
+    /// Returns how many entries a group has yet to read, if the counters determine that.
+    pub fn lag(&self, group: &Group) -> Option<i64> {
+        let added = self.counters.entries_added;
+        let read = match group.entries_read {
+            Some(read) if added > 0 && !self.has_gap_from(group.last_id) => read,
+            _ => self.added_up_to(group.last_id)?,
+        };
+        // A client can set a count above the entries, and the lag is then negative.
+        Some(added.wrapping_sub(read) as i64)
+    }
+}
+
+impl Contents for Stream {
+    fn new(_seed: u64) -> Self {
+        Self::default()
+    }
+
+    fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn bytes(&self) -> usize {
+        self.entries.bytes() + self.groups.values().map(|group| group.bytes()).sum::<usize>()
+    }
+
+    fn edits(&self) -> u64 {
+        self.edits + self.entries.edits()
+    }
+
+    fn encode(&self, out: &mut Sink<'_>) {
+        self.entries.encode(out);
+        out(&self.counters.last_id.key());
+        out(&self.counters.max_deleted_id.key());
+        out(&Varint::new(self.counters.entries_added));
+        encode_named(&self.groups, out, |group, out| group.encode(out));
+    }
+
+    fn decode(input: &mut &[u8], _seed: u64) -> Option<Self> {
+        let entries = Tree::decode(input)?;
+        let counters = Counters {
+            last_id: Id::take(input)?,
+            max_deleted_id: Id::take(input)?,
+            entries_added: codec::take_varint(input)?,
+        };
+        let groups = decode_named(input, |input| Group::decode(input).map(Arc::new))?;
+        Some(Self { entries, counters, groups, edits: 0 })
+    }
+}
+
+/// Writes the number of items, then each one after its name.
+fn encode_named<T>(
+    all: &BTreeMap<Arc<[u8]>, T>,
+    out: &mut Sink<'_>,
+    encode: impl Fn(&T, &mut Sink<'_>),
+) {
+    out(&Varint::new(all.len() as u64));
+    for (name, item) in all {
+        out(&Varint::new(name.len() as u64));
+        out(name);
+        encode(item, out);
+    }
+}
+
+fn decode_named<T>(
+    input: &mut &[u8],
+    decode: impl Fn(&mut &[u8]) -> Option<T>,
+) -> Option<BTreeMap<Arc<[u8]>, T>> {
+    let mut all = BTreeMap::new();
+    for _ in 0..codec::take_varint(input)? {
+        let name = codec::take_slice(input)?;
+        all.insert(name.into(), decode(input)?);
+    }
+    Some(all)
+}
