@@ -9,8 +9,6 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::ChangeRef;
-
 /// One change of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -44,10 +42,25 @@ pub enum ChangeKind {
     InDatabase(u8, Box<ChangeKind>),
 }
 
+impl ChangeKind {
+    fn key(&self) -> Option<&[u8]> {
+        match self {
+            Self::Set { key, .. }
+            | Self::Appended { key, .. }
+            | Self::Expiry { key, .. }
+            | Self::Removed { key }
+            | Self::Expired { key }
+            | Self::Modified { key, .. } => Some(key),
+            Self::Cleared | Self::Swapped => None,
+            Self::InDatabase(_, kind) => kind.key(),
+        }
+    }
+}
+
 impl Change {
     /// Returns the changed key, or `None` if all keys changed.
     pub fn key(&self) -> Option<&[u8]> {
-        ChangeRef::from(&self.kind).key()
+        self.kind.key()
     }
 
     /// Estimates its size in memory.

@@ -10,14 +10,13 @@ use core::panic::AssertUnwindSafe;
 use bytes::Bytes;
 use squall_resp::glob;
 
+use super::account::Account;
 use super::bucket::{self, Bucket};
 use super::deadlines::Deadlines;
 use super::hash::{HASH_BITS, Order, SLOTS, position_in_slot, slot_of};
 use super::index::KeyIndex;
-use super::quota::Account;
 use super::removed::RemovedVersions;
 use super::types::{Collection, Hash, Typed};
-use super::view::DatabaseView;
 use super::{Record, WrongType};
 use crate::host::{catch_unwind, resume_unwind};
 
@@ -36,6 +35,14 @@ pub struct ScanPage {
     pub cursor: u64,
     /// May be empty before the scan is complete.
     pub keys: Vec<Bytes>,
+}
+
+/// The records of a database at one time.
+#[derive(Clone, Debug)]
+pub(super) struct DatabaseView {
+    /// The number of records in `buckets`.
+    pub len: usize,
+    pub buckets: Vec<Bucket>,
 }
 
 /// A key with something to purge.

@@ -1,21 +1,11 @@
 //! Keyspace events, and the messages that entries publish. Every replica makes the same ones, and
 //! its node delivers them to its own subscribers.
 
-use alloc::string::String;
-
 use bytes::Bytes;
 
+use super::event_classes::{KEYEVENT_CLASS, KEYSPACE_CLASS, has_class};
 use super::types::Type;
 use super::{Setting, Store};
-
-/// The letters of `notify-keyspace-events`. The setting has a bit for each, the first one lowest.
-const CLASSES: &[u8] = b"g$lshzxetdnKEm";
-/// The letter `A` stands for the first ten.
-const ALL_CLASSES: u64 = (1 << 10) - 1;
-/// Turns on the channels that are named after keys.
-const KEYSPACE_CLASS: u8 = b'K';
-/// Turns on the channels that are named after events.
-const KEYEVENT_CLASS: u8 = b'E';
 
 /// Redis has no events for these changes of a consumer group.
 const UNPUBLISHED: [&str; 3] = ["xreadgroup", "xack", "xclaim"];
@@ -32,7 +22,7 @@ pub struct Message {
 /// The name of a change, for subscribers and watchers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Event {
-    /// A letter of [`CLASSES`]; `None` if subscribers never get the event.
+    /// A letter of `notify-keyspace-events`; `None` if subscribers never get the event.
     class: Option<u8>,
     pub(super) name: &'static str,
 }
@@ -60,34 +50,6 @@ impl Event {
     pub fn of(value_type: Type, name: &'static str) -> Self {
         Self { class: Some(value_type.event_class()), name }
     }
-}
-
-fn class_bit(class: u8) -> Option<u64> {
-    CLASSES.iter().position(|known| *known == class).map(|index| 1 << index)
-}
-
-fn has_class(classes: u64, class: u8) -> bool {
-    class_bit(class).is_some_and(|bit| classes & bit != 0)
-}
-
-/// Returns `None` if a letter is unknown.
-pub(super) fn parse_classes(letters: &[u8]) -> Option<u64> {
-    let mut classes = 0;
-    for letter in letters {
-        classes |= if *letter == b'A' { ALL_CLASSES } else { class_bit(*letter)? };
-    }
-    Some(classes)
-}
-
-pub(super) fn format_classes(mut classes: u64) -> String {
-    let mut letters = String::new();
-    if classes & ALL_CLASSES == ALL_CLASSES {
-        letters.push('A');
-        classes &= !ALL_CLASSES;
-    }
-    let remaining = CLASSES.iter().copied().filter(|class| has_class(classes, *class));
-    letters.extend(remaining.map(char::from));
-    letters
 }
 
 impl Store {

@@ -6,8 +6,6 @@
 
 use siphasher::sip::SipHasher13;
 
-use super::removed::RemovalGroup;
-
 /// The keyed hash of positions and members. Stored states depend on its results.
 #[inline]
 pub(crate) fn siphash_1_3(key0: u64, key1: u64, bytes: &[u8]) -> u64 {
@@ -25,6 +23,9 @@ fn position(hash_key: u128, bytes: &[u8]) -> u64 {
 /// The lower bits of a position; the upper ones are the slot.
 pub(super) const HASH_BITS: u32 = 34;
 pub(super) const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
+
+/// The number of a group of keys whose removals are tracked together, below [`SLOTS`].
+pub(super) type RemovalGroup = u16;
 
 static CRC16: crc::Crc<u16, crc::Table<16>> =
     crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);

@@ -17,6 +17,7 @@
 //! **Time.** The store has no clock: callers pass the time. An expired record is invisible, and
 //! stays in memory until [`Store::purge_expired`], so all replicas hold the same records.
 
+mod account;
 mod bucket;
 mod change;
 mod change_log;
@@ -24,23 +25,24 @@ mod clear;
 mod counter;
 mod database;
 mod deadlines;
+mod error;
+mod event_classes;
 mod events;
 pub mod hash;
 mod held_expiries;
 mod ids;
 mod index;
 mod levels;
+mod patch;
 mod put_backs;
 mod quota;
 pub(crate) mod rdb;
 mod record;
 mod removed;
-mod restore;
 mod settings;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod tree;
 pub(crate) mod types;
 mod undo;
 pub mod users;
@@ -52,39 +54,33 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_api::features::LEVEL_FIRST;
-use squall_script::Catalog;
-
-use hash::Order;
-use ids::Ids;
-use put_backs::PutBacks;
-use removed::RemovedVersions;
-use undo::UndoLog;
-use users::Users;
-use work::WorkCounter;
-
 pub use change::{Change, ChangeKind};
 pub(crate) use change_log::Mark;
 pub use change_log::{ChangeLog, ChangeRef};
 pub(crate) use counter::Counter;
 pub use database::{Database, ScanPage};
+pub use error::{SnapshotError, WrongType};
 pub(crate) use events::Event;
 pub use events::Message;
+use hash::Order;
 pub(crate) use ids::ID_RANGE_MAX;
+use ids::Ids;
 pub(crate) use put_backs::Fingerprint;
+use put_backs::PutBacks;
 pub use record::Record;
 pub(crate) use record::StringLayout;
+use removed::RemovedVersions;
 pub use settings::{EvictionOrder, Setting, Settings, parse_amount};
-pub use snapshot::SnapshotError;
+use squall_api::features::LEVEL_FIRST;
 pub use squall_api::prefix_end;
+use squall_script::Catalog;
+use undo::UndoLog;
+use users::Users;
 pub use view::StoreView;
 pub(crate) use work::ELEMENT_BYTES;
+use work::WorkCounter;
 
 pub const DATABASES: usize = 16;
-
-/// The key holds a value of another type.
-#[derive(Clone, Copy, Debug)]
-pub struct WrongType;
 
 /// A key that a client with `CLIENT TRACKING` has read within an entry.
 #[derive(Debug)]

@@ -2,39 +2,12 @@
 //!
 //! The counts follow from the records and the users, so snapshots omit them.
 
-use alloc::vec::Vec;
-
-use bytes::Bytes;
 use squall_api::cost::LONG_COST;
-use squall_resp::glob;
 
+use super::account::Account;
 use super::users::Limit;
 use super::{Database, Store};
 use crate::host::offload_if;
-
-/// One user's share of one database.
-#[derive(Clone, Debug)]
-pub(super) struct Account {
-    pub user: Bytes,
-    /// The globs of the keys that the user may write.
-    pub patterns: Vec<Bytes>,
-    /// Invariant: the sum of [`Database::bytes_of`] over the records that the account covers.
-    pub bytes: u64,
-}
-
-impl Account {
-    pub fn covers(&self, key: &[u8]) -> bool {
-        self.patterns.iter().any(|pattern| pattern == "*" || glob::matches(pattern, key))
-    }
-
-    /// Computes `bytes` in one pass over all keys.
-    fn count_bytes(&self, database: &Database) -> u64 {
-        offload_if(database.stored_len() >= LONG_COST, || {
-            let covered = database.records_from(0).filter(|record| self.covers(record.key()));
-            covered.map(|record| database.bytes_of(record)).sum()
-        })
-    }
-}
 
 impl Store {
     /// Returns the memory that counts against a user's limit; 0 for a user without one.
@@ -51,9 +24,20 @@ impl Store {
                 let patterns = user.writable_patterns();
                 let mut account = Account { user: user.name.clone(), patterns, bytes: 0 };
                 let same = old_accounts.iter().find(|old| old.patterns == account.patterns);
-                account.bytes = same.map_or_else(|| account.count_bytes(database), |old| old.bytes);
+                account.bytes = match same {
+                    Some(old) => old.bytes,
+                    None => count_bytes(&account, database),
+                };
                 database.accounts.push(account);
             }
         }
     }
+}
+
+/// Computes the bytes of an account in one pass over all keys.
+fn count_bytes(account: &Account, database: &Database) -> u64 {
+    offload_if(database.stored_len() >= LONG_COST, || {
+        let covered = database.records_from(0).filter(|record| account.covers(record.key()));
+        covered.map(|record| database.bytes_of(record)).sum()
+    })
 }

@@ -8,12 +8,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::SnapshotError;
-use super::hash::SLOTS;
+use super::hash::{RemovalGroup, SLOTS};
 use crate::codec;
 use crate::host::io::Read;
-
-/// The number of a group of keys, below [`SLOTS`].
-pub(super) type RemovalGroup = u16;
 
 #[derive(Clone, Debug)]
 pub(super) struct RemovedVersions {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use squall_api::features::USERS;
 
-use super::{SnapshotError, events};
+use super::{SnapshotError, event_classes};
 use crate::codec;
 use crate::host::io::Read;
 
@@ -30,7 +30,7 @@ macro_rules! settings {
 
 // A log is replayed with the defaults, so they never change.
 settings! {
-    /// The classes of events that are published, as bits; see `events.rs`.
+    /// The classes of events that are published, as bits; see `event_classes.rs`.
     KeyspaceEvents = 0, "notify-keyspace-events";
     /// A limit in addition to `memory_bytes_max` of the configuration file; 0 for none.
     MemoryBytesMax = 0, "maxmemory";
@@ -112,7 +112,7 @@ impl Setting {
     /// The end of the error reply.
     pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
         match self {
-            Setting::KeyspaceEvents => events::parse_classes(text)
+            Setting::KeyspaceEvents => event_classes::parse_classes(text)
                 .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             Setting::EvictionPolicy => {
                 let is_named = |policy: &Policy| text.eq_ignore_ascii_case(policy.name.as_bytes());
@@ -172,7 +172,7 @@ impl Settings {
     /// Returns the value as `CONFIG GET` shows it.
     pub fn format(&self, setting: Setting) -> String {
         match setting {
-            Setting::KeyspaceEvents => events::format_classes(self.get(setting)),
+            Setting::KeyspaceEvents => event_classes::format_classes(self.get(setting)),
             Setting::EvictionPolicy => self.policy().name.into(),
             _ => self.get(setting).to_string(),
         }

@@ -4,9 +4,10 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::hash::RemovalGroup;
 use super::ids::NextId;
-use super::removed::{RemovalGroup, RemovedVersions};
-use super::write::Patch;
+use super::patch::Patch;
+use super::removed::RemovedVersions;
 use super::{Database, Mark, Record, Store};
 use crate::host::paced;
 
@@ -34,6 +35,17 @@ pub(super) enum Undo {
     /// Puts back a database that was cleared.
     RestoreDatabase(Box<Database>),
     SwapDatabases(usize, usize),
+}
+
+impl Undo {
+    /// Returns what takes back a patch of a string that is `old` at `version`.
+    pub fn of_patch(key: &[u8], patch: Patch, old: &[u8], version: u64) -> Self {
+        let length = old.len();
+        let offset = patch.offset.min(length);
+        let end = (offset + patch.bytes.len()).min(length);
+        let bytes = old[offset..end].to_vec();
+        Self::RestoreBytes { key: key.into(), offset, bytes, length, version }
+    }
 }
 
 #[derive(Debug)]

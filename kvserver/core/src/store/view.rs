@@ -1,12 +1,12 @@
-//! A point-in-time view of the store, which another task writes as a snapshot (`snapshot.rs`).
+//! A point-in-time view of the store, which another task writes as a snapshot (`snapshot/`).
 
 use alloc::vec::Vec;
 
 use squall_script::Catalog;
 
-use super::bucket::{self, Bucket};
+use super::database::DatabaseView;
 use super::hash::HASH_BITS;
-use super::{Record, Store};
+use super::{Database, Record, Store, bucket};
 
 /// A point-in-time view of all records; see [`Store::view`].
 #[derive(Clone, Debug)]
@@ -20,20 +20,13 @@ pub struct StoreView {
     pub(super) scripts: Catalog,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct DatabaseView {
-    /// The number of records in `buckets`.
-    pub len: usize,
-    pub buckets: Vec<Bucket>,
-}
-
 impl Store {
     /// Returns a point-in-time view for another task. Copies one pointer per bucket.
     pub fn view(&self) -> StoreView {
         self.debug_assert_invariants();
         let databases = self.databases[..self.snapshot_databases()].iter();
         StoreView {
-            databases: databases.map(|database| database.view()).collect(),
+            databases: databases.map(Database::view).collect(),
             level: self.level,
             revision: self.revision,
             trailer: self.encode_trailer(),

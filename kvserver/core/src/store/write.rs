@@ -1,50 +1,19 @@
 //! The writes to single keys of the selected database. Each gets a revision, enters the change log,
 //! and can be rolled back while a script runs.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::change_log::{ChangeRef, FIELDS_EXPIRED, Kind};
 use super::database::{BEFORE_EXPIRIES_MS, Due};
+use super::patch::Patch;
 use super::record::{Edit, PACKED_BYTES_MAX, Value};
 use super::types::{Collection, Hash, Typed};
 use super::undo::Undo;
 use super::{Event, Record, Store, WrongType};
 use crate::host::offload_if;
 
-/// Copying or freeing this much takes too long for a fiber.
-const LONG_BYTES: usize = 8 << 20;
-
-/// A change within a string.
-#[derive(Clone, Copy)]
-pub(super) struct Patch<'a> {
-    pub offset: usize,
-    pub bytes: &'a [u8],
-    /// Of the string afterwards. Invariant: at least `offset + bytes.len()`.
-    pub length: usize,
-}
-
-impl Patch<'_> {
-    /// Changes the string in place, unless a view or a reply shares it.
-    fn apply(self, old: Bytes) -> Bytes {
-        let copied_bytes =
-            if old.is_unique() { self.length.saturating_sub(old.len()) } else { self.length };
-        offload_if(copied_bytes >= LONG_BYTES, || {
-            let mut new = BytesMut::from(old);
-            new.resize(self.length, 0);
-            new[self.offset..self.offset + self.bytes.len()].copy_from_slice(self.bytes);
-            new.freeze()
-        })
-    }
-
-    /// Returns what takes the patch back, for a string that is `old` at `version`.
-    fn undo(self, key: &[u8], old: &[u8], version: u64) -> Undo {
-        let length = old.len();
-        let offset = self.offset.min(length);
-        let end = (offset + self.bytes.len()).min(length);
-        let bytes = old[offset..end].to_vec();
-        Undo::RestoreBytes { key: key.into(), offset, bytes, length, version }
-    }
-}
+/// Freeing this much takes too long for a fiber.
+const LONG_FREE_BYTES: usize = 8 << 20;
 
 impl Store {
     /// Sets `key` to a copy of `value`. A slice would keep its whole log entry in memory.
@@ -145,7 +114,7 @@ impl Store {
             let old = record.to_value();
             let expires_at_ms = record.expires_at_ms();
             if let Some(log) = undo {
-                log.push(*selected, patch.undo(key, &old, record.version()));
+                log.push(*selected, Undo::of_patch(key, patch, &old, record.version()));
             }
             // The record gives up its share of the string, so that the patch need not copy it.
             *record = Record::new(position, key, Value::Shared(Bytes::new()), None, 0, scratch);
@@ -307,7 +276,7 @@ impl Store {
         match &mut self.undo {
             Some(log) => log.push(self.selected, Undo::RestoreRecord(record)),
             None => {
-                let is_long = record.large().is_some_and(|large| large.bytes() >= LONG_BYTES);
+                let is_long = record.large().is_some_and(|large| large.bytes() >= LONG_FREE_BYTES);
                 offload_if(is_long, || drop(record));
             }
         }

@@ -8,6 +8,7 @@ mod set;
 mod sorted_set;
 pub mod stream;
 mod table;
+mod tree;
 
 use alloc::vec::Vec;
 
@@ -17,8 +18,8 @@ pub(crate) use set::Set;
 pub(crate) use sorted_set::SortedSet;
 pub(crate) use stream::Stream;
 use table::Table;
+use tree::Tree;
 
-use super::tree::Tree;
 use crate::codec::Sink;
 
 /// The order in which the elements of a range are returned.

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
-
 pub(crate) use group::{Group, Pending};
 pub(crate) use id::Id;
 use id::ranks;

@@ -21,6 +21,8 @@
 //! Format 6 adds, after the settings, the users (`users/`) after their length, and `ids.rs`.
 //! Format 7 adds `put_backs.rs` after these.
 
+mod restore;
+
 use alloc::vec::Vec;
 
 use squall_api::features::{REMOVED_VERSIONS, TYPES};
@@ -31,30 +33,14 @@ use super::ids::Ids;
 use super::put_backs::PutBacks;
 use super::removed::RemovedVersions;
 use super::users::{FindCommands, Users};
-use super::{DATABASES, Record, Settings, Store, StoreView, restore};
+use super::{DATABASES, Record, Settings, SnapshotError, Store, StoreView};
 use crate::codec::{self, Varint};
 use crate::host::io::{self, BufRead, Write};
 
 /// The lowest bits of a stored version, which hold the record's type.
-pub(super) const TYPE_BITS: u32 = 3;
+const TYPE_BITS: u32 = 3;
 /// The protocol's limit for a bulk string.
-pub(super) const KEY_BYTES_MAX: u64 = 512 * 1024 * 1024;
-
-/// A failure to read a snapshot. Except for `Io`, the bytes are damaged or of an unknown format.
-#[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
-pub enum SnapshotError {
-    #[error("reading the snapshot: {0}")]
-    Io(#[from] io::Error),
-    #[error("not a snapshot of a Squall store")]
-    NotASnapshot,
-    #[error("snapshot format {found} is not known; this release reads format {known}")]
-    UnknownVersion { found: u32, known: u32 },
-    #[error("damaged snapshot: {0}")]
-    Damaged(&'static str),
-    #[error("damaged snapshot: its checksum is {computed:#010x}, and {stored:#010x} was stored")]
-    ChecksumMismatch { computed: u32, stored: u32 },
-}
+const KEY_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 impl StoreView {
     pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {

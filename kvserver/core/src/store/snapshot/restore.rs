@@ -7,16 +7,16 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::mem;
 
-use super::hash::Order;
-use super::index::KeyIndex;
-use super::record::Value;
-use super::snapshot::{KEY_BYTES_MAX, SnapshotError, TYPE_BITS};
-use super::types::{Collection, Type};
-use super::{Database, Record, StringLayout};
+use super::{KEY_BYTES_MAX, TYPE_BITS};
 use crate::codec;
 use crate::host::io::{self, BufRead};
 use crate::host::mpsc::{self, Receiver};
 use crate::host::thread;
+use crate::store::hash::Order;
+use crate::store::index::KeyIndex;
+use crate::store::record::Value;
+use crate::store::types::{Collection, Type};
+use crate::store::{Database, Record, SnapshotError, StringLayout};
 
 /// More threads gain little: one thread reads and checksums the stream.
 const THREADS: usize = 3;
@@ -157,7 +157,7 @@ fn split(
     Ok(())
 }
 
-/// The fields of a record in a snapshot; see `snapshot.rs`.
+/// The fields of a record in a snapshot; see `mod.rs`.
 struct StoredRecord<'a> {
     /// With the type in its lowest bits, from the feature level that has types on.
     version: u64,

@@ -1,5 +1,5 @@
 //! A counted B+tree of byte strings whose nodes are shared until they are written. Every
-//! collection in `types/` is made of it.
+//! collection is made of it.
 //!
 //! Entries are addressed by rank. A collection that keeps them in the order of their bytes can
 //! also search them. A clone shares all nodes; a write then copies one path. The shape depends on
@@ -17,7 +17,7 @@ use core::ops::Range;
 use iter::Iter;
 use node::{CHILDREN_MAX, Content, Node, Put, head};
 
-use super::types::{Contents, Direction};
+use super::{Contents, Direction};
 use crate::codec::{self, Sink, Varint};
 
 #[derive(Clone, Debug, Default)]
