@@ -311,7 +311,7 @@ fn the_replicated_state_has_one_owner() {
         scanned.extend(sources(folder));
     }
     // Neither holds replicated state: a counter with one user, and a test's observer.
-    let exceptions = ["store/counter.rs", "replica_tests/scripts.rs"];
+    let exceptions = ["store/counter.rs", "state_machine/tests/scripts.rs"];
     scanned.retain(|(path, _)| !exceptions.iter().any(|file| path.ends_with(file)));
     report("the replicated state", &scanned, 8);
     for (path, code) in &scanned {

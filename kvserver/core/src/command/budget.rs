@@ -5,7 +5,7 @@
 //! taken, and refuse the same commands. The numbers here change only with a feature level.
 //!
 //! A user's limit on memory is its *quota*. Beyond it, commands that may grow the store fail. Work
-//! that has begun, or that drains a queue, may go on up to twice the quota.
+//! that has begun, or that drains a queue, may continue up to twice the quota.
 
 use core::num::NonZeroU64;
 

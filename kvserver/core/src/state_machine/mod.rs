@@ -12,22 +12,18 @@
 //! | `proposal.rs`, `entry.rs` | The content of a log entry; its formats. |
 //! | `apply.rs` | Applies an entry. |
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
-//! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node learns. |
+//! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
 //! | `sessions.rs`, `waiters/` | Retried requests; blocked clients. |
 //! | `snapshot.rs`, `checksum.rs` | The format of a snapshot. |
 
 mod apply;
 mod checksum;
 mod entry;
-#[cfg(test)]
-mod memory_tests;
 mod observer;
 mod outcome;
 mod prefetch;
 mod proposal;
 mod query;
-#[cfg(test)]
-mod replica_tests;
 pub mod sessions;
 mod snapshot;
 #[cfg(test)]

@@ -28,7 +28,7 @@ const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
 pub(super) type RequestId = (u128, u64);
 
 /// Identifies a waiter; a later one has a higher ticket. Only the order is replicated: a snapshot
-/// numbers the waiters anew.
+/// numbers the waiters again.
 pub(super) type Ticket = u64;
 
 /// A notification for a blocked connection.

@@ -2,9 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use fastrand::Rng;
+
+use super::fuzz::{EDGES, random_command};
 use super::*;
 use crate::command::acl::Denial;
-use crate::command::{Caller, Context, NeedsLog, ScriptObserver};
+use crate::command::{Caller, Group, NeedsLog, ScriptObserver};
 
 /// `N` stands for a small number. Most depend on the layout of tables or on the collector.
 const STATEMENTS: [&str; 16] = [
@@ -38,27 +41,6 @@ pub(super) fn random_script(random: &mut Rng, command: Vec<Bytes>) -> Batch {
     }
     script += "return notes";
     vec![[vec!["EVAL".into(), script.into(), "0".into()], command].concat()].into()
-}
-
-impl Replicas {
-    pub(super) fn raise(&mut self, level: u32) {
-        let entry = Proposal::raise(level, self.now_ms).encode();
-        for machine in &mut self.machines {
-            apply(machine, &entry).unwrap();
-        }
-    }
-
-    fn at_level(level: u32) -> Self {
-        let mut replicas = Self::new();
-        replicas.raise(level);
-        replicas
-    }
-
-    /// Runs a batch outside the log, on the first replica only.
-    pub(super) fn read(&mut self, later_ms: u64, batch: &Batch) -> ScriptRead {
-        let context = Context { now_ms: self.now_ms + later_ms, value_bytes_max: 1 << 16 };
-        self.machines[0].query_scripts(context, batch, 7, None)
-    }
 }
 
 #[test]

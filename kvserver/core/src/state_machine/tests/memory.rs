@@ -2,11 +2,7 @@
 
 use squall_api::features::{SAFEGUARDS, USERS};
 
-use super::tests::{apply, snapshot};
 use super::*;
-use crate::command::prelude::*;
-
-const OPTIONS: MachineOptions = MachineOptions { hash_key: 3, sessions: SessionLimits::DEFAULT };
 
 fn run(machine: &mut KvStateMachine, level: u32, lines: &str) -> Frame {
     let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect();

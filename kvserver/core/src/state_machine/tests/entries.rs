@@ -2,21 +2,14 @@
 
 use proptest::prelude::*;
 use squall_api::SessionError;
-use squall_api::features;
+use squall_resp::Reply;
 
-use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT};
 use super::*;
-use crate::command::prelude::*;
-use crate::command::{Action, Batch, Call, Guard, Owner, Random, Spec, Waiting, guarded};
+use crate::command::{Action, Guard, guarded};
+use crate::state_machine::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT};
 use crate::store::SnapshotError;
 
-/// Decodes and applies an entry, as the applier does.
-pub(super) fn apply(machine: &mut KvStateMachine, entry: &Bytes) -> Result<Vec<Frame>, ApplyError> {
-    let outcome = machine.apply_entry(&Entry::decode(entry)?, LogPosition::default(), None)?;
-    assert_eq!(outcome.stop, None);
-    Ok(outcome.replies)
-}
-
+/// With a small session table.
 const OPTIONS: MachineOptions = MachineOptions {
     hash_key: 42,
     sessions: SessionLimits { sessions_max: 4, idle_ms_max: 1000, reply_bytes_max: 1000 },
@@ -27,12 +20,6 @@ fn entry(session: Option<(u128, u64)>, now_ms: u64, lines: &[&str]) -> Bytes {
         |line: &&str| line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let commands: Vec<Vec<Bytes>> = lines.iter().map(words).collect();
     Proposal { session, now_ms, value_bytes_max: 100, commands, ..Proposal::default() }.encode()
-}
-
-pub(super) fn snapshot(machine: &KvStateMachine) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    machine.view().write_snapshot(&mut bytes).unwrap();
-    bytes
 }
 
 fn restore(bytes: &[u8]) -> Result<KvStateMachine, SnapshotError> {
@@ -308,7 +295,9 @@ proptest! {
             if index == restart {
                 restarted = restore(&snapshot(&restarted)).unwrap();
             }
-            prop_assert_eq!(apply(&mut steady, entry), apply(&mut restarted, entry));
+            // A snapshot stores `Frame::Bulks` as the array that clients see.
+            let replies = |machine| apply(machine, entry).map(Reply::all);
+            prop_assert_eq!(replies(&mut steady), replies(&mut restarted));
         }
         let bytes = snapshot(&steady);
         prop_assert_eq!(&snapshot(&restarted), &bytes);
