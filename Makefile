@@ -83,6 +83,11 @@ FUZZ = 600
 fuzz:
 	fuzz/build --features server && fuzz/run $(FUZZ)
 
+# Compares the public API with the last release; see docs/crates.md.
+.PHONY: api-check
+api-check:
+	python3 -B compat/api/check.py
+
 # Real programs on threads and under fiberize.
 fiberize: all
 	compat/fiberize/fetch && compat/fiberize/compare.py && compat/fiberize/conformance.py
