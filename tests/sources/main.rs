@@ -2,5 +2,6 @@
 
 mod invariants;
 mod language;
+mod layers;
 mod links;
 mod messages;
