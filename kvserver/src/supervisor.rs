@@ -61,67 +61,86 @@ pub fn supervise(
 ) -> Result<(), SupervisorError> {
     let program =
         std::env::current_exe().map_err(|source| SupervisorError::Start { id: ids[0], source })?;
-    let arguments = |id: u64| {
-        let mut command = Command::new(&program);
-        command.args(["node", "--supervised", "--id"]).arg(id.to_string());
-        // The old flag: a rollback may have replaced the executable with an earlier release.
-        command.arg("-f").arg(config_file).arg("--data").arg(data_dir);
-        // The node stops when this pipe closes, so it cannot outlive a killed supervisor.
-        command.stdin(Stdio::piped());
-        command
-    };
-    let mut nodes: Vec<Supervised> = ids.iter().map(|id| Supervised::new(*id)).collect();
-    let mut result = Ok(());
-    let mut failed = 0;
-    for node in &mut nodes {
-        result = result.and_then(|()| node.start(arguments(node.id), sender));
-    }
-    while result.is_ok() {
-        let now = Instant::now();
-        for node in nodes.iter_mut().filter(|node| node.restart_at.is_some_and(|at| at <= now)) {
-            result = result.and_then(|()| node.start(arguments(node.id), sender));
-        }
-        let next_restart = nodes.iter().filter_map(|node| node.restart_at).min();
-        let event = match next_restart {
-            Some(at) => events.recv_timeout(at.saturating_duration_since(Instant::now())),
-            None => events.recv().map_err(|_| RecvTimeoutError::Disconnected),
-        };
-        match event {
-            Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => break,
-            Err(RecvTimeoutError::Timeout) => {}
-            Ok(Event::Ended(id, status)) => {
-                let Some(node) = nodes.iter_mut().find(|node| node.id == id) else { continue };
-                let pause = node.ended();
-                if status.code() == Some(EXIT_PERMANENT) {
-                    node.restart_at = None;
-                    let is_first_start = node.starts == 1;
-                    failed += 1;
-                    // The file's other nodes run on other hosts, and count towards the majority.
-                    let nodes_in_file = ClusterConfig::load(config_file)
-                        .map_or(ids.len(), |config| config.nodes.len());
-                    // A taken port means that the command is wrong, not that one node has failed.
-                    if failed == ids.len()
-                        || 2 * failed >= nodes_in_file
-                        || (is_first_start && !has_free_ports(config_file, id))
-                    {
-                        result = Err(SupervisorError::Permanent { id, status });
-                    } else {
-                        log::error!(
-                            "node {id} cannot run ({status}); the other nodes continue without it"
-                        );
-                    }
-                } else if status.code() == Some(EXIT_REMOVED) {
-                    log::warn!("node {id} does not belong to the cluster; it is not started again");
-                    node.restart_at = None;
-                } else {
-                    let pause = Rounded(pause);
-                    log::warn!("node {id} ended ({status}); starting it again in {pause}");
-                }
+    let nodes = ids.iter().map(|id| Supervised::new(*id)).collect();
+    let mut supervisor = Supervisor { program, config_file, data_dir, sender, nodes, failed: 0 };
+    let result = supervisor.run(events);
+    stop(&mut supervisor.nodes, events);
+    result
+}
+
+struct Supervisor<'a> {
+    program: PathBuf,
+    config_file: &'a Path,
+    data_dir: &'a Path,
+    sender: &'a mpsc::Sender<Event>,
+    nodes: Vec<Supervised>,
+    /// How many nodes have ended with [`EXIT_PERMANENT`].
+    failed: usize,
+}
+
+impl Supervisor<'_> {
+    /// Returns with nodes still running.
+    fn run(&mut self, events: &mpsc::Receiver<Event>) -> Result<(), SupervisorError> {
+        loop {
+            self.start_due_nodes()?;
+            let event = match self.nodes.iter().filter_map(|node| node.start_at).min() {
+                Some(at) => events.recv_timeout(at.saturating_duration_since(Instant::now())),
+                None => events.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
+            match event {
+                Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Ok(Event::Ended(id, status)) => self.handle_exit(id, status)?,
+                Err(RecvTimeoutError::Timeout) => {}
             }
         }
     }
-    stop(&mut nodes, events);
-    result
+
+    fn start_due_nodes(&mut self) -> Result<(), SupervisorError> {
+        let now = Instant::now();
+        for node in self.nodes.iter_mut().filter(|node| node.start_at.is_some_and(|at| at <= now)) {
+            let mut command = Command::new(&self.program);
+            command.args(["node", "--supervised", "--id"]).arg(node.id.to_string());
+            // The old flag: a rollback may have replaced the executable with an earlier release.
+            command.arg("-f").arg(self.config_file).arg("--data").arg(self.data_dir);
+            // The node stops when this pipe closes, so it cannot outlive a killed supervisor.
+            command.stdin(Stdio::piped());
+            node.start(command, self.sender)?;
+        }
+        Ok(())
+    }
+
+    fn handle_exit(&mut self, id: u64, status: ExitStatus) -> Result<(), SupervisorError> {
+        let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else { return Ok(()) };
+        node.lifeline = None;
+        node.pid = None;
+        match status.code() {
+            Some(EXIT_PERMANENT) => {
+                // A taken port means that the command is wrong, not that one node has failed.
+                let has_taken_port = node.starts == 1 && !has_free_ports(self.config_file, id);
+                self.failed += 1;
+                if has_taken_port || !self.can_have_majority() {
+                    return Err(SupervisorError::Permanent { id, status });
+                }
+                log::error!("node {id} cannot run ({status}); the other nodes continue without it");
+            }
+            Some(EXIT_REMOVED) => {
+                log::warn!("node {id} does not belong to the cluster; it is not started again");
+            }
+            _ => {
+                let pause = Rounded(node.schedule_restart());
+                log::warn!("node {id} ended ({status}); starting it again in {pause}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a node is left here, and those that have not failed are a majority of the cluster.
+    fn can_have_majority(&self) -> bool {
+        // The file's other nodes run on other hosts, and count towards the majority.
+        let nodes_in_file = ClusterConfig::load(self.config_file)
+            .map_or(self.nodes.len(), |config| config.nodes.len());
+        self.failed < self.nodes.len() && 2 * self.failed < nodes_in_file
+    }
 }
 
 fn has_free_ports(config_file: &Path, id: u64) -> bool {
@@ -132,14 +151,18 @@ fn has_free_ports(config_file: &Path, id: u64) -> bool {
     })
 }
 
+/// One node, across its restarts.
 struct Supervised {
     id: u64,
     starts: u64,
     /// Closing it stops the node.
     lifeline: Option<std::process::ChildStdin>,
+    /// `Some` while the process runs.
     pid: Option<u32>,
     started: Instant,
-    restart_at: Option<Instant>,
+    /// `None` while the node runs, and if it must not start again.
+    start_at: Option<Instant>,
+    /// The time between its next exit and the restart.
     pause: Duration,
 }
 
@@ -151,7 +174,7 @@ impl Supervised {
             lifeline: None,
             pid: None,
             started: Instant::now(),
-            restart_at: None,
+            start_at: Some(Instant::now()),
             pause: RESTART_PAUSE_MIN,
         }
     }
@@ -167,7 +190,8 @@ impl Supervised {
         self.lifeline = child.stdin.take();
         self.pid = Some(child.id());
         self.starts += 1;
-        (self.started, self.restart_at) = (Instant::now(), None);
+        self.started = Instant::now();
+        self.start_at = None;
         let events = events.clone();
         let watch = move || {
             if let Ok(status) = child.wait() {
@@ -182,14 +206,13 @@ impl Supervised {
         Ok(())
     }
 
-    /// Records the exit, and returns the pause before the next start.
-    fn ended(&mut self) -> Duration {
-        (self.lifeline, self.pid) = (None, None);
+    /// Returns the pause before the next start.
+    fn schedule_restart(&mut self) -> Duration {
         if self.started.elapsed() >= STABLE_AFTER {
             self.pause = RESTART_PAUSE_MIN;
         }
         let pause = self.pause;
-        self.restart_at = Some(Instant::now() + pause);
+        self.start_at = Some(Instant::now() + pause);
         self.pause = (pause * 2).min(RESTART_PAUSE_MAX);
         pause
     }
@@ -197,21 +220,25 @@ impl Supervised {
 
 /// Stops all nodes gracefully, and kills those that take too long.
 fn stop(nodes: &mut [Supervised], events: &mpsc::Receiver<Event>) {
-    nodes.iter_mut().for_each(|node| node.lifeline = None);
+    for node in &mut *nodes {
+        node.lifeline = None;
+    }
     let deadline = Instant::now() + STOP_GRACE;
     while nodes.iter().any(|node| node.pid.is_some()) {
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Event::Ended(id, _)) => {
-                nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.pid = None);
+                if let Some(node) = nodes.iter_mut().find(|node| node.id == id) {
+                    node.pid = None;
+                }
             }
             // A second Ctrl-C: the user does not want to wait.
             Ok(Event::Stop) | Err(_) => break,
         }
     }
-    for node in nodes.iter().filter_map(|node| Some((node.id, node.pid?))) {
-        log::warn!("node {} does not stop; killing process {}", node.0, node.1);
+    for (id, pid) in nodes.iter().filter_map(|node| Some((node.id, node.pid?))) {
+        log::warn!("node {id} does not stop; killing process {pid}");
         // The process is not reaped yet, so its pid cannot have been reused.
-        let _ = kill(Pid::from_raw(node.1 as i32), Signal::SIGKILL);
+        let _ = kill(Pid::from_raw(pid as i32), Signal::SIGKILL);
     }
 }
 

@@ -10,25 +10,32 @@ const QUEUED_LINES_MAX: usize = 4096;
 /// How long the program waits for its last lines when it exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the log's thread receives.
+enum Message {
+    Line(Vec<u8>),
+    End,
+}
+
 pub struct Logger {
-    /// `None` ends the thread.
-    lines: SyncSender<Option<Vec<u8>>>,
+    lines: SyncSender<Message>,
+    /// Disconnects when the thread has written everything.
     ended: Receiver<()>,
     node: Arc<OnceLock<String>>,
 }
 
 struct Queue {
-    lines: SyncSender<Option<Vec<u8>>>,
+    lines: SyncSender<Message>,
+    /// The lines lost since the last one that was queued.
     dropped: u64,
 }
 
 impl Logger {
     /// Starts the log; each line names `origin`.
     pub fn start(origin: String) -> io::Result<Logger> {
-        let (lines, queued) = mpsc::sync_channel::<Option<Vec<u8>>>(QUEUED_LINES_MAX);
+        let (lines, queued) = mpsc::sync_channel::<Message>(QUEUED_LINES_MAX);
         let (running, ended) = mpsc::channel();
         std::thread::Builder::new().name("log".into()).spawn(move || {
-            while let Ok(Some(line)) = queued.recv() {
+            while let Ok(Message::Line(line)) = queued.recv() {
                 let _ = io::stderr().write_all(&line);
             }
             drop(running);
@@ -53,8 +60,8 @@ impl Logger {
 
     /// Flushes the queue and `last_line`, unless standard error blocks for too long.
     pub fn finish(self, last_line: String) {
-        let _ = self.lines.try_send(Some(last_line.into_bytes()));
-        let _ = self.lines.try_send(None);
+        let _ = self.lines.try_send(Message::Line(last_line.into_bytes()));
+        let _ = self.lines.try_send(Message::End);
         let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
     }
 }
@@ -70,7 +77,8 @@ impl Write for Queue {
             )?;
         }
         text.extend_from_slice(line);
-        self.dropped = if self.lines.try_send(Some(text)).is_ok() { 0 } else { self.dropped + 1 };
+        self.dropped =
+            if self.lines.try_send(Message::Line(text)).is_ok() { 0 } else { self.dropped + 1 };
         Ok(line.len())
     }
 

@@ -95,7 +95,9 @@ impl Recover {
         squall_client::signals::remove_new_on_stop(target.dirs())?;
         recovered.install(&target)?;
 
-        let (backup, file, data) = (data.join(BACKUP_NAME), file.display(), data.display());
+        let backup = data.join(BACKUP_NAME);
+        let file = file.display();
+        let data = data.display();
         let ids: Vec<_> = nodes.iter().map(u64::to_string).collect();
         say!("Created node {} in {data}. The old directory is unchanged.", ids.join(" "));
         if nodes.len() < config.nodes.len() {
@@ -122,11 +124,8 @@ impl Recover {
             survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
 
         let last = state.last.index;
-        let [time, committed_time] = [state.time_ms(), state.committed_time_ms].map(|ms| {
-            humantime::format_rfc3339_millis(
-                UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MS_MAX)),
-            )
-        });
+        let time = format_time(state.time_ms());
+        let committed_time = format_time(state.committed_time_ms);
         say!("Recovered {} keys as of entry {last}, written at {time}.", state.keys());
         for damage in &state.damage {
             say!("Damage: {damage}.");
@@ -144,4 +143,8 @@ impl Recover {
         }
         Ok(state)
     }
+}
+
+fn format_time(unix_ms: u64) -> humantime::Rfc3339Timestamp {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms.min(TIME_MS_MAX)))
 }
