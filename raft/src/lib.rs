@@ -7,9 +7,9 @@
 //! The user implements [`group::Transport`] and [`group::StateMachine`].
 #![forbid(unsafe_code)]
 
+mod compat;
 mod error;
 pub mod group;
-mod renamed;
 pub mod snapshot;
 pub mod wal;
 

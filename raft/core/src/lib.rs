@@ -64,6 +64,7 @@
 #[macro_use]
 extern crate alloc;
 
+mod compat;
 mod config;
 #[doc(hidden)]
 pub mod deque;
@@ -76,12 +77,12 @@ mod progress;
 pub mod quorum;
 mod raft;
 mod ready;
-mod renamed;
 mod rules;
 #[cfg(feature = "std")]
 mod snapshot_view;
 pub mod types;
 
+pub use compat::*;
 pub use config::{Config, ConfigError};
 pub use log::LogError;
 pub use membership::{Member, MemberChange, Membership, MembershipError, PeerRole};
@@ -91,6 +92,5 @@ pub use raft::{
     ChangeError, NewError, NotLeader, PeerStatus, Proposed, Raft, Status, StepError, TransferError,
 };
 pub use ready::{ReadState, Ready, Role, SoftState};
-pub use renamed::*;
 #[cfg(feature = "std")]
 pub use snapshot_view::SnapshotView;

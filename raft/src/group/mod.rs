@@ -43,7 +43,7 @@ use std::time::Duration;
 use crate::core::{self, Membership};
 use crate::error::RaftError;
 
-pub use crate::renamed::*;
+pub use crate::compat::*;
 pub use disk_space::DiskSpace;
 pub use handle::{Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
