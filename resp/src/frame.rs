@@ -61,7 +61,9 @@ pub enum Aggregate {
 /// Bulk strings in their encoding, which both protocols share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bulks {
+    /// The number of strings; in a map, keys and values both count.
     pub(crate) count: usize,
+    /// `$LENGTH\r\nSTRING\r\n` for each.
     pub(crate) encoded: Vec<u8>,
 }
 
@@ -99,6 +101,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Bulks {
         let strings = strings.into_iter();
         let mut bulks =
             Self { count: 0, encoded: Vec::with_capacity(16 * strings.size_hint().0.min(4096)) };
+        // Internal iteration: the iterators of trees and chains are faster with it.
         strings.for_each(|string| bulks.push(string.as_ref()));
         bulks
     }

@@ -16,7 +16,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 /// Needs no preparation, so it is fastest for usual input. Returns `None` if it takes too long.
 fn backtrack(pattern: &[u8], text: &[u8]) -> Option<bool> {
     let mut work_left = REPEATED_PER_BYTE.saturating_mul(pattern.len() + text.len());
-    let (mut pattern_at, mut text_at) = (0, 0);
+    let mut pattern_at = 0;
+    let mut text_at = 0;
     // The positions in the pattern and the text after the last star.
     let mut star: Option<(usize, usize)> = None;
     while text_at < text.len() {
@@ -30,11 +31,14 @@ fn backtrack(pattern: &[u8], text: &[u8]) -> Option<bool> {
             None => (false, pattern_at),
         };
         if is_match {
-            (pattern_at, text_at) = (next, text_at + 1);
+            pattern_at = next;
+            text_at += 1;
         } else if let Some((after_star, tried)) = star {
             work_left = work_left.checked_sub(next - after_star)?;
-            star = Some((after_star, tried + 1));
-            (pattern_at, text_at) = (after_star, tried + 1);
+            // Let the star take one more byte.
+            pattern_at = after_star;
+            text_at = tried + 1;
+            star = Some((pattern_at, text_at));
         } else {
             return Some(false);
         }
@@ -155,23 +159,25 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn agrees_with_the_recursive_definition(
-            pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
-            text in "[ab\\[\\]-]{0,8}",
-        ) {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(matches(pattern, text), naive(pattern, text));
-            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
-        }
+            #[test]
+            fn agrees_with_the_recursive_definition(
+                pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
+                text in "[ab\\[\\]-]{0,8}",
+            ) {
+                let pattern = pattern.as_bytes();
+    let text = text.as_bytes();
+                prop_assert_eq!(matches(pattern, text), naive(pattern, text));
+                prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
+            }
 
-        #[test]
-        fn segments_of_several_blocks_agree_with_the_recursive_definition(
-            pattern in "a?(\\*(a{1,40}(\\?|b|\\[ab\\]|\\[\\^a\\])){1,4}){1,2}\\*?",
-            text in "(a{0,90}b){0,30}",
-        ) {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
+            #[test]
+            fn segments_of_several_blocks_agree_with_the_recursive_definition(
+                pattern in "a?(\\*(a{1,40}(\\?|b|\\[ab\\]|\\[\\^a\\])){1,4}){1,2}\\*?",
+                text in "(a{0,90}b){0,30}",
+            ) {
+                let pattern = pattern.as_bytes();
+    let text = text.as_bytes();
+                prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
+            }
         }
-    }
 }

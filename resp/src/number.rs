@@ -1,10 +1,13 @@
 //! Numbers as Redis reads and prints them. The C library is not used: replicas must agree.
 
+/// Those of `i64::MIN`. No number of this length overflows a `u64`.
+const INTEGER_DIGITS_MAX: usize = 19;
+
 /// Parses a decimal integer in its canonical form: no plus sign, leading zero or space.
 #[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
+    if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > INTEGER_DIGITS_MAX {
         return (text == b"0").then_some(0);
     }
     let add =
@@ -32,8 +35,11 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
 
 fn parse_hexadecimal(text: &str) -> Option<f64> {
     let (sign, digits) = text.split_once("0x").or_else(|| text.split_once("0X"))?;
-    let magnitude =
-        u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
+    // `from_str_radix` would accept a second sign.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let magnitude = u128::from_str_radix(digits, 16).ok()? as f64;
     match sign {
         "" | "+" => Some(magnitude),
         "-" => Some(-magnitude),

@@ -10,19 +10,22 @@ const BLOCK_LEN: usize = u64::BITS as usize;
 /// The fewest starts that are searched together. Preparing a pass costs about as much.
 const WINDOW_LEN_MIN: usize = 256;
 
-pub(super) fn matches(pattern: &[u8], mut text: &[u8]) -> bool {
-    let (mut rest, mut is_first) = (pattern, true);
+pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    let (first, after_star) = Segment::split_off(pattern);
+    if text.len() < first.len || first.mismatch(text).is_some() {
+        return false;
+    }
+    let mut text = &text[first.len..];
+    let Some(mut pattern) = after_star else { return text.is_empty() };
     loop {
-        let (segment, after_star) = Segment::split_off(rest);
+        let (segment, after_star) = Segment::split_off(pattern);
         let Some(last_start) = text.len().checked_sub(segment.len) else { return false };
-        let start = match after_star {
-            None if is_first && last_start > 0 => None,
-            None => return segment.mismatch(&text[last_start..]).is_none(),
-            Some(_) if is_first => segment.mismatch(text).is_none().then_some(0),
-            Some(_) => segment.find(text),
+        let Some(after_star) = after_star else {
+            return segment.mismatch(&text[last_start..]).is_none();
         };
-        let Some((start, after_star)) = start.zip(after_star) else { return false };
-        (rest, text, is_first) = (after_star, &text[start + segment.len..], false);
+        let Some(start) = segment.find(text) else { return false };
+        pattern = after_star;
+        text = &text[start + segment.len..];
     }
 }
 
@@ -43,16 +46,19 @@ struct Block {
 impl<'a> Segment<'a> {
     /// Returns the first segment, and what follows its star if it has one.
     fn split_off(pattern: &'a [u8]) -> (Self, Option<&'a [u8]>) {
-        let (mut at, mut len) = (0, 0);
+        let mut at = 0;
+        let mut len = 0;
         while pattern.get(at).is_some_and(|byte| *byte != b'*') {
-            (at, len) = (parse(pattern, at, |_, _| ()).1, len + 1);
+            (_, at) = parse(pattern, at, |_, _| ());
+            len += 1;
         }
         (Self { pattern: &pattern[..at], len }, pattern.get(at + 1..))
     }
 
     /// Returns the first block that differs from the start of `text`, which is long enough.
     fn mismatch(&self, text: &[u8]) -> Option<Block> {
-        let (mut block, mut pattern_at) = (Block::default(), 0);
+        let mut block = Block::default();
+        let mut pattern_at = 0;
         for (text_at, byte) in text[..self.len].iter().enumerate() {
             if text_at.is_multiple_of(BLOCK_LEN) {
                 block = Block { pattern_at, text_at };
@@ -73,8 +79,8 @@ impl<'a> Segment<'a> {
         if memchr::memchr3(b'?', b'[', b'\\', self.pattern).is_none() {
             return memchr::memmem::find(text, self.pattern);
         }
-        let (starts, window_len) =
-            (text.len() - self.len + 1, self.pattern.len().max(WINDOW_LEN_MIN));
+        let starts = text.len() - self.len + 1;
+        let window_len = self.pattern.len().max(WINDOW_LEN_MIN);
         (0..starts).step_by(window_len).find_map(|first| {
             let mut is_possible = vec![true; window_len.min(starts - first)];
             let mut at = 0;
@@ -91,14 +97,17 @@ impl<'a> Segment<'a> {
     fn rule_out(&self, block: Block, text: &[u8], is_possible: &mut [bool]) {
         let len = BLOCK_LEN.min(self.len - block.text_at);
         // One bit for each element: whether it lists the byte, and whether it is negated.
-        let (mut listed, mut negated, mut at) = ([0_u64; 256], 0, block.pattern_at);
+        let mut listed = [0_u64; 256];
+        let mut negated = 0;
+        let mut at = block.pattern_at;
         for index in 0..len {
             let (is_negated, next) = parse(self.pattern, at, |from, to| {
-                listed[usize::from(from)..=usize::from(to)]
-                    .iter_mut()
-                    .for_each(|bits| *bits |= 1 << index);
+                for bits in &mut listed[usize::from(from)..=usize::from(to)] {
+                    *bits |= 1 << index;
+                }
             });
-            (negated, at) = (negated | u64::from(is_negated) << index, next);
+            negated |= u64::from(is_negated) << index;
+            at = next;
         }
         let states = text[block.text_at..].iter().scan(0, |state: &mut u64, byte| {
             *state = (*state << 1 | 1) & (listed[usize::from(*byte)] ^ negated);
