@@ -191,10 +191,10 @@ impl Examination {
             return;
         }
         let seconds = format!("{:.1}", cluster.unavailable_ms as f64 / 1000.0);
-        let outages = &cluster.outages_ms;
-        let longest = outages.iter().max_by_key(|[start_ms, end_ms]| end_ms - start_ms);
+        let outages = &cluster.outages;
+        let longest = outages.iter().max_by_key(|outage| outage.length_ms());
         self.findings.push(Finding {
-            at_ms: longest.map(|[start_ms, _]| *start_ms),
+            at_ms: longest.map(|outage| outage.start_ms),
             ..self.finding(Kind::Outage, None, &[("seconds", &seconds), ("count", &outages.len())])
         });
     }

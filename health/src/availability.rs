@@ -1,6 +1,6 @@
 //! Combines the nodes' records into the cluster's availability. `docs/monitoring.md` defines it.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// What a node's clients experienced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,8 +78,29 @@ pub struct Availability {
     pub unavailable_ms: u64,
     /// The part of that in which no node served.
     pub down_ms: u64,
-    /// The start and the end of each unavailable period.
-    pub outages_ms: Vec<[u64; 2]>,
+    /// In the order of time; no two touch.
+    #[serde(rename = "outages_ms")]
+    pub outages: Vec<Outage>,
+}
+
+/// A period in which the cluster was unavailable. In JSON it is the pair of its start and its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outage {
+    pub start_ms: u64,
+    /// After `start_ms`.
+    pub end_ms: u64,
+}
+
+impl Outage {
+    pub fn length_ms(&self) -> u64 {
+        self.end_ms - self.start_ms
+    }
+}
+
+impl Serialize for Outage {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        [self.start_ms, self.end_ms].serialize(serializer)
+    }
 }
 
 impl Availability {
@@ -87,7 +108,7 @@ impl Availability {
     pub fn of(spans: &[Span], start_ms: u64, end_ms: u64) -> Self {
         let mut edges: Vec<_> = spans.iter().flat_map(Edge::both_of).collect();
         edges.sort_by_key(|edge| edge.at_ms);
-        let mut result = Self { recorded_ms: 0, unavailable_ms: 0, down_ms: 0, outages_ms: vec![] };
+        let mut result = Self { recorded_ms: 0, unavailable_ms: 0, down_ms: 0, outages: vec![] };
         let mut nodes = NodeCounts::default();
         // Between two edges, no node changes its service.
         for (edge, next) in edges.iter().zip(edges.iter().skip(1)) {
@@ -113,9 +134,9 @@ impl Availability {
         }
         if nodes.serving == 0 || nodes.failing > 0 {
             self.unavailable_ms += length_ms;
-            match self.outages_ms.last_mut() {
-                Some([_, outage_end_ms]) if *outage_end_ms == start_ms => *outage_end_ms = end_ms,
-                _ => self.outages_ms.push([start_ms, end_ms]),
+            match self.outages.last_mut() {
+                Some(last) if last.end_ms == start_ms => last.end_ms = end_ms,
+                _ => self.outages.push(Outage { start_ms, end_ms }),
             }
         }
     }
@@ -157,6 +178,8 @@ struct NodeCounts {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::Service::*;
     use super::*;
 
@@ -180,7 +203,8 @@ mod tests {
     #[test]
     fn outage_that_several_nodes_see_counts_once() {
         let found = evaluate(0, &[(0, 100, Serving), (10, 30, Failing), (20, 35, Failing)]);
-        assert_eq!((found.share(), found.down_ms, found.outages_ms), (0.75, 0, vec![[10, 35]]));
+        assert_eq!((found.share(), found.down_ms), (0.75, 0));
+        assert_eq!(json!(found)["outages_ms"], json!([[10, 35]]));
     }
 
     #[test]

@@ -91,14 +91,14 @@ fn print_nodes(nodes: &BTreeMap<u64, Totals>) {
 }
 
 fn print_outages(availability: Availability) {
-    let mut outages_ms = availability.outages_ms;
-    if outages_ms.is_empty() {
+    let mut outages = availability.outages;
+    if outages.is_empty() {
         return;
     }
-    say!("\noutages: {}, the longest first", outages_ms.len());
-    outages_ms.sort_by_key(|[start_ms, end_ms]| Reverse(end_ms - start_ms));
-    for [start_ms, end_ms] in outages_ms.into_iter().take(OUTAGES_SHOWN_MAX) {
-        say!("{} {:>9}", utc(start_ms), duration(end_ms - start_ms));
+    say!("\noutages: {}, the longest first", outages.len());
+    outages.sort_by_key(|outage| Reverse(outage.length_ms()));
+    for outage in outages.into_iter().take(OUTAGES_SHOWN_MAX) {
+        say!("{} {:>9}", utc(outage.start_ms), duration(outage.length_ms()));
     }
 }
 
