@@ -27,6 +27,7 @@ mod cache;
 mod compat;
 pub mod config;
 mod connector;
+mod derived_id;
 #[doc(hidden)]
 pub mod execute;
 pub mod http;

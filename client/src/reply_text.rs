@@ -24,10 +24,13 @@ pub(crate) fn reply_text(reply: &Reply) -> String {
     }
 }
 
+/// Puts each item on a line with its number, and indents its further lines.
 fn numbered(items: impl Iterator<Item = String>) -> String {
-    let line = |(index, item): (usize, String)| {
-        let label = format!("{}) ", index + 1);
-        format!("{label}{}", item.replace('\n', &format!("\n{}", " ".repeat(label.len()))))
-    };
-    items.enumerate().map(line).collect::<Vec<_>>().join("\n")
+    let mut lines = Vec::new();
+    for (number, item) in (1_usize..).zip(items) {
+        let label = format!("{number}) ");
+        let indented_line_break = format!("\n{}", " ".repeat(label.len()));
+        lines.push(label + &item.replace('\n', &indented_line_break));
+    }
+    lines.join("\n")
 }

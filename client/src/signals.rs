@@ -3,7 +3,7 @@
 //! A thread removes them, because the job itself may wait for a node for up to an hour.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, process, thread};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -15,7 +15,11 @@ const EXIT_INTERRUPTED: i32 = 2;
 
 /// Catches SIGINT, SIGTERM and, unless the process was started by `nohup`, SIGHUP.
 pub fn to_stop() -> io::Result<Signals> {
-    Signals::new([SIGINT, SIGTERM].into_iter().chain((!ignores_hangup()).then_some(SIGHUP)))
+    let mut signals = vec![SIGINT, SIGTERM];
+    if !ignores_hangup() {
+        signals.push(SIGHUP);
+    }
+    Signals::new(signals)
 }
 
 /// Makes a stop signal end the process, and remove those of `dirs` that are missing or empty now.
@@ -33,7 +37,7 @@ pub(crate) fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<
     let wait = move || {
         signals.forever().next();
         for dir in dirs {
-            let _ = (0..REMOVE_ATTEMPTS).find(|_| fs::remove_dir_all(&dir).is_ok());
+            remove(&dir);
         }
         // After SIGHUP there may be no terminal.
         let _ = writeln!(io::stderr(), "interrupted; unfinished files are removed");
@@ -42,10 +46,20 @@ pub(crate) fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<
     thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
 }
 
+fn remove(dir: &Path) {
+    for _ in 0..REMOVE_ATTEMPTS {
+        if fs::remove_dir_all(dir).is_ok() {
+            return;
+        }
+    }
+}
+
+/// Reads `/proc`, because `sigaction` needs `unsafe`.
 fn ignores_hangup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status
         .lines()
         .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 << (SIGHUP - 1) != 0)
+    let hangup_bit = 1 << (SIGHUP - 1);
+    mask.is_some_and(|mask| mask & hangup_bit != 0)
 }

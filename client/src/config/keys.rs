@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Password;
 use super::address::is_host_name;
-use super::raw::{Malformed, RawSetting};
+use super::raw::{Format, Malformed, RawSetting};
 use super::settings::{NUMBERS, Number, Settings};
 
 /// The defaults of OTLP over HTTP.
@@ -68,7 +68,7 @@ impl Key {
 }
 
 /// Returns the current names of all cluster-wide keys.
-pub(super) fn names() -> Vec<&'static str> {
+fn names() -> Vec<&'static str> {
     let text = TEXT_KEYS.iter().map(|(name, _)| *name);
     let numbers = NUMBERS.iter().map(|number| number.name);
     text.chain(TLS_KEYS).chain(numbers).collect()
@@ -77,6 +77,21 @@ pub(super) fn names() -> Vec<&'static str> {
 /// Resolves an alias.
 pub(super) fn current_name(name: &str) -> &str {
     ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current)
+}
+
+/// Rejects a setting, and lists the keys that are possible in its place.
+pub(super) fn unknown_key(setting: &RawSetting, format: Format) -> Malformed {
+    let node_keys = match format {
+        Format::Toml if setting.node.is_some() => {
+            return setting.malformed("unknown; a node has ip, port, redis_port and admin_port");
+        }
+        Format::Toml => "[[node]]",
+        Format::Lines => {
+            "node0ip, node0port, node0redisport, node0adminport (and so on for node1, …)"
+        }
+    };
+    let cluster_keys = names().join(", ");
+    setting.malformed(format!("unknown; the keys are {node_keys}, {cluster_keys}"))
 }
 
 pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {

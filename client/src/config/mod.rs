@@ -11,10 +11,7 @@ mod keys;
 mod nodes;
 mod password;
 mod raw;
-mod running_id;
 mod settings;
-#[cfg(feature = "storage")]
-mod stored_id;
 #[cfg(test)]
 mod tests;
 mod validate;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::parse_ip;
+use super::keys::{parse_ip, unknown_key};
 use super::raw::{Format, Malformed, RawSetting};
-use super::validate::unknown_key;
 use super::{ADMIN_PORT_OFFSET, MemberAddress, NODES_MAX, NodeConfig, REDIS_PORT_OFFSET};
 
 /// The settings of the nodes, as the file has them.

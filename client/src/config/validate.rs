@@ -46,7 +46,7 @@ pub(super) fn validate(
         if let Some(index) = setting.node {
             raw_nodes.insert(index, setting)?;
         } else {
-            let key = Key::find(name).ok_or_else(|| unknown_key(setting, format))?;
+            let key = Key::find(name).ok_or_else(|| keys::unknown_key(setting, format))?;
             key.apply(setting, &mut settings)?;
         }
     }
@@ -65,21 +65,6 @@ pub(super) fn validate(
         config.settings.cluster_id_is_derived = true;
     }
     Ok(config)
-}
-
-/// Rejects a setting, and lists the keys that are possible in its place.
-pub(super) fn unknown_key(setting: &RawSetting, format: Format) -> Malformed {
-    let node_keys = match format {
-        Format::Toml if setting.node.is_some() => {
-            return setting.malformed("unknown; a node has ip, port, redis_port and admin_port");
-        }
-        Format::Toml => "[[node]]",
-        Format::Lines => {
-            "node0ip, node0port, node0redisport, node0adminport (and so on for node1, …)"
-        }
-    };
-    let cluster_keys = keys::names().join(", ");
-    setting.malformed(format!("unknown; the keys are {node_keys}, {cluster_keys}"))
 }
 
 fn check_heartbeat(settings: &Settings, given: &Given) -> Result<(), Malformed> {

@@ -1,13 +1,16 @@
 //! Finds the id of a cluster whose file names none. Programs call it after loading the file.
 //!
 //! Such an id is derived from the initial addresses. It outlives a change of addresses, and must
-//! then be read from a running node or a data directory.
+//! then be read from a running node, or by `stored.rs` from a data directory.
+
+#[cfg(feature = "storage")]
+mod stored;
 
 use std::sync::mpsc;
 
 use squall_api::status::NodeStatus;
 
-use super::{ClusterConfig, NodeConfig, Settings};
+use crate::config::{ClusterConfig, NodeConfig, Settings};
 use crate::http::get_json;
 
 impl ClusterConfig {

@@ -1,10 +1,10 @@
-//! Reads a derived cluster id from a node's data directory; see `running_id.rs`.
+//! Reads a derived cluster id from a node's data directory.
 
 use std::path::Path;
 
 use squall_raft::wal::Wal;
 
-use super::{ClusterConfig, data_dir};
+use crate::config::{ClusterConfig, data_dir};
 
 impl ClusterConfig {
     /// Takes the id from the data of node `id` below `data`, unless the file names one. Returns
