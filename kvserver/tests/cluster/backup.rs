@@ -144,7 +144,8 @@ fn backup_under_load_is_consistent_and_restores() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn log_is_compacted_on_request() {
-    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    // An idle node compacts by itself once its log has an eighth of this limit.
+    let cluster = Cluster::start(&[LONG_LEADER_WAIT, "snapshot_log_bytes=2147483648"]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     let value = "x".repeat(1 << 20);
@@ -160,10 +161,8 @@ fn log_is_compacted_on_request() {
         let figure = |name: &str| node[name].as_u64().unwrap();
         assert!(figure("snapshot_index") > 100, "{done}");
         assert!(figure("log_bytes") < 50 << 20, "{done}");
+        assert!(figure("log_bytes") < figure("log_bytes_before"), "{done}");
     }
-    // A node may report a log that was already compacted.
-    let shrank = |node: &Value| node["log_bytes"].as_u64() < node["log_bytes_before"].as_u64();
-    assert!(nodes.iter().any(shrank), "{done}");
     for id in cluster.ids() {
         assert!(cluster.number(id, "snapshot_index").unwrap() > 100);
     }
