@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::{Context, bail, ensure};
+use serde::Deserialize;
+use squall_api::status::{NodeStatus, PeerRole};
 use squall_client::{ClusterConfig, http};
 use squall_rpc::Endpoint;
 
@@ -21,18 +22,20 @@ pub fn check(id: Option<u64>, must_vote: bool, file: &Path) -> anyhow::Result<()
     let id = id.map_or_else(|| crate::own_id::find(&config, file), Ok)?;
     let address = config.node(id)?.admin_address();
     let own = status(&config, id, address)?;
-    let leader_id = own["leader"].as_u64().with_context(|| format!("node {id} has no leader"))?;
-    let votes = member(&own, id).is_some_and(|member| member["part"] != "learner");
+    let leader_id = own.leader().with_context(|| format!("node {id} has no leader"))?;
+    let votes = own.member(id).is_some_and(|member| member.role() != PeerRole::Learner);
     ensure!(votes || !must_vote, "node {id} does not vote; run `kvctl member promote {id}`");
     let leader_address = admin_address(&mut config, &own, leader_id)
         .with_context(|| format!("node {id} has no address for its leader, node {leader_id}"))?;
     let leader = status(&config, leader_id, leader_address)?;
     // A follower's own commit index ends with its log, so it does not show the lag.
-    let commit = (leader["commit"].as_u64().filter(|_| leader["role"] == "leader"))
-        .with_context(|| format!("node {id} follows node {leader_id}, which no longer leads"))?;
+    let commit = match &leader.raft {
+        Some(raft) if leader.is_leader() => raft.commit,
+        _ => bail!("node {id} follows node {leader_id}, which no longer leads"),
+    };
     let started = Instant::now();
     loop {
-        let applied = status(&config, id, address)?["applied"].as_u64().unwrap_or(0);
+        let applied = status(&config, id, address)?.raft.map_or(0, |raft| raft.applied);
         if applied >= commit {
             println!("node {id} is ready; node {leader_id} leads");
             return Ok(());
@@ -42,22 +45,20 @@ pub fn check(id: Option<u64>, must_vote: bool, file: &Path) -> anyhow::Result<()
     }
 }
 
-fn status(config: &ClusterConfig, id: u64, address: SocketAddr) -> anyhow::Result<Value> {
-    http::get_json(&config.settings, address, "/status").with_context(|| format!("node {id}"))
-}
-
-fn member(status: &Value, id: u64) -> Option<&Value> {
-    status["members"].as_array()?.iter().find(|member| member["node_id"] == id)
+fn status(config: &ClusterConfig, id: u64, address: SocketAddr) -> anyhow::Result<NodeStatus> {
+    let node = || format!("node {id}");
+    let page = http::get_json(&config.settings, address, "/status").with_context(node)?;
+    NodeStatus::deserialize(page).with_context(node)
 }
 
 /// Returns a member's address from the file or, if it has joined later, from a node's status.
-fn admin_address(config: &mut ClusterConfig, status: &Value, id: u64) -> Option<SocketAddr> {
+fn admin_address(config: &mut ClusterConfig, status: &NodeStatus, id: u64) -> Option<SocketAddr> {
     if let Ok(node) = config.node(id) {
         return Some(node.admin_address());
     }
-    let member = member(status, id)?;
-    let listed: SocketAddr = member["admin"].as_str()?.parse().ok()?;
-    let Some(host) = member["host"].as_str() else { return Some(listed) };
+    let member = status.member(id)?;
+    let listed = member.admin?;
+    let Some(host) = member.host.as_deref() else { return Some(listed) };
     let found = Endpoint::Name(host.into(), listed.port()).resolve().unwrap_or_default();
     let address = found.first().copied().unwrap_or(listed);
     // Its certificate may have only the name.

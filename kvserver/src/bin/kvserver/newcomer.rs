@@ -8,7 +8,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Deserialize;
+use squall_api::status::{MemberStatus, NodeStatus, PeerRole};
 use squall_client::config::data_dir;
 use squall_client::{ClusterConfig, http};
 use squall_raft::wal::{Identity, Wal};
@@ -25,28 +26,28 @@ pub fn must_join(config: &ClusterConfig, id: u64, data: &Path) -> bool {
         Some(_) => lists.recv_timeout(RESTART_TIMEOUT).ok(),
         None => lists.recv().ok(),
     };
-    let is_own_vote = |member: &Value| {
-        let bound =
-            member["incarnation"].as_str().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        // Releases without `peer_role` have `part`. Incarnation 0 is not bound yet.
-        member["node_id"] == id
-            && member["part"] != "learner"
+    let is_own_vote = |member: &MemberStatus| {
+        // Incarnation 0 is not bound yet.
+        let bound = member.incarnation();
+        member.node_id == id
+            && member.role() != PeerRole::Learner
             && (bound == Some(0) || bound == incarnation)
     };
     members.is_some_and(|members| !members.iter().any(is_own_vote))
 }
 
 /// Requests the members from the other nodes of the file, in parallel.
-fn request_members(config: &ClusterConfig, id: u64) -> mpsc::Receiver<Vec<Value>> {
+fn request_members(config: &ClusterConfig, id: u64) -> mpsc::Receiver<Vec<MemberStatus>> {
     let (sender, lists) = mpsc::channel();
     for peer in config.nodes.iter().filter(|peer| peer.id != id) {
         let (settings, address, sender) =
             (config.settings.clone(), peer.admin_address(), sender.clone());
         let _ = thread::Builder::new().spawn(move || {
-            let status = http::get_json(&settings, address, "/status").ok()?;
-            let is_same_cluster = status["cluster_id"] == settings.cluster_id_short();
-            let members = status["members"].as_array()?;
-            (is_same_cluster && !members.is_empty()).then(|| sender.send(members.clone()))
+            let page = http::get_json(&settings, address, "/status").ok()?;
+            let status = NodeStatus::deserialize(page).ok()?;
+            let is_same_cluster = status.cluster_id == settings.cluster_id_short();
+            let members = status.members();
+            (is_same_cluster && !members.is_empty()).then(|| sender.send(members.to_vec()))
         });
     }
     lists
