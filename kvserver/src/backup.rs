@@ -18,6 +18,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
+use squall_client::config::data_dir;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
 use squall_kvserver_core::store;
 use squall_raft::core::Membership;
@@ -27,11 +28,10 @@ use squall_raft::wal::Identity;
 
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::config::ClusterConfig;
-use crate::node::data_dir;
 
 /// How far a restore advances the revision: 127 days at 100,000 changes per second. After thousands
 /// of restores a revision is still exact as a double.
-pub const REVISIONS_SKIPPED: u64 = 1 << 40;
+pub const REVISIONS_SKIPPED: u64 = crate::node::REVISIONS_SKIPPED;
 
 /// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]

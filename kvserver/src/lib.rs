@@ -36,8 +36,3 @@ pub use squall_client::{
     admin_client, config, explain, features, http as status, kv_client as client, latency,
     load_generator,
 };
-
-/// Locks a value that is consistent at every step, and ignores poisoning.
-pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

@@ -28,7 +28,7 @@ use squall_raft::wal::{Identity, WalError};
 use crate::backup::{self, BackupError};
 use crate::config::{ClusterConfig, data_dir};
 use crate::features::LEVEL;
-use crate::node::repair;
+use crate::node;
 
 /// The backup that a recovery leaves in the new data directory, for the nodes on other hosts.
 pub const BACKUP_NAME: &str = "recovered.snap";
@@ -128,7 +128,7 @@ impl Survivor {
         if !dir.join("wal").try_exists().unwrap_or(true) {
             return Err(RecoverError::NotANode(dir.to_owned()));
         }
-        if repair::is_diverged(dir).map_err(at("list", dir.to_owned()))? {
+        if node::is_diverged(dir).map_err(at("list", dir.to_owned()))? {
             return Err(RecoverError::Diverged(dir.to_owned()));
         }
         StoppedMember::read(dir).map(Self).map_err(|error| match error {

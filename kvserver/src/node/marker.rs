@@ -11,7 +11,11 @@ use std::path::Path;
 pub(super) fn list(dir: &Path, prefix: &str) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
-        names.extend(entry?.file_name().into_string().ok().filter(|name| name.starts_with(prefix)));
+        if let Ok(name) = entry?.file_name().into_string()
+            && name.starts_with(prefix)
+        {
+            names.push(name);
+        }
     }
     Ok(names)
 }

@@ -1,13 +1,14 @@
 //! A oneshot channel. `std::sync::mpsc` would cost three allocations and four locks per request.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 struct Shared<T> {
     state: Mutex<State<T>>,
+    /// The task that created the pair.
     waiting: Thread,
 }
 
@@ -30,7 +31,7 @@ pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
 
 impl<T> Shared<T> {
     fn replace(&self, state: State<T>) -> State<T> {
-        std::mem::replace(&mut *lock(&self.state), state)
+        std::mem::replace(&mut *self.state.lock(), state)
     }
 }
 
@@ -44,7 +45,7 @@ impl<T> Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         {
-            let mut state = lock(&self.0.state);
+            let mut state = self.0.state.lock();
             if matches!(*state, State::Empty) {
                 *state = State::Closed;
             }
@@ -68,9 +69,12 @@ impl<T> Receiver<T> {
 
     /// As [`Self::wait`], but returns `None` at `deadline`.
     pub fn wait_until(self, deadline: Instant) -> Option<T> {
-        while matches!(*lock(&self.0.state), State::Empty) {
+        while matches!(*self.0.state.lock(), State::Empty) {
             let left = deadline.saturating_duration_since(Instant::now());
-            thread::park_timeout(Some(left).filter(|left| !left.is_zero())?);
+            if left.is_zero() {
+                return None;
+            }
+            thread::park_timeout(left);
         }
         self.wait()
     }

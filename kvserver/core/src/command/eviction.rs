@@ -1,5 +1,5 @@
 //! The store's part of eviction: it offers candidates and deletes victims. The leader chooses
-//! between the two steps (`node/eviction.rs`). Clients cannot send these commands.
+//! between the two steps (`node/request/eviction.rs`). Clients cannot send these commands.
 
 use super::prelude::*;
 use crate::store::{Database, EvictionOrder};

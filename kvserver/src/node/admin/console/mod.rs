@@ -1,0 +1,25 @@
+//! The console's page, which `page/` has in parts. `console_api.rs` serves its requests.
+
+use super::http::{Response, Status};
+
+const SCRIPT: &str = concat!(
+    include_str!("page/chinese.js"),
+    include_str!("page/elements.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/cluster.js"),
+    include_str!("page/keys.js"),
+    include_str!("page/fibers.js"),
+    include_str!("page/main.js"),
+);
+
+/// Assembles the page. Its security policy lets only elements with this response's nonce run.
+pub(super) fn page() -> Response {
+    let (Ok(high), Ok(low)) = (getrandom::u64(), getrandom::u64()) else {
+        return Response::text(Status::Conflict, "the system has no random numbers");
+    };
+    let body = include_str!("page/index.html")
+        .replace("NONCE", &format!("{high:016x}{low:016x}"))
+        .replace("STYLE", include_str!("page/style.css"))
+        .replace("SCRIPT", SCRIPT);
+    Response::ok("text/html; charset=utf-8", body)
+}

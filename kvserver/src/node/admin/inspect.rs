@@ -1,0 +1,89 @@
+//! Both sides of the RPC `KV_INSPECT`: this node's reports, and the requests for those of others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::{json, to_vec};
+use squall_health::certificates::Certificate;
+use squall_health::{InspectError, InspectRequest, Record, Report, Window};
+use squall_raft::core::types::NodeId;
+
+use super::history::resident_bytes;
+use super::http::{MetricsFormat, Status};
+use super::parts::Admin;
+use super::{pages, status};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns this node's response, as JSON.
+pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>, String> {
+    let now_ms = admin.shared.cluster_time_ms();
+    let json = match request {
+        InspectRequest::Report(window) => to_vec(&report(admin, window, now_ms)),
+        InspectRequest::Availability(period_ms) => {
+            to_vec(&admin.history.spans_since(now_ms.saturating_sub(*period_ms)))
+        }
+        InspectRequest::Page(path) => {
+            let page = pages::get(admin, path, MetricsFormat::Text);
+            if page.status != Status::Ok {
+                return Err(page.body);
+            }
+            to_vec(&page.body)
+        }
+        InspectRequest::Traces(ids) => {
+            let reports: Vec<_> = ids.iter().map(|id| admin.shared.traces.report(*id)).collect();
+            to_vec(&reports)
+        }
+    };
+    json.map_err(|error| error.to_string())
+}
+
+fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
+    let (workload, samples) = admin.history.report(&admin.shared, window);
+    let end_ms = window.end_ms.unwrap_or(now_ms);
+    let start_ms = end_ms.saturating_sub(window.length_ms);
+    let spans = admin.history.spans_since(start_ms);
+    Report {
+        status: json!(status::collect(admin)),
+        now_ms,
+        resident_bytes: resident_bytes(),
+        memory_bytes_max: admin.memory_limit_bytes(),
+        disk_free_bytes: admin.disk_free_bytes(),
+        workload,
+        samples,
+        record: Some(Record { start_ms, end_ms, spans }),
+        certificates: Certificate::both(admin.config.settings.tls.as_ref())
+            .map(Vec::from)
+            .unwrap_or_default(),
+    }
+}
+
+/// Returns the response of this node and of every member.
+pub(super) fn inspect_all<R: DeserializeOwned + Send + 'static>(
+    admin: &Admin,
+    request: &InspectRequest,
+) -> BTreeMap<NodeId, Result<R, InspectError>> {
+    let ids: Vec<_> = admin.shared.members.get().ids().chain([admin.node.id]).collect();
+    inspect_nodes(admin, &ids, request, TIMEOUT)
+}
+
+/// Returns the responses of nodes, among which this one may be.
+pub(super) fn inspect_nodes<R: DeserializeOwned + Send + 'static>(
+    admin: &Admin,
+    ids: &[NodeId],
+    request: &InspectRequest,
+    timeout: Duration,
+) -> BTreeMap<NodeId, Result<R, InspectError>> {
+    let own = admin.node.id;
+    let mut responses = BTreeMap::new();
+    // First, so that the timeout of another node does not make the rest seem to lag.
+    if ids.contains(&own) {
+        let respond = || Ok(serde_json::from_slice(&inspect(admin, request)?)?);
+        responses.insert(own, respond());
+    }
+    let others =
+        ids.iter().filter(|id| **id != own).map(|id| (*id, admin.shared.peers.client(*id)));
+    responses.extend(request.send_to_all(others, timeout));
+    responses
+}

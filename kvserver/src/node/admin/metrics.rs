@@ -1,0 +1,284 @@
+//! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::{Registry, Unit};
+use squall_client::latency::{Counted, Latencies};
+use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
+use squall_health::certificates::Certificate;
+use squall_rpc::RpcMetrics;
+
+use super::history::resident_bytes;
+use super::http::{MetricsFormat, Response, Status};
+use super::parts::Admin;
+use crate::frontend::SharedState;
+use crate::node::shared::Shared;
+
+const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPEN_METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Collects the metrics on demand, so that they cost nothing between scrapes.
+pub(super) fn page(admin: &Admin, format: MetricsFormat) -> Response {
+    let mut body = String::new();
+    match (encode(&mut body, &collect(admin)), format) {
+        (Ok(()), MetricsFormat::Text) => Response::ok(TEXT_TYPE, to_text_format(&body)),
+        (Ok(()), MetricsFormat::OpenMetrics) => Response::ok(OPEN_METRICS_TYPE, body),
+        (Err(error), _) => Response::text(Status::InternalError, format!("{error}\n")),
+    }
+}
+
+fn collect(admin: &Admin) -> Registry {
+    let mut registry = Registry::with_prefix("squall");
+    register_node_gauges(&mut registry, admin);
+    register_raft_gauges(&mut registry, &admin.shared);
+    let fibers = squall_fiber::current_metrics();
+    let process = squall_fiber::metrics();
+    register_runtime_gauges(&mut registry, &fibers, &process);
+    let offset = ConstGauge::new(admin.shared.clock_offset_ms() as f64 / 1000.0);
+    registry.register("clock_offset_seconds", "The wall clock minus the cluster's time", offset);
+
+    register_node_counters(&mut registry, admin);
+    register_runtime_counters(&mut registry, &fibers, &process);
+    register_rpc_counters(&mut registry, &admin.rpc_metrics);
+    register_workers(&mut registry, &fibers.workers);
+    register_users(&mut registry, &admin.shared.front_state);
+
+    let writes = admin.router.leader.latencies.clone();
+    let requests = admin.shared.front_state.stats.lock().activity.latency.counted();
+    registry.register_collector(Box::new(Histograms { writes, requests }));
+    registry
+}
+
+/// Returns a function that registers a gauge by its name, help text and value.
+fn gauges_of(registry: &mut Registry) -> impl FnMut(&str, &str, u64) {
+    |name, help, value| registry.register(name, help, ConstGauge::new(value as i64))
+}
+
+/// As [`gauges_of`], for counters.
+fn counters_of(registry: &mut Registry) -> impl FnMut(&str, &str, u64) {
+    |name, help, value| registry.register(name, help, ConstCounter::new(value))
+}
+
+fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
+    let Shared { gauges, origins, repair, .. } = &*admin.shared;
+    let mut gauge = gauges_of(registry);
+    let machine = gauges.stats();
+    gauge("keys", "Keys in the store", machine.keys);
+    gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
+    gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
+    gauge("sessions", "Client sessions remembered", machine.sessions);
+    gauge("feature_level", "The cluster's feature level", machine.level.into());
+    let clients = admin.front_end.clients().connected() as u64;
+    gauge("redis_connected_clients", "Redis clients connected", clients);
+    gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
+    gauge("uptime_seconds", "Time since the start", admin.started.elapsed().as_secs());
+    gauge("resident_bytes", "Memory of the process", resident_bytes());
+    gauge("memory_limit_bytes", "Store size from which writes fail", admin.memory_limit_bytes());
+    gauge("refused_nodes", "Nodes that started from another state", origins.refused().len() as u64);
+    gauge("replicas_differ", "1 if the last comparison failed", admin.comparisons.differ().into());
+    let repaired = repair.has_discarded.into();
+    gauge("replica_repaired", "1 if the start discarded a wrong state", repaired);
+    let [own, authority] = match Certificate::both(admin.config.settings.tls.as_ref()) {
+        Some(both) => both.map(|certificate| certificate.expires_at_ms / 1000),
+        None => [0; 2],
+    };
+    gauge("certificate_expiry_seconds", "Unix time at which the certificate expires", own);
+    gauge("ca_certificate_expiry_seconds", "The same for the CA's certificate", authority);
+    if let Some(bytes) = admin.disk_free_bytes() {
+        gauge("disk_free_bytes", "Free space for the data directory", bytes);
+    }
+}
+
+fn register_raft_gauges(registry: &mut Registry, shared: &Shared) {
+    let Some(status) = shared.group.status() else { return };
+    let raft = &status.raft;
+    let mut gauge = gauges_of(registry);
+    gauge("raft_term", "The current term", raft.term);
+    gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
+    gauge("raft_has_leader", "1 if the node knows a leader", raft.leader.is_some().into());
+    gauge("raft_commit_index", "The last committed entry", raft.committed);
+    gauge("raft_applied_index", "The last applied entry", raft.applied);
+    gauge("raft_last_index", "The last entry of the log", raft.last_index);
+    gauge("raft_log_bytes", "Size of the log on disk", status.log_disk_bytes);
+    gauge("snapshot_bytes", "Size of the snapshots on disk", shared.group.snapshot_disk_bytes());
+    gauge("disk_full", "Whether the disk lacks free space", status.disk_full.into());
+    gauge("raft_proposal_bytes", "Size of pending proposals", status.proposal_bytes as u64);
+}
+
+fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, process: &Metrics) {
+    let mut gauge = gauges_of(registry);
+    gauge("fibers", "Live fibers", fibers.fibers_live as u64);
+    gauge("fibers_ready", "Fibers that are ready to run", fibers.run_queue as u64);
+    gauge("timers", "Timers that are set", fibers.timers as u64);
+    gauge("stacks", "Stacks that exist, in use or free", process.stacks_mapped as u64);
+    gauge("stack_address_bytes", "Address space of stacks", process.stack_bytes_mapped as u64);
+    let high_water = process.stack_high_water_bytes as u64;
+    gauge("stack_high_water_bytes", "The deepest use of a stack seen", high_water);
+    let queued = process.blocking.queued as u64;
+    gauge("blocking_queue_depth", "Calls queued for the blocking pool", queued);
+    gauge("blocking_jobs", "Old name of squall_blocking_queue_depth", queued);
+    gauge("blocking_threads", "Threads of the blocking pool", process.blocking.threads as u64);
+}
+
+fn register_node_counters(registry: &mut Registry, admin: &Admin) {
+    let Shared { group, gauges, clock, .. } = &*admin.shared;
+    let totals = admin.history.totals();
+    let unavailable = ConstCounter::new(totals.unavailable_ms as f64 / 1000.0);
+    registry.register("unavailable_seconds", "Time in which it did not serve", unavailable);
+    let mut counter = counters_of(registry);
+    counter("store_commands", "Commands that needed the cluster", totals.commands);
+    counter("unanswered_commands", "Commands that failed or took 500 ms", totals.unanswered);
+    let dropped = admin.spans.as_ref().map_or(0, |spans| spans.dropped());
+    counter("dropped_traces", "Traces that were not exported", dropped);
+    counter("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps());
+    counter("evicted_keys", "Keys that were evicted", gauges.store_stats().evicted_keys);
+    counter("command_panics", "Commands that panicked", gauges.panics());
+    counter("scrubs", "Passes that verified all files", group.scrubs());
+    counter("damaged_files", "Damaged files found while running", group.damaged_files());
+    counter("replica_comparisons", "Comparisons with the other nodes", admin.comparisons.count());
+    counter("redis_commands", "Redis commands received", admin.front_end.commands_total());
+    counter("redis_connections", "Redis connections ever made", admin.front_end.clients().total());
+}
+
+fn register_runtime_counters(
+    registry: &mut Registry,
+    fibers: &SchedulerMetrics,
+    process: &Metrics,
+) {
+    let mut counter = counters_of(registry);
+    counter("fiber_switches", "Switches into a fiber", fibers.switches);
+    counter("worker_sleeps", "Old name for the sum of squall_worker_parks", fibers.parks);
+    counter("fibers_spawned", "Fibers ever spawned", fibers.fibers_spawned);
+    counter("fiber_steals", "Times a worker took fibers from another", fibers.steals);
+    counter("watchdog_incidents", "Times a fiber blocked a worker", process.watchdog_incidents);
+    counter("hook_hits", "Calls in fibers that the hooks served", fibers.hook_hits);
+    counter("hook_bypasses", "Calls in fibers that went straight to libc", process.hook_bypasses);
+    counter("blocking_calls", "Calls handed to the blocking pool", process.blocking.calls);
+}
+
+fn register_rpc_counters(registry: &mut Registry, rpc: &RpcMetrics) {
+    let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let mut counter = counters_of(registry);
+    counter("rpc_connections", "RPC connections established", read(&rpc.connections_opened));
+    counter("rpc_frames_received", "RPC frames read", read(&rpc.frames_in));
+    counter("rpc_frames_sent", "RPC frames written", read(&rpc.frames_out));
+    counter("rpc_received_bytes", "RPC bytes read", read(&rpc.bytes_in));
+    counter("rpc_sent_bytes", "RPC bytes written", read(&rpc.bytes_out));
+    counter("rpc_requests_served", "RPC requests answered", read(&rpc.requests_served));
+    counter("rpc_calls", "RPC calls made", read(&rpc.calls));
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+fn register_users(registry: &mut Registry, front_state: &SharedState) {
+    let connections = Family::<Labels, Gauge>::default();
+    let refusals = Family::<Labels, Counter>::default();
+    for usage in squall_kvserver_core::host::paced(front_state.access.usage()) {
+        // The encoder does not escape values. A name has no line break.
+        let name = String::from_utf8_lossy(&usage.name).replace('\\', r"\\").replace('"', "\\\"");
+        connections.get_or_create(&vec![("user", name.clone())]).set(usage.connections as i64);
+        for (reason, count) in usage.refusals {
+            let labels = vec![("user", name.clone()), ("reason", reason.into())];
+            refusals.get_or_create(&labels).inc_by(count);
+        }
+    }
+    registry.register("user_connections", "Connections of the user", connections);
+    registry.register("user_refusals", "Requests and logins that were refused", refusals);
+}
+
+fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
+    /// The name, the help text and the value.
+    type Metric = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);
+    let gauges: [Metric; 2] = [
+        ("worker_run_queue", "Runnable fibers of the worker", |worker| worker.run_queue as u64),
+        ("worker_timers", "Timers that the worker keeps", |worker| worker.timers as u64),
+    ];
+    for (name, help, value) in gauges {
+        let family = Family::<Labels, Gauge>::default();
+        for (index, worker) in workers.iter().enumerate() {
+            family.get_or_create(&vec![("worker", index.to_string())]).set(value(worker) as i64);
+        }
+        registry.register(name, help, family);
+    }
+    let counters: [Metric; 5] = [
+        ("worker_switches", "Switches into a fiber", |worker| worker.switches),
+        ("worker_parks", "Times the worker went to sleep", |worker| worker.parks),
+        ("worker_steals", "Steals from other workers", |worker| worker.steals),
+        ("worker_hook_hits", "Hooked calls served", |worker| worker.hook_hits),
+        ("worker_watchdog_incidents", "Times a fiber blocked the worker", |worker| {
+            worker.watchdog_incidents
+        }),
+    ];
+    for (name, help, value) in counters {
+        let family = Family::<Labels, Counter>::default();
+        for (index, worker) in workers.iter().enumerate() {
+            family.get_or_create(&vec![("worker", index.to_string())]).inc_by(value(worker));
+        }
+        registry.register(name, help, family);
+    }
+}
+
+#[derive(Debug)]
+struct Histograms {
+    writes: Arc<Latencies>,
+    requests: Counted,
+}
+
+impl Collector for Histograms {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let unit = Some(&Unit::Seconds);
+        let help = "Duration of each stage of the writes that this node led; wal and quorum begin \
+            together";
+        let mut family = encoder.encode_descriptor("write", help, unit, MetricType::Histogram)?;
+        for (stage, histogram) in self.writes.iter() {
+            encode_histogram(family.encode_family(&[("stage", stage)])?, &histogram.counted())?;
+        }
+        let help = "Duration of the requests of this node's clients";
+        let requests = encoder.encode_descriptor("request", help, unit, MetricType::Histogram)?;
+        encode_histogram(requests, &self.requests)
+    }
+}
+
+fn encode_histogram(mut encoder: MetricEncoder<'_>, counted: &Counted) -> fmt::Result {
+    let mut buckets: Vec<(f64, u64)> =
+        counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
+    if let Some((up_to, _)) = buckets.last_mut() {
+        // Encoded as `+Inf`.
+        *up_to = f64::MAX;
+    }
+    encoder.encode_histogram::<NoLabelSet>(
+        counted.sum.as_secs_f64(),
+        counted.count(),
+        &buckets,
+        None,
+    )
+}
+
+/// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.
+fn to_text_format(open_metrics: &str) -> String {
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut lines = open_metrics
+        .lines()
+        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
+        .peekable();
+    while let Some(line) = lines.next() {
+        // A family's HELP comes right before its TYPE.
+        let declaration =
+            if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
+        match declaration.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
+            Some(name) => text += &line.replacen(name, &format!("{name}_total"), 1),
+            None => text += line,
+        }
+        text.push('\n');
+    }
+    text
+}

@@ -1,0 +1,45 @@
+//! The parts of a node that its pages and reports describe.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use squall_client::config::{ClusterConfig, NodeConfig};
+use squall_rpc::RpcMetrics;
+
+use super::history::History;
+use crate::frontend::FrontEnd;
+use crate::node::request::{Router, SpanQueue};
+use crate::node::shared::Shared;
+use crate::node::upkeep::Comparisons;
+
+pub(crate) struct Admin {
+    pub config: ClusterConfig,
+    /// This node's line in `config`.
+    pub node: NodeConfig,
+    /// The node's own directory.
+    pub dir: PathBuf,
+    pub started: Instant,
+    pub shared: Arc<Shared>,
+    pub router: Arc<Router>,
+    pub front_end: Arc<FrontEnd>,
+    /// `None` unless traces are exported.
+    pub spans: Option<Arc<SpanQueue>>,
+    pub rpc_metrics: Arc<RpcMetrics>,
+    pub history: Arc<History>,
+    pub comparisons: Comparisons,
+}
+
+impl Admin {
+    /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
+    pub(super) fn memory_limit_bytes(&self) -> u64 {
+        self.router.leader.memory.refusal_bytes_min().unwrap_or(0)
+    }
+
+    /// Returns the space that the node may still use. Blocks for the file system.
+    pub(super) fn disk_free_bytes(&self) -> Option<u64> {
+        let dir = self.dir.clone();
+        let space = squall_fiber::run_blocking(move || nix::sys::statvfs::statvfs(&dir)).ok()?;
+        Some(space.blocks_available().saturating_mul(space.fragment_size()))
+    }
+}

@@ -1,0 +1,112 @@
+//! The admin port's listener: one HTTP request per connection, in a task of its own.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use squall_hook::spawn_named;
+use squall_rpc::tls::{Admission, Stream};
+
+use super::http::{self, Outcome, Request, Response};
+use super::parts::Admin;
+use super::slots::{Slot, Slots};
+use super::{access, console_api, pages};
+
+/// The time that a client has to send its request, and again to read the response.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed `accept`, as when descriptors have run out.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct AdminServer {
+    address: SocketAddr,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl AdminServer {
+    pub fn start(listener: TcpListener, admin: Arc<Admin>) -> io::Result<Self> {
+        let server = Self { address: listener.local_addr()?, is_stopping: Arc::default() };
+        let is_stopping = server.is_stopping.clone();
+        spawn_named("admin-accept", move || accept(&listener, &admin, &is_stopping));
+        Ok(server)
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Stops accepting. Requests in progress run to completion.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        // Wakes `accept`. A failure means that the listener is already closed.
+        let _ = TcpStream::connect_timeout(&self.address, WAKE_TIMEOUT);
+    }
+}
+
+fn accept(listener: &TcpListener, admin: &Arc<Admin>, is_stopping: &AtomicBool) {
+    let slots = Arc::<Slots>::default();
+    for id in 0..u64::MAX {
+        let accepted = listener.accept();
+        if is_stopping.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok((stream, peer)) = accepted else {
+            std::thread::sleep(ACCEPT_RETRY);
+            continue;
+        };
+        let stream = Arc::new(Stream::new(stream));
+        let slot = slots.admit(id, stream.clone(), peer.ip());
+        let connection = Connection { admin: admin.clone(), stream, peer, slot };
+        spawn_named("admin-request", move || {
+            if let Err(error) = connection.serve() {
+                log::debug!("admin client {peer}: {error}");
+            }
+        });
+        // A request that has arrived is read before later connections can displace it.
+        std::thread::yield_now();
+    }
+}
+
+struct Connection {
+    admin: Arc<Admin>,
+    stream: Arc<Stream>,
+    peer: SocketAddr,
+    slot: Slot,
+}
+
+impl Connection {
+    fn serve(&self) -> io::Result<()> {
+        let request = http::within(CLIENT_TIMEOUT, &self.stream, |stream| {
+            if let Some(tls) = &self.admin.config.settings.tls {
+                stream.accept(tls, Admission::Anybody, Instant::now() + CLIENT_TIMEOUT)?;
+            }
+            http::read_request(stream, |bytes| self.slot.reserve(bytes))
+        })?;
+        match request.and_then(|request| self.admit_and_respond(&request)) {
+            Ok(Outcome::Streamed) => self.stream.end(),
+            Ok(Outcome::Respond(response)) | Err(response) => {
+                http::within(CLIENT_TIMEOUT, &self.stream, |stream| response.write_to(stream))
+            }
+        }
+    }
+
+    fn admit_and_respond(&self, request: &Request) -> Result<Outcome, Response> {
+        let Admin { config, node, .. } = &*self.admin;
+        access::check(&config.settings, node.id, self.peer.ip(), request)?;
+        if pages::is_probe(&request.path) {
+            return self.respond(request);
+        }
+        self.slot.busy(|| self.respond(request)).ok_or_else(Response::busy)?
+    }
+
+    fn respond(&self, request: &Request) -> Result<Outcome, Response> {
+        match &request.body {
+            Some(body) => console_api::serve(&self.admin, &self.stream, self.peer, body),
+            None => {
+                Ok(Outcome::Respond(pages::get(&self.admin, &request.path, request.metrics_format)))
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Collects the `/status` page.
+
+use squall_api::status::{Addresses, MemberStatus, NodeStatus, PeerProgress, RaftStatus};
+use squall_client::config::NodeConfig;
+use squall_raft::core::types::NodeId;
+use squall_raft::core::{Member, PeerRole, PeerStatus, ProgressState};
+use squall_raft::group::GroupStatus;
+
+use super::parts::Admin;
+use crate::node::cluster::{Peers, is_clock_off, reported_peer_role};
+use crate::node::shared::{Shared, reported_role};
+
+pub(super) fn collect(admin: &Admin) -> NodeStatus {
+    let shared = &*admin.shared;
+    let Shared { id, group, gauges, peers, origins, clock, repair, .. } = shared;
+    let settings = &admin.config.settings;
+    let machine = gauges.stats();
+    let clock_offset_ms = shared.clock_offset_ms();
+    // Its name may have another address by now than in the configuration.
+    let own = peers.address(*id).map_or_else(|| admin.node.clone(), |own| own.node);
+    let derived_cluster_id =
+        settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
+    let status = NodeStatus {
+        cluster_id: settings.cluster_id_short(),
+        derived_cluster_id,
+        node_id: *id,
+        version: env!("CARGO_PKG_VERSION").into(),
+        process_id: std::process::id(),
+        uptime_seconds: admin.started.elapsed().as_secs(),
+        addresses: Some(Addresses {
+            rpc: own.rpc_address(),
+            redis: own.redis_address(),
+            admin: own.admin_address(),
+        }),
+        clients: admin.front_end.clients().connected() as u64,
+        keys: machine.keys,
+        expiring_keys: machine.expiring_keys,
+        store_bytes: machine.store_bytes,
+        sessions: machine.sessions,
+        feature_level: machine.level,
+        feature_level_max: settings.feature_level_max,
+        clock_offset_ms,
+        clock_is_off: is_clock_off(clock_offset_ms),
+        clock_jumps: clock.jumps(),
+        scrubs: group.scrubs(),
+        damaged_files: group.damaged_files(),
+        check: gauges.checks.requested(),
+        comparison: admin.comparisons.latest(),
+        repaired: repair.has_discarded,
+        origin: origins.own().map(|origin| origin.to_string()),
+        refused_nodes: origins.refused(),
+        ..NodeStatus::default()
+    };
+    // This waits for the Raft loop.
+    let group_status = group.status();
+    NodeStatus {
+        role: reported_role(group_status.as_ref()),
+        raft: group_status.map(|status| raft_status(shared, &status)),
+        ..status
+    }
+}
+
+fn raft_status(shared: &Shared, status: &GroupStatus) -> RaftStatus {
+    let raft = &status.raft;
+    let member = |(id, member, role)| member_status(&shared.peers, id, member, role);
+    RaftStatus {
+        term: raft.term,
+        leader: raft.leader,
+        commit: raft.committed,
+        applied: raft.applied,
+        persisted: raft.persisted,
+        first_index: raft.first_index,
+        last_index: raft.last_index,
+        snapshot_index: raft.snapshot.index,
+        snapshot_running: status.snapshot_running,
+        log_bytes: status.log_disk_bytes,
+        snapshot_bytes: shared.group.snapshot_disk_bytes(),
+        disk_full: status.disk_full,
+        proposal_bytes: status.proposal_bytes as u64,
+        peers: raft.peers.iter().map(peer_progress).collect(),
+        members: raft.membership.iter().map(member).collect(),
+        transfer_to: raft.transfer,
+    }
+}
+
+fn peer_progress(peer: &PeerStatus) -> PeerProgress {
+    PeerProgress {
+        node_id: peer.id,
+        matched: peer.matched,
+        next: peer.next,
+        state: match peer.state {
+            ProgressState::Probe => "probe".into(),
+            ProgressState::Replicate => "replicate".into(),
+            ProgressState::Snapshot { index } => format!("snapshot {{ index: {index} }}"),
+        },
+        recently_active: peer.recent_active,
+    }
+}
+
+fn member_status(peers: &Peers, id: NodeId, member: &Member, role: PeerRole) -> MemberStatus {
+    let address = peers.address(id);
+    let node = address.as_ref().map(|address| &address.node);
+    MemberStatus {
+        node_id: id,
+        peer_role: reported_peer_role(role),
+        part: reported_peer_role(role),
+        incarnation: format!("{:016x}", member.incarnation),
+        rpc: node.map(NodeConfig::rpc_address),
+        redis: node.map(NodeConfig::redis_address),
+        admin: node.map(NodeConfig::admin_address),
+        host: address.and_then(|address| address.name),
+    }
+}

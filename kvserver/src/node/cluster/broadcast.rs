@@ -1,0 +1,137 @@
+//! Carries published messages and other requests of the front end to all other members, outside
+//! the log. Delivery is at most once. `inbox.rs` is the receiving side.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use squall_fiber::offload_if;
+use squall_hook::spawn_named;
+use squall_raft::core::types::NodeId;
+use squall_resp::Frame;
+use squall_rpc::{Client, Method, RpcError};
+
+use super::inbox::{LARGE_BYTES_MIN, Stamp};
+use super::members::Members;
+use super::peer::UNTRACED;
+use super::peers::Peers;
+use crate::sync::StdMutex;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Broadcast {
+    /// Identifies this run of the process in a [`Stamp`].
+    run: u64,
+    peers: Arc<Peers>,
+    members: Arc<Members>,
+    /// The holder sends.
+    links: Arc<StdMutex<BTreeMap<NodeId, Link>>>,
+}
+
+#[derive(Default)]
+struct Link {
+    /// The member has missed a response, and a task probes it. It still receives, but no client
+    /// waits for it.
+    is_silent: bool,
+    /// The number of the latest [`Stamp`].
+    stamp: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Notify,
+    Call,
+    CallInOrder,
+}
+
+impl Broadcast {
+    pub fn new(run: u64, peers: Arc<Peers>, members: Arc<Members>) -> Self {
+        Self { run, peers, members, links: Arc::default() }
+    }
+
+    /// Sends `request`, and does not wait.
+    pub fn notify(&self, request: &Frame) {
+        self.send(request, Mode::Notify);
+    }
+
+    /// Sends `request`, and returns the responses of the members that are not silent.
+    pub fn call(&self, request: &Frame) -> Vec<Frame> {
+        self.send(request, Mode::Call)
+    }
+
+    /// As [`Self::call`], and the request overtakes no earlier one.
+    pub fn call_in_order(&self, request: &Frame) -> Vec<Frame> {
+        self.send(request, Mode::CallInOrder)
+    }
+
+    fn send(&self, request: &Frame, mode: Mode) -> Vec<Frame> {
+        let encoded = encode_broadcast(request);
+        let body = |number| match mode {
+            Mode::CallInOrder => Stamp { run: self.run, number }.append_to(&encoded),
+            Mode::Call | Mode::Notify => encoded.clone(),
+        };
+        let mut responses = Vec::new();
+        for id in self.members.get().ids() {
+            let Some(client) = self.peers.client(id) else { continue };
+            let mut links = self.links.lock();
+            let link = links.entry(id).or_default();
+            if mode == Mode::Notify || link.is_silent {
+                // Under the lock, so that the stamps ascend on the connection.
+                let sent = client.notify(Method::KV_BROADCAST, body(link.stamp + 1));
+                if sent.is_ok() && mode == Mode::CallInOrder {
+                    link.stamp += 1;
+                }
+                continue;
+            }
+            let stamp = link.stamp;
+            drop(links);
+            match call(&client, body(stamp)) {
+                Ok(mut response) => responses.extend(Frame::decode(&mut response)),
+                // A member of an earlier release has no subscribers.
+                Err(RpcError::Remote(_)) => {}
+                Err(_) => self.mark_silent(id),
+            }
+        }
+        responses
+    }
+
+    /// Counts a member as silent until it responds.
+    fn mark_silent(&self, id: NodeId) {
+        let was_silent =
+            std::mem::replace(&mut self.links.lock().entry(id).or_default().is_silent, true);
+        if was_silent {
+            return;
+        }
+        let peers = self.peers.clone();
+        let links = self.links.clone();
+        spawn_named(format!("broadcast-probe-{id}"), move || {
+            while stays_silent(&peers, id) {
+                std::thread::sleep(PROBE_INTERVAL);
+            }
+            if let Some(link) = links.lock().get_mut(&id) {
+                link.is_silent = false;
+                link.stamp += 1;
+            }
+        });
+    }
+}
+
+/// Probes a member. The probing also ends when this node stops.
+fn stays_silent(peers: &Peers, id: NodeId) -> bool {
+    let Some(client) = peers.client(id) else { return false };
+    let response = call(&client, encode_broadcast(&Frame::EMPTY));
+    !matches!(response, Ok(_) | Err(RpcError::Closed | RpcError::Remote(_)))
+}
+
+fn call(client: &Client, body: Bytes) -> Result<Bytes, RpcError> {
+    client.call_while(Method::KV_BROADCAST, body, TIMEOUT, UNTRACED, &|| true)
+}
+
+/// Encodes a request or a response.
+pub(crate) fn encode_broadcast(frame: &Frame) -> Bytes {
+    let mut body = Vec::new();
+    offload_if(frame.encoded_bytes_min() >= LARGE_BYTES_MIN, || frame.encode_lossless(&mut body));
+    body.into()
+}

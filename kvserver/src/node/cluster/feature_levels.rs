@@ -1,0 +1,94 @@
+//! Tracks the feature level that each member sends in its handshake. See [`squall_api::features`].
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use squall_api::features::{LEVEL, LEVEL_FIRST};
+use squall_raft::core::Membership;
+use squall_raft::core::types::NodeId;
+
+/// The level of an initial member that has never started, so that a majority can serve without it.
+/// Consecutive releases work together, so the member may turn out to run the previous one.
+const LEVEL_ASSUMED: u32 = LEVEL - 1;
+/// Nodes that start together send their levels within this time, so nothing is assumed before.
+const START_WAIT: Duration = Duration::from_secs(2);
+
+pub(crate) struct FeatureLevels {
+    id: NodeId,
+    /// The highest level that this node supports.
+    own: u32,
+    /// From the latest handshake of each peer.
+    reported: Mutex<BTreeMap<NodeId, u32>>,
+    started: Instant,
+}
+
+impl FeatureLevels {
+    pub fn new(id: NodeId, own: u32) -> Self {
+        Self { id, own, reported: Mutex::default(), started: Instant::now() }
+    }
+
+    pub fn own(&self) -> u32 {
+        self.own
+    }
+
+    /// Records a peer's level. A release without levels sends 0.
+    pub fn record(&self, node: NodeId, level: u32) {
+        self.reported.lock().insert(node, level.max(LEVEL_FIRST));
+    }
+
+    /// Returns the lowest level of this node and `members`; `None` while one is unknown.
+    pub fn common(&self, members: impl IntoIterator<Item = NodeId>) -> Option<u32> {
+        let reported = self.reported.lock();
+        let mut lowest = self.own;
+        for id in members.into_iter().filter(|id| *id != self.id) {
+            lowest = lowest.min(*reported.get(&id)?);
+        }
+        Some(lowest)
+    }
+
+    /// Returns the level that a member has, or may be assumed to have.
+    pub fn of_member(&self, members: &Membership, id: NodeId) -> Option<u32> {
+        // A leader binds the incarnation at the first message, so a node that is down has one.
+        let never_started =
+            members.is_voter(id) && members.get(id).is_some_and(|member| member.incarnation == 0);
+        let is_assumed = never_started && self.started.elapsed() >= START_WAIT;
+        self.common([id]).or(is_assumed.then_some(LEVEL_ASSUMED))
+    }
+
+    /// Returns the level that the cluster may use; `None` while that of a member is unknown.
+    pub fn usable(&self, members: &Membership) -> Option<u32> {
+        // `None` is the least of options.
+        members.ids().map(|id| self.of_member(members, id)).min()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_level_is_the_lowest_once_all_are_known() {
+        let levels = FeatureLevels::new(1, 5);
+        assert_eq!(levels.common([1]), Some(5));
+        assert_eq!(levels.common([1, 2]), None);
+        levels.record(2, 9);
+        levels.record(3, 0);
+        assert_eq!(levels.common([1, 2]), Some(5));
+        assert_eq!(levels.common([1, 2, 3]), Some(1));
+        levels.record(3, 4);
+        assert_eq!(levels.common([1, 2, 3]), Some(4));
+    }
+
+    #[test]
+    fn level_is_assumed_only_for_a_voter_that_never_started() {
+        let mut levels = FeatureLevels::new(1, LEVEL);
+        levels.record(2, LEVEL);
+        let new = Membership::of_voters([1, 2, 3]).bound(&[(1, 7), (2, 8)]);
+        levels.started -= START_WAIT;
+        assert_eq!(levels.usable(&new), Some(LEVEL - 1));
+        assert_eq!(levels.usable(&new.bound(&[(3, 9)])), None, "node 3 is down for its upgrade");
+        levels.record(3, 2);
+        assert_eq!(levels.usable(&new), Some(2));
+    }
+}

@@ -1,0 +1,35 @@
+//! This node's view of the other members, and its messages to and from them.
+//!
+//! Every batch of Raft messages also carries its sender's address, origin, clocks and disk-full
+//! flag; `transport.rs` passes each to the file that keeps it. Nothing here executes a request.
+
+mod broadcast;
+mod clock;
+mod disk_admission;
+mod feature_levels;
+mod inbox;
+mod member_changes;
+mod member_checks;
+mod members;
+mod names;
+mod origin;
+mod peer;
+mod peers;
+mod snapshots;
+mod transport;
+pub(crate) mod wire;
+
+pub(super) use self::broadcast::{Broadcast, encode_broadcast};
+pub(super) use self::clock::{Clock, is_clock_off};
+pub(super) use self::disk_admission::DiskAdmission;
+pub(super) use self::feature_levels::FeatureLevels;
+pub(super) use self::inbox::{Carrier, Inbox};
+pub(super) use self::member_changes::{MajorityCheck, MemberChanges};
+pub(super) use self::member_checks::MemberChecks;
+pub(super) use self::members::{Members, reported_peer_role};
+pub(super) use self::origin::Origins;
+pub(crate) use self::origin::REVISIONS_SKIPPED;
+pub(super) use self::peer::UNTRACED;
+pub(super) use self::peers::Peers;
+pub(super) use self::snapshots::receive_snapshot_chunk;
+pub(super) use self::transport::RaftTransport;

@@ -1,0 +1,190 @@
+//! The state from which a node's log starts. Nodes with different origins refuse each other.
+//!
+//! Raft takes two logs with the same index and term for equal. That is false if one starts from a
+//! backup and the other from an empty store or another backup. So every batch of messages carries
+//! its sender's origin, and the transport drops those of another.
+//!
+//! A node derives its origin from its files, which covers the directories of earlier releases. A
+//! marker keeps it after the restored snapshot is gone. A node without entries of a leader has
+//! nothing to disagree about, and takes the origin of the leader that reaches it.
+//!
+//! `None` is an unknown origin, which fits any: that of an earlier release, or of a cluster that
+//! such a release has restored and compacted. Only the replicas' comparison protects those.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use squall_kvserver_core::state_machine::SnapshotSummary;
+use squall_raft::core::types::{HardState, Index, NodeId, SnapshotMeta};
+use squall_raft::group::Storage;
+use squall_raft::planted::{PlantedBug, planted};
+
+use crate::node::marker;
+use crate::node::replica::RaftGroup;
+
+/// How far a restore advances the revision. A state below it was therefore never restored.
+pub(crate) const REVISIONS_SKIPPED: u64 = 1 << 40;
+
+const MARKER_PREFIX: &str = "origin-";
+/// The bits that tell two backups with the same index apart.
+const FINGERPRINT_BITS: u32 = 24;
+/// The entry that a node writes by itself when it bootstraps.
+const BOOTSTRAP_INDEX: Index = 1;
+/// A refusal ends after this long without a message. A quiesced leader sends more often.
+const REFUSAL_TIME: Duration = Duration::from_secs(10);
+
+/// 1 for an empty store; otherwise a backup's index, followed by its fingerprint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin(u64);
+
+impl Origin {
+    const EMPTY: Self = Self(1);
+
+    /// 0 stands for an unknown origin.
+    pub(super) fn from_wire(number: u64) -> Option<Self> {
+        (number != 0).then_some(Self(number))
+    }
+
+    pub(super) fn to_wire(origin: Option<Self>) -> u64 {
+        origin.map_or(0, |origin| origin.0)
+    }
+
+    fn of_backup(meta: SnapshotMeta, summary: SnapshotSummary) -> Self {
+        let fields = [meta.term, summary.log_time_ms, summary.revision, summary.keys];
+        let checksum = crc32c::crc32c(fields.map(u64::to_le_bytes).as_flattened());
+        let fingerprint = checksum >> (u32::BITS - FINGERPRINT_BITS);
+        Self(meta.index << FINGERPRINT_BITS | u64::from(fingerprint))
+    }
+
+    /// Returns the origin that a node's files prove, if any.
+    fn derive(storage: &Storage, bootstraps: bool) -> Option<Self> {
+        // The group's start reports unreadable files.
+        let Some(oldest) = storage.snapshots.list().ok()?.pop() else {
+            let first = storage.recovered.entries.first();
+            let is_whole = first.is_some_and(|entry| entry.index == BOOTSTRAP_INDEX);
+            return (bootstraps || is_whole).then_some(Self::EMPTY);
+        };
+        let mut reader = storage.snapshots.open_reader(oldest).ok()?;
+        let summary = SnapshotSummary::read(&mut reader).ok()?;
+        if summary.revision < REVISIONS_SKIPPED {
+            return Some(Self::EMPTY);
+        }
+        // The first leader binds incarnations, so a restore has written this snapshot.
+        let is_restored = reader.members().iter().all(|(_, member, _)| member.incarnation == 0);
+        is_restored.then(|| Self::of_backup(oldest, summary))
+    }
+
+    fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let parse = |name: &String| u64::from_str_radix(&name[MARKER_PREFIX.len()..], 16).ok();
+        Ok(marker::list(dir, MARKER_PREFIX)?.iter().find_map(parse).and_then(Self::from_wire))
+    }
+
+    /// Replaces the marker. An empty origin needs none: every snapshot proves it.
+    fn write(origin: Option<Self>, dir: &Path) -> io::Result<()> {
+        let backup = origin.filter(|origin| *origin != Self::EMPTY);
+        let wanted = backup.map(|origin| format!("{MARKER_PREFIX}{:x}", origin.0));
+        for name in marker::list(dir, MARKER_PREFIX)? {
+            if Some(&name) != wanted.as_ref() {
+                marker::remove(dir, &name)?;
+            }
+        }
+        wanted.map_or(Ok(()), |name| marker::create(dir, &name))
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::EMPTY {
+            return f.write_str("an empty store");
+        }
+        let index = self.0 >> FINGERPRINT_BITS;
+        let fingerprint = self.0 % (1 << FINGERPRINT_BITS);
+        write!(f, "backup {fingerprint:06x} of entry {index}")
+    }
+}
+
+/// This node's origin, and the nodes that it refuses.
+pub(crate) struct Origins {
+    id: NodeId,
+    /// Where the marker is.
+    dir: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    own: Option<Origin>,
+    /// When each node's latest message was refused.
+    refused: BTreeMap<NodeId, Instant>,
+}
+
+impl Origins {
+    /// Finds this node's origin, before the group changes the files in `dir`.
+    pub fn load(id: NodeId, dir: &Path, storage: &Storage, joins: bool) -> io::Result<Self> {
+        let is_new = storage.recovered.hard_state == HardState::default();
+        let stored = Origin::read(dir)?;
+        let derived = Origin::derive(storage, is_new && !joins);
+        let origins = Self { id, dir: dir.into(), state: Mutex::default() };
+        // Beside a new log, a marker may be left from other data.
+        origins.set(if is_new { derived.or(stored) } else { stored.or(derived) });
+        Ok(origins)
+    }
+
+    fn set(&self, origin: Option<Origin>) {
+        // A full disk must not keep the node from running. The next start tries again.
+        if let Err(error) = Origin::write(origin, &self.dir) {
+            log::warn!("cannot record the origin of the data in {}: {error}", self.dir.display());
+        }
+        self.state.lock().own = origin;
+    }
+
+    pub fn own(&self) -> Option<Origin> {
+        self.state.lock().own
+    }
+
+    /// Takes a leader's origin if this node has no data yet. May block for the disk.
+    pub(super) fn follow(&self, group: &RaftGroup, of_leader: Option<Origin>) {
+        let has_no_data = || {
+            group.applied() <= BOOTSTRAP_INDEX
+                && group.status().is_some_and(|status| status.raft.last_index <= BOOTSTRAP_INDEX)
+        };
+        if self.own() != of_leader && has_no_data() {
+            self.set(of_leader);
+        }
+    }
+
+    /// Returns whether this node accepts messages of node `from`, and logs a new refusal.
+    pub(super) fn admit(&self, from: NodeId, origin: Option<Origin>) -> bool {
+        let mut state = self.state.lock();
+        let (own, other) = match (state.own, origin) {
+            (Some(own), Some(other)) if own != other && !planted(PlantedBug::OriginIgnored) => {
+                (own, other)
+            }
+            _ => {
+                state.refused.remove(&from);
+                return true;
+            }
+        };
+        let refused_before = state.refused.insert(from, Instant::now());
+        drop(state);
+        if refused_before.is_none_or(|at| at.elapsed() >= REFUSAL_TIME) {
+            log::warn!(
+                "node {} refuses node {from}: they did not start from the same state, but from \
+                 {own} and from {other}. Stop all nodes, and restore the same backup for each \
+                 into a new directory; or replace the members whose data you do not want",
+                self.id
+            );
+        }
+        false
+    }
+
+    /// Returns the nodes whose latest messages were refused.
+    pub fn refused(&self) -> Vec<NodeId> {
+        let refused = &mut self.state.lock().refused;
+        refused.retain(|_, at| at.elapsed() < REFUSAL_TIME);
+        refused.keys().copied().collect()
+    }
+}

@@ -1,0 +1,195 @@
+//! The addresses of all peers, and the connections to each: the nodes of the configuration file,
+//! the cluster's members, and nodes that have sent messages.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+
+use bytes::Bytes;
+use squall_client::config::{ClusterConfig, MemberAddress, NodeConfig};
+use squall_raft::core::Membership;
+use squall_raft::core::types::NodeId;
+use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, RpcError};
+
+use super::names::Names;
+use super::peer::Peer;
+
+pub(crate) struct Peers {
+    own: MemberAddress,
+    /// `own`, as messages carry it.
+    own_encoded: Bytes,
+    local: LocalIdentity,
+    rpc: ClientConfig,
+    /// Never has this node. Removed members stay: an unused client costs nothing. It is std's
+    /// lock, because a writer logs and redirects connections.
+    known: RwLock<BTreeMap<NodeId, Known>>,
+    names: Names,
+}
+
+/// Where an address was learned. Connections try the addresses in this order, and the handshake
+/// shows which is right.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The peer's own messages.
+    Announced,
+    File,
+    /// The members in the log, as of the peer's joining.
+    Log,
+}
+
+struct Known {
+    peer: Arc<Peer>,
+    addresses: BTreeMap<Source, MemberAddress>,
+    /// The latest announcement, so that an equal one is not parsed.
+    announced: Vec<u8>,
+}
+
+impl Peers {
+    /// Starts with the nodes of the configuration file.
+    pub fn new(
+        config: &ClusterConfig,
+        own: MemberAddress,
+        local: LocalIdentity,
+        rpc: ClientConfig,
+    ) -> Result<Self, RpcError> {
+        let peers = Self {
+            own_encoded: own.encode(),
+            own,
+            local,
+            rpc,
+            known: RwLock::default(),
+            names: Names::default(),
+        };
+        for node in &config.nodes {
+            peers.learn(Source::File, config.address(node))?;
+        }
+        Ok(peers)
+    }
+
+    /// Returns `None` for this node, for an unknown one, and after [`Self::close`].
+    pub fn client(&self, id: NodeId) -> Option<Arc<Client>> {
+        self.read(id, |known| known.peer.client.clone())
+    }
+
+    pub(super) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
+        self.read(id, |known| known.peer.clone())
+    }
+
+    pub(super) fn own_encoded_address(&self) -> Bytes {
+        self.own_encoded.clone()
+    }
+
+    /// Returns where a node is most likely reached.
+    pub fn address(&self, id: NodeId) -> Option<MemberAddress> {
+        let address = if id == self.own.node.id {
+            self.own.clone()
+        } else {
+            self.read(id, Known::best_address).flatten()?
+        };
+        Some(self.names.with_current_ip(address))
+    }
+
+    /// Names a node for an operator; see [`MemberAddress::describe`].
+    pub fn describe(&self, id: NodeId) -> String {
+        self.address(id).map_or_else(|| format!("node {id}"), |address| address.describe())
+    }
+
+    /// Resolves a node's host name again if that is due. Blocks for the resolver.
+    pub fn refresh_name(&self, id: NodeId) {
+        if let Some(address) = self.address(id) {
+            self.names.refresh(&address);
+        }
+    }
+
+    /// Records the address in a peer's message.
+    pub(super) fn learn_announced(&self, id: NodeId, address: &[u8]) {
+        if self.read(id, |known| known.announced == address) == Some(true) {
+            return;
+        }
+        self.learn_encoded(Source::Announced, id, address);
+        if let Some(known) = self.write().get_mut(&id) {
+            known.announced = address.to_vec();
+        }
+    }
+
+    /// Records the addresses in the log.
+    pub(super) fn learn_members(&self, members: &Membership) {
+        for (id, member, _) in members.iter() {
+            self.learn_encoded(Source::Log, id, &member.address);
+        }
+    }
+
+    fn learn_encoded(&self, source: Source, id: NodeId, address: &[u8]) {
+        let Some(address) = MemberAddress::decode(id, address) else {
+            log::warn!("an address of node {id} is malformed");
+            return;
+        };
+        if let Err(error) = self.learn(source, address) {
+            log::warn!("node {id} cannot be reached: {error}");
+        }
+    }
+
+    fn learn(&self, source: Source, address: MemberAddress) -> Result<(), RpcError> {
+        let id = address.node.id;
+        if id == self.own.node.id {
+            return Ok(());
+        }
+        let mut all = self.write();
+        let known = match all.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let peer = Arc::new(Peer::new(id, address.rpc_endpoint(), &self.rpc, self.local)?);
+                place.insert(Known { peer, addresses: BTreeMap::new(), announced: Vec::new() })
+            }
+        };
+        let before = known.endpoints();
+        known.addresses.insert(source, address);
+        let endpoints = known.endpoints();
+        if endpoints != before && !before.is_empty() {
+            let list: Vec<_> = endpoints.iter().map(Endpoint::to_string).collect();
+            log::info!(
+                "node {id} has changed its address; connections try {}",
+                list.join(", then ")
+            );
+            known.peer.set_endpoints(endpoints);
+        }
+        Ok(())
+    }
+
+    /// Closes the connections, which fails the calls in progress, and forgets the peers.
+    pub fn close(&self) {
+        let all = std::mem::take(&mut *self.write());
+        for known in all.values() {
+            known.peer.close();
+        }
+    }
+
+    fn read<R>(&self, id: NodeId, read: impl FnOnce(&Known) -> R) -> Option<R> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).get(&id).map(read)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, Known>> {
+        self.known.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    fn best_address(&self) -> Option<MemberAddress> {
+        let best = self.addresses.values().next()?;
+        // A peer that started before its name resolved announces only the name.
+        let is_resolved =
+            |other: &&MemberAddress| other.name == best.name && !other.node.ip.is_unspecified();
+        let ip = self.addresses.values().find(is_resolved).unwrap_or(best).node.ip;
+        Some(MemberAddress {
+            node: NodeConfig { ip, ..best.node.clone() },
+            name: best.name.clone(),
+        })
+    }
+
+    fn endpoints(&self) -> Vec<Endpoint> {
+        let mut endpoints: Vec<_> =
+            self.addresses.values().map(MemberAddress::rpc_endpoint).collect();
+        endpoints.dedup();
+        endpoints
+    }
+}

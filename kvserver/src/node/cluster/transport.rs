@@ -1,0 +1,97 @@
+//! Raft's transport: sends and receives its messages, with what the nodes report in each batch.
+
+use std::sync::Arc;
+
+use squall_raft::core::types::NodeId;
+use squall_raft::core::{Membership, Message};
+use squall_raft::group::{Sent, SnapshotTransfer, Transport};
+use squall_rpc::proto::raft::MessageBatch;
+use squall_rpc::proto::raft::message::Body;
+
+use super::clock::{Clock, Readings};
+use super::disk_admission::DiskAdmission;
+use super::members::Members;
+use super::origin::{Origin, Origins};
+use super::peers::Peers;
+use super::{snapshots, wire};
+use crate::node::replica::RaftGroup;
+
+pub(crate) struct RaftTransport {
+    pub peers: Arc<Peers>,
+    pub members: Arc<Members>,
+    pub disks: Arc<DiskAdmission>,
+    pub clock: Arc<Clock>,
+    pub origins: Arc<Origins>,
+    /// The setting, which determines the size of a snapshot's chunks.
+    pub snapshot_log_bytes: u64,
+}
+
+impl RaftTransport {
+    /// Sends an empty batch, and thus this node's address, to the members.
+    pub fn announce(&self, members: &Membership) {
+        for id in members.ids() {
+            let _ = self.send(id, Vec::new());
+        }
+    }
+
+    /// Passes a peer's messages to the group, unless the peer has started from another state.
+    pub fn receive(&self, group: &RaftGroup, from: NodeId, batch: MessageBatch) {
+        let origin = Origin::from_wire(batch.group);
+        if is_from_a_leader(&batch) {
+            self.origins.follow(group, origin);
+        }
+        if !self.origins.admit(from, origin) {
+            return;
+        }
+        self.peers.learn_announced(from, &batch.sender_address);
+        self.disks.record(from, batch.disk_full);
+        let state = group.soft_state();
+        let leader_term = (state.leader == Some(from)).then_some(state.term);
+        let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
+        self.clock.receive(from, readings, leader_term);
+        for message in batch.messages {
+            match wire::from_wire(message) {
+                Some(message) => group.receive(from, message),
+                None => log::warn!(
+                    "node {from} sent a message of a kind that this release does not know"
+                ),
+            }
+        }
+    }
+}
+
+fn is_from_a_leader(batch: &MessageBatch) -> bool {
+    let mut messages = batch.messages.iter();
+    messages.any(|message| matches!(message.body, Some(Body::Append(_) | Body::Heartbeat(_))))
+}
+
+impl Transport for RaftTransport {
+    fn members_changed(&self, members: &Membership) {
+        self.members.set(members);
+        self.peers.learn_members(members);
+    }
+
+    fn is_disk_full(&self, peer: NodeId) -> bool {
+        self.disks.is_short(peer)
+    }
+
+    fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
+        let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
+        let Readings { wall_ms, log_time_ms } = self.clock.readings();
+        let header = MessageBatch {
+            group: Origin::to_wire(self.origins.own()),
+            disk_full: self.disks.is_own_short(),
+            sender_address: self.peers.own_encoded_address(),
+            wall_ms,
+            log_time_ms,
+            ..MessageBatch::default()
+        };
+        peer.send(&header, messages)
+    }
+
+    fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer) {
+        if let Some(client) = self.peers.client(to) {
+            snapshots::start_sending(client, to, transfer, self.snapshot_log_bytes);
+        }
+    }
+}

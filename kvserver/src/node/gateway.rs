@@ -1,0 +1,220 @@
+//! Connects the Redis front end to the cluster: implements [`Cluster`] with the request path.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Internal};
+use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_resp::Frame;
+
+use super::cluster::Broadcast;
+use super::request::{Router, SessionPool, SpanQueue};
+use super::shared::{Shared, reported_role};
+use crate::change_feed::{Compacted, Filter, Page};
+use crate::frontend::{
+    BackendError, BatchKind, ClientSession, Cluster, IsWanted, ServerInfo, StoreStats,
+};
+use crate::trace_parent::TraceParent;
+
+pub(super) struct Gateway {
+    pub shared: Arc<Shared>,
+    pub router: Arc<Router>,
+    pub sessions: SessionPool,
+    /// `None` unless traces are exported.
+    pub spans: Option<Arc<SpanQueue>>,
+    pub broadcast: Broadcast,
+    /// The part of the id that clients may know.
+    pub cluster_id: String,
+    pub redis_port: u16,
+    pub started: Instant,
+}
+
+impl Gateway {
+    /// Routes a read as it is, and a write within a session.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn route(
+        &self,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, ExecuteFailure> {
+        if !request.read_only {
+            return self.sessions.write(session, request, is_wanted);
+        }
+        let executed = self.router.route(request, is_wanted)?;
+        session.times = executed.times;
+        Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
+    }
+}
+
+impl Cluster for Gateway {
+    fn execute(
+        &self,
+        session: &mut ClientSession,
+        commands: Arc<Batch>,
+        kind: BatchKind,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, BackendError> {
+        if self.spans.as_ref().is_some_and(|spans| spans.sample()) {
+            let new_trace = &TraceParent::default();
+            return self.execute_traced(session, commands, kind, is_wanted, new_trace);
+        }
+        let received = session.received;
+        let read_only = kind == BatchKind::Read;
+        let mut request = Request { session: None, commands, read_only, received, trace: None };
+        Ok(self.route(session, &mut request, is_wanted)?)
+    }
+
+    #[cold]
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn execute_traced(
+        &self,
+        session: &mut ClientSession,
+        commands: Arc<Batch>,
+        kind: BatchKind,
+        is_wanted: IsWanted,
+        parent: &TraceParent,
+    ) -> Result<BatchOutcome, BackendError> {
+        let received = session.received;
+        let read_only = kind == BatchKind::Read;
+        let trace = self.spans.as_ref().and_then(|spans| spans.admit());
+        let mut request = Request { session: None, commands, read_only, received, trace };
+        let result = self.route(session, &mut request, is_wanted);
+        if let Some(spans) = &self.spans {
+            let replies = result.as_ref().map(|outcome| &outcome.replies[..]);
+            spans.record(&request, parent, received.elapsed(), replies);
+        }
+        Ok(result?)
+    }
+
+    fn repeat(
+        &self,
+        session: (u128, u64),
+        batch: Arc<Batch>,
+    ) -> Result<Option<BatchOutcome>, BackendError> {
+        let request = Request::of(Some(session), batch);
+        match self.router.route(&request, &|| true) {
+            Ok(executed) => Ok(Some(BatchOutcome::decode(executed.replies, &request.commands))),
+            Err(ExecuteFailure::Session(_) | ExecuteFailure::Refused(_)) => Ok(None),
+            Err(_) if !self.shared.is_running() => Err(BackendError::Stopping),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    fn release(&self, session: &mut ClientSession) {
+        self.sessions.release(session);
+    }
+
+    fn changes(
+        &self,
+        database: u8,
+        seen: u64,
+        filter: &Filter,
+        count_max: usize,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        self.shared.change_feed.read_in(database, seen, filter, count_max, wait)
+    }
+
+    fn broadcast(&self, request: &Frame) -> Vec<Frame> {
+        self.broadcast.call(request)
+    }
+
+    fn broadcast_one_way(&self, request: &Frame) {
+        self.broadcast.notify(request);
+    }
+
+    fn broadcast_in_order(&self, request: &Frame) -> Vec<Frame> {
+        self.broadcast.call_in_order(request)
+    }
+
+    fn catch_up(&self) {
+        self.router.follower.catch_up();
+    }
+
+    fn committed_index(&self) -> Option<u64> {
+        let index = if self.shared.is_leader() {
+            self.shared.group.read_index().ok()
+        } else {
+            self.router.follower.leaders_committed_index()
+        };
+        if index.is_none() {
+            // A quiesced group would not notice that its leader has failed.
+            self.shared.group.unquiesce();
+        }
+        index
+    }
+
+    fn store_stats(&self) -> StoreStats {
+        self.shared.gauges.store_stats()
+    }
+
+    fn memory_refusal(&self) -> Option<String> {
+        let memory = &self.router.leader.memory;
+        memory.refusal().filter(|_| memory.eviction_order().is_none())
+    }
+
+    fn users_after(
+        &self,
+        version: u64,
+        is_wanted: IsWanted,
+    ) -> Result<Option<Bytes>, BackendError> {
+        let calls = vec![Call::internal(Internal::Users, [version.to_string().into()])];
+        let batch = Batch { calls, ..Batch::default() };
+        let request = Request { read_only: true, ..Request::of(None, batch) };
+        let reply = self.router.route(&request, is_wanted).map(|mut done| done.replies.pop());
+        match reply {
+            Ok(Some(Frame::Bulk(users))) => Ok(Some(users)),
+            Ok(Some(Frame::Error(text))) => Err(ExecuteFailure::Refused(text.into()).into()),
+            Ok(_) => Ok(None),
+            // A leader of an earlier release has no users.
+            Err(ExecuteFailure::Refused(_)) if !self.shared.gauges.store_stats().has_users => {
+                Ok(None)
+            }
+            // The client's request was not sent, so it is not in doubt.
+            Err(ExecuteFailure::Indefinite(_)) => Err(BackendError::NoLeader),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    fn runs_scripts_as_reads(&self) -> bool {
+        // The read may be forwarded, so the leader must support it, too.
+        self.shared.gauges.level() >= features::SAFEGUARDS
+    }
+
+    fn has_leader(&self) -> bool {
+        self.shared.leader().is_some()
+    }
+
+    fn save(&self) -> Result<(), String> {
+        self.shared.group.take_snapshot().map(drop).map_err(|error| error.to_string())
+    }
+
+    fn info(&self) -> ServerInfo {
+        let status = self.shared.group.status();
+        let info = ServerInfo {
+            cluster_id: self.cluster_id.clone(),
+            node_id: self.shared.id,
+            redis_port: self.redis_port,
+            uptime_seconds: self.started.elapsed().as_secs(),
+            raft_role: reported_role(status.as_ref()).name().into(),
+            machine: self.shared.gauges.stats(),
+            ..ServerInfo::default()
+        };
+        let Some(status) = status else { return info };
+        ServerInfo {
+            raft_term: status.raft.term,
+            raft_leader: status.raft.leader,
+            raft_members: status.raft.membership.to_string(),
+            raft_commit_index: status.raft.committed,
+            raft_applied_index: status.raft.applied,
+            raft_first_index: status.raft.first_index,
+            raft_last_index: status.raft.last_index,
+            raft_log_bytes: status.log_disk_bytes,
+            ..info
+        }
+    }
+}

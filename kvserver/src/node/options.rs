@@ -1,0 +1,125 @@
+//! The options of a start, and the configuration that they and the cluster's settings give each
+//! layer of a node. `start.rs` calls it. Nothing here opens a file or a socket.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use squall_api::limits::APPEND_BYTES_MAX;
+use squall_client::config::{ClusterConfig, Settings};
+use squall_raft::core::Membership;
+use squall_raft::core::types::NodeId;
+use squall_raft::group::{GroupConfig, Observer, ReadMode};
+use squall_raft::wal::WalOptions;
+use squall_rpc::{ClientConfig, RpcMetrics, ServerConfig};
+
+use crate::frontend::NodeLimits;
+
+/// Election timeouts between two heartbeats of a quiesced leader.
+const QUIESCE_TIMEOUTS: u64 = 4;
+/// With two, rounding an election timeout to ticks costs little.
+const TICKS_PER_HEARTBEAT: u64 = 2;
+/// Proposals in flight may have the size of this many of the largest.
+const PROPOSED_COMMANDS_MAX: usize = 4;
+/// The queue of an RPC connection may have the size of this many of the largest messages.
+const QUEUED_BODIES_MAX: usize = 2;
+/// Compaction removes whole segments, so the log must have several when a snapshot is due.
+const SEGMENTS_MIN: u64 = 4;
+/// Short, so that a restarted node soon learns of the new leader.
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
+
+/// How a node is started.
+#[derive(Clone, Debug, Default)]
+pub struct NodeOptions {
+    /// Wait to be added to an existing cluster, instead of bootstrapping one with the configured
+    /// nodes. Ignored if the node has data.
+    pub join: bool,
+    /// Receives the group's events, for simulations and tests.
+    pub observer: Option<Arc<dyn Observer>>,
+    /// Overrides the size of an append message. Simulations use small ones for more interleavings.
+    pub append_bytes_max: Option<usize>,
+    /// Overrides how much log is kept behind a snapshot, for simulations.
+    pub log_keep_bytes: Option<u64>,
+}
+
+pub(super) fn group(config: &ClusterConfig, id: NodeId, options: NodeOptions) -> GroupConfig {
+    let NodeOptions { join, observer, append_bytes_max, log_keep_bytes } = options;
+    let settings = &config.settings;
+    let tick_ms = (settings.heartbeat_ms / TICKS_PER_HEARTBEAT).max(1);
+    let ticks = |ms: u64| u32::try_from(ms.div_ceil(tick_ms)).unwrap_or(u32::MAX);
+    let defaults = GroupConfig::new(squall_raft::core::Config {
+        heartbeat_ticks: ticks(settings.heartbeat_ms),
+        election_ticks: ticks(settings.election_timeout_ms),
+        quiesce_ticks: ticks(QUIESCE_TIMEOUTS * settings.election_timeout_ms),
+        append_bytes_max: append_bytes_max.unwrap_or(APPEND_BYTES_MAX),
+        ..squall_raft::core::Config::new(id)
+    });
+    let reads = if settings.lease_reads {
+        ReadMode::Lease { drift_percent: settings.clock_drift_percent as u32 }
+    } else {
+        ReadMode::Quorum
+    };
+    // A small limit on the log also limits what compaction keeps.
+    let within_log = |bytes: u64| bytes.min(settings.snapshot_log_bytes);
+    GroupConfig {
+        initial_members: if join {
+            Membership::default()
+        } else {
+            Membership::bootstrap(config.initial_members())
+        },
+        observer,
+        scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
+        tick: Duration::from_millis(tick_ms),
+        reads,
+        command_bytes_max: settings.limits().command_bytes_max(),
+        proposal_bytes_max: proposal_bytes_max(settings),
+        snapshot_log_bytes: settings.snapshot_log_bytes,
+        log_keep_bytes: log_keep_bytes.unwrap_or(within_log(defaults.log_keep_bytes)),
+        log_keep_lagging_bytes: within_log(defaults.log_keep_lagging_bytes),
+        ..defaults
+    }
+}
+
+/// Returns the limit on all proposals in flight.
+pub(super) fn proposal_bytes_max(settings: &Settings) -> usize {
+    PROPOSED_COMMANDS_MAX * settings.limits().command_bytes_max()
+}
+
+pub(super) fn wal(settings: &Settings) -> WalOptions {
+    let defaults = WalOptions::default();
+    let segment_bytes = (settings.snapshot_log_bytes / SEGMENTS_MIN).min(defaults.segment_bytes);
+    let reserve_bytes = segment_bytes.min(defaults.reserve_bytes);
+    WalOptions { segment_bytes, reserve_bytes, ..defaults }
+}
+
+pub(super) fn rpc_client(settings: &Settings, metrics: Arc<RpcMetrics>) -> ClientConfig {
+    let body_bytes_max = settings.limits().body_bytes_max();
+    ClientConfig {
+        body_bytes_max,
+        queue_bytes_max: QUEUED_BODIES_MAX * body_bytes_max,
+        backoff_max: RECONNECT_BACKOFF_MAX,
+        tls: settings.tls.clone(),
+        metrics,
+        ..ClientConfig::default()
+    }
+}
+
+pub(super) fn rpc_server(settings: &Settings, metrics: Arc<RpcMetrics>) -> ServerConfig {
+    let body_bytes_max = settings.limits().body_bytes_max();
+    ServerConfig {
+        body_bytes_max,
+        queue_bytes_max: QUEUED_BODIES_MAX * body_bytes_max,
+        tls: settings.tls.clone(),
+        metrics,
+        ..ServerConfig::default()
+    }
+}
+
+pub(super) fn node_limits(settings: &Settings, dir: &Path) -> NodeLimits {
+    NodeLimits {
+        data_dir: dir.display().to_string(),
+        idle_timeout_seconds: settings.timeout_seconds,
+        keepalive_seconds: settings.tcp_keepalive_seconds,
+        memory_bytes_max: settings.memory_bytes_max,
+    }
+}

@@ -1,0 +1,16 @@
+//! This node's copy of the state: the state machine behind Raft, and what its applier publishes.
+//!
+//! Nothing here sends to another node.
+
+mod checks;
+mod gauges;
+mod raft_adapter;
+mod repair;
+mod traces;
+
+pub(super) use self::checks::PERIODIC_CHECK;
+pub(super) use self::gauges::Gauges;
+pub(super) use self::raft_adapter::{Output, Query, RaftGroup, ReplicatedMachine, stop_group};
+pub(super) use self::repair::Repair;
+pub(crate) use self::repair::is_diverged;
+pub(super) use self::traces::{TraceReport, Traces};

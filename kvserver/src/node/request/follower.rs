@@ -1,0 +1,167 @@
+//! Executes a request while another node leads: reads this node's state, or forwards the request.
+//!
+//! The leader's response to a forwarded write usually arrives before the commit does. The write
+//! only counts itself here; the commands that need its effect on this node wait for it in
+//! [`Follower::catch_up`].
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_client::execute::{
+    ExecuteFailure, Executed, Origin, Request, by_names, needs_upgrade, session_to_wire,
+};
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{Batch, LONG_COST, flag};
+use squall_raft::core::types::{Index, NodeId};
+use squall_resp::Frame;
+use squall_rpc::proto::kv::BatchRequest;
+use squall_rpc::{Method, proto};
+
+use super::failure::{NO_LEADER, from_apply_error, from_read_error};
+use super::read_index::{
+    self, LEADER_TIMEOUT, ReadIndex, ReadIndexes, ReadPoint, has_no_successor,
+};
+use super::rpc::send;
+use crate::node::oneshot;
+use crate::node::replica::Query;
+use crate::node::shared::Shared;
+
+/// Short, because a node that lags or is cut off must stay diagnosable.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// What the encoding of a batch usually needs beyond its arguments.
+const BATCH_HEAD_BYTES: usize = 32;
+
+pub(crate) struct Follower {
+    shared: Arc<Shared>,
+    value_bytes_max: u64,
+    read_indexes: ReadIndexes,
+    /// The forwarded writes that have succeeded.
+    writes_completed: AtomicU64,
+    /// How many of them [`Self::catch_up`] has waited for. At most `writes_completed`.
+    writes_awaited: AtomicU64,
+}
+
+impl Follower {
+    pub(super) fn start(shared: Arc<Shared>, value_bytes_max: u64) -> Self {
+        Self {
+            value_bytes_max,
+            read_indexes: ReadIndexes::start(shared.clone()),
+            writes_completed: AtomicU64::new(0),
+            writes_awaited: AtomicU64::new(0),
+            shared,
+        }
+    }
+
+    /// Serves a read from this node's state if that is recent enough, and forwards it otherwise.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    pub(super) fn read(
+        &self,
+        leader: NodeId,
+        request: &Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
+        let group = &self.shared.group;
+        let read_check = group.read_check();
+        let ReadIndex::Applied(ReadPoint { index, now_ms }) = self.read_indexes.next()? else {
+            if must_pass_own_applier(&request.commands) {
+                return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
+            }
+            return self.forward(leader, request);
+        };
+        read_check.saw(index);
+        let query = Query {
+            is_strict: true,
+            now_ms,
+            value_bytes_max: self.value_bytes_max,
+            commands: Arc::clone(&request.commands),
+        };
+        let (sender, receiver) = oneshot::pair();
+        group.read_at(index, query, move |result| sender.send(result.map_err(from_read_error)));
+        let output = receiver.wait().unwrap_or(Err(ExecuteFailure::Stopped))?;
+        if output.needs_tick {
+            // Only the leader can advance log time.
+            return self.forward(leader, request);
+        }
+        let replies = output.result.map_err(from_apply_error)?.encode(&request.commands);
+        Ok(Executed { replies, times: None })
+    }
+
+    /// Sends a request to the leader, and waits for its replies.
+    #[inline(never)] // As `read`.
+    pub(super) fn forward(
+        &self,
+        leader: NodeId,
+        request: &Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
+        let Some(client) = self.shared.peers.client(leader) else { return Err(NO_LEADER) };
+        let batch = &*request.commands;
+        let message = offload_if(batch.cost() >= LONG_COST, || self.encode(request));
+        let is_wanted = &has_no_successor(&self.shared.group, leader);
+        let result = send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted);
+        if result.is_ok() && !request.read_only {
+            self.writes_completed.fetch_add(1, Relaxed);
+        }
+        let leader_lacks_level =
+            || self.shared.levels.common([leader]).is_some_and(|level| level < batch.level());
+        match result {
+            // A leader of an earlier release calls an unknown command malformed.
+            Err(ExecuteFailure::Refused(_)) if leader_lacks_level() => {
+                Err(ExecuteFailure::Refused(needs_upgrade(batch.level())))
+            }
+            result => result,
+        }
+    }
+
+    /// Encodes a request for the RPC that every member has, if it can be.
+    fn encode(&self, request: &Request<Batch>) -> (Method, Bytes) {
+        let batch = &*request.commands;
+        if self.shared.gauges.level() < features::TYPES && batch.level() < features::TYPES {
+            return by_names(request, batch.flatten(), Origin::Follower);
+        }
+        let (client_id, seq) = session_to_wire(request.session);
+        let mut encoded = Vec::with_capacity(BATCH_HEAD_BYTES + batch.bytes());
+        batch.encode(&mut encoded);
+        let read_only = request.read_only;
+        let message = BatchRequest { client_id, seq, batch: encoded.into(), read_only };
+        (Method::KV_EXECUTE_BATCH, proto::encode(&message))
+    }
+
+    /// Waits until this node has applied the writes that it has acknowledged to its clients. Gives
+    /// up without a leader, and after [`CATCH_UP_TIMEOUT`].
+    pub fn catch_up(&self) {
+        let completed = self.writes_completed.load(Relaxed);
+        if self.writes_awaited.load(Relaxed) >= completed {
+            return;
+        }
+        let group = &self.shared.group;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let (sender, applied) = mpsc::sync_channel(1);
+        let on_applied = move |_| _ = sender.send(());
+        match self.shared.leader() {
+            None => return,
+            Some(id) if id == self.shared.id => group.read_with(Query::barrier(), on_applied),
+            Some(_) => match self.read_indexes.next_until(deadline) {
+                Some(index) => group.read_at(index, Query::barrier(), on_applied),
+                // This ends the wait below.
+                None => drop(on_applied),
+            },
+        }
+        let _ = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        self.writes_awaited.fetch_max(completed, Relaxed);
+    }
+
+    /// Returns `None` if no leader responds, and 0 if its release does not report the index.
+    pub fn leaders_committed_index(&self) -> Option<Index> {
+        let point = read_index::fetch(&self.shared).ok()?;
+        Some(point.map_or(0, |point| point.index))
+    }
+}
+
+/// Whether a read is that of a tracking client, whose keys only this node's applier can register.
+fn must_pass_own_applier(batch: &Batch) -> bool {
+    // Scripts also have a caller for their permissions, which the leader can check.
+    batch.caller.as_ref().is_some_and(|caller| caller.tracks_reads || !batch.has(flag::LUA))
+}

@@ -1,0 +1,28 @@
+//! The path of a request from its arrival at a node to its replies.
+//!
+//! 1. [`SessionPool::write`] numbers the write of a Redis client, so that it runs once.
+//! 2. [`Router::route`] finds the leader, and repeats attempts.
+//! 3. An attempt is `Follower::read` on this node, `Follower::forward`, or [`Leader::execute`].
+//!
+//! A request on the RPC port starts at [`Leader::execute`]: its sender has done the steps before.
+
+mod admission;
+mod eviction;
+mod failure;
+mod follower;
+mod leader;
+mod memory;
+mod placeholders;
+mod read_index;
+mod router;
+mod rpc;
+mod sessions;
+mod spans;
+
+pub(super) use self::leader::Leader;
+pub(super) use self::placeholders::execute_admitted;
+pub(super) use self::read_index::serve_read_index;
+pub(super) use self::router::Router;
+pub(super) use self::rpc::response_to_wire;
+pub(super) use self::sessions::SessionPool;
+pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};

@@ -1,0 +1,147 @@
+//! Runs the writes of Redis clients within sessions, so that a retry cannot run one twice.
+//!
+//! A session matters only while a write is in progress, so connections borrow sessions from a pool.
+//! The replicated table then grows with concurrent writes, not with clients, and an idle client has
+//! nothing that the cluster could forget.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::Batch;
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_raft::group::ProposeError;
+
+use super::admission::check_disk_space;
+use super::failure;
+use super::router::Router;
+use crate::frontend::{ClientSession, IsWanted};
+
+/// The `client_id` of a connection that has no session.
+const NO_SESSION: u128 = 0;
+
+pub(crate) struct SessionPool {
+    router: Arc<Router>,
+    /// The open sessions that no connection has; the most recently used is last.
+    idle: Mutex<Vec<Session>>,
+    /// Bytes of the writes that wait for a new session. They count as proposals in flight.
+    waiting_bytes: AtomicUsize,
+    proposal_bytes_max: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Session {
+    /// Never [`NO_SESSION`].
+    id: u128,
+    /// The number of its last request.
+    seq: u64,
+}
+
+impl Session {
+    fn lend_to(self, connection: &mut ClientSession) {
+        connection.client_id = self.id;
+        connection.seq = self.seq;
+    }
+}
+
+impl SessionPool {
+    pub fn new(router: Arc<Router>, proposal_bytes_max: usize) -> Self {
+        Self { router, idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
+    }
+
+    /// Routes a write as the next request of the connection's session, or of a borrowed one.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    pub fn write(
+        &self,
+        connection: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, ExecuteFailure> {
+        if connection.client_id == NO_SESSION
+            && let Some(session) = self.idle.lock().pop()
+        {
+            session.lend_to(connection);
+        }
+        loop {
+            let is_new = connection.client_id == NO_SESSION;
+            if is_new {
+                self.open_for(&request.commands, is_wanted)?.lend_to(connection);
+                request.received = Instant::now();
+            }
+            connection.seq += 1;
+            request.session = Some((connection.client_id, connection.seq));
+            match self.router.route(request, is_wanted) {
+                Ok(executed) => {
+                    connection.times = executed.times;
+                    let outcome = BatchOutcome::decode(executed.replies, &request.commands);
+                    // A waiter keeps its session until it has its reply.
+                    if outcome.stop != Some(Stop::Blocked) {
+                        self.release(connection);
+                    }
+                    return Ok(outcome);
+                }
+                // The session was idle for too long, and the request was not executed.
+                Err(ExecuteFailure::Session(_)) if !is_new => connection.client_id = NO_SESSION,
+                Err(ExecuteFailure::Session(error)) => {
+                    return Err(ExecuteFailure::Overloaded(error.to_string()));
+                }
+                // The connection keeps the session: its next write makes a late attempt stale.
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Returns a connection's session to the pool.
+    pub fn release(&self, connection: &mut ClientSession) {
+        let id = std::mem::replace(&mut connection.client_id, NO_SESSION);
+        if id != NO_SESSION {
+            self.idle.lock().push(Session { id, seq: connection.seq });
+        }
+    }
+
+    /// Opens a session for a write, unless the write would be refused anyway.
+    #[cold]
+    fn open_for(&self, write: &Batch, is_wanted: IsWanted) -> Result<Session, ExecuteFailure> {
+        let shared = &self.router.shared;
+        // On full disks the session may never open, and the refusal must not wait for that.
+        check_disk_space(shared, write)?;
+        let bytes = write.bytes();
+        let limit = self.proposal_bytes_max;
+        let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let in_flight_bytes = waiting_bytes + shared.group.proposal_bytes();
+        let opened = if in_flight_bytes + bytes <= limit {
+            self.open(is_wanted)
+        } else {
+            Err(failure::from_propose_error(ProposeError::Overloaded { in_flight_bytes, limit }))
+        };
+        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        opened
+    }
+
+    /// Opens a session with an empty request. The cluster cannot tell the first request of a
+    /// forgotten session from that of a new one, so it must not carry a client's commands.
+    fn open(&self, is_wanted: IsWanted) -> Result<Session, ExecuteFailure> {
+        let mut request = Request::of(None, Batch::default());
+        loop {
+            // Each attempt needs another id; see `Request::opens_session`.
+            let session = Session { id: random_session_id()?, seq: 1 };
+            request.session = Some((session.id, session.seq));
+            let Err(failure) = self.router.route(&request, is_wanted) else { return Ok(session) };
+            let tries_again = matches!(failure, ExecuteFailure::Indefinite(_))
+                && request.received.elapsed() < self.router.leader_wait_timeout
+                && is_wanted();
+            if !tries_again {
+                return Err(failure::of_preparation(failure));
+            }
+        }
+    }
+}
+
+fn random_session_id() -> Result<u128, ExecuteFailure> {
+    let mut id = [0; 16];
+    getrandom::fill(&mut id)
+        .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
+    Ok(u128::from_be_bytes(id).max(NO_SESSION + 1))
+}

@@ -1,0 +1,209 @@
+//! Serves the RPCs that execute commands: those of `KvClient`, and those that followers forward.
+//!
+//! It makes one attempt as the leader. The sender finds the leader, and retries.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_api::limits::Limits;
+use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{Batch, Call, flag, is_large_message};
+use squall_resp::Frame;
+use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
+use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
+
+use crate::frontend::{BackendError, Completed, FrontEnd};
+use crate::node::admin::Admin;
+use crate::node::request::{Router, SpanQueue, execute_admitted, response_to_wire};
+use crate::node::shared::Shared;
+use crate::trace_parent::TraceParent;
+
+type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;
+
+pub(super) struct ExecuteService {
+    shared: Arc<Shared>,
+    router: Arc<Router>,
+    front_end: Arc<FrontEnd>,
+    spans: Option<Arc<SpanQueue>>,
+    limits: Limits,
+}
+
+/// What both RPCs carry.
+struct Decoded {
+    client_id: Bytes,
+    seq: u64,
+    read_only: bool,
+    /// The error is the reason for refusing the request.
+    batch: Result<Batch, String>,
+}
+
+impl ExecuteService {
+    pub fn new(admin: &Admin) -> Self {
+        Self {
+            shared: admin.shared.clone(),
+            router: admin.router.clone(),
+            front_end: admin.front_end.clone(),
+            spans: admin.spans.clone(),
+            limits: admin.config.settings.limits(),
+        }
+    }
+
+    pub fn serve(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        let received = Instant::now();
+        let method = context.method;
+        let decoded = offload_if(is_large_message(body.len()), || match method {
+            Method::KV_EXECUTE => self.decode_commands(body, received),
+            _ => decode_batch(body),
+        })?;
+        let result = match decoded.into_request(received, NonZeroU64::new(context.trace_id)) {
+            Ok(request) => self.execute(&context.peer, &request),
+            Err(reason) => Err(ExecuteFailure::Refused(reason)),
+        };
+        Ok(self.encode_response(result, method))
+    }
+
+    /// Decodes commands that are given by their names.
+    fn decode_commands(&self, body: Bytes, received: Instant) -> Result<Decoded, Status> {
+        let ExecuteRequest { client_id, seq, commands, read_only, .. } = proto::decode(body)?;
+        let admit = || {
+            let mut calls = Vec::new();
+            for command in commands {
+                let call = self.parse_call(command.args)?;
+                self.shared.front_state.key_use.touch_requested(&call, received);
+                check_kind(&call, read_only)?;
+                calls.push(call);
+            }
+            Ok(Batch { calls, ..Batch::default() })
+        };
+        Ok(Decoded { client_id, seq, read_only, batch: admit() })
+    }
+
+    /// Validates a command as the Redis front end does, before it enters the log.
+    fn parse_call(&self, args: Vec<Bytes>) -> Result<Call, String> {
+        let parse = || {
+            let call = Call::find(args)?;
+            call.check_limits(&self.limits)?;
+            call.check()?;
+            Ok(call)
+        };
+        parse().map_err(|reply| match reply {
+            Frame::Error(text) => text.into_owned(),
+            _ => "invalid command".into(),
+        })
+    }
+
+    fn execute(&self, peer: &PeerIdentity, request: &Request<Batch>) -> ExecuteResult {
+        let leader = &self.router.leader;
+        // A node of this level divides a refused batch itself; a client has no level.
+        let result = if peer.feature_level >= features::SAFEGUARDS {
+            leader.execute(request)
+        } else {
+            execute_admitted(leader, &self.shared.gauges, request)
+        };
+        // A forwarding node counts its own clients, and a redirected client tries elsewhere.
+        let is_client = peer.node_id == 0;
+        if is_client && !matches!(result, Err(ExecuteFailure::NotLeader { .. })) {
+            self.record(peer, request, &result);
+        }
+        result
+    }
+
+    /// Adds a client's request to the statistics and the traces.
+    fn record(&self, peer: &PeerIdentity, request: &Request<Batch>, result: &ExecuteResult) {
+        let (replies, times) = match result {
+            Ok(executed) => (&executed.replies, &executed.times),
+            Err(failure) => (&vec![BackendError::from(failure.clone()).into()], &None),
+        };
+        let calls = &request.commands.calls;
+        let took = request.received.elapsed();
+        let client = &|| format!("KvClient ({})", peer.addr.ip());
+        self.front_end.count(&Completed { calls, replies, took, times, client });
+        if let Some(id) = request.trace
+            && let Some(spans) = &self.spans
+            && spans.admit().is_some()
+        {
+            let parent = TraceParent { trace_id: id.get().into(), span_id: 0 };
+            spans.record(
+                request,
+                &parent,
+                took,
+                result.as_ref().map(|executed| &executed.replies[..]),
+            );
+        }
+    }
+
+    /// Encodes a result within the RPC layer's limit.
+    fn encode_response(&self, result: ExecuteResult, method: Method) -> Bytes {
+        let bytes_max = self.limits.body_bytes_max();
+        let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
+        let count = replies.len();
+        // Counted first: replies share their values, so their encoding can be of any size.
+        let bytes_min = replies.iter().map(Frame::encoded_bytes_min).sum();
+        if bytes_min > bytes_max {
+            offload_if(true, || drop(result));
+            return too_large(count, bytes_min, bytes_max, method);
+        }
+        let encode = || proto::encode(&response_to_wire(result, method));
+        let response = offload_if(is_large_message(bytes_min), encode);
+        if response.len() > bytes_max {
+            return too_large(count, response.len(), bytes_max, method);
+        }
+        response
+    }
+}
+
+impl Decoded {
+    fn into_request(
+        self,
+        received: Instant,
+        trace: Option<NonZeroU64>,
+    ) -> Result<Request<Batch>, String> {
+        let session = match (&self.client_id[..], self.seq) {
+            ([], 0) => None,
+            ([], _) => return Err("a request number without a client id".into()),
+            (_, 0) => return Err("request numbers begin at 1".into()),
+            (id, seq) => {
+                let id = id.try_into().map_err(|_| "a client id has 16 bytes")?;
+                Some((u128::from_be_bytes(id), seq))
+            }
+        };
+        let commands = Arc::new(self.batch?);
+        Ok(Request { session, commands, read_only: self.read_only, received, trace })
+    }
+}
+
+/// Decodes a batch that another node has validated.
+fn decode_batch(body: Bytes) -> Result<Decoded, Status> {
+    let BatchRequest { client_id, seq, batch, read_only } = proto::decode(body)?;
+    let batch = Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into());
+    Ok(Decoded { client_id, seq, read_only, batch })
+}
+
+/// Refuses the commands that only a connection can run, and a write among reads.
+fn check_kind(call: &Call, read_only: bool) -> Result<(), String> {
+    let spec = call.spec;
+    // Connections refuse the steps of an import, which only this port serves.
+    let is_import_step = spec.has(flag::IMPORT) && spec.has(flag::WRITE) && !read_only;
+    if spec.runs_in_store() && read_only && !call.is_query() {
+        Err(format!("'{}' writes", spec.name))
+    } else if is_import_step || (spec.runs_in_store() && !spec.has(flag::LOOPBACK)) {
+        Ok(())
+    } else {
+        Err(format!("'{}' concerns a connection only", spec.word))
+    }
+}
+
+/// Encodes `count` error replies. The caller would retry a failure, with the same result.
+#[cold]
+fn too_large(count: usize, bytes: usize, bytes_max: usize, method: Method) -> Bytes {
+    let text = format!(
+        "ERR executed, but the replies have {bytes} bytes together, and nodes pass on {bytes_max} \
+         at most: ask for less at once, or connect to the leader"
+    );
+    let replies = vec![Frame::Error(text.into()); count];
+    proto::encode(&response_to_wire(Ok(Executed { replies, times: None }), method))
+}

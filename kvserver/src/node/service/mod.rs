@@ -1,0 +1,139 @@
+//! The RPC port: admits peers and clients, and dispatches their calls.
+
+mod backups;
+mod compaction;
+mod execute;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use squall_raft::core::types::NodeId;
+use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
+
+use self::backups::Backups;
+use self::execute::ExecuteService;
+use super::admin::{self, Admin};
+use super::cluster::{
+    Carrier, Inbox, MajorityCheck, MemberChanges, MemberChecks, encode_broadcast,
+    receive_snapshot_chunk,
+};
+use super::request::serve_read_index;
+use super::shared::Shared;
+use super::upkeep::serve_presence;
+
+pub(super) struct Service {
+    shared: Arc<Shared>,
+    admin: Arc<Admin>,
+    execute: ExecuteService,
+    backups: Backups,
+    members: MemberChanges,
+    inbox: Inbox,
+}
+
+/// Returns the id of a peer; `None` for a client.
+fn node_id(peer: &PeerIdentity) -> Option<NodeId> {
+    (peer.node_id != 0).then_some(peer.node_id)
+}
+
+impl Service {
+    pub fn new(admin: Arc<Admin>) -> Self {
+        let shared = admin.shared.clone();
+        Self {
+            execute: ExecuteService::new(&admin),
+            backups: Backups::default(),
+            members: MemberChanges::new(MemberChecks {
+                group: shared.group.clone(),
+                gauges: shared.gauges.clone(),
+                peers: shared.peers.clone(),
+                clock: shared.clock.clone(),
+            }),
+            inbox: Inbox::default(),
+            shared,
+            admin,
+        }
+    }
+
+    /// Whether `node` has started from another state.
+    fn refuses(&self, node: NodeId) -> bool {
+        self.shared.origins.refused().contains(&node)
+    }
+
+    fn serve_members(&self, body: Bytes, majority: MajorityCheck) -> Result<Bytes, Status> {
+        Ok(proto::encode(&self.members.serve(&proto::decode(body)?, majority)))
+    }
+
+    fn serve_inspect(&self, body: &[u8]) -> Result<Bytes, Status> {
+        let failed = |problem: String| Status::new(StatusCode::Failed, problem);
+        let request = serde_json::from_slice(body).map_err(|error| failed(error.to_string()))?;
+        admin::inspect(&self.admin, &request).map(Bytes::from).map_err(failed)
+    }
+}
+
+impl Handler for Service {
+    fn admit(&self, peer: &PeerIdentity) -> Result<(), String> {
+        if let Some(id) = node_id(peer) {
+            // The handshake has checked the cluster id. Raft checks membership, because the current
+            // leader may have joined while this node was down.
+            if id == self.shared.id {
+                return Err(format!("this is node {id} itself"));
+            }
+            self.shared.levels.record(id, peer.feature_level);
+            return Ok(());
+        }
+        let is_local = peer.addr.ip().to_canonical().is_loopback();
+        let has_password = self.admin.config.settings.password.is_some();
+        if peer.knows_cluster || (is_local && !has_password) {
+            return Ok(());
+        }
+        Err("a client must know the cluster's id and password, which are in its configuration file"
+            .into())
+    }
+
+    fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        let Shared { group, front_state, .. } = &*self.shared;
+        let node = node_id(&context.peer);
+        // Reports stay available, so that the console can show the conflict.
+        if context.method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
+            return Err(Status::new(StatusCode::Failed, "the nodes started from different states"));
+        }
+        match (context.method, node) {
+            (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
+                self.execute.serve(context, body)
+            }
+            (Method::KV_BROADCAST, Some(from)) => {
+                Ok(encode_broadcast(&self.inbox.receive(front_state, from, Carrier::Call, body)))
+            }
+            (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
+            (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
+            (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
+            (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(&self.shared))),
+            (Method::KV_COMPACT, _) => Ok(proto::encode(&compaction::compact(group)?)),
+            (Method::KV_BACKUP, _) => {
+                Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
+            }
+            (Method::KV_INSPECT, _) => self.serve_inspect(&body),
+            (Method::RAFT_SNAPSHOT_CHUNK, _) => {
+                Ok(proto::encode(&receive_snapshot_chunk(group, node, &proto::decode(body)?)?))
+            }
+            (method, _) => {
+                Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
+            }
+        }
+    }
+
+    fn notify(&self, context: &CallContext, body: Bytes) {
+        let Shared { group, front_state, transport, .. } = &*self.shared;
+        match (context.method, node_id(&context.peer)) {
+            (Method::RAFT_MESSAGES, Some(from)) => match proto::decode(body) {
+                Ok(batch) => transport.receive(group, from, batch),
+                Err(error) => log::warn!("node {from} sent malformed messages: {error}"),
+            },
+            (Method::KV_BROADCAST, Some(from)) => {
+                if !self.refuses(from) {
+                    self.inbox.receive(front_state, from, Carrier::OneWay, body);
+                }
+            }
+            (method, _) => log::warn!("{} sent {method}, which it may not", context.peer.addr),
+        }
+    }
+}

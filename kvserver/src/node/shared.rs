@@ -1,0 +1,115 @@
+//! The handles that the request path, the background tasks and the ports of a node share, and the
+//! questions that take several of them to answer.
+
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use squall_api::status::Role;
+use squall_raft::core::types::NodeId;
+use squall_raft::group::{GroupStatus, ReadError, Timeline};
+use squall_raft::planted::{PlantedBug, planted};
+
+use super::cluster::{
+    Broadcast, Clock, DiskAdmission, FeatureLevels, Members, Origins, Peers, RaftTransport,
+};
+use super::replica::{Gauges, Query, RaftGroup, Repair, Traces};
+use crate::change_feed::ChangeFeed;
+use crate::frontend::SharedState;
+
+pub(super) struct Shared {
+    pub id: NodeId,
+
+    // This node's replica.
+    pub group: RaftGroup,
+    pub gauges: Arc<Gauges>,
+    pub change_feed: Arc<ChangeFeed>,
+    pub timeline: Arc<Timeline>,
+    pub traces: Arc<Traces>,
+    pub repair: Repair,
+    pub front_state: Arc<SharedState>,
+
+    // Its view of the cluster.
+    pub transport: Arc<RaftTransport>,
+    pub peers: Arc<Peers>,
+    pub members: Arc<Members>,
+    pub origins: Arc<Origins>,
+    pub clock: Arc<Clock>,
+    pub disks: Arc<DiskAdmission>,
+    pub levels: FeatureLevels,
+}
+
+impl Shared {
+    /// Whether the group runs. Blocks until the Raft loop has responded.
+    pub fn is_running(&self) -> bool {
+        self.group.status().is_some()
+    }
+
+    /// Returns the leader that this node knows, which may have been replaced.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.group.soft_state().leader
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.leader() == Some(self.id)
+    }
+
+    /// Returns the time that a leader gives to entries and reads.
+    ///
+    /// # Blocking
+    /// If the log clock is not set, until this node as the leader has applied all earlier entries.
+    pub fn log_time_ms(&self) -> Result<u64, ReadError> {
+        if planted(PlantedBug::ExpiryByWallClock) {
+            return Ok(self.clock.readings().wall_ms);
+        }
+        match self.clock.now_ms() {
+            Some(now_ms) => Ok(now_ms),
+            None => self.start_clock(),
+        }
+    }
+
+    #[cold]
+    fn start_clock(&self) -> Result<u64, ReadError> {
+        self.group.read(Query::barrier())?;
+        let gauges = &self.gauges;
+        Ok(self.clock.start(&self.members.get(), gauges.log_time_ms(), gauges.skew_ms()))
+    }
+
+    /// Returns the cluster's Unix time, which one wrong clock does not move.
+    pub fn cluster_time_ms(&self) -> u64 {
+        match self.clock.now_ms() {
+            Some(log_ms) => log_ms.saturating_add_signed(self.gauges.skew_ms().saturating_neg()),
+            None => UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+        }
+    }
+
+    /// Returns by how much this host's wall clock is ahead of the cluster's time.
+    pub fn clock_offset_ms(&self) -> i64 {
+        self.clock.offset_ms(self.gauges.skew_ms())
+    }
+
+    /// Returns the feature level that all members have, if the cluster's is lower.
+    pub fn level_to_raise(&self) -> Option<u32> {
+        let level = self.gauges.level();
+        if level >= self.levels.own() {
+            return None;
+        }
+        self.levels.usable(&self.members.get()).filter(|usable| *usable > level)
+    }
+
+    /// Creates a sender with its own record of the members that do not respond.
+    pub fn new_broadcast(&self) -> Broadcast {
+        Broadcast::new(self.front_state.owner.run, self.peers.clone(), self.members.clone())
+    }
+}
+
+/// Returns the role for `INFO` and `/status`. A group that has stopped has no status.
+pub(super) fn reported_role(status: Option<&GroupStatus>) -> Role {
+    use squall_raft::core::Role::{Candidate, Follower, Leader, PreCandidate};
+    match status.map(|status| status.raft.role) {
+        Some(Follower) => Role::Follower,
+        Some(PreCandidate) => Role::PreCandidate,
+        Some(Candidate) => Role::Candidate,
+        Some(Leader) => Role::Leader,
+        None => Role::Stopped,
+    }
+}

@@ -1,0 +1,286 @@
+//! Assembles a node: binds its ports, opens its files, and starts the group and the other tasks.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use squall_client::config::{ClusterConfig, NodeConfig, data_dir};
+use squall_hook::spawn_named;
+use squall_kvserver_core::command::Owner;
+use squall_kvserver_core::state_machine::MachineOptions;
+use squall_raft::RaftError;
+use squall_raft::core::types::NodeId;
+use squall_raft::group::{DiskSpace, Group, GroupConfig, Storage, Timeline};
+use squall_raft::wal::Identity;
+use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
+
+use super::admin::{self, Admin, AdminServer, History};
+use super::cluster::{Clock, DiskAdmission, FeatureLevels, Members, Origins, Peers, RaftTransport};
+use super::error::NodeError;
+use super::gateway::Gateway;
+use super::options::{self, NodeOptions};
+use super::replica::{self, Gauges, Repair, ReplicatedMachine, Traces};
+use super::request::{Router, SessionPool, SpanQueue};
+use super::service::Service;
+use super::shared::Shared;
+use super::upkeep::{self, Comparisons};
+use crate::change_feed::ChangeFeed;
+use crate::frontend::{ApplyObserver, FrontEnd, FrontEndOptions, RedisServer, SharedState};
+
+/// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
+/// those beyond std's 128 would stall for a second or more.
+const BACKLOG: i32 = 4096;
+
+/// The parts of a running node that its stop needs.
+pub(super) struct Parts {
+    pub shared: Arc<Shared>,
+    pub rpc: Server,
+    pub redis: RedisServer,
+    pub admin: AdminServer,
+    pub history: Arc<History>,
+}
+
+pub(super) fn start(
+    config: &ClusterConfig,
+    id: NodeId,
+    data: &Path,
+    options: NodeOptions,
+) -> Result<Parts, NodeError> {
+    let startup = Startup::new(config, id, data)?;
+    // Bind first: a second start of the same node must fail before it touches the data.
+    let redis_listener = startup.listen(startup.node.redis_port, "Redis clients")?;
+    let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
+    let shared = Arc::new(startup.start_group(options)?);
+    let admin = Arc::new(startup.start_request_path(&shared));
+    let rpc =
+        startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
+    start_background_tasks(&admin);
+
+    let history = admin.history.clone();
+    let system_error = |source| startup.system_error(source);
+    let redis =
+        RedisServer::start(redis_listener, admin.front_end.clone()).map_err(system_error)?;
+    let admin = AdminServer::start(admin_listener, admin).map_err(system_error)?;
+    log::info!(
+        "node {id} serves Redis clients on {}, its peers on {}, administration on {}",
+        redis.address(),
+        rpc.local_addr(),
+        admin.address()
+    );
+    Ok(Parts { shared, rpc, redis, admin, history })
+}
+
+/// What the steps of a start have in common.
+struct Startup<'a> {
+    config: &'a ClusterConfig,
+    node: &'a NodeConfig,
+    bind_ip: IpAddr,
+    /// The node's own directory.
+    dir: PathBuf,
+    identity: LocalIdentity,
+    rpc_metrics: Arc<RpcMetrics>,
+}
+
+impl<'a> Startup<'a> {
+    fn new(config: &'a ClusterConfig, id: NodeId, data: &Path) -> Result<Self, NodeError> {
+        let settings = &config.settings;
+        let node = config.node(id)?;
+        let bind_ip = config.bind_ip(node);
+        if let Some(name) = settings.host_names.get(&id)
+            && bind_ip.is_unspecified()
+            && settings.listen.is_none()
+        {
+            let problem =
+                format!("its name {name} cannot be resolved; correct the name, or set `listen`");
+            return Err(NodeError::System { id, source: io::Error::other(problem) });
+        }
+        let identity = LocalIdentity {
+            cluster_id: settings.handshake_id(),
+            node_id: id,
+            feature_level: settings.feature_level_max as u32,
+        };
+        let dir = data_dir(data, id);
+        Ok(Self { config, node, bind_ip, dir, identity, rpc_metrics: Arc::default() })
+    }
+
+    fn listen(&self, port: u16, purpose: &'static str) -> Result<TcpListener, NodeError> {
+        let address = SocketAddr::new(self.bind_ip, port);
+        let failed = |source| NodeError::Listen { id: self.node.id, address, purpose, source };
+        let listener = TcpListener::bind(address).map_err(failed)?;
+        socket2::SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
+        Ok(listener)
+    }
+
+    /// Loads the state from disk, and starts Raft with it.
+    fn start_group(&self, options: NodeOptions) -> Result<Shared, NodeError> {
+        let id = self.node.id;
+        let settings = &self.config.settings;
+        let level_max = self.identity.feature_level;
+
+        let members = Arc::<Members>::default();
+        let disk_space = Arc::<DiskSpace>::default();
+        let disks = Arc::new(DiskAdmission::new(id, disk_space.clone(), members.clone()));
+        let clock = Arc::new(Clock::new(id));
+        // Before the files: settings that the RPC layer refuses must change nothing on disk.
+        let peers = Arc::new(self.create_peers()?);
+
+        let mut storage = self.open_storage()?;
+        let origins = Origins::load(id, &self.dir, &storage, options.join)
+            .map_err(|source| self.system_error(source))?;
+        let origins = Arc::new(origins);
+        let repair = Repair::start(id, &self.dir, &mut storage)?;
+        let transport = Arc::new(RaftTransport {
+            peers: peers.clone(),
+            members: members.clone(),
+            disks: disks.clone(),
+            clock: clock.clone(),
+            origins: origins.clone(),
+            snapshot_log_bytes: settings.snapshot_log_bytes,
+        });
+
+        let gauges = Arc::<Gauges>::default();
+        let feed_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
+        let change_feed = Arc::new(ChangeFeed::new(feed_bytes_max));
+        let timeline = Arc::<Timeline>::default();
+        let traces = Arc::new(Traces::new(id, timeline.clone()));
+        let front_state = Arc::new(self.create_front_state()?);
+        let machine = ReplicatedMachine::new(
+            MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions },
+            level_max,
+            gauges.clone(),
+            change_feed.clone(),
+            traces.clone(),
+            ApplyObserver::new(front_state.clone()),
+            front_state.owner.run,
+        );
+
+        let group_config = GroupConfig {
+            disk_space,
+            timeline: timeline.clone(),
+            ..options::group(self.config, id, options)
+        };
+        let group = Group::start(group_config, storage, transport.clone(), machine)
+            .map_err(|source| self.data_error(source))?;
+        Ok(Shared {
+            id,
+            group,
+            gauges,
+            change_feed,
+            timeline,
+            traces,
+            repair,
+            front_state,
+            transport,
+            peers,
+            members,
+            origins,
+            clock,
+            disks,
+            levels: FeatureLevels::new(id, level_max),
+        })
+    }
+
+    fn create_peers(&self) -> Result<Peers, NodeError> {
+        let rpc = options::rpc_client(&self.config.settings, self.rpc_metrics.clone());
+        Peers::new(self.config, self.config.address(self.node), self.identity, rpc)
+            .map_err(|source| NodeError::Rpc { id: self.node.id, source })
+    }
+
+    fn open_storage(&self) -> Result<Storage, NodeError> {
+        let settings = &self.config.settings;
+        let identity =
+            Identity { cluster_id: settings.cluster_id.to_be_bytes(), node_id: self.node.id };
+        let peers_have_quorum = self.config.nodes.len() > 2;
+        Storage::open_replica(&self.dir, identity, options::wal(settings), peers_have_quorum)
+            .map_err(|source| self.data_error(source))
+    }
+
+    fn create_front_state(&self) -> Result<SharedState, NodeError> {
+        let run = getrandom::u64()
+            .map_err(|error| self.system_error(io::Error::other(error.to_string())))?;
+        Ok(SharedState::new(
+            Owner { node_id: self.node.id, run },
+            self.config.settings.password.as_ref(),
+        ))
+    }
+
+    /// Builds the path from the front end to the group. The admin port reports on all of it.
+    fn start_request_path(&self, shared: &Arc<Shared>) -> Admin {
+        let settings = &self.config.settings;
+        let router = Arc::new(Router::start(shared.clone(), settings));
+        let spans = SpanQueue::new(settings).map(Arc::new);
+        let started = Instant::now();
+        let gateway = Gateway {
+            shared: shared.clone(),
+            router: router.clone(),
+            sessions: SessionPool::new(router.clone(), options::proposal_bytes_max(settings)),
+            spans: spans.clone(),
+            broadcast: shared.new_broadcast(),
+            cluster_id: settings.cluster_id_short(),
+            redis_port: self.node.redis_port,
+            started,
+        };
+        let front_end = FrontEnd::of_cluster(
+            Arc::new(gateway),
+            shared.front_state.clone(),
+            FrontEndOptions::of_settings(settings),
+            options::node_limits(settings, &self.dir),
+        );
+        Admin {
+            config: self.config.clone(),
+            node: self.node.clone(),
+            dir: self.dir.clone(),
+            started,
+            shared: shared.clone(),
+            router,
+            front_end: Arc::new(front_end),
+            spans,
+            rpc_metrics: self.rpc_metrics.clone(),
+            history: Arc::new(History::open(&self.dir)),
+            comparisons: Comparisons::default(),
+        }
+    }
+
+    fn start_rpc_server(&self, admin: &Arc<Admin>) -> Result<Server, NodeError> {
+        let id = self.node.id;
+        let address = SocketAddr::new(self.bind_ip, self.node.rpc_port);
+        let config = options::rpc_server(&self.config.settings, self.rpc_metrics.clone());
+        let service = Arc::new(Service::new(admin.clone()));
+        Server::bind(address, config, self.identity, service).map_err(|source| match source {
+            RpcError::Bind { kind, .. } => {
+                NodeError::Listen { id, address, purpose: "the other nodes", source: kind.into() }
+            }
+            source => NodeError::Rpc { id, source },
+        })
+    }
+
+    fn system_error(&self, source: io::Error) -> NodeError {
+        NodeError::System { id: self.node.id, source }
+    }
+
+    fn data_error(&self, source: RaftError) -> NodeError {
+        NodeError::Data { id: self.node.id, dir: self.dir.clone(), source }
+    }
+}
+
+/// Each of the tasks ends by itself once the group has stopped.
+fn start_background_tasks(admin: &Arc<Admin>) {
+    let spawn = |name: &str, task: fn(&Admin)| {
+        let admin = admin.clone();
+        spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin));
+    };
+    spawn("upkeep", |admin| upkeep::run_rounds(&admin.shared, &admin.router));
+    spawn("free-space", |admin| upkeep::free_space(&admin.shared));
+    spawn("comparison", |admin| {
+        admin.comparisons.run(&admin.shared, &admin.router.leader, &admin.config.settings);
+    });
+    spawn("names", |admin| upkeep::resolve_names(&admin.shared));
+    spawn("history", |admin| {
+        let latencies = &admin.router.leader.latencies;
+        admin.history.record(&admin.shared, latencies, &admin.front_end, &admin.config.settings);
+    });
+    spawn("journal", |admin| admin.history.keep_saved(&admin.shared));
+    spawn("otlp", admin::export_traces);
+}

@@ -1,0 +1,17 @@
+//! A node's background tasks. `start.rs` spawns them, and each ends when the group has stopped.
+//!
+//! They are separate tasks because each may block for long: on the log, a disk, a peer or the
+//! resolver.
+
+mod comparison;
+mod free_space;
+mod leader_wait;
+mod names;
+mod presence;
+mod rounds;
+
+pub(super) use self::comparison::Comparisons;
+pub(super) use self::free_space::free_space;
+pub(super) use self::names::resolve_names;
+pub(super) use self::presence::serve_presence;
+pub(super) use self::rounds::run_rounds;

@@ -1,0 +1,128 @@
+//! The task that runs a round of upkeep four times a second.
+//!
+//! The leader raises the feature level, corrects log time, and expires and evicts keys. A node
+//! without a leader announces its address and logs why it waits. Every node watches its clock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use squall_api::features;
+use squall_kvserver_core::state_machine::Proposal;
+use squall_raft::core::Status;
+use squall_raft::group::ProposeError;
+
+use super::leader_wait::LeaderWait;
+use super::presence::OwnerWatch;
+use crate::node::cluster::is_clock_off;
+use crate::node::request::Router;
+use crate::node::shared::Shared;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Ticks in one round while expired keys wait. Each removes 64.
+const TICKS_MAX: usize = 256;
+/// An ordinary election must not disconnect subscribers, even if requests do not wait for it.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
+
+struct Upkeep<'a> {
+    shared: &'a Shared,
+    router: &'a Router,
+    owner_watch: OwnerWatch,
+    leader_wait: LeaderWait,
+    /// The latest round in which this node knew a leader, or its start.
+    had_leader_at: Instant,
+    /// Whether the wall clock was off in the previous round.
+    was_clock_off: bool,
+}
+
+pub(crate) fn run_rounds(shared: &Arc<Shared>, router: &Arc<Router>) {
+    let mut upkeep = Upkeep {
+        shared,
+        router,
+        owner_watch: OwnerWatch::new(shared.clone(), router.clone()),
+        leader_wait: LeaderWait::default(),
+        had_leader_at: Instant::now(),
+        was_clock_off: false,
+    };
+    loop {
+        std::thread::sleep(INTERVAL);
+        let Some(status) = shared.group.status() else { return };
+        upkeep.run_round(&status.raft);
+    }
+}
+
+impl Upkeep<'_> {
+    fn run_round(&mut self, raft: &Status) {
+        self.leader_wait.check(self.shared, raft);
+        match raft.leader {
+            Some(_) => self.had_leader_at = Instant::now(),
+            None => self.wait_for_leader(raft),
+        }
+        if raft.leader == Some(raft.id) {
+            self.owner_watch.check(raft.term);
+            // After a failure the next round tries again, or another node leads and does the same.
+            let _ = self.lead();
+        }
+        self.watch_wall_clock();
+    }
+
+    fn wait_for_leader(&self, raft: &Status) {
+        let front_state = &self.shared.front_state;
+        front_state.access.expire_confirmation();
+        if self.had_leader_at.elapsed() >= self.router.leader_wait_timeout.max(ELECTION_GRACE) {
+            front_state.expel_unconfirmed_listeners();
+        }
+        // A learner that has moved would never send a message of its own.
+        self.shared.transport.announce(&raft.membership);
+    }
+
+    fn lead(&self) -> Result<(), ProposeError> {
+        let Shared { group, gauges, .. } = self.shared;
+        let Ok(now_ms) = self.shared.log_time_ms() else { return Ok(()) };
+        if let Some(level) = self.shared.level_to_raise() {
+            group.propose(Proposal::raise(level, now_ms).encode())?;
+        }
+        self.correct_log_time(now_ms)?;
+        // Without writes log time would stand still, and expired keys would stay in memory.
+        for _ in 0..TICKS_MAX {
+            if !gauges.is_tick_due(now_ms) {
+                break;
+            }
+            group.propose(Proposal::tick(now_ms).encode())?;
+        }
+        let leader = &self.router.leader;
+        if leader.memory.excess_bytes() > 0 {
+            let _ = leader.evict();
+        }
+        Ok(())
+    }
+
+    fn correct_log_time(&self, now_ms: u64) -> Result<(), ProposeError> {
+        let Shared { group, gauges, clock, members, .. } = self.shared;
+        if let Some(skew_ms) = clock.correct(&members.get(), gauges.log_time_ms(), gauges.skew_ms())
+            && gauges.level() >= features::CLOCK_SKEW
+        {
+            let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);
+            log::warn!(
+                "the cluster's time moves by {moved_ms:+} ms to that of most clocks; keys keep \
+                 their lifetimes"
+            );
+            group.propose(Proposal::set_skew(skew_ms, now_ms).encode())?;
+        }
+        Ok(())
+    }
+
+    /// Logs when the wall clock leaves the cluster's time, and when it returns.
+    fn watch_wall_clock(&mut self) {
+        let id = self.shared.id;
+        let offset_ms = self.shared.clock_offset_ms();
+        let is_off = is_clock_off(offset_ms);
+        if is_off && !self.was_clock_off {
+            log::warn!(
+                "node {id}: the wall clock is {offset_ms:+} ms off the cluster's time; check NTP"
+            );
+        } else if !is_off && self.was_clock_off {
+            log::info!("node {id}: the wall clock agrees with the cluster's time again");
+        }
+        self.was_clock_off = is_off;
+    }
+}
