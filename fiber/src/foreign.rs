@@ -28,23 +28,23 @@ pub use crate::signal_stack::StackMemory;
 /// The kernel's limit for a thread's name, with the final NUL.
 pub const NAME_BYTES: usize = 16;
 
-/// How often the monitor runs while all workers sleep.
+/// How often fiberize's sysmon runs while all workers sleep.
 pub(crate) const IDLE_TICK: Duration = Duration::from_millis(100);
-pub(crate) static MONITOR: OnceLock<fn() -> Duration> = OnceLock::new();
+pub(crate) static SYSMON: OnceLock<fn() -> Duration> = OnceLock::new();
 
 /// Call before the first scheduler. Each fiber then has its own malloc cache, and SIGSEGV stays
-/// with the program. The watchdog thread calls `monitor`, which returns the time to its next call.
-pub fn enable(monitor: fn() -> Duration) {
-    MONITOR.get_or_init(|| monitor);
+/// with the program. The watchdog thread calls `sysmon`, which returns the time to its next call.
+pub fn enable(sysmon: fn() -> Duration) {
+    SYSMON.get_or_init(|| sysmon);
     NoHandlers::enable();
 }
 
 pub(crate) fn is_enabled() -> bool {
-    MONITOR.get().is_some()
+    SYSMON.get().is_some()
 }
 
-/// Makes the monitor run now. Async-signal-safe.
-pub fn wake_monitor() {
+/// Makes fiberize's sysmon run now. Async-signal-safe.
+pub fn wake_sysmon() {
     watchdog::wake_watchdog();
 }
 

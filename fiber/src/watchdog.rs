@@ -177,12 +177,12 @@ fn run(epoch: u32) {
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.check(elapsed));
-        let monitor_tick = foreign::MONITOR.get().map(|monitor| monitor());
+        let sysmon_tick = foreign::SYSMON.get().map(|sysmon| sysmon());
         if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
-            sleep(wakeups, monitor_tick.or(Some(TICK)));
+            sleep(wakeups, sysmon_tick.or(Some(TICK)));
             continue;
         }
-        let timeout = match monitor_tick {
+        let timeout = match sysmon_tick {
             Some(_) => Some(foreign::IDLE_TICK),
             None if THRESHOLD_MS.load(Ordering::Relaxed) == 0 => None,
             None => deadlocks.check(),

@@ -108,7 +108,7 @@ pub(crate) unsafe fn pwritev2(
 #[inline(always)]
 pub(crate) fn poll_now(entries: &mut [PollEntry]) -> Result<usize> {
     match poll_once(entries) {
-        // The signal is that of fiberize's monitor. The kernel checks for one if nothing is ready.
+        // The signal is that of fiberize's sysmon. The kernel checks for one if nothing is ready.
         Err(Errno::INTR) if cfg!(fiberize) => Ok(0),
         result => result,
     }

@@ -1,4 +1,4 @@
-//! What differs between x86_64 and aarch64. For `monitor.rs` and `calls/`.
+//! What differs between x86_64 and aarch64. For `sysmon.rs` and `calls/`.
 
 use libc::ucontext_t;
 
@@ -72,14 +72,19 @@ pub(crate) fn program_counter(context: &ucontext_t) -> usize {
 /// The kernel has passed the context.
 pub(crate) unsafe fn is_in_system_call(context: &ucontext_t) -> bool {
     let pc = program_counter(context);
-    // The instruction has two bytes, and leaves its return address in rcx.
     #[cfg(target_arch = "x86_64")]
-    return [pc, pc + 2].contains(&(context.uc_mcontext.gregs[libc::REG_RCX as usize] as usize));
+    {
+        const SYSCALL_BYTES: usize = 2;
+        // The instruction leaves its return address in rcx. For a restart, the kernel steps back.
+        let return_address = context.uc_mcontext.gregs[libc::REG_RCX as usize] as usize;
+        return_address == pc || return_address == pc + SYSCALL_BYTES
+    }
     #[cfg(target_arch = "aarch64")]
     {
         const SVC: u32 = 0xD400_0001;
+        const PAGE_BYTES_MIN: usize = 4096;
         // SAFETY: both addresses lie in the page that the thread executes.
         let is_call = |at: usize| unsafe { *(at as *const u32) } == SVC;
-        is_call(pc) || (!pc.is_multiple_of(4096) && is_call(pc - 4))
+        is_call(pc) || (!pc.is_multiple_of(PAGE_BYTES_MIN) && is_call(pc - size_of::<u32>()))
     }
 }

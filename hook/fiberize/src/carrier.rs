@@ -1,23 +1,29 @@
-//! The kernel threads that each run one fiber. For `moves.rs` and the monitor.
+//! The kernel threads that each run one fiber. For `moves.rs` and sysmon.
 //!
-//! Only the monitor starts them, one ahead of the demand. So taking one is async-signal-safe, and a
+//! Only sysmon starts them, one ahead of the demand. So taking one is async-signal-safe, and a
 //! carrier inherits nothing from a fiber. It blocks all signals until its fiber sets a mask.
 
-use crate::sys;
-use crate::thread::Thread;
 use core::ffi::{c_int, c_void};
 use core::ptr;
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use squall_fiber::lock::Lock;
-use squall_fiber::{foreign, heap, rest};
 use std::sync::Arc;
 
+use squall_fiber::lock::Lock;
+use squall_fiber::{foreign, heap, rest};
+
+use crate::glibc::Glibc;
+use crate::sys;
+use crate::thread::Thread;
+
+/// Beyond this many, a carrier ends when its fiber leaves.
 const SPARES_MAX: usize = 16;
 
 static SPARES: Lock<heap::Vec<Spare>> = Lock::new(heap::vec());
-/// Changes with each new spare and each failure.
+/// A futex that changes with each new spare and each failure.
 static CHANGES: AtomicU32 = AtomicU32::new(0);
+/// Counts the carriers that could not start, so that a waiter can give up.
 static FAILURES: AtomicU32 = AtomicU32::new(0);
+/// A new carrier has not yet entered `SPARES`. At most one starts at a time.
 static IS_STARTING: AtomicBool = AtomicBool::new(false);
 
 /// The names of a carrier for the kernel and for glibc.
@@ -33,6 +39,7 @@ impl Carrier {
     }
 }
 
+/// What a spare carrier does next.
 enum Order {
     Carry(Arc<Thread>),
     /// Keeps its id in use until no fiber is left.
@@ -42,16 +49,35 @@ enum Order {
 
 struct Mailbox {
     order: Lock<Option<Order>>,
+    /// A futex that changes with each order.
     changes: AtomicU32,
 }
 
-/// A carrier that waits for a fiber. Its mailbox is valid until it has one.
-pub(crate) struct Spare(Carrier, &'static Mailbox);
+impl Mailbox {
+    /// Blocks the kernel thread until there is an order.
+    fn receive(&self) -> Order {
+        loop {
+            let changes = self.changes.load(Ordering::SeqCst);
+            if let Some(order) = self.order.lock().take() {
+                return order;
+            }
+            sys::futex_wait(&self.changes, changes);
+        }
+    }
+}
+
+/// A carrier that waits for a fiber.
+pub(crate) struct Spare {
+    carrier: Carrier,
+    /// On the carrier's stack, and valid until the carrier has received an order.
+    mailbox: &'static Mailbox,
+}
 
 impl Spare {
+    /// Does not wait. In any case it makes sysmon start the next one.
     pub(crate) fn try_take() -> Option<Self> {
         let spare = SPARES.lock().pop();
-        foreign::wake_monitor();
+        foreign::wake_sysmon();
         spare
     }
 
@@ -84,16 +110,19 @@ impl Spare {
     }
 
     fn send(self, order: Order) -> Carrier {
-        let mut place = self.1.order.lock();
-        *place = Some(order);
-        sys::futex_notify(&self.1.changes);
-        self.0
+        // The lock is held until after the wake-up, because the order may end the mailbox's life.
+        let mut slot = self.mailbox.order.lock();
+        *slot = Some(order);
+        sys::futex_notify(&self.mailbox.changes);
+        self.carrier
     }
 }
 
 /// Ends the spare carriers, at the start of a rest.
 pub(crate) fn dismiss_spares() {
-    core::iter::from_fn(Spare::try_take).for_each(|spare| _ = spare.send(Order::End));
+    while let Some(spare) = Spare::try_take() {
+        spare.send(Order::End);
+    }
     sys::futex_notify(&CHANGES);
 }
 
@@ -121,41 +150,39 @@ pub(crate) fn has_children() -> bool {
     unsafe { sys::kernel!(SYS_waitid, libc::P_ALL, 0, 0, options) == 0 }
 }
 
+/// The body of every carrier.
 extern "C" fn serve(_: *mut c_void) -> *mut c_void {
     sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
-    sys::Glibc::get().inspect(|glibc| glibc.detach_caller());
-    let own = Carrier::of_this_thread();
+    if let Some(glibc) = Glibc::get() {
+        glibc.detach_caller();
+    }
+    let carrier = Carrier::of_this_thread();
     let mailbox = Mailbox { order: Lock::new(None), changes: AtomicU32::new(0) };
     IS_STARTING.store(false, Ordering::SeqCst);
     loop {
         // SAFETY: the name is a C string. This frame lasts until the spare has been assigned.
         unsafe {
             sys::kernel!(SYS_prctl, libc::PR_SET_NAME, c"squall-spare".as_ptr());
-            Spare(own, &*ptr::from_ref(&mailbox)).put_back();
+            Spare { carrier, mailbox: &*ptr::from_ref(&mailbox) }.put_back();
         }
         if rest::is_on() {
             dismiss_spares();
         }
-        let order = loop {
-            let changes = mailbox.changes.load(Ordering::SeqCst);
-            if let Some(order) = mailbox.order.lock().take() {
-                break order;
+        let thread = match mailbox.receive() {
+            Order::Carry(thread) => thread,
+            Order::EndAtRest => {
+                rest::await_begin();
+                break;
             }
-            sys::futex_wait(&mailbox.changes, changes);
+            Order::End => break,
         };
-        if matches!(order, Order::EndAtRest) {
-            rest::await_begin();
-        }
-        let Order::Carry(thread) = order else { return ptr::null_mut() };
         // SAFETY: `moves.rs` assigns one carrier at a time.
         unsafe { foreign::carry(&thread.fiber) };
         // The next fiber must not find this one's kernel state, signals or children.
-        if thread.is_pinned()
-            || sys::pending() != 0
-            || has_children()
-            || SPARES.lock().len() >= SPARES_MAX
-        {
-            return ptr::null_mut();
+        let is_tainted = thread.is_pinned() || sys::pending() != 0 || has_children();
+        if is_tainted || SPARES.lock().len() >= SPARES_MAX {
+            break;
         }
     }
+    ptr::null_mut()
 }

@@ -13,26 +13,28 @@
 //! | `thread_id.rs` | a fiber's `gettid`, which no thread of any process has |
 //! | `place.rs` | where the caller runs, and whether a signal may move it |
 //! | `carrier.rs`, `moves.rs` | the carriers; how a fiber gets to one and back |
-//! | `monitor.rs` | finds and interrupts fibers that block their workers |
+//! | `sysmon.rs` | finds and interrupts fibers that block their workers, as Go's `sysmon` does |
 //! | `memory.rs` | keeps the runtime away from the program's malloc |
 //! | `limits.rs` | counts fibers against `ulimit -u` and `pids.max` |
-//! | `runtime.rs`, `report.rs` | settings, start and fork; `--report` |
+//! | `runtime.rs`, `settings.rs`, `report.rs` | start and fork; the variables; `--report` |
 //! | `rest.rs` | ends all of these threads while the program has no fiber |
-//! | `sys.rs`, `arch.rs` | what the kernel, glibc and the processor provide |
+//! | `sys.rs`, `glibc.rs`, `arch.rs` | what the kernel, glibc and the processor provide |
 
 #[macro_use]
 mod arch;
 mod calls;
 mod carrier;
+mod glibc;
 mod limits;
 mod memory;
-mod monitor;
 mod moves;
 mod place;
 mod report;
 mod rest;
 mod runtime;
+mod settings;
 mod sys;
+mod sysmon;
 mod thread;
 mod thread_id;
 mod variables;

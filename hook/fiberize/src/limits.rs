@@ -9,14 +9,21 @@ use std::path::Path;
 /// Returns the lowest `pids.max` of the process's cgroup and its ancestors.
 pub(crate) fn cgroup_threads_max() -> Option<u64> {
     let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let root = Path::new("/sys/fs/cgroup");
-    let of_hierarchy = |line: &str| {
-        // Version 2 names no controllers. Version 1 has a folder for each hierarchy.
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let read = |group| fs::read_to_string(root.join(controllers).join(group).join("pids.max"));
-        Path::new(group).ancestors().filter_map(|group| read(group).ok()?.trim().parse().ok()).min()
-    };
-    memberships.lines().filter_map(of_hierarchy).min()
+    memberships.lines().filter_map(lowest_in_hierarchy).min()
+}
+
+/// Takes a line `id:controllers:/group`.
+fn lowest_in_hierarchy(membership: &str) -> Option<u64> {
+    let (_id, rest) = membership.split_once(':')?;
+    let (controllers, group) = rest.split_once(":/")?;
+    // Version 2 names no controllers. Version 1 has a folder for each hierarchy.
+    let root = Path::new("/sys/fs/cgroup").join(controllers);
+    Path::new(group).ancestors().filter_map(|group| read_pids_max(&root.join(group))).min()
+}
+
+/// Returns `None` also for `max`, which means no limit.
+fn read_pids_max(folder: &Path) -> Option<u64> {
+    fs::read_to_string(folder.join("pids.max")).ok()?.trim().parse().ok()
 }
 
 /// Whether a process with this many threads and fibers must not create another.
@@ -27,5 +34,5 @@ pub(crate) fn are_reached(threads: u64, cgroup_threads_max: Option<u64>) -> bool
         libc::getrlimit(libc::RLIMIT_NPROC, &mut limit);
         threads >= limit.rlim_cur && libc::getuid() != 0
     };
-    is_user_at_limit || cgroup_threads_max.is_some_and(|most| threads >= most)
+    is_user_at_limit || cgroup_threads_max.is_some_and(|max| threads >= max)
 }

@@ -6,9 +6,6 @@
 
 mod variables;
 
-use anyhow::{Context, Result, ensure};
-use clap::Parser;
-use object::read::elf::{ElfFile64, ProgramHeader};
 use std::ffi::{OsString, c_char, c_int};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -16,8 +13,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use object::elf::PT_INTERP;
+use object::read::elf::{ElfFile64, ProgramHeader};
+
 const LIBRARY: &str = "libsquall_fiberize.so";
 const LIBRARY_VARIABLE: &str = "FIBERIZE_LIBRARY";
+
+// The exit codes are those of `env`.
+const EXIT_LAUNCHER_FAILED: c_int = 125;
+const EXIT_CANNOT_RUN: c_int = 126;
+const EXIT_NOT_FOUND: c_int = 127;
 
 /// Runs the threads of an unmodified program as fibers.
 #[derive(Parser)]
@@ -41,18 +48,17 @@ struct Options {
     command: Vec<OsString>,
 }
 
-fn library() -> Result<PathBuf> {
+fn find_library() -> Result<PathBuf> {
     let launcher = env::current_exe().context("cannot find the launcher's own path")?;
     let near = |folder| launcher.with_file_name(folder).join(LIBRARY);
     let candidates = match env::var_os(LIBRARY_VARIABLE) {
         Some(path) => vec![path.into()],
         None => [".", "../lib", "../lib/squall"].map(near).to_vec(),
     };
-    let path =
-        (candidates.iter().find_map(|path| path.canonicalize().ok())).with_context(|| {
-            let places: Vec<_> = candidates.iter().map(|path| path.to_string_lossy()).collect();
-            format!("{LIBRARY} is not at {}: set {LIBRARY_VARIABLE}", places.join(" or "))
-        })?;
+    let Some(path) = candidates.iter().find_map(|path| path.canonicalize().ok()) else {
+        let places: Vec<_> = candidates.iter().map(|path| path.to_string_lossy()).collect();
+        bail!("{LIBRARY} is not at {}: set {LIBRARY_VARIABLE}", places.join(" or "));
+    };
     ensure!(
         !path.to_string_lossy().contains([' ', ':']),
         "LD_PRELOAD cannot hold a path with a space or colon: {}",
@@ -63,28 +69,38 @@ fn library() -> Result<PathBuf> {
 
 /// Returns why the dynamic linker will not preload anything into the program.
 fn obstacle(program: &Path) -> Option<&'static str> {
-    let file = if program.components().count() > 1 {
-        fs::File::open(program).ok()?
-    } else {
-        let open = |folder: PathBuf| fs::File::open(folder.join(program)).ok();
-        env::split_paths(&env::var_os("PATH")?).find_map(open)?
-    };
-    let status = file.metadata().ok()?;
-    // SAFETY: the calls take no arguments.
-    let (user, group) = unsafe { (libc::getuid(), libc::getgid()) };
-    let has = |bit| (status.mode() & bit) != 0;
-    if (has(libc::S_ISUID) && status.uid() != user) || (has(libc::S_ISGID) && status.gid() != group)
-    {
+    let file = open_program(program)?;
+    if changes_identity(&file.metadata().ok()?) {
         return Some("is setuid or setgid");
     }
     let data = object::ReadCache::new(file);
     let elf = ElfFile64::<object::Endianness, _>::parse(&data).ok()?;
-    let mut kinds = elf.elf_program_headers().iter().map(|header| header.p_type(elf.endian()));
-    kinds.all(|kind| kind != object::elf::PT_INTERP).then_some("is statically linked")
+    let mut headers = elf.elf_program_headers().iter();
+    let has_interpreter = headers.any(|header| header.p_type(elf.endian()) == PT_INTERP);
+    if has_interpreter { None } else { Some("is statically linked") }
+}
+
+/// Searches `PATH` for a bare name, as `exec` will.
+fn open_program(program: &Path) -> Option<fs::File> {
+    if program.components().count() > 1 {
+        return fs::File::open(program).ok();
+    }
+    let open = |folder: PathBuf| fs::File::open(folder.join(program)).ok();
+    env::split_paths(&env::var_os("PATH")?).find_map(open)
+}
+
+fn changes_identity(program: &fs::Metadata) -> bool {
+    // SAFETY: takes no arguments.
+    let user = unsafe { libc::getuid() };
+    // SAFETY: takes no arguments.
+    let group = unsafe { libc::getgid() };
+    let changes_user = program.mode() & libc::S_ISUID != 0 && program.uid() != user;
+    let changes_group = program.mode() & libc::S_ISGID != 0 && program.gid() != group;
+    changes_user || changes_group
 }
 
 fn command(options: &Options) -> Result<Command> {
-    let mut preload = library()?.into_os_string();
+    let mut preload = find_library()?.into_os_string();
     if let Some(others) = env::var_os("LD_PRELOAD") {
         preload.extend([":".into(), others]);
     }
@@ -102,7 +118,8 @@ fn command(options: &Options) -> Result<Command> {
     if options.name_workers {
         command.env(variables::NAME_WORKERS, "1");
     }
-    // SAFETY: restores the default or "ignore", which `exec` resets.
+    // std's `exec` resets SIGPIPE, which the program must inherit as it was.
+    // SAFETY: restores the default action or "ignore"; neither is a handler.
     unsafe {
         let inherited = libc::signal(libc::SIGPIPE, libc::SIG_IGN);
         command.pre_exec(move || {
@@ -113,7 +130,6 @@ fn command(options: &Options) -> Result<Command> {
     Ok(command)
 }
 
-/// The exit codes are those of `env`.
 #[unsafe(no_mangle)]
 extern "C" fn main(_: c_int, _: *const *const c_char) -> c_int {
     let options = Options::parse();
@@ -121,14 +137,14 @@ extern "C" fn main(_: c_int, _: *const *const c_char) -> c_int {
     if let Some(obstacle) = obstacle(program) {
         eprintln!("fiberize: {} {obstacle}, so its threads stay threads", program.display());
     }
-    match command(&options).map(|mut command| command.exec()) {
-        Ok(error) => {
-            eprintln!("fiberize: cannot run {}: {error}", program.display());
-            if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
-        }
+    let mut command = match command(&options) {
+        Ok(command) => command,
         Err(error) => {
             eprintln!("fiberize: {error:#}");
-            125
+            return EXIT_LAUNCHER_FAILED;
         }
-    }
+    };
+    let error = command.exec();
+    eprintln!("fiberize: cannot run {}: {error}", program.display());
+    if error.kind() == io::ErrorKind::NotFound { EXIT_NOT_FOUND } else { EXIT_CANNOT_RUN }
 }

@@ -7,11 +7,13 @@
 //! `calloc` for the table of each new thread's thread-locals. It gets a piece from a stock, which
 //! `pthread_create` fills while the caller still accepts signals.
 
-use crate::sys::Glibc;
 use core::ffi::c_void;
 use core::sync::atomic::{AtomicUsize, Ordering};
+
 use squall_fiber::lock::Lock;
 use squall_fiber::{foreign, heap, is_forked_child};
+
+use crate::glibc::Glibc;
 
 #[global_allocator]
 static ALLOCATOR: foreign::Allocator = foreign::Allocator;
@@ -30,16 +32,17 @@ struct Piece {
 }
 
 static STOCK: Lock<heap::Vec<Piece>> = Lock::new(heap::vec());
-/// The size of a new piece; 0 before the first table.
+/// The entries of a new piece; 0 before the first table.
 static ENTRIES: AtomicUsize = AtomicUsize::new(0);
 
 /// Call once, before the workers start.
 pub(crate) fn supply_linker() {
     // SAFETY: the function behaves as `calloc`.
-    unsafe { squall_fiberize_hooks::fiberize::replace_calloc_of_linker(take) };
+    unsafe { squall_fiberize_hooks::fiberize::replace_calloc_of_linker(calloc_for_linker) };
 }
 
-unsafe extern "C" fn take(count: usize, bytes: usize) -> *mut c_void {
+/// Recognizes a table by the size of its entries, and learns from it how large pieces must be.
+unsafe extern "C" fn calloc_for_linker(count: usize, bytes: usize) -> *mut c_void {
     if bytes == ENTRY_BYTES && !is_forked_child() {
         if count > ENTRIES.load(Ordering::Relaxed) {
             ENTRIES.store(count + ENTRIES_SPARE, Ordering::Relaxed);
@@ -55,7 +58,10 @@ unsafe extern "C" fn take(count: usize, bytes: usize) -> *mut c_void {
 /// Stocks a piece for each thread's carrier, and for the fiber that the caller is about to create.
 pub(crate) fn restock() {
     let entries = ENTRIES.load(Ordering::Relaxed);
-    let Some(glibc) = Glibc::get().filter(|_| entries != 0 && !is_forked_child()) else { return };
+    let Some(glibc) = Glibc::get() else { return };
+    if entries == 0 || is_forked_child() {
+        return;
+    }
     // The tables grow with the number of libraries.
     while let Some(outgrown) = take_last_if(|piece| piece.entries < entries) {
         // SAFETY: the piece came from `calloc`, and only the stock had it.
@@ -65,7 +71,8 @@ pub(crate) fn restock() {
     let missing = wanted.saturating_sub(STOCK.lock().len());
     for _ in 0..missing {
         // SAFETY: only allocates.
-        if let address @ 1.. = unsafe { libc::calloc(entries, ENTRY_BYTES) } as usize {
+        let address = unsafe { libc::calloc(entries, ENTRY_BYTES) } as usize;
+        if address != 0 {
             STOCK.lock().push(Piece { address, entries });
         }
     }
@@ -73,5 +80,8 @@ pub(crate) fn restock() {
 
 fn take_last_if(is_wanted: impl Fn(&Piece) -> bool) -> Option<*mut c_void> {
     let mut stock = STOCK.lock();
-    stock.last().is_some_and(is_wanted).then(|| stock.pop())?.map(|piece| piece.address as _)
+    if !is_wanted(stock.last()?) {
+        return None;
+    }
+    stock.pop().map(|piece| piece.address as *mut c_void)
 }

@@ -1,53 +1,84 @@
-//! How a fiber gets to a carrier and back. For `calls/`, `thread.rs` and the monitor.
+//! How a fiber gets to a carrier and back. For `calls/`, `thread.rs` and sysmon.
 //!
 //! Any thread can *pin* a fiber: it assigns a carrier for life and interrupts the fiber's wait. It
 //! never waits for the fiber. It sends its signal, or applies its setting, to the carrier, where
 //! the kernel keeps it until the fiber arrives.
 
-use crate::carrier::{Carrier, Spare};
-use crate::place::{self, Place};
-use crate::report::{self, Reason};
-use crate::sys;
-use crate::thread::Thread;
 use core::cell::Cell;
 use core::ffi::c_int;
 use core::sync::atomic::Ordering;
-use squall_fiber::{foreign, with_current};
 use std::time::{Duration, Instant};
+
+use squall_fiber::{foreign, with_current};
+
+use crate::carrier::{Carrier, Spare};
+use crate::glibc::Glibc;
+use crate::place::{self, Place};
+use crate::report::{self, Reason};
+use crate::thread::Thread;
+use crate::{calls, carrier, sys};
 
 const LEASE_STEP: Duration = Duration::from_millis(10);
 const LEASE_MAX: Duration = Duration::from_secs(10);
 
-/// A fiber's relation to its carrier.
+/// A fiber's relation to its carrier. It gets one, arrives there, and leaves it or ends.
 #[derive(Default)]
-pub(crate) struct Seat {
+pub(crate) struct Assignment {
+    /// Once it is set, the carrier waits until the fiber has come and gone.
     pub(crate) carrier: Option<Carrier>,
+    /// The fiber runs on `carrier`.
     pub(crate) has_arrived: bool,
     /// glibc learns of it only after the arrival: it must not unwind from inside the runtime.
     pub(crate) is_cancelled: bool,
+    /// The fiber has run the program's last code. It has no carrier, and gets none.
     has_ended: bool,
 }
 
-thread_local! {
-    /// When the fiber last blocked a worker, and how long it then stays on its carrier.
-    static LEASE: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+impl Assignment {
+    fn needs_carrier(&self) -> bool {
+        self.carrier.is_none() && !self.has_ended
+    }
 }
 
-/// What the signals that awaited a fiber on its carrier do to the call that it was in.
+/// The time for which a fiber that has blocked a worker stays on its carrier.
+#[derive(Clone, Copy)]
+struct Lease {
+    start: Instant,
+    length: Duration,
+}
+
+impl Lease {
+    fn is_over(self) -> bool {
+        self.start.elapsed() >= self.length
+    }
+}
+
+thread_local! {
+    /// The fiber's latest lease.
+    static LEASE: Cell<Option<Lease>> = const { Cell::new(None) };
+}
+
+/// What the signals that awaited a fiber on its carrier do to the call that it was in. The
+/// variants are in ascending strength, and the strongest handler decides.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Handled {
+    /// No handler runs.
     Nothing,
     /// All their handlers have SA_RESTART.
     Restarting,
+    /// A handler lacks SA_RESTART.
     Interrupting,
 }
 
 impl Handled {
     fn of(signal: c_int) -> Self {
-        match sys::Action::of(signal) {
-            action if [libc::SIG_DFL, libc::SIG_IGN].contains(&action.handler) => Self::Nothing,
-            action if (action.flags & libc::SA_RESTART as u64) != 0 => Self::Restarting,
-            _ => Self::Interrupting,
+        let action = sys::Action::of(signal);
+        if matches!(action.handler, libc::SIG_DFL | libc::SIG_IGN) {
+            Self::Nothing
+        } else if (action.flags & libc::SA_RESTART as u64) != 0 {
+            Self::Restarting
+        } else {
+            Self::Interrupting
         }
     }
 }
@@ -62,22 +93,24 @@ impl Thread {
     fn with_carrier<R>(
         &self,
         take: fn() -> Option<Spare>,
-        f: impl FnOnce(Carrier, &mut Seat) -> R,
+        f: impl FnOnce(Carrier, &mut Assignment) -> R,
     ) -> Result<R, c_int> {
-        let mut seat = self.seat.lock();
-        if seat.carrier.is_none() && !seat.has_ended {
-            // The monitor, which supplies the spare, may need the lock.
-            drop(seat);
+        let mut assignment = self.assignment.lock();
+        if assignment.needs_carrier() {
+            // Sysmon, which supplies the spare, may need the lock.
+            drop(assignment);
             let spare = take().ok_or(libc::EAGAIN)?;
-            seat = self.seat.lock();
-            if seat.carrier.is_none() && !seat.has_ended {
-                seat.carrier = Some(spare.assign(self.share()));
+            assignment = self.assignment.lock();
+            if assignment.needs_carrier() {
+                assignment.carrier = Some(spare.assign(self.share()));
             } else {
                 spare.put_back();
             }
         }
-        let carrier = seat.carrier.filter(|_| !seat.has_ended).ok_or(libc::ESRCH)?;
-        Ok(f(carrier, &mut seat))
+        match assignment.carrier {
+            Some(carrier) if !assignment.has_ended => Ok(f(carrier, &mut assignment)),
+            _ => Err(libc::ESRCH),
+        }
     }
 
     /// Gives the fiber a carrier for life, and calls `f` with it. Fails with ESRCH if the fiber has
@@ -86,13 +119,14 @@ impl Thread {
         &self,
         reason: Reason,
         take: fn() -> Option<Spare>,
-        f: impl FnOnce(Carrier, &mut Seat) -> R,
+        f: impl FnOnce(Carrier, &mut Assignment) -> R,
     ) -> Result<R, c_int> {
-        place::undisturbed(|| {
-            self.with_carrier(take, |carrier, seat| {
-                let result = f(carrier, seat);
+        place::without_handlers(|| {
+            self.with_carrier(take, |carrier, assignment| {
+                let result = f(carrier, assignment);
                 if !self.is_pinned.swap(true, Ordering::SeqCst) {
                     report::note(self.routine, &self.name(), reason);
+                    // Ends its wait with ECANCELED, after which it calls `follow_pin`.
                     self.fiber.cancel();
                 }
                 result
@@ -101,43 +135,52 @@ impl Thread {
     }
 
     /// Completes the calling fiber's move to its carrier. Returns whether it has been cancelled.
-    fn sit_down(&self) -> bool {
+    fn record_arrival(&self) -> bool {
         self.name_kernel_thread();
-        sys::Glibc::get().inspect(|glibc| glibc.mark_alive(self.stack.end));
-        let mut seat = self.seat.lock();
-        seat.has_arrived = true;
-        seat.is_cancelled
+        if let Some(glibc) = Glibc::get() {
+            glibc.mark_alive(self.stack.end);
+        }
+        let mut assignment = self.assignment.lock();
+        assignment.has_arrived = true;
+        assignment.is_cancelled
     }
 
     /// Moves the calling fiber to its assigned carrier, where the pending handlers run.
     fn arrive(&self) -> Handled {
         let errno = sys::errno();
         let mask = self.mask.load(Ordering::Relaxed);
-        // SAFETY: the callers come from `Place::Program`, outside the program's handlers.
-        with_current(|current| current.map(|current| unsafe { foreign::leave_workers(current) }));
-        let cancels = self.sit_down();
+        with_current(|current| {
+            if let Some(current) = current {
+                // SAFETY: the callers come from `Place::Program`, outside the program's handlers.
+                unsafe { foreign::leave_workers(current) };
+            }
+        });
+        let is_cancelled = self.record_arrival();
         let handled = sys::each(sys::pending() & !mask).map(Handled::of).max();
         place::set(Place::Borrowed);
         sys::mask(libc::SIG_SETMASK, mask);
-        if cancels {
-            crate::calls::cancel_caller();
+        if is_cancelled {
+            calls::cancel_caller();
         }
         sys::set_errno(errno);
         handled.unwrap_or(Handled::Nothing)
     }
 
     /// Gives up the carrier for good. Called by the fiber after the program's last code.
-    pub(crate) fn vacate(&self) {
+    pub(crate) fn release_carrier(&self) {
         if place::get() != Place::Program {
             sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
         }
         place::set(Place::Runtime);
-        let ended = Seat { has_ended: true, ..Seat::default() };
-        let seat = core::mem::replace(&mut *self.seat.lock(), ended);
+        let ended = Assignment { has_ended: true, ..Assignment::default() };
+        let assignment = core::mem::replace(&mut *self.assignment.lock(), ended);
+        if assignment.carrier.is_none() {
+            return;
+        }
         // SAFETY: an assigned carrier waits until the fiber has come and gone.
         with_current(|current| unsafe {
-            let Some(current) = current.filter(|_| seat.carrier.is_some()) else { return };
-            if !seat.has_arrived {
+            let Some(current) = current else { return };
+            if !assignment.has_arrived {
                 foreign::leave_workers(current);
             }
             foreign::rejoin_workers(current);
@@ -145,34 +188,43 @@ impl Thread {
     }
 }
 
-/// Moves the caller to its carrier if it is a pinned fiber on a worker.
+/// Moves the caller to its carrier if it is a pinned fiber on a worker. `None` if it has not moved.
 #[inline]
 pub(crate) fn follow_pin() -> Option<Handled> {
-    let thread = Thread::current().filter(|thread| thread.is_pinned() && place::can_move())?;
+    let thread = Thread::current()?;
+    if !thread.is_pinned() || !place::can_move() {
+        return None;
+    }
     place::set(Place::Runtime);
     Some(thread.arrive())
 }
 
 /// Gives the caller a kernel thread for life. False if it stays on a worker.
 pub(crate) fn pin_caller(reason: Reason) -> bool {
-    if let Some(thread) = Thread::current().filter(|thread| !thread.is_pinned())
+    if let Some(thread) = Thread::current()
+        && !thread.is_pinned()
         && place::get() != Place::Runtime
         && !squall_fiber::is_forked_child()
     {
         let _ = thread.pin(reason, Spare::take, |_, _| ());
     }
     follow_pin();
-    matches!(place::get(), Place::Thread | Place::Borrowed)
+    place::has_kernel_thread()
 }
 
-/// Moves a fiber from its worker to a carrier until its next wait. Returns whether it has moved.
-pub(crate) fn borrow(reason: Reason, take: fn() -> Option<Spare>) -> bool {
-    reserve(reason, take).map(Thread::arrive).is_some()
+/// Moves a fiber from its worker to a carrier until its next wait, if it can move and gets one.
+pub(crate) fn borrow(reason: Reason) {
+    if let Some(thread) = reserve(reason, Spare::take) {
+        thread.arrive();
+    }
 }
 
 /// Assigns a carrier to the caller if it can move. It must then do so.
 fn reserve<'a>(reason: Reason, take: fn() -> Option<Spare>) -> Option<&'a Thread> {
-    let thread = Thread::current().filter(|_| place::can_move())?;
+    let thread = Thread::current()?;
+    if !place::can_move() {
+        return None;
+    }
     place::set(Place::Runtime);
     if thread.with_carrier(take, |_, _| ()).is_err() {
         place::set(Place::Program);
@@ -185,40 +237,49 @@ fn reserve<'a>(reason: Reason, take: fn() -> Option<Spare>) -> Option<&'a Thread
     Some(thread)
 }
 
-/// As [`borrow`], from the monitor's handler. Signals and cancellation wait for the handler's
-/// return, so they find the fiber on the stack that the program has chosen.
+/// As [`borrow`], from sysmon's handler. Signals and cancellation wait for the handler's
+/// return, so they find the fiber on the stack that the program has chosen. Returns whether the
+/// fiber has moved.
 ///
 /// # Safety
 /// The kernel has passed the context to the caller, which blocks all signals.
 pub(crate) unsafe fn evict(reason: Reason, context: *mut libc::ucontext_t) -> bool {
     let errno = sys::errno();
-    // SAFETY: by the contract. The C library's signal set begins with the kernel's.
-    with_current(|current| unsafe {
-        let current = current.filter(|_| place::get() == Place::Program)?;
-        foreign::forget_left_handler(current, context);
-        let signal_stack = foreign::StackMemory::map()?;
-        let thread = reserve(reason, Spare::try_take)?;
-        let mask = (&raw mut (*context).uc_sigmask).cast::<sys::Signals>();
-        foreign::leave_workers_in_handler(current, signal_stack, *mask);
-        if thread.sit_down() {
-            crate::calls::cancel_caller_later();
+    with_current(|current| {
+        let Some(current) = current else { return false };
+        if place::get() != Place::Program {
+            return false;
         }
-        // The return from the handler would give the carrier the worker's mask and signal stack.
-        *mask = thread.mask.load(Ordering::Relaxed);
-        sys::kernel!(SYS_sigaltstack, 0, &raw mut (*context).uc_stack);
+        // SAFETY: by the contract.
+        unsafe { foreign::forget_left_handler(current, context) };
+        // The fiber takes the worker's signal stack along, so the worker needs another.
+        let Some(signal_stack) = foreign::StackMemory::map() else { return false };
+        let Some(thread) = reserve(reason, Spare::try_take) else { return false };
+        // SAFETY: by the contract. The C library's signal set begins with the kernel's.
+        unsafe {
+            let mask = (&raw mut (*context).uc_sigmask).cast::<sys::Signals>();
+            foreign::leave_workers_in_handler(current, signal_stack, *mask);
+            if thread.record_arrival() {
+                calls::cancel_caller_later();
+            }
+            // The handler's return would give the carrier the worker's mask and signal stack.
+            *mask = thread.mask.load(Ordering::Relaxed);
+            sys::kernel!(SYS_sigaltstack, 0, &raw mut (*context).uc_stack);
+        }
         place::set(Place::Borrowed);
         sys::set_errno(errno);
-        Some(())
+        true
     })
-    .is_some()
 }
 
 /// Each move has delayed the worker's other fibers, so a fiber that repeats it stays away longer.
 fn extend_lease() {
     let now = Instant::now();
-    let recent = LEASE.get().filter(|(since, _)| now - *since < 2 * LEASE_MAX);
-    let length = recent.map_or(Duration::ZERO, |(_, length)| 4 * length + LEASE_STEP);
-    LEASE.set(Some((now, length.min(LEASE_MAX))));
+    let length = match LEASE.get() {
+        Some(last) if now - last.start < 2 * LEASE_MAX => 4 * last.length + LEASE_STEP,
+        _ => Duration::ZERO,
+    };
+    LEASE.set(Some(Lease { start: now, length: length.min(LEASE_MAX) }));
 }
 
 /// Returns the caller from a borrowed carrier to the workers, if its lease is over and it has no
@@ -226,10 +287,11 @@ fn extend_lease() {
 #[inline]
 pub(crate) fn give_back() {
     if place::get() == Place::Borrowed
-        && let Some(thread) = Thread::current().filter(|thread| !thread.is_pinned())
-        && LEASE.get().is_none_or(|(since, length)| since.elapsed() >= length)
+        && let Some(thread) = Thread::current()
+        && !thread.is_pinned()
+        && LEASE.get().is_none_or(Lease::is_over)
         && !place::is_in_handler()
-        && !crate::carrier::has_children()
+        && !carrier::has_children()
     {
         rejoin(thread);
     }
@@ -238,17 +300,22 @@ pub(crate) fn give_back() {
 #[cold]
 fn rejoin(thread: &Thread) {
     let mask = sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
-    let mut seat = thread.seat.lock();
+    let mut assignment = thread.assignment.lock();
+    // Another thread may have pinned the fiber since the check.
     if thread.is_pinned() {
-        drop(seat);
+        drop(assignment);
         sys::mask(libc::SIG_SETMASK, mask);
         return;
     }
-    *seat = Seat::default();
-    drop(seat);
+    *assignment = Assignment::default();
+    drop(assignment);
     thread.mask.store(mask, Ordering::Relaxed);
     place::set(Place::Runtime);
-    // SAFETY: `give_back` has checked the place.
-    with_current(|current| current.map(|current| unsafe { foreign::rejoin_workers(current) }));
+    with_current(|current| {
+        if let Some(current) = current {
+            // SAFETY: `give_back` has checked the place.
+            unsafe { foreign::rejoin_workers(current) };
+        }
+    });
     place::enter_program();
 }

@@ -1,12 +1,13 @@
-//! Where the caller runs. Every exported function reads this, and so does the monitor's signal.
+//! Where the caller runs. Every exported function reads this, and so does sysmon's signal.
 //!
 //! That signal moves a fiber only in [`Place::Program`], and only from code outside this library.
 //! So the place cannot change between two statements here, unless they call libc.
 
-use crate::sys;
-use crate::thread::Thread;
 use core::cell::Cell;
 use core::sync::atomic::{AtomicBool, Ordering, compiler_fence};
+
+use crate::sys;
+use crate::thread::Thread;
 
 /// `--name-workers`. Not the default, because it adds a system call to every hooked call.
 pub(crate) static NAMES_WORKERS: AtomicBool = AtomicBool::new(false);
@@ -27,6 +28,8 @@ thread_local! {
     static PLACE: Cell<Place> = const { Cell::new(Place::Thread) };
 }
 
+// The fences order these accesses against signal handlers on the same thread.
+
 #[inline(always)]
 pub(crate) fn get() -> Place {
     compiler_fence(Ordering::SeqCst);
@@ -43,10 +46,18 @@ pub(crate) fn set(place: Place) {
 /// Returns to the program's code on a worker, which may have run other fibers meanwhile.
 #[inline(always)]
 pub(crate) fn enter_program() {
-    if NAMES_WORKERS.load(Ordering::Relaxed) {
-        Thread::current().inspect(|thread| thread.name_kernel_thread());
+    if NAMES_WORKERS.load(Ordering::Relaxed)
+        && let Some(thread) = Thread::current()
+    {
+        thread.name_kernel_thread();
     }
     set(Place::Program);
+}
+
+/// Whether the caller has its kernel thread to itself: it is not on a worker.
+#[inline]
+pub(crate) fn has_kernel_thread() -> bool {
+    matches!(get(), Place::Thread | Place::Borrowed)
 }
 
 /// Whether the caller is a fiber on a worker that may leave it now.
@@ -61,7 +72,7 @@ pub(crate) fn is_in_handler() -> bool {
     squall_fiber::with_current(|current| current.is_some_and(|current| !current.may_suspend()))
 }
 
-/// Calls `f`, which uses the runtime, so that the monitor does not move the fiber meanwhile.
+/// Calls `f`, which uses the runtime, so that sysmon does not move the fiber meanwhile.
 #[inline(always)]
 pub(crate) fn in_runtime<R>(f: impl FnOnce() -> R) -> R {
     if get() != Place::Program {
@@ -74,24 +85,25 @@ pub(crate) fn in_runtime<R>(f: impl FnOnce() -> R) -> R {
 }
 
 /// As [`in_runtime`], and no signal handler runs meanwhile: `f` takes locks that one may need.
-pub(crate) fn undisturbed<R>(f: impl FnOnce() -> R) -> R {
-    let place = get();
-    if matches!(place, Place::Program | Place::Runtime) {
+pub(crate) fn without_handlers<R>(f: impl FnOnce() -> R) -> R {
+    if !has_kernel_thread() {
+        // Workers block signals anyway.
         return in_runtime(|| squall_fiber::shield(f));
     }
     let mask = sys::mask(libc::SIG_BLOCK, sys::BLOCKABLE);
-    let result = staying(f);
+    let result = keeping_carrier(f);
     sys::mask(libc::SIG_SETMASK, mask);
     result
 }
 
 /// Calls `f` so that a wait inside it does not give a borrowed carrier back.
-pub(crate) fn staying<R>(f: impl FnOnce() -> R) -> R {
+pub(crate) fn keeping_carrier<R>(f: impl FnOnce() -> R) -> R {
     if get() != Place::Borrowed {
         return f();
     }
     set(Place::Thread);
     let result = f();
+    // If `f` has forked, the child has no workers to return to.
     if !squall_fiber::is_forked_child() {
         set(Place::Borrowed);
     }
@@ -100,5 +112,6 @@ pub(crate) fn staying<R>(f: impl FnOnce() -> R) -> R {
 
 /// Finds another thread's instance of one of the caller's thread-locals: all have one layout.
 pub(crate) fn of_thread<T>(thread: libc::pthread_t, own: *const T) -> *const T {
-    (own as usize).wrapping_add(thread.wrapping_sub(sys::pthread_self()) as usize) as *const T
+    let distance = thread.wrapping_sub(sys::pthread_self()) as usize;
+    (own as usize).wrapping_add(distance) as *const T
 }

@@ -2,14 +2,16 @@
 //!
 //! Signal handlers call this file, so it uses neither malloc nor stdio.
 
-use crate::runtime;
-use crate::sys::{self, Module};
-use crate::thread::Name;
 use core::ffi::CStr;
 use core::fmt;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io::{Cursor, Write};
 
+use crate::glibc::Module;
+use crate::thread::Name;
+use crate::{settings, sys};
+
+/// Defines [`Reason`] from a table: each [`Outcome`], then its reasons with their texts.
 macro_rules! reasons {
     ($($outcome:ident: $($reason:ident = $text:literal),*;)*) => {
         /// Why a thread needs a kernel thread.
@@ -51,21 +53,37 @@ reasons! {
         Starts = "it starts a process or a plain thread";
 }
 
-struct Outcome(&'static str, AtomicUsize);
+/// A longer line is cut.
+const LINE_BYTES_MAX: usize = 512;
 
-static KEPT: Outcome = Outcome("stays a thread", AtomicUsize::new(0));
-static PINNED: Outcome = Outcome("becomes a thread", AtomicUsize::new(0));
-static BORROWED: Outcome = Outcome("borrows a thread", AtomicUsize::new(0));
+/// What happens to a thread, and how often it has.
+struct Outcome {
+    text: &'static str,
+    count: AtomicUsize,
+}
+
+impl Outcome {
+    const fn new(text: &'static str) -> Self {
+        Self { text, count: AtomicUsize::new(0) }
+    }
+}
+
+static KEPT: Outcome = Outcome::new("stays a thread");
+static PINNED: Outcome = Outcome::new("becomes a thread");
+static BORROWED: Outcome = Outcome::new("borrows a thread");
 static FIBERS: AtomicUsize = AtomicUsize::new(0);
 static FIBERS_PEAK: AtomicUsize = AtomicUsize::new(0);
 
 pub(crate) fn print(text: fmt::Arguments<'_>) {
-    let mut line = Cursor::new([0; 512]);
+    let mut line = Cursor::new([0; LINE_BYTES_MAX]);
     let _ = writeln!(line, "fiberize[{}]: {text}", std::process::id());
     // SAFETY: the buffer has that many bytes.
-    unsafe { sys::kernel!(SYS_write, 2, line.get_ref().as_ptr(), line.position()) };
+    unsafe {
+        sys::kernel!(SYS_write, libc::STDERR_FILENO, line.get_ref().as_ptr(), line.position())
+    };
 }
 
+/// Counts a new fiber. `running` includes it.
 pub(crate) fn count_fiber(running: usize) {
     FIBERS.fetch_add(1, Ordering::Relaxed);
     FIBERS_PEAK.fetch_max(running, Ordering::Relaxed);
@@ -73,36 +91,46 @@ pub(crate) fn count_fiber(running: usize) {
 
 /// True once for each of the first 256 keys. It takes no lock, so a forked child can call it.
 fn is_new(key: usize) -> bool {
-    static SEEN: [AtomicUsize; 256] = [const { AtomicUsize::new(0) }; 256];
-    let claim =
-        |seen: &AtomicUsize| seen.compare_exchange(0, key, Ordering::Relaxed, Ordering::Relaxed);
-    SEEN.iter().map(claim).find(|old| old.is_ok() || *old == Err(key)) == Some(Ok(0))
+    const FREE: usize = 0;
+    static SEEN: [AtomicUsize; 256] = [const { AtomicUsize::new(FREE) }; 256];
+    for slot in &SEEN {
+        match slot.compare_exchange(FREE, key, Ordering::Relaxed, Ordering::Relaxed) {
+            Ok(_) => return true,
+            Err(seen) if seen == key => return false,
+            Err(_) => {}
+        }
+    }
+    false
 }
 
 /// Counts the event, and prints the first for each start routine and reason.
 pub(crate) fn note(routine: usize, name: &Name, reason: Reason) {
-    let (Outcome(outcome, count), text) = reason.explain();
-    count.fetch_add(1, Ordering::Relaxed);
-    if runtime::settings().reports && is_new((routine << 8) | reason as usize) {
-        let name = CStr::from_bytes_until_nul(name).unwrap_or_default().to_bytes().escape_ascii();
-        let module = Module::at(routine);
-        let (file, base) =
-            module.as_ref().map_or(("?", 0), |module| (module.file_name(), module.addresses.start));
-        print(format_args!("\"{name}\" ({file}+{:#x}) {outcome}: {text}", routine - base));
+    let (outcome, explanation) = reason.explain();
+    outcome.count.fetch_add(1, Ordering::Relaxed);
+    let key = (routine << u8::BITS) | reason as usize;
+    if !settings::get().reports || !is_new(key) {
+        return;
+    }
+    let name = CStr::from_bytes_until_nul(name).unwrap_or_default().to_bytes().escape_ascii();
+    let module = Module::at(routine);
+    let file = module.as_ref().map_or("?", Module::file_name);
+    let offset = routine - module.as_ref().map_or(0, |module| module.addresses.start);
+    print(format_args!("\"{name}\" ({file}+{offset:#x}) {}: {explanation}", outcome.text));
+}
+
+/// Called in a forked child, which reports only its own threads.
+pub(crate) fn reset() {
+    for counter in [&FIBERS, &FIBERS_PEAK, &KEPT.count, &PINNED.count, &BORROWED.count] {
+        counter.store(0, Ordering::Relaxed);
     }
 }
 
-fn counters() -> [&'static AtomicUsize; 5] {
-    [&FIBERS, &FIBERS_PEAK, &KEPT.1, &PINNED.1, &BORROWED.1]
-}
-
-pub(crate) fn reset() {
-    counters().iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
-}
-
 pub(crate) extern "C" fn print_summary() {
-    let [fibers, peak, kept, pinned, borrowed] =
-        counters().map(|count| count.load(Ordering::Relaxed));
+    let fibers = FIBERS.load(Ordering::Relaxed);
+    let peak = FIBERS_PEAK.load(Ordering::Relaxed);
+    let kept = KEPT.count.load(Ordering::Relaxed);
+    let pinned = PINNED.count.load(Ordering::Relaxed);
+    let borrowed = BORROWED.count.load(Ordering::Relaxed);
     if fibers + kept != 0 {
         print(format_args!(
             "fibers: {fibers} (at most {peak} at a time), stayed threads: {kept}, \

@@ -7,28 +7,54 @@
 //! The first anchor is the process's id. Each later one is a carrier that never gets a fiber. A
 //! fiber takes its id at its first `gettid`, so most programs need none of those.
 
-use crate::carrier::Spare;
-use crate::{place, report};
 use core::ffi::c_int;
 use core::sync::atomic::{AtomicI32, Ordering};
+
 use squall_fiber::heap::Queue;
 use squall_fiber::lock::Lock;
 use squall_fiber::rest;
+
+use crate::carrier::Spare;
+use crate::{place, report};
 
 /// The kernel's ids are below `PID_MAX_LIMIT`.
 const KERNEL_BITS: u32 = 22;
 /// The ids end below the two flags of a futex that names its owner.
 const IDS_PER_ANCHOR: c_int = (libc::FUTEX_TID_MASK >> KERNEL_BITS) as c_int;
+/// In place of an id that the fiber has not needed yet.
+const UNTAKEN: c_int = 0;
 
-/// The ids that no fiber has, longest unused first, and their epoch: anchors end at a rest. `None`
-/// before the first anchor.
-static FREE: Lock<Option<(Queue<c_int>, u32)>> = Lock::new(None);
+/// `None` before the first anchor.
+static FREE: Lock<Option<FreeIds>> = Lock::new(None);
+
+/// The ids that no fiber has.
+#[derive(Default)]
+struct FreeIds {
+    /// Longest unused first.
+    ids: Queue<c_int>,
+    /// Anchors end at a rest, so the ids are valid only in this epoch.
+    epoch: u32,
+}
+
+impl FreeIds {
+    fn of_process() -> Self {
+        let mut free = Self { ids: Queue::new(), epoch: rest::epoch() };
+        free.add_anchor(std::process::id() as c_int);
+        free
+    }
+
+    fn add_anchor(&mut self, anchor: c_int) {
+        for index in 1..=IDS_PER_ANCHOR {
+            self.ids.push_back((index << KERNEL_BITS) | anchor);
+        }
+    }
+}
 
 pub(crate) fn is_of_fiber(id: c_int) -> bool {
     id >= 1 << KERNEL_BITS
 }
 
-/// 0 until the fiber needs it.
+/// [`UNTAKEN`] by default. Only its fiber writes it.
 #[derive(Default)]
 pub(crate) struct ThreadId(AtomicI32);
 
@@ -36,9 +62,9 @@ impl ThreadId {
     /// Called by the fiber. Async-signal-safe.
     pub(crate) fn get(&self) -> c_int {
         match self.0.load(Ordering::Relaxed) {
-            0 => place::undisturbed(|| {
+            UNTAKEN => place::without_handlers(|| {
                 // A signal handler may have come between.
-                if self.is(0) {
+                if self.is(UNTAKEN) {
                     self.0.store(take(), Ordering::Relaxed);
                 }
                 self.0.load(Ordering::Relaxed)
@@ -49,7 +75,7 @@ impl ThreadId {
 
     /// Returns the id if the fiber has taken one.
     pub(crate) fn taken(&self) -> Option<c_int> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|id| *id != 0)
+        Some(self.0.load(Ordering::Relaxed)).filter(|id| *id != UNTAKEN)
     }
 
     pub(crate) fn is(&self, id: c_int) -> bool {
@@ -58,28 +84,20 @@ impl ThreadId {
 
     /// Called by the fiber after the program's last code.
     pub(crate) fn release(&self) {
-        if let id @ 1.. = self.0.load(Ordering::Relaxed) {
-            FREE.lock().get_or_insert_default().0.push_back(id);
+        if let Some(id) = self.taken() {
+            FREE.lock().get_or_insert_default().ids.push_back(id);
         }
     }
 }
 
 fn take() -> c_int {
-    let add = |free: &mut Queue<c_int>, anchor: c_int| {
-        (1..=IDS_PER_ANCHOR).for_each(|index| free.push_back((index << KERNEL_BITS) | anchor));
-    };
-    let first = || {
-        let mut free = Queue::new();
-        add(&mut free, std::process::id() as c_int);
-        (free, rest::epoch())
-    };
-    FREE.lock().take_if(|(_, epoch)| *epoch != rest::epoch());
+    FREE.lock().take_if(|free| free.epoch != rest::epoch());
     loop {
-        if let Some(id) = FREE.lock().get_or_insert_with(first).0.pop_front() {
+        if let Some(id) = FREE.lock().get_or_insert_with(FreeIds::of_process).ids.pop_front() {
             return id;
         }
         let Some(spare) = Spare::take() else { return take_local() };
-        add(&mut FREE.lock().get_or_insert_default().0, spare.retire());
+        FREE.lock().get_or_insert_default().add_anchor(spare.retire());
     }
 }
 

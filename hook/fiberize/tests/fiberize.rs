@@ -146,8 +146,8 @@ fn fibers_count_against_the_limit_of_the_cgroup() {
     let script = r#"cd /sys/fs; mount -t tmpfs none cgroup; mkdir cgroup/pids
         echo $PIDS_MAX | tee cgroup/pids.max >cgroup/pids/pids.max
         exec "$0" "$1" cgroup_limit_fails_creation"#;
-    let (sandbox, launcher) =
-        (["env", "PIDS_MAX=50", "unshare", "-rm"], env!("CARGO_BIN_EXE_fiberize"));
+    let sandbox = ["env", "PIDS_MAX=50", "unshare", "-rm"];
+    let launcher = env!("CARGO_BIN_EXE_fiberize");
     let result = run(&[&sandbox[..], &["sh", "-ec", script, launcher, &program]].concat());
     assert_eq!(result, (Some(0), String::new()));
 }
@@ -174,5 +174,5 @@ fn every_hook_is_exported() {
         |name| file.dynamic_symbols().any(|own| own.is_definition() && own.name() == Ok(name));
     let hooks = squall_fiberize_hooks::hooked_symbols().map(|(name, _)| name);
     let missing: Vec<_> = hooks.filter(|name| !is_exported(*name)).collect();
-    assert_eq!(missing, ["call_once", "pthread_once"], "see src/calls/waits.rs");
+    assert_eq!(missing, ["call_once", "pthread_once"], "see src/calls/locks.rs");
 }

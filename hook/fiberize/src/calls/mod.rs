@@ -4,6 +4,16 @@
 //! ignores the words after its last argument. Only the low half of an `int` is defined.
 //!
 //! `pthread_cancel` unwinds through handlers, so they own nothing while they wait.
+//!
+//! | file | functions |
+//! |---|---|
+//! | `create.rs`, `join.rs`, `cancel.rs` | the life of a thread |
+//! | `waits.rs` | input and output, and the protocol that all waits follow |
+//! | `locks.rs`, `futex.rs`, `sleeps.rs`, `output.rs` | the waits that need more than that |
+//! | `signals.rs`, `actions.rs` | masks and delivery; handlers |
+//! | `kernel_state.rs`, `names.rs`, `bound.rs` | what the kernel keeps for each thread |
+//! | `descriptors.rs`, `processes.rs` | opening and closing; children and users |
+//! | `system_calls.rs` | `syscall`, which leads to most of the others |
 
 /// Exports each name with the handler on its right.
 macro_rules! export {
@@ -33,9 +43,9 @@ macro_rules! export_frameless {
         #[unsafe(no_mangle)]
         unsafe extern "C" fn $name() {
             extern "C" fn prepare(_: Word, second: Word) -> usize {
-                let (prepare, symbol): (fn(Word), _) = ($prepare, &$name::SYMBOL);
+                let prepare: fn(Word) = $prepare;
                 prepare(second);
-                symbol.address(&symbol.hook)
+                $name::SYMBOL.address(&$name::SYMBOL.hook)
             }
             prepare_and_jump!(prepare)
         }
@@ -64,27 +74,36 @@ macro_rules! symbol {
     };
 }
 
+mod actions;
 mod bound;
+mod cancel;
+mod create;
 mod descriptors;
 mod futex;
-mod identity;
-mod lifecycle;
+mod join;
+mod kernel_state;
+mod locks;
+mod names;
+mod output;
 mod processes;
 mod signals;
+mod sleeps;
+mod system_calls;
 mod waits;
 
-pub(crate) use lifecycle::{cancel_caller, cancel_caller_later};
-pub(crate) use signals::catch_broken_pipes;
+use core::ffi::{c_int, c_long};
+use core::sync::atomic::{AtomicUsize, Ordering};
+
+pub(crate) use actions::catch_broken_pipes;
+pub(crate) use cancel::{cancel_caller, cancel_caller_later};
 
 use crate::sys;
 use crate::thread::Thread;
-use core::ffi::{c_int, c_long};
-use core::sync::atomic::{AtomicUsize, Ordering};
 
 type Word = c_long;
 type Function = unsafe extern "C-unwind" fn(Word, Word, Word, Word, Word, Word, Word, Word) -> Word;
 
-/// The two implementations of a function.
+/// The addresses of the two implementations of a function. Both are 0 until it is resolved.
 struct Symbol {
     /// Ends with NUL.
     name: &'static str,
@@ -104,17 +123,15 @@ impl Symbol {
             fail(libc::ENOSYS)
         }
         // SAFETY: the name is a C string.
-        let libc = match unsafe { libc::dlsym(libc::RTLD_NEXT, self.name.as_ptr().cast()) } as usize
-        {
-            0 => missing as *const () as usize,
-            address => address,
-        };
+        let next = unsafe { libc::dlsym(libc::RTLD_NEXT, self.name.as_ptr().cast()) };
+        let libc = if next.is_null() { missing as *const () as usize } else { next as usize };
         let name = self.name.trim_end_matches('\0');
-        let hook = squall_fiberize_hooks::hooked_symbols().find(|hook| hook.0 == name);
+        let hook = squall_fiberize_hooks::hooked_symbols().find(|(hooked, _)| *hooked == name);
         self.libc.store(libc, Ordering::Relaxed);
-        self.hook.store(hook.map_or(libc, |hook| hook.1), Ordering::Relaxed);
+        self.hook.store(hook.map_or(libc, |(_, address)| address), Ordering::Relaxed);
     }
 
+    /// Returns `self.libc` or `self.hook`, and resolves them if necessary.
     /// Another library's constructor may call before this library's have run.
     #[inline(always)]
     fn address(&self, which: &AtomicUsize) -> usize {
@@ -165,14 +182,25 @@ impl Call {
         unsafe { Thread::of(self.words[0] as libc::pthread_t) }
     }
 
+    /// As [`Call::fiber`], but `None` in a forked child: the kernel knows the one that is left.
+    fn live_fiber<'a>(self) -> Option<&'a Thread> {
+        self.fiber().filter(|_| !squall_fiber::is_forked_child())
+    }
+
+    /// Whether the first argument is the caller's own `pthread_t`.
+    fn names_caller(self) -> bool {
+        self.words[0] == sys::pthread_self() as Word
+    }
+
     #[inline(always)]
     fn invoke(self, which: &AtomicUsize) -> Word {
-        let ([a, b, c, d, e, f, g, h], address) = (self.words, self.symbol.address(which));
+        let [a, b, c, d, e, f, g, h] = self.words;
+        let address = self.symbol.address(which);
         // SAFETY: by the contract of `new`, and see the top of the file.
         unsafe { core::mem::transmute::<usize, Function>(address)(a, b, c, d, e, f, g, h) }
     }
 
-    /// Calls libc. If that blocks a worker, the monitor moves the fiber.
+    /// Calls libc. If that blocks a worker, sysmon moves the fiber.
     #[inline(always)]
     fn libc(self) -> Word {
         self.invoke(&self.symbol.libc)
@@ -188,6 +216,7 @@ impl Call {
     }
 }
 
+/// Fails as most of libc does.
 fn fail(errno: c_int) -> Word {
     sys::set_errno(errno);
     -1
@@ -198,11 +227,16 @@ fn error_of(result: Word) -> c_int {
     if result as c_int == -1 { sys::errno() } else { 0 }
 }
 
-/// Converts an error number to `thrd_success`, `thrd_timedout` or `thrd_error`.
+// The results of C11's thread functions.
+const THRD_SUCCESS: Word = 0;
+const THRD_ERROR: Word = 2;
+const THRD_TIMEDOUT: Word = 4;
+
+/// Converts the error number of a pthread function.
 fn to_c11(error: Word) -> Word {
     match error as c_int {
-        0 => 0,
-        libc::ETIMEDOUT => 4,
-        _ => 2,
+        0 => THRD_SUCCESS,
+        libc::ETIMEDOUT => THRD_TIMEDOUT,
+        _ => THRD_ERROR,
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! A child inherits its signal mask from the kernel thread, so a fiber starts it from a carrier.
 
-use super::{Call, Word};
-use crate::carrier::Spare;
-use crate::report::Reason;
-use crate::{moves, place, sys};
 use squall_fiber::foreign;
 use squall_fiberize_hooks::fiberize::{CloneFlags, note_child};
+
+use super::{Call, Word, fail};
+use crate::report::Reason;
+use crate::{moves, place, sys};
 
 export! {
     fork __fork forkpty daemon posix_spawn posix_spawnp system popen wordexp
@@ -25,13 +25,14 @@ export_frameless! {
 fn leave_worker() {
     if !squall_fiber::child::is_cloned_child() {
         note_child();
-        moves::borrow(Reason::Starts, Spare::take);
+        moves::borrow(Reason::Starts);
     }
 }
 
+/// Starts a process or a plain thread, or replaces the program.
 pub(super) fn start(call: Call) -> Word {
     leave_worker();
-    place::staying(|| call.libc())
+    place::keeping_carrier(|| call.libc())
 }
 
 /// Starts a child for which no fork handlers run. The hook marks it.
@@ -39,9 +40,9 @@ pub(super) fn start_clone(call: Call, flags: CloneFlags) -> Word {
     if !flags.runs_beside_caller() {
         leave_worker();
     } else if !moves::pin_caller(Reason::KernelObject) {
-        return super::fail(libc::EAGAIN);
+        return fail(libc::EAGAIN);
     }
-    place::staying(|| call.hook())
+    place::keeping_carrier(|| call.hook())
 }
 
 /// glibc signals every thread but the caller, which it knows by the thread pointer.
@@ -49,9 +50,13 @@ fn change_user(call: Call) -> Word {
     if !squall_fiber::in_fiber() {
         return call.libc();
     }
-    let (mut result, mut errno) = (0, 0);
-    let mut change = || (result, errno) = (call.libc(), sys::errno());
+    let mut result = 0;
+    let mut errno = 0;
+    let mut change = || {
+        result = call.libc();
+        errno = sys::errno();
+    };
     // SAFETY: the closure uses only the errno of the thread that it runs as.
-    place::undisturbed(|| unsafe { foreign::as_kernel_thread(&mut change) });
-    if result as i32 == -1 { super::fail(errno) } else { result }
+    place::without_handlers(|| unsafe { foreign::as_kernel_thread(&mut change) });
+    if result as i32 == -1 { fail(errno) } else { result }
 }

@@ -23,7 +23,7 @@ static void spin_on(char *top) {
 
 ROUTINE(end_spin) { OK(sem_wait(&ready)); settle(); count = 1; return argument; }
 
-/* With one worker, the spin ends only after the monitor has moved the spinning fiber. */
+/* With one worker, the spin ends only after sysmon has moved the spinning fiber. */
 static void run_beside_other(void *(*routine)(void *)) {
     memset(block, PATTERN, sizeof block);
     pthread_t other = start(end_spin, 0);
@@ -103,7 +103,7 @@ SCENARIO(fault_handler_runs_on_the_programs_signal_stack) {
 
 static void note_cleanup(void *unused) { count += 1 + (unused != NULL); }
 
-/* The first read of a stream passes no hook, so the monitor moves the fiber. */
+/* The first read of a stream passes no hook, so sysmon moves the fiber. */
 ROUTINE(read_stream) {
     FILE *stream = fdopen(dup(ends[0]), "r");
     pthread_cleanup_push(note_cleanup, NULL);
