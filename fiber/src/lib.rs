@@ -48,6 +48,7 @@ mod backtrace;
 mod blocking;
 #[doc(hidden)]
 pub mod child;
+mod compat;
 mod completion;
 mod context;
 mod coroutine;
@@ -79,7 +80,6 @@ mod queue;
 mod reference;
 mod region;
 mod registry;
-mod renamed;
 #[doc(hidden)]
 pub mod rest;
 mod retries;
@@ -107,6 +107,7 @@ pub use advice::Advice;
 pub use backtrace::{Backtrace, Frame};
 pub use blocking::{Lane, offload_if, run_blocking};
 pub use child::is_forked_child;
+pub use compat::*;
 pub use context::{in_fiber, with_current};
 pub use dedicated::DedicateError;
 pub use driver::{Driver, Unpark};
@@ -132,7 +133,6 @@ pub use metrics::{
 };
 pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
-pub use renamed::*;
 pub use scheduler::{
     Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver,
 };

@@ -18,12 +18,12 @@
 #![forbid(unsafe_code)]
 
 mod check;
+mod compat;
 mod driver;
 mod kernel;
 pub mod linearizability;
 mod os;
 mod random;
-mod renamed;
 mod simulation;
 mod stall;
 mod trace;

@@ -10,6 +10,7 @@ mod changes;
 mod checker;
 mod clients;
 mod cluster;
+mod compat;
 mod faults;
 mod history;
 mod members;

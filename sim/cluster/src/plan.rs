@@ -142,11 +142,6 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// The released name of [`Profile::None`].
-    #[deprecated = "use `Profile::None`"]
-    #[allow(non_upper_case_globals)]
-    pub const Calm: Profile = Profile::None;
-
     /// The profiles of `--profile all`.
     pub const FAULTY: [Profile; 5] =
         [Profile::Swarm, Profile::Disk, Profile::Net, Profile::Clock, Profile::Membership];

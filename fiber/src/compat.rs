@@ -1,4 +1,4 @@
-//! Deprecated names of public items.
+//! The released names of renamed items. Only `lib.rs` imports this module, to export them.
 
 #![allow(missing_docs, reason = "each deprecation note names the replacement")]
 
