@@ -34,7 +34,8 @@ fn snapshot_restores_everything_and_refuses_truncation() {
 
 #[test]
 fn dump_restores_libraries_and_a_conflict_changes_nothing() {
-    let (mut first, mut second) = (Replica::new(), Replica::new());
+    let mut first = Replica::new();
+    let mut second = Replica::new();
     first.execute(&["FUNCTION", "LOAD", LIBRARY]);
     let Frame::Bulk(dump) = first.catalog.query(&["FUNCTION".into(), "DUMP".into()]) else {
         panic!()
