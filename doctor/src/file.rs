@@ -1,6 +1,7 @@
 //! Reads a program's file to find out whether the hooks are linked in or can be preloaded.
 
 use anyhow::{Context, bail};
+use nix::unistd::{getgid, getuid};
 use object::Endianness;
 use object::elf::FileHeader64;
 use object::read::elf::FileHeader;
@@ -149,15 +150,15 @@ fn contains_reversed(bytes: &[u8], reversed: &[u8]) -> bool {
 fn takes_others_rights(file: &Metadata) -> bool {
     const SETUID: u32 = 0o4000;
     const SETGID_AND_GROUP_EXECUTES: u32 = 0o2010;
-    (file.mode() & SETUID != 0 && file.uid() != rustix::process::getuid().as_raw())
+    (file.mode() & SETUID != 0 && file.uid() != getuid().as_raw())
         || (file.mode() & SETGID_AND_GROUP_EXECUTES == SETGID_AND_GROUP_EXECUTES
-            && file.gid() != rustix::process::getgid().as_raw())
+            && file.gid() != getgid().as_raw())
 }
 
 /// Whether the file grants capabilities that the caller lacks. Root lacks none.
 fn has_capabilities(path: &Path) -> bool {
     let mut value = [0u8; 64];
-    !rustix::process::getuid().is_root()
+    !getuid().is_root()
         && rustix::fs::getxattr(path, "security.capability", &mut value[..])
             .is_ok_and(|length| length > 0)
 }

@@ -1,13 +1,15 @@
 //! The lower bound of the echo benchmark: one thread, level-triggered epoll, no runtime.
 
-use rustix::buffer::spare_capacity;
-use rustix::event::epoll;
+use nix::sys::epoll::{self, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use squall_bench_harness::{BUFFER_BYTES, Measured, Runtime, Test};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 
 pub struct Epoll;
+
+/// The data of the listener's events. That of a connection is its descriptor.
+const LISTENER: u64 = u64::MAX;
 
 /// Returns false if the client has disconnected.
 fn echo_once(connection: &mut TcpStream) -> bool {
@@ -21,24 +23,20 @@ fn echo_once(connection: &mut TcpStream) -> bool {
 }
 
 fn serve(listener: TcpListener) -> std::io::Result<()> {
-    let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+    let epoll = epoll::Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     listener.set_nonblocking(true)?;
-    let listener_data = epoll::EventData::new_u64(u64::MAX);
-    epoll::add(&epoll, &listener, listener_data, epoll::EventFlags::IN)?;
+    epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER))?;
     let mut connections: Vec<Option<TcpStream>> = Vec::new();
-    let mut events = Vec::with_capacity(256);
+    let mut events = [EpollEvent::empty(); 256];
     loop {
-        events.clear();
-        epoll::wait(&epoll, spare_capacity(&mut events), None)?;
-        for event in &events {
-            let data = event.data;
-            if data.u64() == u64::MAX {
+        let count = epoll.wait(&mut events, EpollTimeout::NONE)?;
+        for event in &events[..count] {
+            if event.data() == LISTENER {
                 while let Ok((connection, _)) = listener.accept() {
                     connection.set_nodelay(true)?;
                     connection.set_nonblocking(true)?;
                     let slot = connection.as_raw_fd() as usize;
-                    let data = epoll::EventData::new_u64(slot as u64);
-                    epoll::add(&epoll, &connection, data, epoll::EventFlags::IN)?;
+                    epoll.add(&connection, EpollEvent::new(EpollFlags::EPOLLIN, slot as u64))?;
                     if connections.len() <= slot {
                         connections.resize_with(slot + 1, || None);
                     }
@@ -46,7 +44,7 @@ fn serve(listener: TcpListener) -> std::io::Result<()> {
                 }
                 continue;
             }
-            let slot = &mut connections[data.u64() as usize];
+            let slot = &mut connections[event.data() as usize];
             if slot.as_mut().is_some_and(|connection| !echo_once(connection)) {
                 *slot = None;
             }

@@ -7,7 +7,8 @@ use crate::process::Running;
 use crate::record::repository;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use squall_bench_harness::{EXIT_UNSUPPORTED, HookFigure, Load, Measured, Test};
@@ -17,6 +18,8 @@ use std::process::Command;
 use std::sync::mpsc::RecvTimeoutError;
 use std::thread;
 use std::time::{Duration, Instant};
+
+const THIS_THREAD: Pid = Pid::from_raw(0);
 
 #[derive(Debug)]
 pub struct Programs {
@@ -44,11 +47,9 @@ impl Programs {
     /// Pins a child by pinning this thread, whose affinity the child inherits.
     fn start(&self, program: &str, arguments: &[String], pinned: bool) -> Result<Running> {
         let path = self.find(program).with_context(|| format!("{program} is not built"))?;
-        let own = sched_getaffinity(None).context("asking for the affinity")?;
+        let own = sched_getaffinity(THIS_THREAD).context("asking for the affinity")?;
         if pinned {
-            let mut one = CpuSet::new();
-            one.set(self.cpu);
-            sched_setaffinity(None, &one)
+            pin_this_thread(self.cpu)
                 .with_context(|| format!("pinning to processor {}", self.cpu))?;
         }
         let mut command = Command::new(&path);
@@ -59,7 +60,7 @@ impl Programs {
             .env("LD_LIBRARY_PATH", path.with_file_name("deps"))
             .env("RUST_BACKTRACE", "0");
         let running = Running::start(&mut command);
-        sched_setaffinity(None, &own).context("restoring the affinity")?;
+        sched_setaffinity(THIS_THREAD, &own).context("restoring the affinity")?;
         running.with_context(|| format!("starting {}", path.display()))
     }
 
@@ -253,10 +254,16 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
+fn pin_this_thread(cpu: usize) -> std::io::Result<()> {
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu)?;
+    Ok(sched_setaffinity(THIS_THREAD, &cpus)?)
+}
+
 /// Returns the last allowed processor, because the first one handles most interrupts.
 pub fn default_cpu() -> usize {
-    let allowed = sched_getaffinity(None).unwrap_or_default();
-    (0..CpuSet::MAX_CPU).rfind(|cpu| allowed.is_set(*cpu)).unwrap_or(0)
+    let allowed = sched_getaffinity(THIS_THREAD).unwrap_or_default();
+    (0..CpuSet::count()).rfind(|cpu| allowed.is_set(*cpu) == Ok(true)).unwrap_or(0)
 }
 
 /// Returns the search path: this program's folder, then the release folders of both workspaces.

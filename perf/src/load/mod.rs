@@ -8,8 +8,8 @@ mod redis;
 pub mod store;
 
 use anyhow::{Context, Result, ensure};
-use rustix::buffer::spare_capacity;
-use rustix::event::epoll;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use nix::unistd::{SysconfVar, sysconf};
 use squall_bench_harness::cpu_time;
 use std::io::Read;
 use std::net::TcpStream;
@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 
 /// The run fails after this long without a response.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The longest wait for events, so that the loop notices silence and the end of the period.
+const WAIT_MS: u16 = 100;
 /// All clients pause after a refusal, because the server would refuse their requests too.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
@@ -77,28 +79,27 @@ fn run(
     measures_gaps: bool,
     mut receive: impl FnMut(usize, &[u8], Instant, &mut Tally) -> Result<()>,
 ) -> Result<Tally> {
-    let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+    let poll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     for (index, stream) in (0..).zip(streams) {
-        epoll::add(&poll, stream, epoll::EventData::new_u64(index), epoll::EventFlags::IN)?;
+        poll.add(stream, EpollEvent::new(EpollFlags::EPOLLIN, index))?;
     }
-    let (mut events, mut buffer) = (Vec::with_capacity(256), vec![0; 64 << 10]);
-    let timeout = rustix::time::Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+    let mut events = [EpollEvent::empty(); 256];
+    let mut buffer = vec![0; 64 << 10];
     let mut measure = |seconds: f64| {
         let mut tally = Tally { latencies_ns: Vec::with_capacity(1 << 20), ..Tally::default() };
         let (cpu_before, started) = (cpu_times(servers)?, Instant::now());
         let end = started + Duration::try_from_secs_f64(seconds)?;
         let (mut last_response, mut last_success) = (started, started);
         while total.map_or(last_response < end, |total| tally.requests() + tally.failures < total) {
-            events.clear();
-            epoll::wait(&poll, spare_capacity(&mut events), Some(&timeout))?;
-            if events.is_empty() {
+            let count = poll.wait(&mut events, WAIT_MS)?;
+            if count == 0 {
                 ensure!(last_response.elapsed() < SILENCE_MAX, "the server does not answer");
                 if measures_gaps && total.is_none() && Instant::now() >= end {
                     break;
                 }
             }
             let failures = tally.failures;
-            for index in events.iter().map(|event| event.data.u64() as usize) {
+            for index in events[..count].iter().map(|event| event.data() as usize) {
                 let bytes = (&streams[index]).read(&mut buffer).context("reading a response")?;
                 ensure!(bytes > 0, "the server has closed a connection");
                 last_response = Instant::now();
@@ -130,6 +131,7 @@ fn run(
 /// Reads the clocks of [`Tally::cpu`]. They include threads that have exited.
 fn cpu_times(servers: &[u32]) -> Result<[Duration; 3]> {
     let mut times = [Duration::ZERO, Duration::ZERO, cpu_time()];
+    let ticks_per_second = sysconf(SysconfVar::CLK_TCK)?.context("the rate of clock ticks")? as u64;
     for process in servers {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))
             .with_context(|| format!("process {process}"))?;
@@ -137,7 +139,7 @@ fn cpu_times(servers: &[u32]) -> Result<[Duration; 3]> {
         let mut fields = stat.rsplit_once(") ").context("/proc/PID/stat")?.1.split(' ').skip(11);
         for time in &mut times[..2] {
             let ticks: u64 = fields.next().context("processor time")?.parse()?;
-            *time += Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
+            *time += Duration::from_millis(ticks * 1000 / ticks_per_second);
         }
     }
     Ok(times)
