@@ -96,6 +96,12 @@ fiberize: all
 compat:
 	cargo test --manifest-path compat/Cargo.toml
 
+# Records the replies in kvserver/transcripts/; see docs/testing.md.
+.PHONY: transcripts
+transcripts:
+	SQUALL_RECORD=1 cargo test -p squall-kvserver-core --lib store_transcripts
+	SQUALL_RECORD=1 cargo test -p squall-kvserver --test in_process connection_transcripts
+
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
 redis-suite: all

@@ -4,3 +4,4 @@
 mod nodes;
 mod own_backend;
 mod resp_connection;
+mod transcripts;

@@ -44,7 +44,11 @@ impl Index {
         while let [spec, rest @ ..] = specs {
             let number = spec.number as usize;
             assert!(number < NUMBERS, "a number is too high: raise NUMBERS");
-            assert!(self.by_number[number].is_none(), "a number is used twice");
+            assert!(
+                self.by_number[number].is_none(),
+                "two rows of table.rs have one number: give the new row the highest number in the \
+                 file, `INTERNAL` included, plus 1"
+            );
             self.by_number[number] = Some(spec);
             self.add_numbers(spec.subcommands);
             specs = rest;

@@ -64,7 +64,7 @@ mod stream_group;
 mod string;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod transaction;
 mod unlogged;
 mod users;

@@ -151,8 +151,8 @@ mod tests {
 
     /// For each feature level: how many commands it added, and a checksum of their numbers and
     /// names. A node of that level stops at an entry with any other number.
-    const ADDED_AT_LEVEL: [(u32, (usize, u32)); 4] =
-        [(1, (48, 2416209474)), (4, (312, 861940160)), (5, (28, 56820433)), (6, (4, 3145278832))];
+    const ADDED_AT_LEVEL: &[(u32, (usize, u32))] =
+        &[(1, (48, 2416209474)), (4, (312, 861940160)), (5, (28, 56820433)), (6, (4, 3145278832))];
 
     #[test]
     fn commands_of_a_feature_level_never_change() {
@@ -164,10 +164,12 @@ mod tests {
             *count += 1;
             *checksum = crc32c::crc32c_append(*checksum, row.as_bytes());
         }
-        assert_eq!(
-            added,
-            BTreeMap::from(ADDED_AT_LEVEL),
-            "a new command needs a level that no release has; see CONTRIBUTING.md"
+        let added = Vec::from_iter(added);
+        assert!(
+            added == ADDED_AT_LEVEL,
+            "the commands of a feature level have changed. If no release has that level (see \
+             CONTRIBUTING.md), set ADDED_AT_LEVEL in this file to\n&{added:?}\n\
+             Otherwise raise features::LEVEL, and give the new row in table.rs that level."
         );
     }
 

@@ -1,114 +1,20 @@
-//! The effects, replies and error texts of commands.
+//! What transcripts cannot state: exact times, sizes at a limit, and generated arguments.
 
-use squall_api::limits::Limits;
 use squall_resp::Reply;
 
-use super::prelude::*;
-use super::*;
-use crate::store::Store;
-use crate::{Kind, execute, find, may_grow, query, validate};
+use super::{Client, show, words};
+use crate::command::{Random, Spec};
 
-/// A store with a manual clock. In a command line, spaces separate words and `''` is empty.
-struct Client {
-    store: Store,
-    now_ms: u64,
-}
-
-impl Client {
-    fn new() -> Self {
-        Self { store: Store::at_level(1, squall_api::features::TYPES), now_ms: 1_000_000 }
-    }
-
-    fn words(line: &str) -> Vec<Bytes> {
-        line.split(' ')
-            .map(
-                |word| {
-                    if word == "''" {
-                        Bytes::new()
-                    } else {
-                        Bytes::copy_from_slice(word.as_bytes())
-                    }
-                },
-            )
-            .collect()
-    }
-
-    /// Executes a line as the server does: validated first.
-    fn run(&mut self, line: &str) -> Reply {
-        let arguments = Self::words(line);
-        if let Err(reply) = validate(&arguments, &Limits::DEFAULT) {
-            let context = self.context();
-            assert_eq!(
-                execute(&mut self.store, &context, &arguments),
-                reply,
-                "what validation refuses, execution refuses alike"
-            );
-            return reply;
+/// Checks rows of `line => reply` on a new store. The reply is written as [`show`] does.
+fn check(rows: &str) {
+    let mut client = Client::new();
+    for row in rows.lines().map(str::trim).filter(|row| !row.is_empty()) {
+        if let Some(ms) = row.strip_prefix("wait ") {
+            client.now_ms += ms.parse::<u64>().unwrap();
+            continue;
         }
-        let context = self.context();
-        let expected = (find(&arguments).unwrap().kind() == Kind::Read)
-            .then(|| query(&self.store, &context, &arguments));
-        let reply = execute(&mut self.store, &context, &arguments);
-        assert!(
-            expected.is_none_or(|expected| expected == reply),
-            "a read answers alike either way"
-        );
-        reply
-    }
-
-    fn context(&self) -> Context {
-        Context { now_ms: self.now_ms, value_bytes_max: 1000 }
-    }
-
-    /// Checks a session of `line => reply` rows, the reply written as [`show`] does.
-    fn check(&mut self, session: &str) {
-        for row in session.lines().map(str::trim).filter(|row| !row.is_empty()) {
-            if let Some(ms) = row.strip_prefix("wait ") {
-                self.now_ms += ms.parse::<u64>().unwrap();
-                continue;
-            }
-            let (line, expected) = row.split_once(" => ").expect("a row is `line => reply`");
-            assert_eq!(show(&self.run(line.trim())).trim_end(), expected.trim(), "{line}");
-        }
-    }
-}
-
-fn check(session: &str) {
-    Client::new().check(session);
-}
-
-/// Formats a reply roughly as `redis-cli` does.
-fn show(reply: &Reply) -> String {
-    match reply {
-        Reply::Status(text) => text.to_string(),
-        Reply::Error(text) => format!("-{text}"),
-        Reply::Integer(number) => number.to_string(),
-        Reply::Bulk(bytes) => format!("\"{}\"", String::from_utf8_lossy(bytes)),
-        Reply::Nil => "nil".into(),
-        Reply::Array(items) => {
-            format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "))
-        }
-        Reply::Map(pairs) => format!(
-            "{{{}}}",
-            pairs
-                .iter()
-                .map(|(key, value)| format!("{}: {}", show(key), show(value)))
-                .collect::<Vec<_>>()
-                .join(" ")
-        ),
-    }
-}
-
-#[test]
-fn the_table_is_sorted_so_that_it_can_be_searched() {
-    assert!(table().is_sorted_by(|a, b| a.name < b.name));
-    for spec in table() {
-        assert!(spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'));
-        assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
-        // No parser may index an argument that the arity does not guarantee.
-        let fewest =
-            vec![Bytes::from_static(spec.name.as_bytes()); spec.arity.unsigned_abs() as usize];
-        let _ = validate(&fewest, &Limits::DEFAULT);
+        let (line, expected) = row.split_once(" => ").expect("a row is `line => reply`");
+        assert_eq!(show(&client.run(line.trim())).trim_end(), expected.trim(), "{line}");
     }
 }
 
@@ -125,30 +31,16 @@ fn unknown_commands_and_wrong_arities() {
          dbsize x => -ERR wrong number of arguments for 'dbsize' command",
     );
     assert_eq!(
-        show(&find(&[]).err().unwrap()),
+        show(&Spec::of(&[]).unwrap_err().into()),
         "-ERR unknown command '', with args beginning with: "
     );
-    let long = Client::words(&format!("{} {}", "n".repeat(200), "a".repeat(200)));
+    let long = words(&format!("{} {}", "n".repeat(200), "a".repeat(200)));
     let expected = format!(
         "-ERR unknown command '{}', with args beginning with: '{}' ",
         "n".repeat(128),
         "a".repeat(128)
     );
-    assert_eq!(show(&find(&long).err().unwrap()), expected);
-}
-
-#[test]
-fn commands_of_the_connection_do_not_reach_the_store() {
-    let mut client = Client::new();
-    let context = client.context();
-    let ping = Client::words("ping");
-    let refused = "-ERR 'ping' is not a command of the store";
-    assert_eq!(show(&execute(&mut client.store, &context, &ping)), refused);
-    assert_eq!(show(&query(&client.store, &context, &ping)), refused);
-    assert_eq!(
-        show(&query(&client.store, &context, &Client::words("set a 1"))),
-        "-ERR 'set' is not a read"
-    );
+    assert_eq!(show(&Spec::of(&long).unwrap_err().into()), expected);
 }
 
 #[test]
@@ -262,7 +154,7 @@ fn append_and_strlen() {
          get e => \"3\"
          ttl e => -1",
     );
-    let mut client = Client::new();
+    let mut client = Client { value_bytes_max: 1000, ..Client::new() };
     client.run(&format!("set a {}", "x".repeat(990)));
     assert_eq!(client.run("append a 0123456789"), Reply::Integer(1000));
     assert_eq!(
@@ -616,60 +508,6 @@ fn a_transaction_is_executed_whole_or_not_at_all() {
 }
 
 #[test]
-fn commands_that_may_grow_the_store() {
-    let may_grow = |line: &str| may_grow(&Client::words(line));
-    for line in [
-        "set a 1",
-        "append a b",
-        "mset a 1",
-        "cas a 1 2",
-        "transaction 0 2 del a 2 incr a",
-        "incr a",
-    ] {
-        assert!(may_grow(line), "{line}");
-    }
-    for line in [
-        "del a",
-        "expire a 1",
-        "get a",
-        "flushall",
-        "cad a 1",
-        "transaction 0 2 del a 2 get a",
-        "ping",
-    ] {
-        assert!(!may_grow(line), "{line}");
-    }
-}
-
-#[test]
-fn limits_on_keys_and_values() {
-    let limits = Limits { key_bytes_max: 3, value_bytes_max: 5, request_bytes_max: 1000 };
-    let check = |line: &str, expected: Option<&str>| {
-        let result = validate(&Client::words(line), &limits).err().map(|reply| show(&reply));
-        assert_eq!(result.as_deref(), expected, "{line}");
-    };
-    check("set abc 12345", None);
-    check("set abcd 1", Some("-ERR key is 4 bytes, the limit is 3 (key_bytes_max)"));
-    check("set a 123456", Some("-ERR value is 6 bytes, the limit is 5 (value_bytes_max)"));
-    check("mset a 1234 b 1234", None);
-    check("mset a 1234 bbbb 1234", Some("-ERR key is 4 bytes, the limit is 3 (key_bytes_max)"));
-    check("del a b cccc", Some("-ERR key is 4 bytes, the limit is 3 (key_bytes_max)"));
-    check("echo 12345", None);
-    let refusal = |name: &'static str, argument, bytes| {
-        show(&refusal_reply(&Refusal { name: Bytes::from(name), argument, bytes }, &limits))
-    };
-    assert_eq!(refusal("GET", Some(1), 9), "-ERR key is 9 bytes, the limit is 3 (key_bytes_max)");
-    assert_eq!(
-        refusal("SET", Some(2), 9),
-        "-ERR value is 9 bytes, the limit is 5 (value_bytes_max)"
-    );
-    assert_eq!(
-        refusal("MSET", None, 1001),
-        "-ERR request is at least 1001 bytes, the limit is 1000 (request_bytes_max)"
-    );
-}
-
-#[test]
 fn increments_have_the_digits_of_an_80_bit_number() {
     check(
         r#"set a 1.1 => OK
@@ -689,37 +527,6 @@ fn small_collections_have_the_order_that_redis_has() {
            sadd s 10 -1 2 => 3
            smembers s => ["-1" "2" "10"]"#,
     );
-}
-
-#[test]
-fn the_numbers_in_released_logs_keep_their_commands() {
-    let names: Vec<_> =
-        (0..=427).map(|number| Spec::numbered(number).map_or("", Spec::name)).collect();
-    assert_eq!(crc32c::crc32c(names.join(" ").as_bytes()), 285_863_150);
-}
-
-#[test]
-fn the_manual_lists_the_table() {
-    const HEADING: &str = "\n## All commands\n";
-    let mut list = String::new();
-    for group in std::collections::BTreeSet::from_iter(Spec::all().map(|spec| spec.group)) {
-        list += &format!("\n| {} | |\n|---|---|\n", group.name());
-        let is_listed = |spec: &&Spec| {
-            spec.group == group && spec.subcommands.is_empty() && !spec.name.ends_with("|help")
-        };
-        for Spec { name, syntax, summary, .. } in Spec::all().filter(is_listed) {
-            let usage =
-                format!("{} {}", name.to_uppercase().replace('|', " "), syntax.replace('|', "\\|"));
-            list += &format!("| `{}` | {summary} |\n", usage.trim_end());
-        }
-    }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
-    let page = std::fs::read_to_string(path).unwrap();
-    let (text, listed) = page.split_once(HEADING).unwrap();
-    if std::env::var_os("SQUALL_RENEW_DOCS").is_some() {
-        return std::fs::write(path, [text, HEADING, &list].concat()).unwrap();
-    }
-    assert!(listed == list, "run this test with SQUALL_RENEW_DOCS=1");
 }
 
 #[test]
