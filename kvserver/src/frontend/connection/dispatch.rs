@@ -10,7 +10,7 @@ use squall_resp::{Frame, error};
 
 use super::Connection;
 use crate::frontend::Request;
-use crate::frontend::local::{self, client, multi, node, pubsub, scripts, stats};
+use crate::frontend::local::{self, monitor, multi, pause, replication, scripts, stats};
 use crate::frontend::shared::NO_AUTH;
 
 impl Connection<'_> {
@@ -54,7 +54,7 @@ impl Connection<'_> {
                 Err(error) => self.refuse(Some(spec), error),
             };
         }
-        if !client::wait_while_paused(self, &call) {
+        if !pause::wait_while_paused(self, &call) {
             return;
         }
         // `EXEC` shows itself after its commands.
@@ -82,7 +82,7 @@ impl Connection<'_> {
              RESET are allowed in this context"
         );
         scripts::check_busy(self.front, spec)?;
-        node::check_replicas(self.front, slice::from_ref(&call))?;
+        replication::check_replicas(self.front, slice::from_ref(&call))?;
         call.check_limits(&self.front.options().limits)?;
         Ok(call)
     }
@@ -145,7 +145,7 @@ impl Connection<'_> {
             shared.key_use.touch_requested(call, self.session.received);
         }
         if shared.is_monitored() {
-            pubsub::show(self, call);
+            monitor::show(self, call);
         }
     }
 

@@ -11,7 +11,7 @@ use squall_resp::Frame;
 
 use super::Connection;
 use crate::frontend::BroadcastRequest;
-use crate::frontend::local::pubsub;
+use crate::frontend::local::{integers, pubsub};
 
 /// A node that lags further must not hold up the clients of the others.
 const LAG_MAX: Duration = Duration::from_millis(500);
@@ -79,7 +79,7 @@ struct NodeProgress {
 impl NodeProgress {
     fn decode(response: &Frame) -> Option<Self> {
         let Frame::Array(results) = response else { return None };
-        let mut numbers = pubsub::numbers(results);
+        let mut numbers = integers(results);
         let applied_index = numbers.next()?;
         Some(Self { applied_index, has_receivers: numbers.any(|receivers| receivers > 0) })
     }

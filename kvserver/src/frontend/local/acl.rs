@@ -1,15 +1,30 @@
 //! `ACL`. Users belong to the cluster; the log of denials and the usage belong to this node.
 
-use squall_kvserver_core::command::acl::{self, describe_user, join_selectors};
+use bytes::Bytes;
+use squall_kvserver_core::command::acl::{self, Denial, describe_user, join_selectors};
+use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure, integer, is, text};
+use squall_kvserver_core::command::{Call, LONG_COST, Spec, size_cost};
+use squall_kvserver_core::host::offload_if;
 use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, Users, hash_password};
+use squall_resp::{Frame, error};
 
-use super::prelude::*;
 use crate::frontend::settings::Tunable;
+use crate::frontend::{BroadcastRequest, Connection};
 
+const LOG_COUNT_DEFAULT: i64 = 10;
+const PASSWORD_BITS_DEFAULT: i64 = 256;
+const PASSWORD_BITS_MAX: i64 = 4096;
+/// The first bytes of the rules that add and remove the hash of a password.
+const ADD_HASH: u8 = b'#';
+const REMOVE_HASH: u8 = b'!';
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
+const BITS_PER_HEX_DIGIT: usize = 4;
+
+/// `ACL LOG [count | RESET]`
 pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut log = connection.front.shared.access.denials.lock();
     let count = match &args[2..] {
-        [] => 10,
+        [] => LOG_COUNT_DEFAULT,
         [word] if is(word, "RESET") => {
             log.clear();
             return Ok(Frame::OK);
@@ -33,7 +48,7 @@ pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 /// Commits a change, and hands it to all reachable nodes before the client sees the reply.
-fn change(connection: &mut Connection, call: Call) -> Outcome {
+fn change_users(connection: &mut Connection, call: Call) -> Outcome {
     let reply = connection.execute_call(call)?;
     if let Ok(Some(users)) = connection.fetch_users(0) {
         connection.front.broadcast([BroadcastRequest::OfferUsers(&users)]);
@@ -42,61 +57,76 @@ fn change(connection: &mut Connection, call: Call) -> Outcome {
     Ok(reply)
 }
 
+/// `ACL SETUSER name [rule...]`
 pub fn setuser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     set_user(connection, &args[2], &args[3..])
 }
 
+/// Applies rules to a user. No password enters the log, only its hash.
 pub fn set_user(connection: &mut Connection, name: &[u8], words: &[Bytes]) -> Outcome {
-    let signed = |sign: &[u8], hash: &[u8]| Bytes::from([sign, hash].concat());
-    let hashed = |rule: Bytes| match &rule[..] {
-        [b'>', password @ ..] => signed(b"#", &hash_password(password)),
-        [b'<', password @ ..] => signed(b"!", &hash_password(password)),
-        _ => rule,
-    };
-    let mut rules: Vec<Bytes> =
-        offload_if(squall_kvserver_core::command::size_cost(words) >= LONG_COST, || {
-            join_selectors(words).map(|rules| rules.into_iter().map(hashed).collect())
-        })?;
+    let mut rules: Vec<Bytes> = offload_if(size_cost(words) >= LONG_COST, || {
+        join_selectors(words).map(|rules| rules.into_iter().map(with_hashed_password).collect())
+    })?;
     connection.fetch_users(connection.identity.users_version)?;
     let access = &connection.front.shared.access;
     // As with Redis's `requirepass`, a new password is valid in addition to the configured one.
     if name == DEFAULT_USER
         && access.default_user().inherits_password
-        && rules.iter().any(|rule| matches!(rule[..], [b'#' | b'!', ..]))
+        && rules.iter().any(|rule| matches!(rule[..], [ADD_HASH | REMOVE_HASH, ..]))
+        && let Some(configured) = &access.password
     {
-        rules.splice(..0, access.password.iter().map(|hash| signed(b"#", hash)));
+        rules.insert(0, hash_rule(ADD_HASH, configured));
     }
-    // A malformed rule may contain a password, and must not enter the log.
+    // Try the rules on a copy: a malformed one may contain a password.
     acl::set_user(&mut access.users(), name, &rules)?;
     rules.insert(0, Bytes::copy_from_slice(name));
-    change(connection, Call::of("acl|setuser", &rules))
+    change_users(connection, Call::of("acl|setuser", &rules))
 }
 
+fn with_hashed_password(rule: Bytes) -> Bytes {
+    match &rule[..] {
+        [b'>', password @ ..] => hash_rule(ADD_HASH, &hash_password(password)),
+        [b'<', password @ ..] => hash_rule(REMOVE_HASH, &hash_password(password)),
+        _ => rule,
+    }
+}
+
+fn hash_rule(sign: u8, hash: &[u8]) -> Bytes {
+    [&[sign], hash].concat().into()
+}
+
+/// `ACL DELUSER name...`
 pub fn deluser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    change(connection, Call::of("acl|deluser", &args[2..]))
+    change_users(connection, Call::of("acl|deluser", &args[2..]))
 }
 
-fn current(connection: &mut Connection) -> Users {
+/// Returns the cluster's users or, if it does not respond, this node's copy.
+fn latest_users(connection: &mut Connection) -> Users {
     connection.try_fetch_users();
     connection.front.shared.access.users()
 }
 
+/// `ACL GETUSER name`
 pub fn getuser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    Ok(current(connection).get(&args[2]).map(|user| describe_user(user)).into())
+    Ok(latest_users(connection).get(&args[2]).map(|user| describe_user(user)).into())
 }
 
-pub fn list(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    let users = current(connection);
-    let lines =
-        users.iter().map(|user| [b"user", &user.name[..], &user.rules().join(&b' ')].join(&b' '));
-    Ok(Frame::bulks(lines))
+/// `ACL LIST`
+pub fn list(connection: &mut Connection) -> Outcome {
+    let users = latest_users(connection);
+    Ok(Frame::bulks(users.iter().map(|user| {
+        let rules = user.rules().join(&b' ');
+        [b"user", &user.name[..], &rules].join(&b' ')
+    })))
 }
 
-pub fn names(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(Frame::bulks(current(connection).iter().map(|user| &user.name)))
+/// `ACL USERS`
+pub fn users(connection: &mut Connection) -> Outcome {
+    Ok(Frame::bulks(latest_users(connection).iter().map(|user| &user.name)))
 }
 
-pub fn whoami(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `ACL WHOAMI`
+pub fn whoami(connection: &mut Connection) -> Outcome {
     Ok(connection.identity.user.name.clone().into())
 }
 
@@ -104,51 +134,59 @@ fn not_found(kind: &str, name: &[u8]) -> Frame {
     error!("ERR {kind} '{}' not found", text(name))
 }
 
+/// `ACL DRYRUN name command [argument...]`
 pub fn dryrun(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let users = current(connection);
-    let user = users.get(&args[2]).ok_or_else(|| not_found("User", &args[2]))?;
-    let spec = Spec::of(&args[3..]).map_err(|_| not_found("Command", &args[3]))?;
-    let Err(denial) = user.permit(&Call::new(spec, args[3..].to_vec())?) else {
+    let name = &args[2];
+    let command = &args[3..];
+    let users = latest_users(connection);
+    let user = users.get(name).ok_or_else(|| not_found("User", name))?;
+    let spec = Spec::of(command).map_err(|_| not_found("Command", &command[0]))?;
+    let Err(denial) = user.permit(&Call::new(spec, command.to_vec())?) else {
         return Ok(Frame::OK);
     };
-    let (kind, name) = (denial.reason(), denial.object());
-    let verb = if kind == "command" { "run" } else { "access" };
-    Ok(format!("This user has no permissions to {verb} the '{name}' {kind}").into())
+    let verb = if matches!(denial, Denial::Command(_)) { "run" } else { "access" };
+    let object = denial.object();
+    let kind = denial.reason();
+    Ok(format!("This user has no permissions to {verb} the '{object}' {kind}").into())
 }
 
+/// `ACL USAGE name`
 pub fn usage(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let is_counted = current(connection).resolve(&args[2]).limit(Limit::Memory).is_some();
-    let memory = is_counted
-        .then(|| connection.execute_call(Call::of("acl|usage", &args[2..])))
-        .transpose()?;
-    let usage =
-        connection.front.shared.access.usage().into_iter().find(|usage| usage.name == args[2]);
-    let usage = usage.ok_or_else(|| not_found("User", &args[2]))?;
+    let name = &args[2];
+    // The store counts only the memory of a user with a limit.
+    let has_limit = latest_users(connection).resolve(name).limit(Limit::Memory).is_some();
+    let memory = if has_limit {
+        connection.execute_call(Call::of("acl|usage", &args[2..]))?
+    } else {
+        Frame::Nil
+    };
+    let of_users = connection.front.shared.access.usage();
+    let usage = of_users.into_iter().find(|usage| usage.name == name);
+    let usage = usage.ok_or_else(|| not_found("User", name))?;
     let refusals = usage.refusals.into_iter().map(|(reason, count)| (reason, count.into()));
     Ok(Frame::fields([
         ("connections", usage.connections.into()),
-        ("memory", memory.into()),
+        ("memory", memory),
         ("refused", Frame::fields(refusals)),
     ]))
 }
 
-pub fn genpass(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(args.len() <= 3, SYNTAX_ERROR);
-    let bits = args.get(2).map_or(Ok(256), |bits| integer(bits))?;
+/// `ACL GENPASS [bits]`
+pub fn genpass(args: &[Bytes]) -> Outcome {
+    let bits = match &args[2..] {
+        [] => PASSWORD_BITS_DEFAULT,
+        [bits] => integer(bits)?,
+        _ => return Err(SYNTAX_ERROR),
+    };
     ensure!(
-        (1..=4096).contains(&bits),
+        (1..=PASSWORD_BITS_MAX).contains(&bits),
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive \
-         number up to 4096"
+         number up to {PASSWORD_BITS_MAX}"
     );
-    let mut random = vec![0_u8; (bits as usize).div_ceil(4)];
-    getrandom::fill(&mut random).map_err(|error| error!("ERR no random numbers: {error}"))?;
-    Ok(Bytes::from_iter(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte % 16)]))
-        .into())
-}
-
-pub fn no_file(_: &mut Connection, _: &[Bytes]) -> Outcome {
-    Err(Frame::error(
-        "ERR This Redis instance is not configured to use an ACL file. The cluster stores each \
-         ACL SETUSER durably.",
-    ))
+    let mut password = vec![0; (bits as usize).div_ceil(BITS_PER_HEX_DIGIT)];
+    getrandom::fill(&mut password).map_err(|error| error!("ERR no random numbers: {error}"))?;
+    for byte in &mut password {
+        *byte = HEX_DIGITS[usize::from(*byte) % HEX_DIGITS.len()];
+    }
+    Ok(password.into())
 }

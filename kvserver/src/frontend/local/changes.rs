@@ -17,43 +17,75 @@
 //! revision "clear"
 //! ```
 
-use squall_kvserver_core::store::{Change, ChangeKind};
+use std::time::{Duration, Instant};
 
-use super::prelude::*;
+use bytes::Bytes;
+use squall_kvserver_core::command::Call;
+use squall_kvserver_core::command::prelude::{Options, Outcome, Parsed, SYNTAX_ERROR, integer};
+use squall_kvserver_core::store::{Change, ChangeKind};
+use squall_resp::{Frame, array, error};
+
 use crate::change_feed::Filter;
+use crate::frontend::Connection;
 
 const COUNT_DEFAULT: usize = 1000;
 /// Caps `BLOCK`, because the wait does not notice a client that disconnects.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let unsigned = |argument: &Bytes| u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR);
-    let (seen, mut options) = (unsigned(&args[1])?, Options(&args[2..]));
-    let (mut filter, mut count_max, mut wait) = (Filter::Everything, COUNT_DEFAULT, Duration::ZERO);
-    while let Some(option) = options.keyword() {
-        let value = options.value()?;
-        match &*option {
-            "KEY" if filter == Filter::Everything => filter = Filter::Key(value.to_vec()),
-            "PREFIX" if filter == Filter::Everything => filter = Filter::Prefix(value.to_vec()),
-            "COUNT" => count_max = unsigned(value)?.max(1) as usize,
-            // 0 means as long as possible, as in Redis.
-            "BLOCK" if value == "0" => wait = WAIT_MAX,
-            "BLOCK" => wait = Duration::from_millis(unsigned(value)?).min(WAIT_MAX),
-            _ => return Err(SYNTAX_ERROR),
+struct Request {
+    /// The client has the changes up to this revision.
+    seen: u64,
+    filter: Filter,
+    count_max: usize,
+    /// How long to wait while no change passes the filter.
+    wait: Duration,
+}
+
+impl Request {
+    fn parse(args: &[Bytes]) -> Parsed<Self> {
+        let mut request = Self {
+            seen: unsigned(&args[1])?,
+            filter: Filter::Everything,
+            count_max: COUNT_DEFAULT,
+            wait: Duration::ZERO,
+        };
+        let mut options = Options(&args[2..]);
+        while let Some(option) = options.keyword() {
+            let value = options.value()?;
+            let has_filter = request.filter != Filter::Everything;
+            match &*option {
+                "KEY" if !has_filter => request.filter = Filter::Key(value.to_vec()),
+                "PREFIX" if !has_filter => request.filter = Filter::Prefix(value.to_vec()),
+                "COUNT" => request.count_max = unsigned(value)?.max(1) as usize,
+                // 0 means as long as possible, as in Redis.
+                "BLOCK" if value == "0" => request.wait = WAIT_MAX,
+                "BLOCK" => request.wait = Duration::from_millis(unsigned(value)?).min(WAIT_MAX),
+                _ => return Err(SYNTAX_ERROR),
+            }
         }
+        Ok(request)
     }
+}
+
+fn unsigned(argument: &[u8]) -> Parsed<u64> {
+    u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR)
+}
+
+pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    let Request { seen, filter, count_max, wait } = Request::parse(args)?;
     // Earlier replies must not wait for the next change.
     connection.flush();
     let page =
         connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
     // The wait does not make a request slow.
     connection.session.received = Instant::now();
+    // The user may have lost the permission during the wait.
     connection.recheck(&[Call::find(args.to_vec())?])?;
     let page = page.map_err(|error| error!("COMPACTED {error}"))?;
-    Ok(array![page.seen, Frame::array(page.changes.into_iter().map(change))])
+    Ok(array![page.seen, Frame::array(page.changes.into_iter().map(to_frame))])
 }
 
-fn change(Change { revision, kind }: Change) -> Frame {
+fn to_frame(Change { revision, kind }: Change) -> Frame {
     use ChangeKind::*;
     let time = |at_ms: Option<u64>| at_ms.map(|at_ms| at_ms as i64);
     match kind {
@@ -67,6 +99,6 @@ fn change(Change { revision, kind }: Change) -> Frame {
         Modified { key, event } => array![revision, "modified", &*key, event],
         Swapped => array![revision, "swapdb"],
         Cleared => array![revision, "clear"],
-        InDatabase(_, kind) => change(Change { revision, kind: *kind }),
+        InDatabase(_, kind) => to_frame(Change { revision, kind: *kind }),
     }
 }

@@ -1,21 +1,32 @@
-//! `CLIENT`. A pause holds on all nodes; the rest concerns the connections of this node.
+//! The subcommands of `CLIENT` that show, name and end the connections of this node.
+//!
+//! `pause.rs` and `tracking.rs` have the others.
 
+use std::collections::BTreeSet;
 use std::net::Shutdown;
+use std::sync::Arc;
 
-use super::prelude::*;
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{
+    Options, Outcome, Parsed, SYNTAX_ERROR, at_least, ensure, integer, is, keyword, text,
+};
+use squall_kvserver_core::host::paced;
+use squall_resp::{Frame, error, parse_integer};
+
+use crate::frontend::Connection;
 use crate::frontend::clients::Client;
-use crate::frontend::shared::PauseMode;
 use crate::trace_parent::TraceParent;
 
 /// The state of `CLIENT REPLY`.
 pub(crate) enum Replies {
     On,
     Off,
-    /// Skips this many replies.
+    /// Skips this many replies, and then acts as `On`.
     Skip(u8),
 }
 
 impl Replies {
+    /// Counts one reply, and returns whether to send it.
     pub fn admits_next(&mut self) -> bool {
         match self {
             Replies::On | Replies::Skip(0) => return true,
@@ -26,10 +37,12 @@ impl Replies {
     }
 }
 
+/// `CLIENT REPLY ON | OFF | SKIP`
 pub fn reply(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     connection.replies = match (&*keyword(&args[2]), &connection.replies) {
         ("ON", _) => Replies::On,
         ("OFF", _) | ("SKIP", Replies::Off) => Replies::Off,
+        // This command's reply, and the next one's.
         ("SKIP", _) => Replies::Skip(2),
         _ => return Err(SYNTAX_ERROR),
     };
@@ -45,20 +58,25 @@ pub fn printable(what: &str, text: &[u8]) -> Parsed<String> {
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 
-pub fn id(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `CLIENT ID`
+pub fn id(connection: &mut Connection) -> Outcome {
     connection.caching.may_be_target = true;
     Ok(connection.client.id.into())
 }
 
-pub fn getname(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(Some(connection.client.state().name.clone()).filter(|name| !name.is_empty()).into())
+/// `CLIENT GETNAME`
+pub fn getname(connection: &mut Connection) -> Outcome {
+    let name = connection.client.state().name.clone();
+    Ok(if name.is_empty() { Frame::Nil } else { name.into() })
 }
 
+/// `CLIENT SETNAME name`
 pub fn setname(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     connection.client.state().name = printable("Client names", &args[2])?;
     Ok(Frame::OK)
 }
 
+/// `CLIENT SETINFO LIB-NAME name | LIB-VER version | TRACEPARENT header`
 pub fn setinfo(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let value = printable("lib-name and lib-ver", &args[3])?;
     match &*keyword(&args[2]) {
@@ -74,136 +92,152 @@ pub fn setinfo(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::OK)
 }
 
-pub fn no_evict(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(is(&args[2], "ON") || is(&args[2], "OFF"), SYNTAX_ERROR);
+/// `CLIENT NO-EVICT ON | OFF`. It is accepted, and has no effect.
+pub fn no_evict(args: &[Bytes]) -> Outcome {
+    is_on(&args[2])?;
     Ok(Frame::OK)
 }
 
+/// `CLIENT NO-TOUCH ON | OFF`
 pub fn no_touch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    no_evict(connection, args).inspect(|_| connection.touches_keys = is(&args[2], "OFF"))
+    connection.touches_keys = !is_on(&args[2])?;
+    Ok(Frame::OK)
 }
 
-pub fn info(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// Parses `ON` or `OFF`.
+pub(super) fn is_on(switch: &[u8]) -> Parsed<bool> {
+    match &*keyword(switch) {
+        "ON" => Ok(true),
+        "OFF" => Ok(false),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+/// `CLIENT INFO`
+pub fn info(connection: &mut Connection) -> Outcome {
     Ok(Frame::text(&connection.client.describe()))
 }
 
-fn of_type(name: &[u8]) -> Parsed<fn(&Client) -> bool> {
-    Ok(match &*keyword(name) {
-        "NORMAL" => |client| client.state().subscriptions.is_empty(),
-        "PUBSUB" => |client| !client.state().subscriptions.is_empty(),
-        "MASTER" | "REPLICA" | "SLAVE" => |_| false,
-        _ => return Err(error!("ERR Unknown client type '{}'", text(name))),
-    })
+/// The argument of the filter `TYPE`.
+#[derive(Clone, Copy)]
+enum ClientType {
+    Normal,
+    Pubsub,
+    /// No client has it, since nodes do not replicate through the Redis port.
+    Replication,
 }
 
+impl ClientType {
+    fn parse(name: &[u8]) -> Parsed<Self> {
+        match &*keyword(name) {
+            "NORMAL" => Ok(Self::Normal),
+            "PUBSUB" => Ok(Self::Pubsub),
+            "MASTER" | "REPLICA" | "SLAVE" => Ok(Self::Replication),
+            _ => Err(error!("ERR Unknown client type '{}'", text(name))),
+        }
+    }
+
+    fn includes(self, client: &Client) -> bool {
+        match self {
+            Self::Normal => client.state().subscriptions.is_empty(),
+            Self::Pubsub => !client.state().subscriptions.is_empty(),
+            Self::Replication => false,
+        }
+    }
+}
+
+/// `CLIENT LIST [TYPE type | ID id...]`
 pub fn list(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut clients = connection.front.clients().all();
     match &args[2..] {
         [] => {}
         [option, name] if is(option, "TYPE") => {
-            of_type(name).map(|has_type| clients.retain(|client| has_type(client)))?
+            let client_type = ClientType::parse(name)?;
+            clients.retain(|client| client_type.includes(client));
         }
         [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => {
-            let ids: Option<std::collections::BTreeSet<i64>> =
-                ids.iter().map(|id| parse_integer(id)).collect();
+            let ids: Option<BTreeSet<i64>> = ids.iter().map(|id| parse_integer(id)).collect();
             let ids = ids.ok_or(Frame::error("ERR Invalid client ID"))?;
             clients.retain(|client| ids.contains(&(client.id as i64)));
         }
         _ => return Err(SYNTAX_ERROR),
     }
-    Ok(Frame::text(&paced(clients).map(|client| client.describe()).collect::<String>()))
+    let lines: String = paced(clients).map(|client| client.describe()).collect();
+    Ok(Frame::text(&lines))
 }
 
+/// `CLIENT KILL address`, or
+/// `CLIENT KILL [ID id] [TYPE type] [USER name] [ADDR address] [LADDR address] [SKIPME YES | NO]`
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (mut clients, is_by_address) = (connection.front.clients().all(), args.len() == 3);
-    let by_address = [Bytes::from("ADDR"), args[2].clone()];
-    let mut options = Options(if is_by_address { &by_address } else { &args[2..] });
-    let mut skips_me = !is_by_address;
-    while let Some(option) = options.keyword() {
-        let value = options.value()?;
-        match &*option {
-            "ID" => at_least(1, value, "ERR client-id should be greater than 0")
-                .map(|id| clients.retain(|client| client.id == id as u64))?,
-            "TYPE" => of_type(value).map(|has_type| clients.retain(|client| has_type(client)))?,
+    if let [address] = &args[2..] {
+        let mut clients = connection.front.clients().all();
+        clients.retain(|client| client.peer.to_string() == *address);
+        ensure!(!clients.is_empty(), "ERR No such client");
+        disconnect(connection, &clients);
+        return Ok(Frame::OK);
+    }
+    let clients = matching_clients(connection, Options(&args[2..]))?;
+    disconnect(connection, &clients);
+    Ok(clients.len().into())
+}
+
+/// Returns the clients that pass all filters of `CLIENT KILL`.
+fn matching_clients(connection: &Connection, mut filters: Options) -> Parsed<Vec<Arc<Client>>> {
+    let mut clients = connection.front.clients().all();
+    let mut skips_me = true;
+    while let Some(filter) = filters.keyword() {
+        let value = filters.value()?;
+        match &*filter {
+            "ID" => {
+                let id = at_least(1, value, "ERR client-id should be greater than 0")?;
+                clients.retain(|client| client.id == id as u64);
+            }
+            "TYPE" => {
+                let client_type = ClientType::parse(value)?;
+                clients.retain(|client| client_type.includes(client));
+            }
             "ADDR" => clients.retain(|client| client.peer.to_string() == *value),
             "LADDR" => clients.retain(|client| client.local.to_string() == *value),
             "USER" => {
                 let is_known = connection.front.shared.access.users().get(value).is_some();
                 ensure!(is_known, error!("ERR No such user '{}'", text(value)));
-                clients.retain(|client| client.state().user() == value)
+                clients.retain(|client| client.state().user() == value);
             }
-            "SKIPME" if is(value, "YES") || is(value, "NO") => skips_me = is(value, "YES"),
+            "SKIPME" if is(value, "YES") => skips_me = true,
+            "SKIPME" if is(value, "NO") => skips_me = false,
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    clients.retain(|client| !skips_me || client.id != connection.client.id);
-    for client in &clients {
+    if skips_me {
+        clients.retain(|client| client.id != connection.client.id);
+    }
+    Ok(clients)
+}
+
+fn disconnect(connection: &mut Connection, clients: &[Arc<Client>]) {
+    for client in clients {
+        // At once, so that the next `CLIENT LIST` lacks it even if its fiber has not run yet.
         connection.front.clients().unregister(client);
         if client.id == connection.client.id {
-            connection.is_closing = true
+            // The reply still goes out.
+            connection.is_closing = true;
         } else {
-            client.shut_down(Shutdown::Both)
+            client.shut_down(Shutdown::Both);
         }
     }
-    ensure!(!is_by_address || !clients.is_empty(), "ERR No such client");
-    Ok(if is_by_address { Frame::OK } else { clients.len().into() })
 }
 
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
 pub fn unblock(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(args.len() <= 4, SYNTAX_ERROR);
-    let reply = match args.get(3).map(|reason| keyword(reason)).as_deref() {
-        None | Some("TIMEOUT") => Frame::NilArray,
-        Some("ERROR") => Frame::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-        _ => return Err(Frame::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+    let reply = match &args[3..] {
+        [] => Frame::NilArray,
+        [reason] if is(reason, "TIMEOUT") => Frame::NilArray,
+        [reason] if is(reason, "ERROR") => {
+            Frame::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+        }
+        [_] => return Err(Frame::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        _ => return Err(SYNTAX_ERROR),
     };
-    Ok(connection.front.shared.blocked.unblock(integer(&args[2])? as u64, reply).into())
-}
-
-pub fn pause(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    ensure!(args.len() <= 4, SYNTAX_ERROR);
-    let pauses_all = args.get(3).is_none_or(|mode| is(mode, "ALL"));
-    ensure!(pauses_all || is(&args[3], "WRITE"), "ERR CLIENT PAUSE mode must be WRITE or ALL");
-    let mode = if pauses_all { PauseMode::All } else { PauseMode::Write };
-    let duration_ms = timeout_ms(&args[2])?;
-    connection.front.broadcast([BroadcastRequest::Pause { mode, duration_ms }]);
-    Ok(Frame::OK)
-}
-
-pub fn unpause(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    connection.front.broadcast([BroadcastRequest::Unpause]);
-    Ok(Frame::OK)
-}
-
-/// Delays a call during a pause. Returns false if the client has left.
-#[inline]
-pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
-    !connection.front.shared.pauses.is_any_held()
-        || call.spec.is(Local::ClientUnpause)
-        || wait_out(connection, call)
-}
-
-#[cold]
-fn wait_out(connection: &mut Connection, call: &Call) -> bool {
-    const WAIT_MS_MAX: u64 = 60_000;
-    connection.drain_pipeline();
-    let is_exec = call.spec.is(Local::Exec);
-    let calls = if is_exec { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
-    let writes = calls.iter().any(|call| may_write(connection, call));
-    let pauses = &connection.front.shared.pauses;
-    let left_ms = || pauses.all.left_ms().max(if writes { pauses.write.left_ms() } else { 0 });
-    while left_ms() > 0 && !connection.is_closing {
-        connection
-            .wait_until(Instant::now() + Duration::from_millis(left_ms().min(WAIT_MS_MAX)), |_| {
-                left_ms() == 0
-            });
-    }
-    !connection.is_closing
-}
-
-fn may_write(connection: &mut Connection, call: &Call) -> bool {
-    call.spec.has(flag::WRITE)
-        || call.spec.has(flag::MAY_REPLICATE)
-            && (!call.spec.has(flag::LUA)
-                || connection.execute_call(Call::of("script|writes", &call.args[..2]))
-                    != Ok(false.into()))
+    let id = integer(&args[2])? as u64;
+    Ok(connection.front.shared.blocked.unblock(id, reply).into())
 }

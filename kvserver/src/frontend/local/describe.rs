@@ -1,58 +1,69 @@
 //! `COMMAND`, `ACL CAT` and every `HELP`: the command table, for clients.
 
 use std::collections::BTreeSet;
-use std::iter::Peekable;
 
-use squall_kvserver_core::command::{KeySpec, Search, table};
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{
+    Outcome, Parsed, SYNTAX_ERROR, ensure, is, keyword, text,
+};
+use squall_kvserver_core::command::{KeySpec, Search, Spec, flag, table};
+use squall_kvserver_core::host::paced;
+use squall_resp::{Frame, array, error, glob};
 
-use super::prelude::*;
+use super::{status_set, syntax};
 
-fn words<'a>(words: impl IntoIterator<Item = &'a str>) -> Frame {
-    Frame::Set(words.into_iter().map(|word| Frame::Status(word.to_owned().into())).collect())
-}
+/// Bounds the reply, since a name may be repeated.
+const DESCRIBED_COMMANDS_MAX: usize = 1022;
+/// The access of an argument that is placed like a key but is none, such as a shard channel.
+const NOT_A_KEY: &str = "not_key";
 
-pub fn help(_: &mut Connection, args: &[Bytes]) -> Outcome {
+/// `command HELP`, for each command that has subcommands.
+pub fn help(args: &[Bytes]) -> Outcome {
     let parent = Spec::of(&args[..1])?;
-    let lines = parent.subcommands.iter().flat_map(|child| {
-        let usage =
-            format!("{} {}", child.name[parent.name.len() + 1..].to_uppercase(), child.syntax);
-        [usage.trim_end().to_owned(), format!("    {}", child.summary)]
-    });
-    let title = format!(
-        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        parent.name.to_uppercase()
-    );
-    Ok(Frame::array([title].into_iter().chain(lines).map(|line| Frame::Status(line.into()))))
+    let parent_name = parent.name.to_uppercase();
+    let mut lines =
+        vec![format!("{parent_name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
+    for child in parent.subcommands {
+        // Its full name is `parent|child`.
+        let name = child.name[parent.name.len() + 1..].to_uppercase();
+        lines.push(format!("{name} {}", child.syntax).trim_end().to_owned());
+        lines.push(format!("    {}", child.summary));
+    }
+    Ok(Frame::array(lines.into_iter().map(|line| Frame::Status(line.into()))))
 }
 
-pub fn count(_: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `COMMAND COUNT`
+pub fn count() -> Outcome {
     Ok(table().len().into())
 }
 
-fn names(is_wanted: impl Fn(&Spec) -> bool) -> Frame {
+fn names_where(is_wanted: impl Fn(&Spec) -> bool) -> Frame {
     Frame::bulks(Spec::all().filter(|spec| is_wanted(spec)).map(|spec| spec.name))
 }
 
-fn in_category(category: &[u8]) -> Frame {
-    names(|spec| spec.categories().any(|own| is(category, own)))
+fn names_in_category(category: &[u8]) -> Frame {
+    names_where(|spec| spec.categories().any(|own| is(category, own)))
 }
 
-pub fn list(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    let [option, filter, value] = &args[2..] else {
-        return Options(&args[2..]).end().map(|()| names(|_| true));
-    };
-    let pattern = text(value).to_ascii_lowercase();
-    match (&*keyword(option), &*keyword(filter)) {
-        ("FILTERBY", "MODULE") => Ok(Frame::EMPTY),
-        ("FILTERBY", "ACLCAT") => Ok(in_category(value)),
-        ("FILTERBY", "PATTERN") => {
-            Ok(names(|spec| glob::matches(pattern.as_bytes(), spec.name.as_bytes())))
-        }
+/// `COMMAND LIST [FILTERBY MODULE name | FILTERBY ACLCAT category | FILTERBY PATTERN pattern]`
+pub fn list(args: &[Bytes]) -> Outcome {
+    match &args[2..] {
+        [] => Ok(names_where(|_| true)),
+        [option, filter, value] if is(option, "FILTERBY") => match &*keyword(filter) {
+            "MODULE" => Ok(Frame::EMPTY),
+            "ACLCAT" => Ok(names_in_category(value)),
+            "PATTERN" => {
+                let pattern = text(value).to_ascii_lowercase();
+                Ok(names_where(|spec| glob::matches(pattern.as_bytes(), spec.name.as_bytes())))
+            }
+            _ => Err(SYNTAX_ERROR),
+        },
         _ => Err(SYNTAX_ERROR),
     }
 }
 
-pub fn categories(_: &mut Connection, args: &[Bytes]) -> Outcome {
+/// `ACL CAT [category]`
+pub fn categories(args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 3, "ERR unknown subcommand or wrong number of arguments for 'CAT'");
     let all: BTreeSet<&str> = Spec::all().flat_map(Spec::categories).collect();
     let Some(category) = args.get(2) else { return Ok(Frame::bulks(all)) };
@@ -60,103 +71,141 @@ pub fn categories(_: &mut Connection, args: &[Bytes]) -> Outcome {
         all.iter().any(|known| is(category, known)),
         error!("ERR Unknown category '{}'", text(category))
     );
-    Ok(in_category(category))
+    Ok(names_in_category(category))
 }
 
-/// Returns the commands that the arguments name, or all.
-fn named(args: &[Bytes]) -> Parsed<Vec<Option<&'static Spec>>> {
-    ensure!(args.len() <= 1024, "ERR at most 1022 commands can be described in one request");
-    Ok(match args {
-        [_, _, _, ..] => args[2..].iter().map(|name| Spec::with_full_name(name)).collect(),
-        _ => table().iter().map(Some).collect(),
-    })
+/// Returns the commands that the arguments after the subcommand name, or all. An unknown name
+/// gives `None`.
+fn named_or_all(args: &[Bytes]) -> Parsed<Vec<Option<&'static Spec>>> {
+    let names = args.get(2..).unwrap_or_default();
+    ensure!(
+        names.len() <= DESCRIBED_COMMANDS_MAX,
+        "ERR at most {DESCRIBED_COMMANDS_MAX} commands can be described in one request"
+    );
+    if names.is_empty() {
+        return Ok(table().iter().map(Some).collect());
+    }
+    Ok(names.iter().map(|name| Spec::with_full_name(name)).collect())
 }
 
-pub fn info(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    Ok(Frame::array(named(args)?.into_iter().map(|spec| spec.map(describe))))
+/// `COMMAND` and `COMMAND INFO [name...]`
+pub fn info(args: &[Bytes]) -> Outcome {
+    Ok(Frame::array(named_or_all(args)?.into_iter().map(|spec| spec.map(describe))))
 }
 
 fn describe(spec: &Spec) -> Frame {
-    let has_movable_keys = spec
-        .keys
-        .iter()
-        .any(|keys| !matches!(keys.search, Search::Range { .. }) || spec.has(flag::ALL_KEYS));
-    let flags = flag::NAMES.iter().filter(|(flag, _)| spec.has(*flag)).map(|(_, name)| *name);
-    let flags = words(flags.chain(has_movable_keys.then_some("movablekeys")));
+    let arity = i64::from(spec.arity);
+    let flags = status_set(flag_names(spec));
     let (first, last, step) = spec.key_range();
-    let categories = Frame::Set(
-        spec.categories().map(|name| Frame::Status(format!("@{name}").into())).collect(),
-    );
-    let keys = Frame::Set(spec.keys.iter().map(describe_keys).collect());
-    let subcommands = spec.subcommands.iter().map(describe);
-    let subcommands =
-        if spec.subcommands.is_empty() { words([]) } else { Frame::array(subcommands) };
-    let (arity, tips) = (i64::from(spec.arity), words([]));
+    let categories = status_set(spec.categories().map(|name| format!("@{name}")));
+    let tips = Frame::Set(Vec::new());
+    let keys = Frame::Set(spec.keys.iter().map(describe_key_spec).collect());
+    let subcommands = match spec.subcommands {
+        // Redis sends a set if there are none.
+        [] => Frame::Set(Vec::new()),
+        subcommands => Frame::array(subcommands.iter().map(describe)),
+    };
     array![spec.name, arity, flags, first, last, step, categories, tips, keys, subcommands]
 }
 
-fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
-    let typed = |name: &str, spec: &[(&str, Frame)]| {
-        Frame::fields([("type", name.into()), ("spec", Frame::fields(spec.to_vec()))])
-    };
-    let index = typed("index", &[("index", start.into())]);
-    let after =
-        |word: &str| typed("keyword", &[("keyword", word.into()), ("startfrom", start.into())]);
-    let numbers =
-        |name, spec: [(&str, i64); 3]| typed(name, &spec.map(|(name, at)| (name, at.into())));
-    let range = |last, step, limit| {
-        numbers("range", [("lastkey", last), ("keystep", step), ("limit", limit)])
-    };
-    let (begin, find) = match search {
-        Search::Range { last, step } => {
-            (index, range(if last < 0 { last } else { last - start as i64 }, step as i64, 0))
-        }
-        Search::Counted => {
-            (index, numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]))
-        }
-        Search::After(word) => (after(word), range(0, 1, 0)),
-        Search::Migrate => (index, range(0, 1, 0)),
-        Search::Streams => (after("STREAMS"), range(-1, 1, 2)),
-    };
-    let flags = words(access.split(' '));
-    Frame::fields([("flags", flags), ("begin_search", begin), ("find_keys", find)])
+fn flag_names(spec: &Spec) -> Vec<&'static str> {
+    let own = flag::NAMES.iter().filter(|(flag, _)| spec.has(*flag));
+    let mut names: Vec<_> = own.map(|(_, name)| *name).collect();
+    // Whether a client needs more than first, last and step to find the keys.
+    let is_movable =
+        |keys: &KeySpec| !matches!(keys.search, Search::Range { .. }) || spec.has(flag::ALL_KEYS);
+    if spec.keys.iter().any(is_movable) {
+        names.push("movablekeys");
+    }
+    names
 }
 
-pub fn getkeys(_: &mut Connection, args: &[Bytes], with_flags: bool) -> Outcome {
-    let args = &args[2..];
-    let spec = Spec::of(args).map_err(|_| Frame::error("ERR Invalid command specified"))?;
+/// Returns a key specification of Redis 7: where the search for keys begins, and how it continues.
+fn describe_key_spec(keys: &KeySpec) -> Frame {
+    Frame::fields([
+        ("flags", status_set(keys.access.split(' '))),
+        ("begin_search", begin_search(keys)),
+        ("find_keys", find_keys(keys)),
+    ])
+}
+
+fn begin_search(keys: &KeySpec) -> Frame {
+    let after = |word: &str| {
+        search_step("keyword", [("keyword", word.into()), ("startfrom", keys.start.into())])
+    };
+    match keys.search {
+        Search::After(word) => after(word),
+        Search::Streams => after("STREAMS"),
+        Search::Range { .. } | Search::Counted | Search::Migrate => {
+            search_step("index", [("index", keys.start.into())])
+        }
+    }
+}
+
+/// Its positions are relative to where the search begins, except that negative ones count from the
+/// end.
+fn find_keys(keys: &KeySpec) -> Frame {
+    let numbers = |name, spec: [(&str, i64); 3]| {
+        search_step(name, spec.map(|(field, number)| (field, number.into())))
+    };
+    match keys.search {
+        Search::Range { last, step } => {
+            let last = if last < 0 { last } else { last - keys.start as i64 };
+            numbers("range", [("lastkey", last), ("keystep", step as i64), ("limit", 0)])
+        }
+        Search::Counted => numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+        Search::After(_) | Search::Migrate => {
+            numbers("range", [("lastkey", 0), ("keystep", 1), ("limit", 0)])
+        }
+        // The limit is a divisor: half of the remaining arguments are keys.
+        Search::Streams => numbers("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]),
+    }
+}
+
+fn search_step<'a>(name: &str, spec: impl IntoIterator<Item = (&'a str, Frame)>) -> Frame {
+    Frame::fields([("type", name.into()), ("spec", Frame::fields(spec))])
+}
+
+/// `COMMAND GETKEYS command [argument...]`
+pub fn getkeys(args: &[Bytes]) -> Outcome {
+    list_keys(&args[2..], |key, _access| key.into())
+}
+
+/// `COMMAND GETKEYSANDFLAGS command [argument...]`
+pub fn getkeysandflags(args: &[Bytes]) -> Outcome {
+    list_keys(&args[2..], |key, access| array![key, status_set(access.split(' '))])
+}
+
+/// Returns the keys of `command`, each as `describe` shows it with its access flags.
+fn list_keys(command: &[Bytes], describe: fn(&Bytes, &str) -> Frame) -> Outcome {
+    let spec = Spec::of(command).map_err(|_| Frame::error("ERR Invalid command specified"))?;
     ensure!(
-        spec.keys.iter().any(|keys| keys.access != "not_key"),
+        spec.keys.iter().any(|keys| keys.access != NOT_A_KEY),
         "ERR The command has no key arguments"
     );
     ensure!(
-        spec.check_arity(args.len()).is_ok(),
+        spec.check_arity(command.len()).is_ok(),
         "ERR Invalid number of arguments specified for command"
     );
+    // The options of `SET` follow its key and value.
     let only_overwrites =
-        spec.has(flag::GET_OPTION) && !args[3..].iter().any(|option| is(option, "GET"));
+        spec.has(flag::GET_OPTION) && !command[3..].iter().any(|option| is(option, "GET"));
     let keys = spec.keys.iter().flat_map(|keys| {
         let access = if only_overwrites { "OW update" } else { keys.access };
-        keys.positions(args).map(move |at| {
-            if with_flags {
-                array![&args[at], words(access.split(' '))]
-            } else {
-                Frame::from(&args[at])
-            }
-        })
+        keys.positions(command).map(move |at| describe(&command[at], access))
     });
-    let keys = Frame::array(paced(keys));
-    ensure!(
-        keys != Frame::EMPTY || spec.has(flag::LUA),
-        "ERR Invalid arguments specified for command"
-    );
-    Ok(keys)
+    let keys: Vec<Frame> = paced(keys).collect();
+    // Only a script may have none.
+    ensure!(!keys.is_empty() || spec.has(flag::LUA), "ERR Invalid arguments specified for command");
+    Ok(Frame::Array(keys))
 }
 
-pub fn docs(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    Ok(Frame::fields(named(args)?.into_iter().flatten().map(document)))
+/// `COMMAND DOCS [name...]`
+pub fn docs(args: &[Bytes]) -> Outcome {
+    Ok(Frame::fields(named_or_all(args)?.into_iter().flatten().map(document)))
 }
 
+/// Returns a command's name and documentation.
 fn document(spec: &Spec) -> (&str, Frame) {
     let mut fields = vec![
         ("summary", spec.summary.into()),
@@ -164,69 +213,10 @@ fn document(spec: &Spec) -> (&str, Frame) {
         ("group", spec.group.name().into()),
     ];
     if !spec.syntax.is_empty() {
-        let spaced =
-            ["[", "]", "<", ">", "|"].iter().fold(spec.syntax.to_owned(), |syntax, sign| {
-                syntax.replace(sign, &format!(" {sign} "))
-            });
-        fields
-            .push(("arguments", Frame::array(sequence(&mut spaced.split_whitespace().peekable()))));
+        fields.push(("arguments", syntax::describe_arguments(spec.syntax)));
     }
     if !spec.subcommands.is_empty() {
         fields.push(("subcommands", Frame::fields(spec.subcommands.iter().map(document))));
     }
     (spec.name, Frame::fields(fields))
-}
-
-/// A part of a command's syntax. `[…]` is optional, `<…>` groups, `|` separates alternatives, and
-/// `...` repeats the word before it, or the brackets that it ends.
-#[derive(Default)]
-struct Argument<'a> {
-    name: &'a str,
-    kind: &'a str,
-    flags: Vec<&'a str>,
-    parts: Vec<Argument<'a>>,
-}
-
-type Tokens<'a> = Peekable<std::str::SplitWhitespace<'a>>;
-
-fn sequence<'a>(tokens: &mut Tokens<'a>) -> Vec<Argument<'a>> {
-    let group = |kind, parts: Vec<Argument<'a>>| match <[_; 1]>::try_from(parts) {
-        Ok([only]) => only,
-        Err(parts) => Argument { name: kind, kind, parts, flags: Vec::new() },
-    };
-    let mut parts = Vec::new();
-    while let Some(token) = tokens.next_if(|token| !["]", ">", "|", "..."].contains(token)) {
-        let mut argument = match token {
-            "[" | "<" => {
-                let mut choices = vec![group("block", sequence(tokens))];
-                choices.extend(std::iter::from_fn(|| {
-                    tokens.next_if_eq(&"|").map(|_| group("block", sequence(tokens)))
-                }));
-                let mut argument = group("oneof", choices);
-                argument.flags.extend(tokens.next_if_eq(&"...").map(|_| "multiple"));
-                argument.flags.extend(tokens.next().filter(|end| *end == "]").map(|_| "optional"));
-                argument
-            }
-            "key" => Argument { name: token, kind: "key", ..Argument::default() },
-            name if name.contains(char::is_lowercase) => {
-                Argument { name, kind: "string", ..Argument::default() }
-            }
-            name => Argument { name, kind: "pure-token", ..Argument::default() },
-        };
-        if tokens.clone().nth(1) != Some("]") {
-            argument.flags.extend(tokens.next_if_eq(&"...").map(|_| "multiple"));
-        }
-        parts.push(argument);
-    }
-    parts
-}
-
-impl From<Argument<'_>> for Frame {
-    fn from(Argument { name, kind, flags, parts }: Argument) -> Frame {
-        let mut fields = vec![("name", name.to_lowercase().into()), ("type", kind.into())];
-        fields.extend((kind == "pure-token").then(|| ("token", name.into())));
-        fields.extend((!flags.is_empty()).then(|| ("flags", words(flags))));
-        fields.extend((!parts.is_empty()).then(|| ("arguments", Frame::array(parts))));
-        Frame::fields(fields)
-    }
 }

@@ -1,19 +1,26 @@
-//! The text of `INFO`.
+//! The text of `INFO`. A field that has no meaning here has the value at which Redis's tools see
+//! nothing to report.
 
 use std::fmt::{Display, Write};
 
+use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use squall_kvserver_core::command::Topic;
+use squall_kvserver_core::command::prelude::{Outcome, is};
+use squall_kvserver_core::store::Setting;
+use squall_resp::Frame;
 
-use super::prelude::*;
+use super::REDIS_VERSION;
+use super::memory::ResidentMemory;
 use crate::frontend::server_info::{DatabaseStats, ServerInfo, StoreStats};
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::CommandCounters;
+use crate::frontend::{Connection, FrontEnd, unix_time};
 
-/// The version of Redis that the server emulates. Client libraries check it.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
+const SECONDS_PER_DAY: u64 = 86_400;
 
+/// The text so far, and the state that its sections show.
 struct Report<'a> {
     front: &'a FrontEnd,
     info: &'a ServerInfo,
@@ -21,41 +28,59 @@ struct Report<'a> {
     text: String,
 }
 
-type Section = fn(&mut Report);
-
-const SECTIONS: [(&str, Section); 13] = [
-    ("Server", server),
-    ("Clients", clients),
-    ("Memory", memory),
-    ("Persistence", persistence),
-    ("Stats", stats),
-    ("Replication", replication),
-    ("CPU", cpu),
-    ("Modules", |_| {}),
-    ("Commandstats", commands),
-    ("Errorstats", errors),
-    ("Cluster", |report| report.add(&[("cluster_enabled", &0)])),
-    ("Raft", raft),
-    ("Keyspace", keyspace),
-];
-
 impl Report<'_> {
     fn add(&mut self, fields: &[(&str, &dyn Display)]) {
-        fields.iter().for_each(|(name, value)| _ = write!(self.text, "{name}:{value}\r\n"));
+        for (name, value) in fields {
+            // Writing to a string cannot fail.
+            let _ = write!(self.text, "{name}:{value}\r\n");
+        }
     }
 }
 
+struct Section {
+    title: &'static str,
+    add_fields: fn(&mut Report),
+    /// Whether a plain `INFO` includes it.
+    is_default: bool,
+}
+
+const fn section(title: &'static str, add_fields: fn(&mut Report)) -> Section {
+    Section { title, add_fields, is_default: true }
+}
+
+const SECTIONS: [Section; 13] = [
+    section("Server", server),
+    section("Clients", clients),
+    section("Memory", memory),
+    section("Persistence", persistence),
+    section("Stats", stats),
+    section("Replication", replication),
+    section("CPU", cpu),
+    section("Modules", |_| {}),
+    Section { is_default: false, ..section("Commandstats", commands) },
+    section("Errorstats", errors),
+    section("Cluster", |report| report.add(&[("cluster_enabled", &0)])),
+    section("Raft", raft),
+    section("Keyspace", keyspace),
+];
+
+/// `INFO [section | DEFAULT | ALL | EVERYTHING]...`
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let front = connection.front;
-    let is_named = |name| args[1..].iter().any(|section| is(section, name));
-    let (info, store) = (&front.cluster.info(), &front.cluster.store_stats());
-    let mut report = Report { front, info, store, text: String::new() };
+    let names = &args[1..];
+    let is_named = |word| names.iter().any(|name| is(name, word));
     let wants_all = is_named("all") || is_named("everything");
-    let wants_default = args.len() == 1 || is_named("default");
-    for (title, section) in SECTIONS {
-        if wants_all || is_named(title) || (wants_default && title != "Commandstats") {
-            _ = write!(report.text, "\r\n# {title}\r\n");
-            section(&mut report);
+    let wants_default = names.is_empty() || is_named("default");
+    let front = connection.front;
+    let mut report = Report {
+        front,
+        info: &front.cluster.info(),
+        store: &front.cluster.store_stats(),
+        text: String::new(),
+    };
+    for Section { title, add_fields, is_default } in SECTIONS {
+        if wants_all || is_named(title) || (wants_default && is_default) {
+            report.text += &format!("\r\n# {title}\r\n");
+            add_fields(&mut report);
         }
     }
     Ok(Frame::text(report.text.trim_start()))
@@ -75,22 +100,25 @@ fn server(report: &mut Report) {
         ("tcp_port", &info.redis_port),
         ("server_time_usec", &unix_time().as_micros()),
         ("uptime_in_seconds", &info.uptime_seconds),
-        ("uptime_in_days", &(info.uptime_seconds / 86_400)),
+        ("uptime_in_days", &(info.uptime_seconds / SECONDS_PER_DAY)),
     ]);
 }
 
 fn clients(report: &mut Report) {
     let clients = report.front.clients().all();
+    let blocked = clients.iter().filter(|client| client.state().is_blocked).count();
+    let tracking = clients.iter().filter(|client| client.state().redirect.is_some()).count();
     report.add(&[
         ("connected_clients", &clients.len()),
         ("maxclients", &report.front.config.get(Tunable::ConnectionsMax)),
-        ("blocked_clients", &clients.iter().filter(|client| client.state().is_blocked).count()),
-        ("tracking_clients", &clients.iter().filter_map(|client| client.state().redirect).count()),
+        ("blocked_clients", &blocked),
+        ("tracking_clients", &tracking),
     ]);
 }
 
 fn memory(report: &mut Report) {
-    let (store, [resident, _]) = (report.store, super::memory::resident_bytes());
+    let store = report.store;
+    let resident = ResidentMemory::read().bytes;
     let limit = store.settings.get(Setting::MemoryBytesMax);
     let fragmentation = resident as f64 / store.used_bytes() as f64;
     for (name, bytes) in [
@@ -100,10 +128,7 @@ fn memory(report: &mut Report) {
         ("used_memory_scripts", store.scripts.bytes),
         ("maxmemory", report.front.config.memory_bytes_max(limit)),
     ] {
-        let power = bytes.max(1).ilog2() as usize / 10;
-        let (amount, decimals) = (bytes as f64 / (1_u64 << (10 * power)) as f64, 2 * power.min(1));
-        let human = format!("{amount:.decimals$}{}", &"BKMGTPE"[power..=power]);
-        report.add(&[(name, &bytes), (&format!("{name}_human"), &human)]);
+        report.add(&[(name, &bytes), (&format!("{name}_human"), &human_size(bytes))]);
     }
     report.add(&[
         ("used_memory_dataset", &store.bytes),
@@ -118,6 +143,18 @@ fn memory(report: &mut Report) {
         ("lazyfree_pending_objects", &u8::from(store.has_cleared)),
         ("lazyfreed_objects", &0),
     ]);
+}
+
+/// Formats a size as Redis does, such as `512B` or `1.50K`.
+fn human_size(bytes: u64) -> String {
+    const UNITS: [char; 7] = ['B', 'K', 'M', 'G', 'T', 'P', 'E'];
+    match bytes.max(1).ilog(1024) {
+        0 => format!("{bytes}B"),
+        power => {
+            let amount = bytes as f64 / 1024_u64.pow(power) as f64;
+            format!("{amount:.2}{}", UNITS[power as usize])
+        }
+    }
 }
 
 /// Reports the Raft log as the append-only file, and snapshots as RDB saves.
@@ -143,8 +180,10 @@ fn persistence(report: &mut Report) {
 
 fn stats(report: &mut Report) {
     let shared = &report.front.shared;
-    let [channels, patterns, shards] =
-        Topic::ALL.map(|topic| shared.subscribers.lock().names(topic).len());
+    let subscribed = |topic| shared.subscribers.lock().names(topic).len();
+    let channels = subscribed(Topic::Channel);
+    let patterns = subscribed(Topic::Pattern);
+    let shards = subscribed(Topic::Shard);
     let state = shared.stats.lock();
     report.add(&[
         ("total_connections_received", &shared.clients.total()),
@@ -180,8 +219,8 @@ fn replication(report: &mut Report) {
 
 fn cpu(report: &mut Report) {
     let seconds = |time: TimeVal| format!("{:.6}", time.num_microseconds() as f64 / 1e6);
-    for (suffix, of) in [("", UsageWho::RUSAGE_SELF), ("_children", UsageWho::RUSAGE_CHILDREN)] {
-        let Ok(usage) = getrusage(of) else { continue };
+    for (suffix, who) in [("", UsageWho::RUSAGE_SELF), ("_children", UsageWho::RUSAGE_CHILDREN)] {
+        let Ok(usage) = getrusage(who) else { continue };
         report.add(&[
             (&format!("used_cpu_sys{suffix}"), &seconds(usage.system_time())),
             (&format!("used_cpu_user{suffix}"), &seconds(usage.user_time())),
@@ -190,9 +229,9 @@ fn cpu(report: &mut Report) {
 }
 
 fn commands(report: &mut Report) {
-    for (spec, CommandCounters { calls, total_us, rejected, failed, .. }) in
-        report.front.shared.stats.lock().counters.used()
-    {
+    let stats = report.front.shared.stats.lock();
+    for (spec, counters) in stats.counters.used() {
+        let CommandCounters { calls, total_us, rejected, failed, .. } = counters;
         let each_us = *total_us as f64 / (*calls).max(1) as f64;
         let times = format!("usec={total_us},usec_per_call={each_us:.2}");
         report.add(&[(
@@ -231,10 +270,21 @@ fn raft(report: &mut Report) {
 
 fn keyspace(report: &mut Report) {
     for (index, database) in report.store.databases.iter().enumerate() {
-        let DatabaseStats { keys, expiring_keys: expires } = *database;
-        if keys == 0 {
-            continue;
+        let DatabaseStats { keys, expiring_keys } = *database;
+        if keys > 0 {
+            let counts = format!("keys={keys},expires={expiring_keys},avg_ttl=0");
+            report.add(&[(&format!("db{index}"), &counts)]);
         }
-        _ = write!(report.text, "db{index}:keys={keys},expires={expires},avg_ttl=0\r\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_the_units_of_redis() {
+        let sizes = [0, 1023, 1024, 3 << 19, u64::MAX].map(human_size);
+        assert_eq!(sizes, ["0B", "1023B", "1.00K", "1.50M", "16.00E"]);
     }
 }

@@ -5,54 +5,129 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use squall_kvserver_core::command::Call;
 use squall_kvserver_core::command::migrate::{KEY, key_positions, options};
+use squall_kvserver_core::command::prelude::{
+    Outcome, Parsed, SYNTAX_ERROR, ensure, integer, text, wrong_arity,
+};
+use squall_kvserver_core::host::paced;
+use squall_resp::{Frame, error};
 
-use super::prelude::*;
+use crate::frontend::Connection;
 
-const DEFAULT_TIMEOUT_MS: u64 = 1000;
+const TIMEOUT_MS_DEFAULT: u64 = 1000;
+const TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
 const REPLY_BYTES_MAX: u64 = 4096;
 const DELETIONS_PER_ENTRY: usize = 1024;
+/// [`paced`] counts a payload in pieces of this size.
+const WRITE_PIECE_BYTES: usize = 1024;
 
-pub fn refuse_import(_: &mut Connection, _: &[Bytes]) -> Outcome {
-    Err(Frame::error("ERR IMPORT is not available at the Redis port; use `kvctl import`"))
+/// The arguments, except for the keys.
+struct Request<'a> {
+    host: &'a [u8],
+    port: &'a [u8],
+    /// An integer, whose range only the target knows.
+    database: &'a [u8],
+    /// For each step of I/O.
+    timeout: Duration,
+    /// `COPY`
+    keeps_keys: bool,
+    /// `REPLACE`
+    replaces: bool,
+    /// The arguments of the target's `AUTH`; empty for none.
+    credentials: &'a [Bytes],
+}
+
+impl<'a> Request<'a> {
+    fn parse(args: &'a [Bytes]) -> Parsed<Self> {
+        let [_name, host, port, _key, database, timeout_ms, ..] = args else {
+            return Err(wrong_arity("migrate"));
+        };
+        let mut keeps_keys = false;
+        let mut replaces = false;
+        let mut credentials = &[][..];
+        for (option, values) in paced(options(args)) {
+            match &*option {
+                "COPY" => keeps_keys = true,
+                "REPLACE" => replaces = true,
+                "AUTH" | "AUTH2" => credentials = args.get(values).ok_or(SYNTAX_ERROR)?,
+                "KEYS" => ensure!(
+                    args[KEY].is_empty(),
+                    "ERR When using MIGRATE KEYS option, the key argument must be set to the empty \
+                     string"
+                ),
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        integer(database)?;
+        let timeout = Duration::from_millis(match integer(timeout_ms)? {
+            ..=0 => TIMEOUT_MS_DEFAULT,
+            positive => positive.min(TIMEOUT_MS_MAX) as u64,
+        });
+        Ok(Self { host, port, database, timeout, keeps_keys, replaces, credentials })
+    }
 }
 
 struct Migration<'a> {
-    args: &'a [Bytes],
-    timeout: Duration,
-    keeps_keys: bool,
-    replaces: bool,
-    credentials: &'a [Bytes],
+    request: Request<'a>,
     /// Connected when the first key is found.
     target: Option<Target>,
 }
 
+/// The result for one key.
+enum Copied {
+    Absent,
+    /// The target has this version of the key.
+    Version(i64),
+    /// The target's error. The other keys can still move.
+    Refused(Frame),
+}
+
+/// `MIGRATE host port key database milliseconds [COPY] [REPLACE]
+/// [AUTH password | AUTH2 username password] [KEYS key...]`
 pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let mut migration = Migration::parse(args)?;
+    let mut migration = Migration { request: Request::parse(args)?, target: None };
     connection.confirm_access(&[Call::find(args.to_vec())?])?;
-    let (mut seen, mut deletions, mut failure) = (BTreeSet::new(), Vec::new(), None);
-    let started = connection.session.received;
-    for key in paced(&args[key_positions(args)]).filter(|key| seen.insert(*key)) {
+    let received = connection.session.received;
+    let mut seen = BTreeSet::new();
+    let mut deletions = Vec::new();
+    // An error that ends the copying takes precedence; otherwise the first one does.
+    let mut failure = None;
+    for key in paced(&args[key_positions(args)]) {
+        if !seen.insert(key) {
+            continue;
+        }
         match migration.copy(connection, key) {
-            Ok(Copied::Version(version)) if !migration.keeps_keys => {
+            Ok(Copied::Absent) => {}
+            Ok(Copied::Version(_)) if migration.request.keeps_keys => {}
+            Ok(Copied::Version(version)) => {
                 deletions.push(Call::of("excad", &[key.clone(), version.to_string().into()]));
             }
             Ok(Copied::Refused(error)) => failure = failure.or(Some(error)),
-            Ok(_) => {}
             Err(error) => {
                 failure = Some(error);
                 break;
             }
         }
     }
+    // Also after a failure, since the target has these keys.
     for calls in deletions.chunks(DELETIONS_PER_ENTRY) {
-        failure = failure.or(delete(connection, calls).err());
+        if let Err(error) = delete(connection, calls) {
+            failure = failure.or(Some(error));
+        }
     }
-    connection.session.received = started;
-    Ok(failure.unwrap_or(migration.target.map_or(Frame::status("NOKEY"), |_| Frame::OK)))
+    connection.session.received = received;
+    match failure {
+        Some(error) => Err(error),
+        None if migration.target.is_some() => Ok(Frame::OK),
+        None => Ok(Frame::status("NOKEY")),
+    }
 }
 
+/// Executes calls in this cluster. An error reply is a failure.
 fn execute(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>> {
     // The time spent on the target must not count towards the cluster's timeouts.
     connection.session.received = Instant::now();
@@ -60,6 +135,7 @@ fn execute(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>> 
     replies.into_iter().map(|reply| if reply.is_error() { Err(reply) } else { Ok(reply) }).collect()
 }
 
+/// Executes calls of `EXCAD`, each of which deletes a key that still has a version.
 fn delete(connection: &mut Connection, calls: &[Call]) -> Parsed<()> {
     for (call, reply) in calls.iter().zip(execute(connection, calls.to_vec())?) {
         ensure!(
@@ -74,36 +150,9 @@ fn delete(connection: &mut Connection, calls: &[Call]) -> Parsed<()> {
     Ok(())
 }
 
-enum Copied {
-    Absent,
-    Version(i64),
-    /// The other keys can still move.
-    Refused(Frame),
-}
-
-impl<'a> Migration<'a> {
-    fn parse(args: &'a [Bytes]) -> Parsed<Self> {
-        let (mut keeps_keys, mut replaces, mut credentials) = (false, false, &args[..0]);
-        for (option, values) in paced(options(args)) {
-            match &*option {
-                "COPY" => keeps_keys = true,
-                "REPLACE" => replaces = true,
-                "AUTH" | "AUTH2" => credentials = args.get(values).ok_or(SYNTAX_ERROR)?,
-                "KEYS" => ensure!(
-                    args[KEY].is_empty(),
-                    "ERR When using MIGRATE KEYS option, the key argument must be set to the empty \
-                     string"
-                ),
-                _ => return Err(SYNTAX_ERROR),
-            }
-        }
-        let (_database, timeout_ms) = (integer(&args[4])?, integer(&args[5])?.min(i32::MAX.into()));
-        let timeout_ms = if timeout_ms > 0 { timeout_ms as u64 } else { DEFAULT_TIMEOUT_MS };
-        let timeout = Duration::from_millis(timeout_ms);
-        Ok(Self { args, timeout, keeps_keys, replaces, credentials, target: None })
-    }
-
+impl Migration<'_> {
     fn copy(&mut self, connection: &mut Connection, key: &Bytes) -> Parsed<Copied> {
+        // One batch, so that all three describe the same state.
         let reads =
             ["dump", "pttl", "version"].map(|name| Call::of(name, std::slice::from_ref(key)));
         let replies = execute(connection, reads.into())?;
@@ -112,40 +161,83 @@ impl<'a> Migration<'a> {
             return Ok(Copied::Absent);
         };
         let [Frame::Integer(version)] = version[..] else { return Ok(Copied::Absent) };
-        let ttl_ms = if *ttl_ms < 0 { 0 } else { 1.max(*ttl_ms) }.to_string();
+        // For `RESTORE`, 0 means that the key does not expire.
+        let ttl_ms = match *ttl_ms {
+            ..0 => 0,
+            left_ms => left_ms.max(1),
+        };
+        let ttl_ms = ttl_ms.to_string();
         let mut command = vec![&b"RESTORE"[..], key, ttl_ms.as_bytes(), payload];
-        command.extend(self.replaces.then_some(&b"REPLACE"[..]));
-        let target = self.target.take().map_or_else(|| self.connect(), Ok)?;
-        let reply = self.target.insert(target).call(&command)?;
-        Ok(reply.map_or_else(Copied::Refused, |()| Copied::Version(version)))
-    }
-
-    fn connect(&self) -> Parsed<Target> {
-        let mut target = Target::connect(&self.args[1], &self.args[2], self.timeout)
-            .map_err(|error| error!("IOERR error or timeout connecting to the client: {error}"))?;
-        if !self.credentials.is_empty() {
-            let credentials = self.credentials.iter().map(|word| &word[..]);
-            target.call(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(credentials)))??;
+        if self.request.replaces {
+            command.push(b"REPLACE");
         }
-        target.call(&[b"SELECT", &self.args[4]])??;
-        Ok(target)
+        let target = match &mut self.target {
+            Some(target) => target,
+            None => self.target.insert(Target::open(&self.request)?),
+        };
+        match target.call(&command) {
+            Ok(()) => Ok(Copied::Version(version)),
+            Err(refusal @ TargetError::Refused(_)) => Ok(Copied::Refused(refusal.into())),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
 /// Unlike `RespClient`, it does not copy a payload, and accepts only one short line as a reply.
 struct Target(BufReader<TcpStream>);
 
-impl Target {
-    fn connect(host: &[u8], port: &[u8], timeout: Duration) -> io::Result<Self> {
-        let port: u16 = text(port).parse().map_err(|_| io::Error::other("invalid port"))?;
-        let mut socket = Err(io::ErrorKind::NotFound.into());
-        for address in (&*String::from_utf8_lossy(host), port).to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+enum TargetError {
+    Connect(io::Error),
+    Write,
+    /// Also a reply that is neither `OK` nor an error.
+    Read,
+    /// The text of an error reply. The connection stays usable.
+    Refused(String),
+}
+
+impl From<TargetError> for Frame {
+    fn from(error: TargetError) -> Frame {
+        match error {
+            TargetError::Connect(cause) => {
+                error!("IOERR error or timeout connecting to the client: {cause}")
+            }
+            TargetError::Write => Frame::error("IOERR error or timeout writing to target instance"),
+            TargetError::Read => Frame::error("IOERR error or timeout reading to target instance"),
+            TargetError::Refused(reason) => {
+                error!("ERR Target instance replied with error: {reason}")
+            }
         }
-        let socket = socket?;
+    }
+}
+
+impl Target {
+    /// Connects, authenticates and selects the database.
+    fn open(request: &Request) -> Result<Self, TargetError> {
+        let mut target = Self::connect(request).map_err(TargetError::Connect)?;
+        if !request.credentials.is_empty() {
+            let mut auth = vec![&b"AUTH"[..]];
+            auth.extend(request.credentials.iter().map(|word| &word[..]));
+            target.call(&auth)?;
+        }
+        target.call(&[b"SELECT", request.database])?;
+        Ok(target)
+    }
+
+    /// Connects to the first of the host's addresses that accepts.
+    fn connect(request: &Request) -> io::Result<Self> {
+        let host = String::from_utf8_lossy(request.host);
+        let port: u16 = text(request.port).parse().map_err(|_| io::Error::other("invalid port"))?;
+        let mut result = Err(io::ErrorKind::NotFound.into());
+        for address in (&*host, port).to_socket_addrs()? {
+            result = TcpStream::connect_timeout(&address, request.timeout);
+            if result.is_ok() {
+                break;
+            }
+        }
+        let socket = result?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(timeout))?;
+        socket.set_read_timeout(Some(request.timeout))?;
+        socket.set_write_timeout(Some(request.timeout))?;
         Ok(Self(BufReader::new(socket)))
     }
 
@@ -154,24 +246,26 @@ impl Target {
         write!(out, "*{}\r\n", command.len())?;
         for argument in command {
             write!(out, "${}\r\n", argument.len())?;
-            paced(argument.chunks(1024)).try_for_each(|chunk| out.write_all(chunk))?;
+            for piece in paced(argument.chunks(WRITE_PIECE_BYTES)) {
+                out.write_all(piece)?;
+            }
             out.write_all(b"\r\n")?;
         }
         out.flush()
     }
 
-    /// The outer error is the connection's, and the inner one is the target's reply.
-    fn call(&mut self, command: &[&[u8]]) -> Parsed<Parsed<()>> {
-        ensure!(self.send(command).is_ok(), "IOERR error or timeout writing to target instance");
+    /// Sends a command whose reply is `OK`.
+    fn call(&mut self, command: &[&[u8]]) -> Result<(), TargetError> {
+        self.send(command).map_err(|_| TargetError::Write)?;
         let mut line = Vec::new();
-        let read = self.0.by_ref().take(REPLY_BYTES_MAX).read_until(b'\n', &mut line);
-        match read.ok().and(line.strip_suffix(b"\r\n")) {
-            Some(b"+OK") => Ok(Ok(())),
+        let mut input = self.0.by_ref().take(REPLY_BYTES_MAX);
+        input.read_until(b'\n', &mut line).map_err(|_| TargetError::Read)?;
+        match line.strip_suffix(b"\r\n") {
+            Some(b"+OK") => Ok(()),
             Some([b'-', reason @ ..]) => {
-                let reason = String::from_utf8_lossy(reason).replace('\r', " ");
-                Ok(Err(error!("ERR Target instance replied with error: {reason}")))
+                Err(TargetError::Refused(String::from_utf8_lossy(reason).replace('\r', " ")))
             }
-            _ => Err(Frame::error("IOERR error or timeout reading to target instance")),
+            _ => Err(TargetError::Read),
         }
     }
 }

@@ -2,44 +2,83 @@
 //! The versions of watched keys are checked where it runs, so a failover in between does no harm.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use squall_kvserver_core::command::budget::{REPLIES_TOO_LARGE, reply_bytes};
-use squall_kvserver_core::command::{Guard, REPEATED_BYTES_MAX, guarded};
+use squall_kvserver_core::command::prelude::{Outcome, Parsed, database_index, ensure};
+use squall_kvserver_core::command::{
+    Call, Guard, LONG_COST, Local, REPEATED_BYTES_MAX, Spec, flag, guarded,
+};
+use squall_kvserver_core::host::{offload_if, paced};
+use squall_resp::{Frame, error};
 
-use super::prelude::*;
-use super::{pubsub, stats};
-use crate::frontend::BackendError;
+use super::{integers, pubsub, replication, stats, tracking};
 use crate::frontend::clients::QueuedCommands;
 use crate::frontend::shared::DenialContext;
+use crate::frontend::{BackendError, Connection, FrontEnd};
 
 /// What an argument counts besides its bytes, so that empty ones reach the limit, too.
 const ARGUMENT_OVERHEAD_BYTES: usize = 8;
 /// The same for a watched key, whose guard carries a version.
 const WATCH_OVERHEAD_BYTES: usize = 32;
 
+/// The transaction state of one connection. `EXEC` resets it, whatever its result, as do `DISCARD`
+/// and `RESET`.
 #[derive(Default)]
 pub(crate) struct Transaction {
-    /// By database and key: the version, and the store's revision at that time.
-    watched: BTreeMap<(u8, Bytes), (u64, u64)>,
-    watched_bytes: usize,
+    /// Does not change while `queue` is open: `WATCH` is refused then, and `UNWATCH` is queued.
+    watched: Watched,
+    /// Is open from `MULTI` on.
     queue: Option<Queue>,
-    /// `EXEC` runs the commands about the connection.
+    /// `EXEC` runs the queued local commands, which must not wait. Invariant: the rest of the state
+    /// is empty meanwhile.
     pub is_running: bool,
 }
 
 #[derive(Default)]
-struct Queue {
-    calls: Vec<Call>,
+struct Watched {
+    /// By database and key.
+    keys: BTreeMap<(u8, Bytes), Observation>,
+    /// The size of `keys`. One `WATCH` may take it beyond `request_bytes_max`; the next is refused.
     bytes: usize,
+}
+
+/// What the first `WATCH` of a key has seen.
+struct Observation {
+    version: u64,
+    /// The store's revision at that time.
+    revision: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Incomplete if `has_errors`. Invariant: none has the flag `IMMEDIATE` or `NO_MULTI`.
+    calls: Vec<Call>,
+    /// The size of all calls since `MULTI`, also of those that an error has dropped.
+    bytes: usize,
+    /// A command was refused, so `EXEC` runs none.
     has_errors: bool,
+}
+
+/// How `EXEC` runs its queue.
+struct Plan {
+    /// One for each queued call, in their order.
+    steps: Vec<Step>,
+    /// One for each [`Step::Stored`], in their order.
+    stored: Vec<Call>,
+    /// The connection's database after the transaction.
+    database: u8,
 }
 
 /// Where the reply to a queued command comes from.
 enum Step {
+    /// The store runs it, atomically with the other such calls.
     Stored,
-    Known(Frame),
-    /// It runs after those of the store, if the transaction takes place.
+    /// Its arguments are wrong, and this is the error.
+    Invalid(Frame),
+    /// The connection runs it after those of the store, if the transaction takes place.
     Local(Local, Call),
 }
 
@@ -50,9 +89,8 @@ impl Transaction {
 
     /// Returns the number and the size of the queued commands.
     pub fn queued(&self) -> Option<QueuedCommands> {
-        self.queue
-            .as_ref()
-            .map(|queue| QueuedCommands { count: queue.calls.len(), bytes: queue.bytes })
+        let queue = self.queue.as_ref()?;
+        Some(QueuedCommands { count: queue.calls.len(), bytes: queue.bytes })
     }
 
     pub fn calls(&self) -> &[Call] {
@@ -66,7 +104,8 @@ impl Transaction {
             return aborted(error);
         }
         if let Some(queue) = &mut self.queue {
-            (queue.has_errors, queue.calls) = (true, Vec::new());
+            queue.has_errors = true;
+            queue.calls = Vec::new();
         }
         error
     }
@@ -77,23 +116,30 @@ fn aborted(cause: Frame) -> Frame {
     error!("EXECABORT Transaction discarded because of: {}", text.trim_start_matches("ERR "))
 }
 
+/// Refuses calls that may add data while the store is full.
 fn check_memory(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
-    let refusal = || front.cluster.memory_refusal();
-    if !calls.iter().any(|call| call.spec.has(flag::DENYOOM)) || refusal().is_none() {
+    let may_grow = calls.iter().any(|call| call.spec.has(flag::DENYOOM));
+    if !may_grow || front.cluster.memory_refusal().is_none() {
         return Ok(());
     }
     // The client may just have deleted keys.
     front.cluster.catch_up();
-    refusal().map_or(Ok(()), |reason| Err(BackendError::OutOfMemory(reason).into()))
+    match front.cluster.memory_refusal() {
+        Some(reason) => Err(BackendError::OutOfMemory(reason).into()),
+        None => Ok(()),
+    }
 }
 
+/// Adds a call to the open transaction.
 pub fn queue(connection: &mut Connection, call: Call) -> Parsed<()> {
+    debug_assert!(connection.transaction.is_queueing() && !call.spec.has(flag::IMMEDIATE));
     ensure!(!call.spec.has(flag::NO_MULTI), "ERR Command not allowed inside a transaction");
     check_memory(connection.front, std::slice::from_ref(&call))?;
     let queue = connection.transaction.queue.get_or_insert_default();
     queue.bytes +=
         call.args.iter().map(|argument| argument.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
-    let (bytes, limit) = (queue.bytes as u64, connection.front.options().limits.request_bytes_max);
+    let bytes = queue.bytes as u64;
+    let limit = connection.front.options().limits.request_bytes_max;
     ensure!(
         bytes <= limit,
         "ERR transaction is at least {bytes} bytes, the limit is {limit} (request_bytes_max)"
@@ -102,125 +148,196 @@ pub fn queue(connection: &mut Connection, call: Call) -> Parsed<()> {
     Ok(())
 }
 
-pub fn multi(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `MULTI`
+pub fn multi(connection: &mut Connection) -> Outcome {
+    debug_assert!(!connection.transaction.is_running, "MULTI is never queued");
     ensure!(!connection.transaction.is_queueing(), "ERR MULTI calls can not be nested");
     connection.transaction.queue = Some(Queue::default());
     Ok(Frame::OK)
 }
 
-pub fn discard(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `DISCARD`
+pub fn discard(connection: &mut Connection) -> Outcome {
     ensure!(connection.transaction.is_queueing(), "ERR DISCARD without MULTI");
     connection.transaction = Transaction::default();
     Ok(Frame::OK)
 }
 
-pub fn unwatch(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    (connection.transaction.watched, connection.transaction.watched_bytes) = Default::default();
+/// `UNWATCH`
+pub fn unwatch(connection: &mut Connection) -> Outcome {
+    connection.transaction.watched = Watched::default();
     Ok(Frame::OK)
 }
 
+/// `WATCH key...`
 pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    debug_assert!(!connection.transaction.is_running, "WATCH is never queued");
     ensure!(!connection.transaction.is_queueing(), "ERR WATCH inside MULTI is not allowed");
-    let bytes = connection.transaction.watched_bytes as u64;
+    let bytes = connection.transaction.watched.bytes as u64;
     let limit = connection.front.options().limits.request_bytes_max;
     ensure!(
         bytes <= limit,
         "ERR watched keys are {bytes} bytes, the limit is {limit} (request_bytes_max)"
     );
     connection.confirm_access(&[])?;
-    let batch = connection.batch(vec![Call::of("version", &args[1..]), Call::of("revision", &[])]);
+    let keys = &args[1..];
+    // One batch, so that the versions are those at the revision.
+    let batch = connection.batch(vec![Call::of("version", keys), Call::of("revision", &[])]);
     let mut replies = connection.execute_all(&Arc::new(batch))?;
     let [Frame::Array(versions), Frame::Integer(revision)] = &replies[..] else {
         return Err(replies.remove(0));
     };
-    let Transaction { watched, watched_bytes, .. } = &mut connection.transaction;
-    for (key, version) in paced(&args[1..]).zip(pubsub::numbers(versions)) {
+    let watched = &mut connection.transaction.watched;
+    for (key, version) in paced(keys).zip(integers(versions)) {
         // A key that is watched again keeps its first version.
-        watched.entry((connection.database, key.clone())).or_insert_with(|| {
-            *watched_bytes += key.len() + WATCH_OVERHEAD_BYTES;
-            (version as u64, *revision as u64)
-        });
+        if let Entry::Vacant(entry) = watched.keys.entry((connection.database, key.clone())) {
+            entry.insert(Observation { version: version as u64, revision: *revision as u64 });
+            watched.bytes += key.len() + WATCH_OVERHEAD_BYTES;
+        }
     }
     Ok(Frame::OK)
 }
 
+/// `EXEC`
 pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let queue =
-        connection.transaction.queue.take().ok_or(Frame::error("ERR EXEC without MULTI"))?;
+    // Without `MULTI`, the keys stay watched.
+    let queue = connection.transaction.queue.take();
+    let queue = queue.ok_or(Frame::error("ERR EXEC without MULTI"))?;
     let watched = std::mem::take(&mut connection.transaction).watched;
-    paced(&queue.calls)
-        .chain([&Call::find(args.to_vec())?])
-        .for_each(|call| connection.observe(call));
+    for call in paced(&queue.calls) {
+        connection.observe(call);
+    }
+    connection.observe(&Call::find(args.to_vec())?);
     ensure!(!queue.has_errors, "EXECABORT Transaction discarded because of previous errors.");
-    if queue.calls.iter().any(|call| call.spec.action.local.is_none()) {
+    check_permissions(connection, &queue.calls)?;
+    tracking::prepare_transaction(connection, &queue.calls);
+    check_memory(connection.front, &queue.calls).map_err(aborted)?;
+    replication::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
+
+    let Plan { steps, stored, database } = Plan::new(connection, queue.calls);
+    let stored_replies = if watched.keys.is_empty() && stored.iter().all(Call::is_query) {
+        run_reads(connection, stored)?
+    } else {
+        let Some(replies) = run_guarded(connection, watched, stored)? else {
+            return Ok(Frame::NilArray);
+        };
+        replies
+    };
+    connection.transaction.is_running = true;
+    let replies = run_steps(connection, steps, stored_replies);
+    connection.transaction.is_running = false;
+    connection.database = database;
+    Ok(Frame::Array(replies))
+}
+
+/// The permissions may have changed since the commands were queued.
+fn check_permissions(connection: &mut Connection, calls: &[Call]) -> Parsed<()> {
+    let uses_store = calls.iter().any(|call| call.spec.action.local.is_none());
+    if uses_store {
         connection.confirm_access(&[])?;
     }
-    // The permissions may have changed since the commands were queued.
-    paced(&queue.calls).try_for_each(|call| connection.permit(call, DenialContext::Multi))?;
-    super::tracking::prepare_transaction(connection, &queue.calls);
-    check_memory(connection.front, &queue.calls).map_err(aborted)?;
-    super::node::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
-
-    let (mut steps, mut stored, mut database) = (Vec::new(), Vec::new(), connection.database);
-    for call in paced(queue.calls) {
-        let selected =
-            if call.spec.is(Local::Select) { database_index(&call.args[1]).ok() } else { None };
-        let switches = selected
-            .is_some_and(|index| std::mem::replace(&mut database, index as u8) != index as u8);
-        steps.push(match (call.check(), call.spec.action.local) {
-            (Err(error), _) => Step::Known(connection.recorded(&call, error)),
-            (_, Some(local)) if !switches => Step::Local(local, call),
-            _ => {
-                stored.push(call);
-                Step::Stored
-            }
-        });
+    for call in paced(calls) {
+        connection.permit(call, DenialContext::Multi)?;
     }
-    let guard = |((database, key), (version, revision))| Guard { database, key, version, revision };
-    let mut replies = run_stored(connection, watched.into_iter().map(guard), stored)?.into_iter();
-    connection.transaction.is_running = true;
-    let mut local_bytes = 0;
-    let replies = Frame::array(paced(steps).filter_map(|step| match step {
-        Step::Stored => replies.next(),
-        Step::Known(reply) => Some(reply),
-        Step::Local(..) if local_bytes > REPEATED_BYTES_MAX => Some(REPLIES_TOO_LARGE),
-        Step::Local(local, call) => {
-            let reply = connection.run_local(local, &call);
-            local_bytes += reply_bytes(&reply);
-            Some(reply)
+    Ok(())
+}
+
+impl Plan {
+    fn new(connection: &mut Connection, calls: Vec<Call>) -> Self {
+        let mut plan =
+            Plan { steps: Vec::new(), stored: Vec::new(), database: connection.database };
+        for call in paced(calls) {
+            // The store must see a change of the database, which applies to its later calls.
+            let new_database = selected_database(&call).filter(|index| *index != plan.database);
+            plan.database = new_database.unwrap_or(plan.database);
+            if let Err(error) = call.check() {
+                plan.steps.push(Step::Invalid(connection.recorded(&call, error)));
+            } else if let Some(local) = call.spec.action.local
+                && new_database.is_none()
+            {
+                plan.steps.push(Step::Local(local, call));
+            } else {
+                plan.steps.push(Step::Stored);
+                plan.stored.push(call);
+            }
         }
-    }));
-    (connection.transaction.is_running, connection.database) = (false, database);
+        plan
+    }
+}
+
+/// Returns the argument of a valid `SELECT`.
+fn selected_database(call: &Call) -> Option<u8> {
+    if !call.spec.is(Local::Select) {
+        return None;
+    }
+    database_index(&call.args[1]).ok().map(|index| index as u8)
+}
+
+/// Executes reads as an ordinary batch, which sees one state.
+fn run_reads(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>> {
+    let batch = Arc::new(connection.batch(calls));
+    let replies =
+        if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
+    stats::record(connection, &batch.calls, &replies);
     Ok(replies)
 }
 
-/// Executes the commands of the store. The error is the reply of `EXEC`, which may be nil.
-fn run_stored(
+/// Executes calls as one. Returns `None`, without effect, if a watched key has changed.
+fn run_guarded(
     connection: &mut Connection,
-    guards: impl ExactSizeIterator<Item = Guard> + Send,
+    watched: Watched,
     calls: Vec<Call>,
-) -> Parsed<Vec<Frame>> {
-    if guards.len() == 0 && calls.iter().all(Call::is_query) {
-        let batch = Arc::new(connection.batch(calls));
-        let replies =
-            if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
-        stats::record(connection, &batch.calls, &replies);
-        return Ok(replies);
-    }
-    let (database, publishes) = (connection.database, |call: &&Call| call.spec.has(flag::PUBSUB));
-    let receivers = pubsub::receivers(connection.front, calls.iter().filter(publishes));
-    let batch =
-        Arc::new(connection.batch(vec![offload_if(guards.len() >= LONG_COST, || {
-            guarded(database, guards, calls)
-        })?]));
-    let (calls, mut replies) = match connection.execute_all(&batch)?.remove(0) {
-        Frame::Array(replies) => (&batch.calls[0].inner, replies),
-        Frame::Nil => return Err(Frame::NilArray),
+) -> Parsed<Option<Vec<Frame>>> {
+    // Subscribers are not replicated, so the store cannot count the receivers of a message.
+    let publishes = |call: &Call| call.spec.has(flag::PUBSUB);
+    let messages = calls.iter().filter(|call| publishes(call));
+    let mut receivers = pubsub::count_receivers(connection.front, messages).into_iter();
+
+    let database = connection.database;
+    let guards = watched.keys.into_iter().map(|((database, key), seen)| Guard {
+        database,
+        key,
+        version: seen.version,
+        revision: seen.revision,
+    });
+    let transaction = offload_if(guards.len() >= LONG_COST, || guarded(database, guards, calls))?;
+    let batch = Arc::new(connection.batch(vec![transaction]));
+    let mut replies = match connection.execute_all(&batch)?.remove(0) {
+        Frame::Array(replies) => replies,
+        Frame::Nil => return Ok(None),
         error => return Err(error),
     };
-    let published = calls.iter().zip(&mut replies).filter(|(call, _)| publishes(call));
-    published.zip(receivers).for_each(|((_, reply), count)| *reply = count);
+    let calls = &batch.calls[0].inner;
+    for (call, reply) in calls.iter().zip(&mut replies) {
+        if publishes(call)
+            && let Some(count) = receivers.next()
+        {
+            *reply = count;
+        }
+    }
     stats::record(connection, calls, &replies);
     offload_if(calls.len() >= LONG_COST, || drop(batch));
-    Ok(replies)
+    Ok(Some(replies))
+}
+
+/// Runs the local commands, and returns the replies of all steps.
+fn run_steps(connection: &mut Connection, steps: Vec<Step>, stored: Vec<Frame>) -> Vec<Frame> {
+    let mut stored = stored.into_iter();
+    let mut replies = Vec::with_capacity(steps.len());
+    let mut local_reply_bytes = 0;
+    for step in paced(steps) {
+        match step {
+            Step::Stored => replies.extend(stored.next()),
+            Step::Invalid(error) => replies.push(error),
+            Step::Local(..) if local_reply_bytes > REPEATED_BYTES_MAX => {
+                replies.push(REPLIES_TOO_LARGE);
+            }
+            Step::Local(local, call) => {
+                let reply = connection.run_local(local, &call);
+                local_reply_bytes += reply_bytes(&reply);
+                replies.push(reply);
+            }
+        }
+    }
+    replies
 }

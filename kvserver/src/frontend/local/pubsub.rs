@@ -1,29 +1,37 @@
-//! Publish and subscribe, and `MONITOR`. Both span all nodes.
+//! Publish and subscribe, across all nodes.
+//!
+//! A plain `PUBLISH` is a broadcast. One in a transaction or script is part of a log entry, and
+//! each node delivers it when it applies that entry. A subscription therefore records the commit
+//! index at its start, and receives only the messages of later entries.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
-use squall_kvserver_core::command::Topic;
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure};
+use squall_kvserver_core::command::{Call, LONG_COST, Topic, flag};
+use squall_kvserver_core::host::{offload_if, paced};
+use squall_resp::{Frame, glob};
 
-use super::prelude::*;
+use super::integers;
 use crate::frontend::clients::SubscriptionCounts;
-use crate::frontend::shared::monitor_line;
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd};
 
-/// Nodes report their commands for this long after a monitor has asked.
-const MONITOR_LEASE: Duration = Duration::from_secs(4);
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 const LEADER_RETRY: Duration = Duration::from_millis(100);
 /// Above every entry of the log, and below the index that a plain `PUBLISH` is given.
 const UNKNOWN_INDEX: u64 = u64::MAX - 1;
 
-/// What one connection listens to.
+/// What one connection listens to. Invariant: `shared/subscribers.rs` has the same for its client.
 #[derive(Default)]
 pub(crate) struct Subscriptions {
-    names: [BTreeSet<Bytes>; 3],
+    /// By [`Topic`].
+    names: [BTreeSet<Bytes>; Topic::ALL.len()],
     pub is_monitor: bool,
-    lease_renewed: Option<Instant>,
-    /// Some began without a leader; see [`join_log`].
+    /// The last renewal of the lease in `monitor.rs`.
+    pub(super) lease_renewed_at: Option<Instant>,
+    /// Some began without a leader, and have [`UNKNOWN_INDEX`] until [`join_log`] succeeds.
     lacks_index: bool,
 }
 
@@ -41,6 +49,7 @@ impl Subscriptions {
         self.is_monitor || !self.counts().is_empty()
     }
 
+    /// Returns the push that confirms one change, with the number of subscriptions after it.
     fn confirmation(&self, topic: Topic, word: &str, name: Option<&Bytes>) -> Frame {
         let SubscriptionCounts { channels, patterns, shards } = self.counts();
         let count = if topic == Topic::Shard { shards } else { channels + patterns };
@@ -48,17 +57,18 @@ impl Subscriptions {
     }
 }
 
+/// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...` and `SSUBSCRIBE channel...`
+///
+/// Each name gets a confirmation. The first is the reply, and the others trail it.
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
+    let index = wait_for_commit_index(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
-    let started = Instant::now();
-    let mut index = front.cluster.committed_index();
-    while index.is_none() && !subscriptions.lacks_index && started.elapsed() < LEADER_WAIT {
-        std::thread::sleep(LEADER_RETRY);
-        index = front.cluster.committed_index();
-    }
     subscriptions.lacks_index |= index.is_none();
-    let (first, after_index) = (trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
-    for name in paced(&args[1..]).map(|name| Bytes::copy_from_slice(name)) {
+    let after_index = index.unwrap_or(UNKNOWN_INDEX);
+    let first = trailing.len();
+    for name in paced(&args[1..]) {
+        // A copy, since the argument would keep the whole input buffer alive.
+        let name = Bytes::copy_from_slice(name);
         if subscriptions.names[topic as usize].insert(name.clone()) {
             front.shared.subscribers.lock().add(topic, &name, client, after_index);
         }
@@ -67,73 +77,75 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     Ok(trailing.remove(first))
 }
 
+/// Returns `None` without a leader. A connection that has waited in vain does not wait again.
+fn wait_for_commit_index(connection: &Connection) -> Option<u64> {
+    let started = Instant::now();
+    loop {
+        let index = connection.front.cluster.committed_index();
+        if index.is_some()
+            || connection.subscriptions.lacks_index
+            || started.elapsed() >= LEADER_WAIT
+        {
+            return index;
+        }
+        std::thread::sleep(LEADER_RETRY);
+    }
+}
+
 /// Lets subscriptions that began without a leader receive the messages of entries. Only a leader
 /// knows which entries are past. Returns how soon to call this again.
 pub fn join_log(connection: &mut Connection) -> Option<Duration> {
-    let subscriptions = &mut connection.subscriptions;
-    if subscriptions.lacks_index
-        && let Some(index) = connection.front.cluster.committed_index()
-    {
-        subscriptions.lacks_index = false;
-        for (topic, names) in Topic::ALL.into_iter().zip(&subscriptions.names) {
-            for name in paced(names) {
-                connection.front.shared.subscribers.lock().add(
-                    topic,
-                    name,
-                    &connection.client,
-                    index,
-                );
-            }
+    let Connection { front, client, subscriptions, .. } = connection;
+    if !subscriptions.lacks_index {
+        return None;
+    }
+    let Some(index) = front.cluster.committed_index() else { return Some(LEADER_RETRY) };
+    subscriptions.lacks_index = false;
+    for topic in Topic::ALL {
+        for name in paced(&subscriptions.names[topic as usize]) {
+            front.shared.subscribers.lock().add(topic, name, client, index);
         }
     }
-    subscriptions.lacks_index.then_some(LEADER_RETRY)
+    None
 }
 
+/// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]` and `SUNSUBSCRIBE [channel...]`
+///
+/// It replies as [`subscribe`] does.
 pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let (first, subscriptions) = (connection.trailing.len(), &mut connection.subscriptions);
-    let names = if args.len() > 1 {
-        args[1..].to_vec()
-    } else {
-        subscriptions.names[topic as usize].iter().cloned().collect()
+    let Connection { front, client, subscriptions, trailing, .. } = connection;
+    let names = match &args[1..] {
+        [] => subscriptions.names[topic as usize].iter().cloned().collect(),
+        names => names.to_vec(),
     };
+    if names.is_empty() {
+        return Ok(subscriptions.confirmation(topic, "unsubscribe", None));
+    }
+    let first = trailing.len();
     for name in paced(&names) {
         subscriptions.names[topic as usize].remove(name);
-        connection.front.shared.subscribers.lock().remove(topic, name, connection.client.id);
-        connection.trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
+        front.shared.subscribers.lock().remove(topic, name, client.id);
+        trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
-    Ok(if names.is_empty() {
-        subscriptions.confirmation(topic, "unsubscribe", None)
-    } else {
-        connection.trailing.remove(first)
-    })
+    Ok(trailing.remove(first))
 }
 
+/// Ends all subscriptions and `MONITOR`, without confirmations.
 pub fn leave_all(connection: &mut Connection) {
-    let (mut subscribers, id) = (connection.front.shared.subscribers.lock(), connection.client.id);
+    let id = connection.client.id;
+    let ended = std::mem::take(&mut connection.subscriptions);
+    let mut subscribers = connection.front.shared.subscribers.lock();
     subscribers.monitors.remove(&id);
-    for (topic, names) in
-        Topic::ALL.into_iter().zip(std::mem::take(&mut connection.subscriptions).names)
-    {
-        names.iter().for_each(|name| subscribers.remove(topic, name, id));
+    for topic in Topic::ALL {
+        for name in &ended.names[topic as usize] {
+            subscribers.remove(topic, name, id);
+        }
     }
 }
 
-/// Returns the sum of all nodes' results for each request.
-fn totals<'a>(
-    front: &FrontEnd,
-    requests: impl Iterator<Item = BroadcastRequest<'a>>,
-) -> Vec<Frame> {
-    sums(&front.broadcast(requests))
-}
-
+/// Returns the sum of all nodes' results for each request of a broadcast.
 fn sums(results: &[Vec<Frame>]) -> Vec<Frame> {
-    results.iter().map(|results| numbers(results).fold(0, i64::saturating_add).into()).collect()
-}
-
-pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
-    results
-        .iter()
-        .filter_map(|result| if let Frame::Integer(number) = result { Some(*number) } else { None })
+    results.iter().map(|of_nodes| integers(of_nodes).fold(0, i64::saturating_add).into()).collect()
 }
 
 fn topic_of(call: &Call) -> Topic {
@@ -145,7 +157,7 @@ pub fn count_receivers_request(call: &Call) -> BroadcastRequest<'_> {
     BroadcastRequest::CountReceivers { topic: topic_of(call), channel: &call.args[1] }
 }
 
-/// Executes `PUBLISH` and `SPUBLISH` outside the log.
+/// `PUBLISH channel message` and `SPUBLISH channel message`, outside the log.
 #[inline(never)]
 pub fn publish(front: &FrontEnd, calls: &[Call]) -> Vec<Frame> {
     let requests = calls.iter().map(|call| BroadcastRequest::Publish {
@@ -157,73 +169,42 @@ pub fn publish(front: &FrontEnd, calls: &[Call]) -> Vec<Frame> {
 }
 
 /// Counts the receivers of messages that an entry of the log will publish.
-pub fn receivers<'a>(front: &FrontEnd, calls: impl Iterator<Item = &'a Call>) -> Vec<Frame> {
-    totals(front, calls.map(count_receivers_request))
+pub fn count_receivers<'a>(front: &FrontEnd, calls: impl Iterator<Item = &'a Call>) -> Vec<Frame> {
+    sums(&front.broadcast(calls.map(count_receivers_request)))
 }
 
-fn names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
-    let lists = front.broadcast([BroadcastRequest::ListSubscribed(topic)]).into_iter().flatten();
-    let names =
-        lists.flat_map(|list| if let Frame::Array(names) = list { names } else { Vec::new() });
-    paced(names)
+/// Returns the names that have a subscriber on any node.
+fn subscribed_names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
+    let mut listed = Vec::new();
+    for result in front.broadcast([BroadcastRequest::ListSubscribed(topic)]).remove(0) {
+        if let Frame::Array(names) = result {
+            listed.extend(names);
+        }
+    }
+    paced(listed)
         .filter_map(|name| if let Frame::Bulk(name) = name { Some(name) } else { None })
         .collect()
 }
 
+/// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
 pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     ensure!(args.len() <= 3, SYNTAX_ERROR);
-    let names = names(connection.front, topic);
+    let names = subscribed_names(connection.front, topic);
     let pattern = args.get(2).map_or(&b"*"[..], |pattern| pattern);
     Ok(offload_if(names.len() * pattern.len() >= LONG_COST, || {
         Frame::bulks(names.iter().filter(|name| glob::matches(pattern, name)))
     }))
 }
 
-pub fn numpat(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(names(connection.front, Topic::Pattern).len().into())
+/// `PUBSUB NUMPAT`
+pub fn numpat(connection: &mut Connection) -> Outcome {
+    Ok(subscribed_names(connection.front, Topic::Pattern).len().into())
 }
 
+/// `PUBSUB NUMSUB [channel...]` and `PUBSUB SHARDNUMSUB [channel...]`
 pub fn numsub(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let counts = totals(
-        connection.front,
-        args[2..].iter().map(|name| BroadcastRequest::CountSubscribers { topic, name }),
-    );
-    Ok(Frame::array(args[2..].iter().zip(counts).flat_map(|(name, count)| [name.into(), count])))
-}
-
-pub fn monitor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    connection.subscriptions.is_monitor = true;
-    connection
-        .front
-        .shared
-        .subscribers
-        .lock()
-        .monitors
-        .insert(connection.client.id, connection.client.clone());
-    renew_monitor(connection);
-    Ok(Frame::OK)
-}
-
-/// Keeps the nodes reporting to a monitor, and returns how soon to call this again.
-pub fn renew_monitor(connection: &mut Connection) -> Option<Duration> {
-    let (interval, subscriptions) = (MONITOR_LEASE / 4, &mut connection.subscriptions);
-    if subscriptions.is_monitor
-        && subscriptions.lease_renewed.is_none_or(|at| at.elapsed() >= interval)
-    {
-        subscriptions.lease_renewed = Some(Instant::now());
-        let duration_ms = MONITOR_LEASE.as_millis() as u64;
-        connection.front.broadcast([BroadcastRequest::RenewMonitorLease { duration_ms }]);
-    }
-    subscriptions.is_monitor.then_some(interval)
-}
-
-#[cold]
-pub fn show(connection: &Connection, call: &Call) {
-    if !call.spec.has(flag::ADMIN) {
-        let line = monitor_line(connection.database.into(), &connection.session.peer, call);
-        let request = BroadcastRequest::ShowToMonitors(Cow::Owned(line));
-        let broadcast = BroadcastRequest::encode_all([request]);
-        connection.front.shared.respond(&broadcast);
-        connection.front.cluster.broadcast_one_way(&broadcast);
-    }
+    let names = &args[2..];
+    let requests = names.iter().map(|name| BroadcastRequest::CountSubscribers { topic, name });
+    let counts = sums(&connection.front.broadcast(requests));
+    Ok(Frame::array(names.iter().zip(counts).flat_map(|(name, count)| [name.into(), count])))
 }

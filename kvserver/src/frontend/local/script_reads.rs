@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
-use squall_kvserver_core::command::{Batch, NeedsLog};
+use squall_kvserver_core::command::{Batch, Call, NeedsLog, flag};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 
-use super::prelude::*;
-use crate::frontend::{BackendError, BatchKind};
+use crate::frontend::{BackendError, BatchKind, Connection, FrontEnd};
 
 /// Executes a batch with scripts as a read. Returns `None`, without effect, if it needs the log.
 #[inline(never)] // Its frame would deepen the stack of every connection.
@@ -17,27 +16,39 @@ pub fn try_as_read(
     connection: &mut Connection,
     batch: &Arc<Batch>,
 ) -> Result<Option<BatchOutcome>, BackendError> {
-    let (front, calls) = (connection.front, || batch.calls.iter().flat_map(Call::all));
-    let history = &front.script_history;
-    // Only the leader's entry says that the store is full, which refuses some scripts at once.
-    let may_be_refused =
-        || batch.has(flag::MAY_REPLICATE) && front.cluster.memory_refusal().is_some();
-    // Counting visits every script, so the history learns all new texts of a pipeline at once.
-    let is_read = front.cluster.runs_scripts_as_reads()
-        && calls().all(Call::may_run_unlogged)
-        && calls().filter(|call| call.runs_script() && !history.is_worth_a_try(call)).count() == 0
-        && !may_be_refused();
-    if !is_read {
+    let front = connection.front;
+    if !is_worth_a_try(front, batch) {
         return Ok(None);
     }
-    let parent = connection.trace_parent;
-    let outcome = connection.send_to_cluster(batch.clone(), BatchKind::Read)?;
+    let trace_parent = connection.trace_parent;
+    let outcome = connection.send_to_cluster(Arc::clone(batch), BatchKind::Read)?;
     let Some(Stop::NeedsLog(reason)) = outcome.stop else { return Ok(Some(outcome)) };
     if reason == NeedsLog::Writes
-        && let Some(call) = batch.calls.get(outcome.replies.len())
+        && let Some(stopped) = batch.calls.get(outcome.replies.len())
     {
-        call.all().filter(|call| call.runs_script()).for_each(|call| history.record_write(call));
+        // Of a transaction, any script may be the one that writes.
+        for script in stopped.all().filter(|call| call.runs_script()) {
+            front.script_history.record_write(script);
+        }
     }
-    connection.trace_parent = parent;
+    // The read has taken it, and the write that follows belongs to the same trace.
+    connection.trace_parent = trace_parent;
     Ok(None)
+}
+
+fn is_worth_a_try(front: &FrontEnd, batch: &Batch) -> bool {
+    if !front.cluster.runs_scripts_as_reads() || !batch.all_calls().all(Call::may_run_unlogged) {
+        return false;
+    }
+    // No early exit, so that the history learns all new texts of a pipeline at once.
+    let mut all_may_be_reads = true;
+    for script in batch.all_calls().filter(|call| call.runs_script()) {
+        all_may_be_reads &= front.script_history.is_worth_a_try(script);
+    }
+    if !all_may_be_reads {
+        return false;
+    }
+    // Only the leader's entry says that the store is full, which refuses some scripts at once.
+    let may_be_refused = batch.has(flag::MAY_REPLICATE) && front.cluster.memory_refusal().is_some();
+    !may_be_refused
 }

@@ -1,27 +1,34 @@
 //! Long scripts, and how to kill them.
 //!
 //! Every replica must stop a script at the same step, so no request can interrupt a run. A script
-//! therefore runs in attempts. One that uses up its steps is undone, and the connection proposes
-//! the script again with more. Other commands run in between, and a kill prevents the next attempt.
+//! therefore runs in trials. One that uses up its steps is undone, and the connection proposes
+//! the script again with more. Other commands run in between, and a kill prevents the next trial.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use squall_kvserver_core::command::{Batch, is_step_limit_error};
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is};
+use squall_kvserver_core::command::{Batch, Call, Spec, flag, is_step_limit_error};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_resp::{Frame, error};
 
-use super::prelude::*;
 use crate::frontend::settings::Tunable;
+use crate::frontend::{Connection, FrontEnd};
 
 /// Each trial has this many times the steps of the one before.
 const STEPS_FACTOR: u64 = 8;
 
 const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.");
 
+/// Refuses a command once a script of this node has run for `busy-reply-threshold`, as Redis does.
 #[inline]
 pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
-    let Some(running) = front.long_scripts.oldest().filter(|_| !spec.has(flag::ALLOW_BUSY)) else {
+    let Some(running) = front.long_scripts.oldest() else { return Ok(()) };
+    if spec.has(flag::ALLOW_BUSY) {
         return Ok(());
-    };
+    }
     let threshold_ms = front.config.get(Tunable::BusyThresholdMs);
     ensure!(
         threshold_ms == 0 || running.started.elapsed().as_millis() < threshold_ms as u128,
@@ -53,13 +60,16 @@ fn run_trial(connection: &mut Connection, calls: Vec<Call>, steps: u64) -> Batch
     connection.execute_each(&Arc::new(batch))
 }
 
+/// Runs ever longer trials of a script, until one completes or a `KILL` arrives.
 fn run_long(connection: &mut Connection, call: &Call) -> Frame {
-    let (started, scripts) = (connection.session.received, &connection.front.long_scripts);
+    let started = connection.session.received;
+    let scripts = &connection.front.long_scripts;
     let running = scripts.insert(call.clone(), started);
     let mut reply = None;
     let mut steps = Batch::FIRST_TRIAL_STEPS;
     while reply.is_none() && !running.must_stop.load(Relaxed) {
         steps = steps.saturating_mul(STEPS_FACTOR);
+        // Each trial has the whole timeout of a request.
         connection.session.received = Instant::now();
         reply = run_trial(connection, vec![call.clone()], steps).replies.pop();
     }
@@ -76,7 +86,7 @@ fn run_long(connection: &mut Connection, call: &Call) -> Frame {
     }
 }
 
-/// Waits for the end of the current attempt.
+/// `SCRIPT KILL` and `FUNCTION KILL`. Waits for the end of the current trial.
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let running = connection.front.long_scripts.oldest().ok_or(NOT_BUSY)?;
     ensure!(is(&args[0], running.family()), running.busy());
@@ -85,18 +95,21 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::OK)
 }
 
-pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `FUNCTION STATS`
+pub fn stats(connection: &mut Connection) -> Outcome {
     let running = connection.front.long_scripts.oldest();
-    if let Some(script) = running.as_ref().filter(|running| running.family() == "SCRIPT") {
-        return Err(script.busy());
+    if let Some(script) = &running {
+        ensure!(script.call.spec.has(flag::CALLS_FUNCTION), script.busy());
     }
     let mut reply = connection.execute_call(Call::of("function|stats", &[]))?;
-    if let (Frame::Map(fields), Some(running)) = (&mut reply, running)
-        && let Some((_, script)) = fields.first_mut()
+    // The store does not know what runs, and leaves the first field empty.
+    if let Some(function) = running
+        && let Frame::Map(fields) = &mut reply
+        && let Some((_, running_script)) = fields.first_mut()
     {
-        let args = &running.call.args;
-        let duration_ms = running.started.elapsed().as_millis() as u64;
-        *script = Frame::fields([
+        let args = &function.call.args;
+        let duration_ms = function.started.elapsed().as_millis() as u64;
+        *running_script = Frame::fields([
             ("name", Frame::bulk(&args[1])),
             ("command", Frame::bulks(args)),
             ("duration_ms", duration_ms.into()),

@@ -1,61 +1,83 @@
 //! The commands that set up a connection: authentication, protocol and database.
 
-use squall_kvserver_core::store::users::hash_password;
+use std::time::Instant;
 
-use super::prelude::*;
-use super::{client, info, multi, pubsub};
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{
+    LONG_BYTES, Outcome, Parsed, SYNTAX_ERROR, database_index, ensure, keyword, text, wrong_arity,
+};
+use squall_kvserver_core::host::offload_if;
+use squall_kvserver_core::store::users::{DEFAULT_USER, hash_password};
+use squall_resp::{Frame, Protocol, array, error, parse_integer};
+
+use super::client::{Replies, printable};
+use super::multi::Transaction;
+use super::{REDIS_VERSION, pubsub, tracking};
+use crate::frontend::Connection;
 use crate::frontend::shared::WRONG_PASSWORD;
 
+/// `PING [message]`
 pub fn ping(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 2, wrong_arity("ping"));
-    Ok(match args.get(1).cloned() {
-        message if connection.is_in_subscriber_mode() => {
-            array!["pong", message.unwrap_or_default()]
-        }
-        message => message.map_or(Frame::status("PONG"), Frame::Bulk),
-    })
+    let message = args.get(1).cloned();
+    if connection.is_in_subscriber_mode() {
+        // In the form of a message, which is all that such a client expects.
+        return Ok(array!["pong", message.unwrap_or_default()]);
+    }
+    Ok(message.map_or(Frame::status("PONG"), Frame::Bulk))
 }
 
-pub fn echo(_: &mut Connection, args: &[Bytes]) -> Outcome {
+/// `ECHO message`
+pub fn echo(args: &[Bytes]) -> Outcome {
     Ok(args[1].clone().into())
 }
 
+/// `SELECT index`
 pub fn select(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     connection.database = database_index(&args[1])? as u8;
     Ok(Frame::OK)
 }
 
-pub fn quit(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `QUIT`
+pub fn quit(connection: &mut Connection) -> Outcome {
     connection.is_closing = true;
     Ok(Frame::OK)
 }
 
-pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `RESET`
+pub fn reset(connection: &mut Connection) -> Outcome {
     pubsub::leave_all(connection);
-    connection.transaction = multi::Transaction::default();
-    connection.replies = client::Replies::On;
-    (connection.protocol, connection.database, connection.touches_keys) =
-        (Protocol::Resp2, 0, true);
-    super::tracking::stop(connection);
+    connection.transaction = Transaction::default();
+    connection.replies = Replies::On;
+    connection.protocol = Protocol::Resp2;
+    connection.database = 0;
+    connection.touches_keys = true;
+    tracking::stop(connection);
     connection.log_out();
     connection.trace_parent = None;
     connection.client.state().name.clear();
     Ok(Frame::status("RESET"))
 }
 
+/// `AUTH [username] password`
 pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    match args {
-        [_, _] if !needs_password(connection)? => Err(Frame::error(
-            "ERR AUTH <password> called without any password configured for the default user. Are \
-             you sure your configuration is correct?",
-        )),
-        [_, password] => log_in(connection, b"default", password),
-        [_, user, password] => log_in(connection, user, password),
+    match &args[1..] {
+        [password] => {
+            ensure!(
+                default_user_needs_password(connection)?,
+                "ERR AUTH <password> called without any password configured for the default user. \
+                 Are you sure your configuration is correct?"
+            );
+            log_in(connection, DEFAULT_USER, password)
+        }
+        [username, password] => log_in(connection, username, password),
         _ => Err(SYNTAX_ERROR),
     }
 }
 
-fn needs_password(connection: &mut Connection) -> Parsed<bool> {
+/// This node's copy of the users may lack a password that was just set, so a "no" needs the
+/// cluster's confirmation.
+fn default_user_needs_password(connection: &mut Connection) -> Parsed<bool> {
     let access = &connection.front.shared.access;
     if !access.default_user().needs_password() {
         connection.try_fetch_users();
@@ -66,42 +88,47 @@ fn needs_password(connection: &mut Connection) -> Parsed<bool> {
     Ok(access.default_user().needs_password())
 }
 
-pub fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
+/// Authenticates the connection, and logs a wrong password.
+pub fn log_in(connection: &mut Connection, username: &[u8], password: &[u8]) -> Outcome {
     let hash = Some(offload_if(password.len() >= LONG_BYTES, || hash_password(password)));
-    let shared = &connection.front.shared;
-    let users = shared.access.users();
-    let is_known = users.get(user).is_some_and(|user| user.accepts(hash.as_ref()));
-    // This node may not have the latest passwords yet.
-    if !is_known {
+    let access = &connection.front.shared.access;
+    let users = access.users();
+    let is_accepted_here = users.get(username).is_some_and(|user| user.accepts(hash.as_ref()));
+    // This node's copy may lack a new password, or still have a revoked one.
+    if !is_accepted_here {
         connection.load_users()?;
-    } else if users.version > 0 && !shared.access.is_confirmed(Instant::now()) {
+    } else if users.version > 0 && !access.is_confirmed(Instant::now()) {
         connection.try_fetch_users();
     }
-    let result = connection.log_in(user, hash);
+    let result = connection.log_in(username, hash);
     if result == Err(WRONG_PASSWORD) {
         log::warn!("Redis client {} failed to authenticate", connection.session.peer);
-        shared.access.log_failed_login(&connection.client, user);
+        access.log_failed_login(&connection.client, username);
     }
     result.map(|()| Frame::OK)
 }
 
+/// `HELLO [protover [AUTH username password] [SETNAME name]]`
 pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (mut options, mut name) = (Options(&args[1..]), None);
-    let protocol = match options.value().ok().map(|version| parse_integer(version)) {
+    let protocol = match args.get(1) {
+        Some(version) => parse_protocol(version)?,
         None => connection.protocol,
-        Some(Some(2)) => Protocol::Resp2,
-        Some(Some(3)) => Protocol::Resp3,
-        Some(Some(_)) => return Err(Frame::error("NOPROTO unsupported protocol version")),
-        Some(None) => {
-            return Err(Frame::error("ERR Protocol version is not an integer or out of range"));
-        }
     };
-    while let Ok(option) = options.value() {
-        match (&*keyword(option), options.0.len()) {
-            ("AUTH", 2..) => _ = log_in(connection, options.value()?, options.value()?)?,
-            ("SETNAME", 1..) => name = Some(client::printable("Client names", options.value()?)?),
+    // `AUTH` takes effect even if a later option is wrong.
+    let mut name = None;
+    let mut options = args.get(2..).unwrap_or_default();
+    while let Some((option, values)) = options.split_first() {
+        options = match (&*keyword(option), values) {
+            ("AUTH", [username, password, rest @ ..]) => {
+                log_in(connection, username, password)?;
+                rest
+            }
+            ("SETNAME", [new_name, rest @ ..]) => {
+                name = Some(printable("Client names", new_name)?);
+                rest
+            }
             _ => return Err(error!("ERR Syntax error in HELLO option '{}'", text(option))),
-        }
+        };
     }
     ensure!(
         connection.is_authenticated(),
@@ -113,13 +140,26 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.client.state().name = name;
     }
     connection.protocol = protocol;
+    let version: i64 = match protocol {
+        Protocol::Resp2 => 2,
+        Protocol::Resp3 => 3,
+    };
     Ok(Frame::fields([
         ("server", "redis".into()),
-        ("version", info::REDIS_VERSION.into()),
-        ("proto", (protocol as i64 + 2).into()),
+        ("version", REDIS_VERSION.into()),
+        ("proto", version.into()),
         ("id", connection.client.id.into()),
         ("mode", "standalone".into()),
         ("role", "master".into()),
         ("modules", Frame::EMPTY),
     ]))
+}
+
+fn parse_protocol(version: &[u8]) -> Parsed<Protocol> {
+    match parse_integer(version) {
+        Some(2) => Ok(Protocol::Resp2),
+        Some(3) => Ok(Protocol::Resp3),
+        Some(_) => Err(Frame::error("NOPROTO unsupported protocol version")),
+        None => Err(Frame::error("ERR Protocol version is not an integer or out of range")),
+    }
 }

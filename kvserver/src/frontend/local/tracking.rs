@@ -1,25 +1,49 @@
 //! `CLIENT TRACKING` and its relatives. `shared/tracking/` sends the invalidations.
 
-use squall_kvserver_core::command::Internal;
+use std::sync::Arc;
 
-use super::prelude::*;
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::{
+    Options, Outcome, Parsed, SYNTAX_ERROR, ensure, keyword, text,
+};
+use squall_kvserver_core::command::{Call, Internal, Local};
+use squall_resp::{Frame, error};
+
+use super::client::is_on;
+use crate::frontend::clients::Client;
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::Tracker;
+use crate::frontend::{Connection, FrontEnd};
 
 /// Each entry of the log is compared with all prefixes.
 const PREFIXES_MAX: usize = 1024;
 
+/// Which keys a client gets invalidations for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
+    /// Those that it has read.
     AllReads,
+    /// Those that it has read right after `CLIENT CACHING YES`.
     OptIn,
+    /// Those that it has read, except right after `CLIENT CACHING NO`.
     OptOut,
+    /// All with one of its prefixes.
     Broadcast,
+}
+
+impl Mode {
+    /// Returns whether a client may change to `new` while tracking stays on.
+    fn may_become(self, new: Mode) -> bool {
+        use Mode::{AllReads, OptIn, OptOut};
+        self == new
+            || matches!((self, new), (AllReads, OptIn | OptOut) | (OptIn | OptOut, AllReads))
+    }
 }
 
 /// The state of one connection.
 #[derive(Default)]
 pub(crate) struct Caching {
+    /// `None` while tracking is off.
     mode: Option<Mode>,
     /// `CLIENT CACHING` applies to the next command or transaction.
     pub is_opted: bool,
@@ -32,155 +56,223 @@ impl Caching {
         self.mode.is_some()
     }
 
+    /// Returns whether the keys that the next command reads are tracked.
     pub fn tracks_reads(&self) -> bool {
-        matches!(
-            (self.mode, self.is_opted),
-            (Some(Mode::AllReads), _) | (Some(Mode::OptIn), true) | (Some(Mode::OptOut), false)
-        )
+        match self.mode {
+            Some(Mode::AllReads) => true,
+            Some(Mode::OptIn) => self.is_opted,
+            Some(Mode::OptOut) => !self.is_opted,
+            Some(Mode::Broadcast) | None => false,
+        }
     }
+}
+
+struct TrackingOptions {
+    mode: Mode,
+    /// The client that receives the invalidations instead of this one.
+    redirect: Option<Arc<Client>>,
+    prefixes: Vec<Bytes>,
+    /// `NOLOOP`: the client's own writes invalidate nothing.
+    skips_own: bool,
+}
+
+impl TrackingOptions {
+    fn parse(front: &FrontEnd, mut options: Options) -> Parsed<Self> {
+        let mut parsed =
+            Self { mode: Mode::AllReads, redirect: None, prefixes: Vec::new(), skips_own: false };
+        while let Some(option) = options.keyword() {
+            match &*option {
+                "REDIRECT" => {
+                    ensure!(
+                        parsed.redirect.is_none(),
+                        "ERR A client can only redirect to a single other client"
+                    );
+                    parsed.redirect = front.clients().get(options.integer()? as u64);
+                    ensure!(
+                        parsed.redirect.is_some(),
+                        "ERR The client ID you want redirect to does not exist on this node"
+                    );
+                }
+                "PREFIX" => parsed.prefixes.push(Bytes::copy_from_slice(options.value()?)),
+                "NOLOOP" => parsed.skips_own = true,
+                "BCAST" => parsed.choose(Mode::Broadcast)?,
+                "OPTIN" => parsed.choose(Mode::OptIn)?,
+                "OPTOUT" => parsed.choose(Mode::OptOut)?,
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        Ok(parsed)
+    }
+
+    fn choose(&mut self, mode: Mode) -> Parsed<()> {
+        ensure!(
+            self.mode == Mode::AllReads || self.mode == mode,
+            "ERR OPTIN, OPTOUT and BCAST are not compatible with each other"
+        );
+        self.mode = mode;
+        Ok(())
+    }
+}
+
+/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix]... [BCAST | OPTIN | OPTOUT] [NOLOOP]`
+pub fn tracking(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    let options = TrackingOptions::parse(connection.front, Options(&args[3..]))?;
+    if is_on(&args[2])? {
+        start(connection, options)?;
+    } else {
+        stop(connection);
+    }
+    Ok(Frame::OK)
+}
+
+/// Turns tracking on, or changes its options.
+fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
+    let TrackingOptions { mode, redirect, prefixes, skips_own } = options;
+    let front = connection.front;
+    ensure!(
+        mode == Mode::Broadcast || prefixes.is_empty(),
+        "ERR PREFIX option requires BCAST mode to be enabled"
+    );
+    ensure!(
+        connection.caching.mode.is_none_or(|old| old.may_become(mode)),
+        "ERR You can't switch BCAST or OPTIN/OPTOUT mode before disabling tracking for this client"
+    );
+    if let Some(target) = &redirect {
+        check_redirect(connection, target)?;
+    }
+    let prefixes = all_prefixes(connection, mode, prefixes);
+    check_prefixes(&prefixes)?;
+    // Tracking has the same feature level as users.
+    if !front.cluster.store_stats().has_users {
+        // An empty write of that level waits for it, or explains its lack.
+        connection.execute_call(Call::internal(Internal::Evict, []))?;
+    }
+    let client = Arc::clone(&connection.client);
+    // As in Redis, 0 stands for tracking without a redirection.
+    client.state().redirect = Some(redirect.as_ref().map_or(0, |target| target.id));
+    let target = redirect.unwrap_or_else(|| Arc::clone(&client));
+    let tracker = Tracker { target, client, prefixes, skips_own };
+    front.shared.tracking.start(tracker, &front.cluster, &connection.session);
+    apply_limit(front);
+    connection.caching.mode = Some(mode);
+    Ok(())
 }
 
 pub fn stop(connection: &mut Connection) {
     if connection.caching.mode.take().is_some() {
         connection.front.shared.tracking.lock().remove_tracker(connection.client.id);
-        (connection.client.state().redirect, connection.caching.is_opted) = (None, false);
+        connection.client.state().redirect = None;
+        connection.caching.is_opted = false;
     }
 }
 
-pub fn tracking(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (front, client) = (connection.front, connection.client.clone());
-    let (mut options, mut mode) = (Options(&args[3..]), Mode::AllReads);
-    let (mut target, mut prefixes, mut skips_own) = (None, Vec::new(), false);
-    while let Some(option) = options.keyword() {
-        let before = mode;
-        match &*option {
-            "REDIRECT" => {
-                ensure!(
-                    target.is_none(),
-                    "ERR A client can only redirect to a single other client"
-                );
-                target =
-                    Some(front.clients().get(options.integer()? as u64).ok_or(Frame::error(
-                        "ERR The client ID you want redirect to does not exist on this node",
-                    ))?);
-            }
-            "PREFIX" => prefixes.push(Bytes::copy_from_slice(options.value()?)),
-            "NOLOOP" => skips_own = true,
-            "BCAST" => mode = Mode::Broadcast,
-            "OPTIN" => mode = Mode::OptIn,
-            "OPTOUT" => mode = Mode::OptOut,
-            _ => return Err(SYNTAX_ERROR),
-        }
-        let is_one = before == Mode::AllReads || before == mode;
-        ensure!(is_one, "ERR OPTIN, OPTOUT and BCAST are not compatible with each other");
-    }
-    if is(&args[2], "OFF") {
-        stop(connection);
-        return Ok(Frame::OK);
-    }
-    ensure!(is(&args[2], "ON"), SYNTAX_ERROR);
-    let broadcasts = mode == Mode::Broadcast;
+/// Hands the setting `tracking-table-max-keys` to the table of tracked keys.
+pub fn apply_limit(front: &FrontEnd) {
+    let items_max = front.config.get(Tunable::TrackedKeysMax) as usize;
+    front.shared.tracking.lock().set_items_max(items_max);
+}
+
+fn check_redirect(connection: &Connection, target: &Client) -> Parsed<()> {
     ensure!(
-        broadcasts || prefixes.is_empty(),
-        "ERR PREFIX option requires BCAST mode to be enabled"
-    );
-    let old = connection.caching.mode.unwrap_or(mode);
-    ensure!(
-        old == mode
-            || ([old, mode].contains(&Mode::AllReads) && ![old, mode].contains(&Mode::Broadcast)),
-        "ERR You can't switch BCAST or OPTIN/OPTOUT mode before disabling tracking for this client"
-    );
-    ensure!(
-        target
-            .as_ref()
-            .is_none_or(|target| target.id == client.id || !target.state().ignores_pushes),
+        target.id == connection.client.id || !target.state().ignores_pushes,
         "ERR The client to redirect to must first send CLIENT ID, or subscribe"
     );
-    let is_own =
-        target.as_ref().is_none_or(|target| target.state().user() == connection.identity.user.name);
-    ensure!(
-        is_own || connection.identity.user.is_unrestricted(),
-        "NOPERM that client has another user"
-    );
-    if broadcasts && prefixes.is_empty() {
+    let user = &connection.identity.user;
+    let has_same_user = target.state().user() == user.name;
+    ensure!(has_same_user || user.is_unrestricted(), "NOPERM that client has another user");
+    Ok(())
+}
+
+/// Returns the new prefixes, followed by those that the client has already.
+fn all_prefixes(connection: &Connection, mode: Mode, mut prefixes: Vec<Bytes>) -> Vec<Bytes> {
+    if mode == Mode::Broadcast && prefixes.is_empty() {
         prefixes.push(Bytes::new());
     }
-    if let Some(tracker) = front.shared.tracking.lock().trackers.get(&client.id) {
-        prefixes.retain(|prefix| !prefix.is_empty() || !tracker.prefixes.contains(prefix));
+    let table = connection.front.shared.tracking.lock();
+    if let Some(tracker) = table.trackers.get(&connection.client.id) {
+        // The empty prefix may be repeated, as by a second `BCAST`. Any other overlaps with itself.
+        if tracker.prefixes.iter().any(Bytes::is_empty) {
+            prefixes.retain(|prefix| !prefix.is_empty());
+        }
         prefixes.extend_from_slice(&tracker.prefixes);
     }
-    check_prefixes(&prefixes)?;
-    if !front.cluster.store_stats().has_users {
-        // An empty write of the feature level waits for that level, or explains its lack.
-        connection.execute_call(Call::internal(Internal::Evict, []))?;
-    }
-    client.state().redirect = Some(target.as_ref().map_or(0, |target| target.id));
-    let tracker = Tracker { target: target.unwrap_or(client.clone()), client, prefixes, skips_own };
-    front.shared.tracking.start(tracker, &front.cluster, &connection.session);
-    apply_limit(front);
-    connection.caching.mode = Some(mode);
-    Ok(Frame::OK)
+    prefixes
 }
 
-pub fn apply_limit(front: &FrontEnd) {
-    front.shared.tracking.lock().set_items_max(front.config.get(Tunable::TrackedKeysMax) as usize);
-}
-
-fn check_prefixes(mut prefixes: &[Bytes]) -> Parsed<()> {
+fn check_prefixes(prefixes: &[Bytes]) -> Parsed<()> {
     ensure!(prefixes.len() <= PREFIXES_MAX, "ERR a client has at most {PREFIXES_MAX} prefixes");
-    while let Some(prefix) = prefixes.split_off_first() {
-        let overlaps = |other: &&Bytes| other.starts_with(prefix) || prefix.starts_with(other);
-        if let Some(other) = prefixes.iter().find(overlaps) {
-            let (prefix, other) = (text(prefix), text(other));
-            return Err(error!(
-                "ERR Prefix '{prefix}' overlaps with the client's prefix '{other}'"
-            ));
+    for (index, prefix) in prefixes.iter().enumerate() {
+        for other in &prefixes[index + 1..] {
+            if other.starts_with(prefix) || prefix.starts_with(other) {
+                return Err(error!(
+                    "ERR Prefix '{}' overlaps with the client's prefix '{}'",
+                    text(prefix),
+                    text(other)
+                ));
+            }
         }
     }
     Ok(())
 }
 
+/// `CLIENT CACHING YES | NO`
 pub fn caching(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (word, mode, name) = match &*keyword(&args[2]) {
-        "YES" => ("YES", Mode::OptIn, "OPTIN"),
-        "NO" => ("NO", Mode::OptOut, "OPTOUT"),
+    let mode = connection.caching.mode;
+    match &*keyword(&args[2]) {
+        "YES" => ensure!(
+            mode == Some(Mode::OptIn),
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
+        ),
+        "NO" => ensure!(
+            mode == Some(Mode::OptOut),
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
+        ),
         _ => return Err(SYNTAX_ERROR),
-    };
-    ensure!(
-        connection.caching.mode == Some(mode),
-        "ERR CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
-    );
+    }
     connection.caching.is_opted = true;
     Ok(Frame::OK)
 }
 
-/// Queued commands of the connection run after the transaction's reads, which is too late for this.
+/// Applies a queued `CLIENT CACHING` before the transaction. Local commands run after its reads,
+/// which would leave these untracked.
 pub fn prepare_transaction(connection: &mut Connection, calls: &[Call]) {
-    connection.caching.is_opted |= connection.caching.mode == Some(Mode::OptIn)
-        && calls.iter().any(|call| call.spec.is(Local::ClientCaching));
+    if connection.caching.mode == Some(Mode::OptIn)
+        && calls.iter().any(|call| call.spec.is(Local::ClientCaching))
+    {
+        connection.caching.is_opted = true;
+    }
 }
 
-pub fn getredir(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+/// `CLIENT GETREDIR`. The reply is -1 while tracking is off.
+pub fn getredir(connection: &mut Connection) -> Outcome {
     Ok(connection.client.state().redirect.map_or(-1, |id| id as i64).into())
 }
 
-pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (redirect, table) = (getredir(connection, args)?, connection.front.shared.tracking.lock());
-    let tracker = table.trackers.get(&connection.client.id);
+/// `CLIENT TRACKINGINFO`
+pub fn info(connection: &mut Connection) -> Outcome {
+    let redirect = getredir(connection)?;
     let Caching { mode, is_opted, .. } = connection.caching;
     let mut flags = match mode {
         None => vec!["off"],
         Some(Mode::AllReads) => vec!["on"],
         Some(Mode::Broadcast) => vec!["on", "bcast"],
-        Some(Mode::OptIn) => vec!["on", "optin", "caching-yes"],
-        Some(Mode::OptOut) => vec!["on", "optout", "caching-no"],
+        Some(Mode::OptIn) if is_opted => vec!["on", "optin", "caching-yes"],
+        Some(Mode::OptIn) => vec!["on", "optin"],
+        Some(Mode::OptOut) if is_opted => vec!["on", "optout", "caching-no"],
+        Some(Mode::OptOut) => vec!["on", "optout"],
     };
-    flags.truncate(2 + usize::from(is_opted));
-    flags.extend(tracker.filter(|tracker| tracker.skips_own).map(|_| "noloop"));
-    flags.extend(tracker.filter(|tracker| tracker.is_broken()).map(|_| "broken_redirect"));
+    let table = connection.front.shared.tracking.lock();
+    let tracker = table.trackers.get(&connection.client.id);
+    if tracker.is_some_and(|tracker| tracker.skips_own) {
+        flags.push("noloop");
+    }
+    if tracker.is_some_and(|tracker| tracker.is_broken()) {
+        flags.push("broken_redirect");
+    }
+    let prefixes = tracker.map_or(&[][..], |tracker| &tracker.prefixes);
     Ok(Frame::fields([
         ("flags", Frame::Set(flags.into_iter().map(Frame::from).collect())),
         ("redirect", redirect),
-        ("prefixes", Frame::bulks(tracker.iter().flat_map(|tracker| &tracker.prefixes))),
+        ("prefixes", Frame::bulks(prefixes)),
     ]))
 }

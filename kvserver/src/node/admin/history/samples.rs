@@ -120,6 +120,5 @@ impl<'a> Sampler<'a> {
 
 /// Returns the memory of the process.
 pub(crate) fn resident_bytes() -> u64 {
-    let [resident, _peak] = crate::frontend::local::memory::resident_bytes();
-    resident
+    crate::frontend::local::memory::ResidentMemory::read().bytes
 }
