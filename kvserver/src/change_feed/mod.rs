@@ -147,12 +147,6 @@ impl ChangeFeed {
     }
 
     /// Appends the next changes, and wakes the watchers that they match.
-    pub fn record(&self, changes: impl Iterator<Item = Change>) {
-        let changes: Vec<Change> = changes.collect();
-        self.record_borrowed(changes.iter().map(|change| ChangeRef::from(&change.kind)));
-    }
-
-    /// As [`Self::record`], without an allocation for each change.
     pub(crate) fn record_borrowed<'a>(&self, changes: impl Iterator<Item = ChangeRef<'a>>) {
         let mut state = self.state.lock();
         for change in changes {
@@ -187,25 +181,9 @@ impl ChangeFeed {
         self.state.lock().watchers.len()
     }
 
-    /// Returns the matching changes after `seen`: at most `count_max`, and about 1 MiB. Waits if
-    /// there is none. After a timeout the page is empty, but [`Page::seen`] is current.
-    ///
-    /// # Errors
-    /// [`Compacted`] if the feed lacks some of them.
-    ///
-    /// # Blocking
-    /// Up to `wait`, and not after [`Self::close`].
-    pub fn read(
-        &self,
-        seen: u64,
-        filter: &Filter,
-        count_max: usize,
-        wait: Duration,
-    ) -> Result<Page, Compacted> {
-        self.read_in(0, seen, filter, count_max, wait)
-    }
-
-    /// As [`Self::read`], for any database.
+    /// Returns the matching changes of `database` after `seen`: at most `count_max`, and about
+    /// 1 MiB. Waits if there is none, up to `wait` and not after [`Self::close`]. After a timeout
+    /// the page is empty, but [`Page::seen`] is current.
     pub(crate) fn read_in(
         &self,
         database: u8,
@@ -244,6 +222,11 @@ mod tests {
         Change { revision, kind: ChangeKind::Removed { key: key.as_bytes().into() } }
     }
 
+    fn record(change_feed: &ChangeFeed, changes: impl IntoIterator<Item = Change>) {
+        let changes: Vec<Change> = changes.into_iter().collect();
+        change_feed.record_borrowed(changes.iter().map(|change| ChangeRef::from(&change.kind)));
+    }
+
     fn revisions(page: &Page) -> Vec<u64> {
         page.changes.iter().map(|change| change.revision).collect()
     }
@@ -251,11 +234,12 @@ mod tests {
     #[test]
     fn page_has_matching_changes_and_the_resume_revision() {
         let change_feed = ChangeFeed::new(usize::MAX);
-        change_feed.record(
+        record(
+            &change_feed,
             (1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])),
         );
         let read = |seen, filter: &Filter, count| {
-            change_feed.read(seen, filter, count, Duration::ZERO).unwrap()
+            change_feed.read_in(0, seen, filter, count, Duration::ZERO).unwrap()
         };
         let page = read(0, &Filter::Everything, 4);
         assert_eq!((revisions(&page), page.seen), (vec![1, 2, 3, 4], 4));
@@ -271,7 +255,7 @@ mod tests {
             (vec![], 9),
             "another node was ahead of this one"
         );
-        change_feed.record([Change { revision: 7, kind: ChangeKind::Cleared }].into_iter());
+        record(&change_feed, [Change { revision: 7, kind: ChangeKind::Cleared }]);
         assert_eq!(revisions(&read(6, &Filter::Key(b"none".to_vec()), 9)), [7]);
     }
 
@@ -279,14 +263,14 @@ mod tests {
     fn evicted_changes_are_an_error() {
         // Three times a kind, the key with its length, no expiry and no value.
         let change_feed = ChangeFeed::new(3 * 5);
-        change_feed.record((1..=10).map(|revision| removed(revision, "k")));
-        let read = |seen| change_feed.read(seen, &Filter::Everything, 100, Duration::ZERO);
+        record(&change_feed, (1..=10).map(|revision| removed(revision, "k")));
+        let read = |seen| change_feed.read_in(0, seen, &Filter::Everything, 100, Duration::ZERO);
         assert_eq!(read(6), Err(Compacted { seen: 6, first_after: 7 }));
         assert_eq!(revisions(&read(7).unwrap()), [8, 9, 10]);
         change_feed.restart(20);
         assert_eq!(read(10), Err(Compacted { seen: 10, first_after: 20 }));
         assert_eq!(change_feed.revision(), 20);
-        change_feed.record([removed(21, "k")].into_iter());
+        record(&change_feed, [removed(21, "k")]);
         assert_eq!(revisions(&read(20).unwrap()), [21]);
     }
 
@@ -297,7 +281,7 @@ mod tests {
             let change_feed = Arc::clone(&change_feed);
             let filter = Filter::Key(key.as_bytes().to_vec());
             thread::spawn(move || {
-                change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap()
+                change_feed.read_in(0, seen, &filter, 10, Duration::from_secs(60)).unwrap()
             })
         };
         let a = watch("a", 0);
@@ -305,7 +289,7 @@ mod tests {
         while change_feed.watchers() != 2 {
             thread::yield_now();
         }
-        change_feed.record([removed(1, "c"), removed(2, "a")].into_iter());
+        record(&change_feed, [removed(1, "c"), removed(2, "a")]);
         let page = a.join().unwrap();
         assert_eq!((revisions(&page), page.seen), (vec![2], 2));
         assert_eq!(change_feed.watchers(), 1);

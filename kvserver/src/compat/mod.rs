@@ -1,6 +1,7 @@
 //! Released names that the server itself does not use. Only `lib.rs` imports this module.
 
 mod backend;
+mod backend_feed;
 mod renamed;
 
 #[doc(hidden)]

@@ -124,7 +124,7 @@ pub(crate) trait Cluster: Send + Sync {
     /// As [`Self::broadcast`], without waiting for responses.
     fn broadcast_one_way(&self, broadcast: &Frame);
 
-    /// Reads this node's change feed; see [`crate::change_feed::ChangeFeed::read`].
+    /// Reads this node's change feed; see [`crate::change_feed::ChangeFeed::read_in`].
     fn changes(
         &self,
         database: u8,

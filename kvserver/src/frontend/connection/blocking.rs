@@ -1,27 +1,23 @@
-//! Runs a blocking command for a connection: waits for its reply, and hands it to the client. If
-//! the client has left, what the command took goes back (`command/put_back.rs`).
+//! Runs a blocking command for a connection, and waits for its reply. `hand_over.rs` makes sure
+//! that the elements in that reply are not lost.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Batch, Call, Waiting, detach_receipt};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
 
 use super::Connection;
+use super::hand_over::{RETRY_PAUSE, Served};
 use crate::frontend::clients::BlockedMail;
-use crate::frontend::cluster::ALWAYS_WANTED;
 use crate::frontend::local::client::Replies;
 use crate::frontend::{BackendError, BatchKind};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long this node may take to apply an entry that the leader has applied.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
-/// How long a closed connection may take to respond to data with a reset.
-const RESET_WAIT: Duration = Duration::from_millis(250);
 
 impl Connection<'_> {
     /// Executes a command that may wait for an element, and writes its reply.
@@ -31,41 +27,26 @@ impl Connection<'_> {
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
         let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
-        let (reply, has_waited) = match self.send_to_cluster(Arc::clone(&batch), BatchKind::Write) {
+        let (reply, served) = match self.send_to_cluster(Arc::clone(&batch), BatchKind::Write) {
             Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {
-                (self.wait_for_reply(&batch, REPEAT_INTERVAL), true)
+                (self.wait_for_reply(&batch, REPEAT_INTERVAL), Served::AfterWait)
             }
-            Ok(outcome) => (self.final_reply(outcome), false),
-            Err(BackendError::Uncertain(_)) => (self.wait_for_reply(&batch, RETRY_PAUSE), true),
-            Err(error) => (error.into(), false),
+            Ok(outcome) => (self.final_reply(outcome), Served::AtOnce),
+            // It may be blocked. Only a repetition can tell.
+            Err(BackendError::Uncertain(_)) => {
+                (self.wait_for_reply(&batch, RETRY_PAUSE), Served::AfterWait)
+            }
+            Err(error) => (error.into(), Served::AtOnce),
         };
         shared.blocked.remove(token);
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
         let (reply, undo) = detach_receipt(reply);
         let reply = self.recorded(&batch.calls[0], reply);
-        let Some(undo) = undo else { return self.send(reply) };
-        let has_stopped_sending = self.is_closing || self.client.has_stopped_sending();
-        // As in Redis, the end of the input ends a wait. A node that stops ends the input itself.
-        let has_given_up = has_waited && has_stopped_sending && !shared.is_stopping();
-        if !has_given_up {
-            self.send(reply);
-            self.flush();
-            if !self.has_failed() && (!has_stopped_sending || self.still_reads()) {
-                return;
-            }
+        match undo {
+            Some(undo) => self.hand_over(reply, undo, served),
+            None => self.send(reply),
         }
-        self.is_closing = true;
-        self.put_back(undo);
-    }
-
-    /// Whether a client that has stopped sending has received what was just sent. Programs such as
-    /// `nc` stop sending, and still read. Only a reset tells them from those that have left.
-    fn still_reads(&mut self) -> bool {
-        if !self.is_half_closed {
-            self.is_half_closed = !self.client.is_reset_within(RESET_WAIT);
-        }
-        self.is_half_closed
     }
 
     /// Waits for the reply to a blocked request, and repeats the request if none arrives. Returns
@@ -148,56 +129,5 @@ impl Connection<'_> {
             );
             Stop::NOT_KEPT_REPLY
         })
-    }
-
-    #[cold]
-    fn put_back(&mut self, undo: Call) {
-        if planted(PlantedBug::UnsentElementDropped) {
-            return;
-        }
-        // Without a caller: the user's permissions and limits concern its own commands.
-        let batch = Batch { database: self.database, calls: vec![undo], ..Batch::default() };
-        if let Err(failure) = self.execute_exactly_once(&Arc::new(batch)) {
-            log::warn!(
-                "client {} left before its blocking command replied, and what that took may be \
-                 lost: {failure}",
-                self.session.peer,
-            );
-        }
-    }
-
-    /// Executes a write of one call, however long the cluster has no leader.
-    fn execute_exactly_once(&mut self, batch: &Arc<Batch>) -> Result<(), String> {
-        let cluster = &self.front.cluster;
-        let mut may_have_run = false;
-        loop {
-            let session = &mut self.session;
-            session.received = Instant::now();
-            let result = if may_have_run {
-                let result = cluster.repeat((session.client_id, session.seq), Arc::clone(batch));
-                if result.is_ok() {
-                    cluster.release(session);
-                }
-                result
-            } else {
-                cluster
-                    .execute(session, Arc::clone(batch), BatchKind::Write, ALWAYS_WANTED)
-                    .map(Some)
-            };
-            match result.map(|outcome| outcome?.replies.pop()) {
-                Ok(Some(Frame::Error(text))) => return Err(text.into_owned()),
-                Ok(Some(_)) => return Ok(()),
-                Ok(None) => return Err("the cluster has forgotten the request".to_owned()),
-                Err(BackendError::Refused(text)) => return Err(text),
-                Err(error) if !self.may_retry(&error) => return Err(error.to_string()),
-                Err(BackendError::Uncertain(_)) => may_have_run = true,
-                Err(_) => {}
-            }
-            std::thread::sleep(RETRY_PAUSE);
-        }
-    }
-
-    fn may_retry(&self, error: &BackendError) -> bool {
-        *error != BackendError::Stopping && !self.front.shared.is_stopping()
     }
 }

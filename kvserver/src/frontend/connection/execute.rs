@@ -79,7 +79,7 @@ impl Connection<'_> {
     fn needs_check_by_replicas(&self, calls: &[Call]) -> bool {
         let user = &self.identity.user;
         let writes = || !calls.iter().all(Call::is_query);
-        let has_scripts = || calls.iter().flat_map(Call::all).any(|call| call.spec.has(flag::LUA));
+        let has_scripts = || calls.iter().any(|call| call.has(flag::LUA));
         (user.limit(Limit::Memory).is_some() && writes())
             || (!user.is_unrestricted() && has_scripts())
     }

@@ -17,6 +17,7 @@ mod auth;
 mod blocking;
 mod dispatch;
 mod execute;
+mod hand_over;
 mod own_writes;
 mod pipeline;
 mod replies;

@@ -13,8 +13,8 @@ use super::Connection;
 
 /// A client that has not logged in must not fill an output buffer with errors that it never reads.
 const ANONYMOUS_REPLY_BYTES_MAX: usize = 128 * 1024;
-/// Freeing a reply is about this much faster than decoding a message of its size.
-const FREEING_SPEEDUP: usize = 8;
+/// Freeing a reply counts as the work for a message of this fraction of its size.
+const FREEING_COST_DIVISOR: usize = 8;
 
 impl Connection<'_> {
     /// Writes a reply, unless the client has turned replies off.
@@ -32,7 +32,7 @@ impl Connection<'_> {
         self.close_on_error(written);
         // Freeing millions of items takes long enough to delay consensus.
         let is_large = matches!(frame, Frame::Array(_))
-            && command::is_large_message(frame.encoded_bytes_min() / FREEING_SPEEDUP);
+            && command::is_large_message(frame.encoded_bytes_min() / FREEING_COST_DIVISOR);
         offload_if(is_large, || drop(frame));
     }
 
