@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::Password;
 use super::address::is_host_name;
 use super::raw::{Format, Malformed, RawSetting};
-use super::settings::{NUMBERS, Number, Settings};
+use super::settings::{NUMBERS, Number, ServerSettings, Settings};
 
 /// The defaults of OTLP over HTTP.
 const OTLP_PORT: u16 = 4318;
@@ -57,11 +57,18 @@ impl Key {
     }
 
     /// Checks the value and stores it. The TLS files are left to the caller.
-    pub fn apply(&self, setting: &RawSetting, settings: &mut Settings) -> Result<(), Malformed> {
+    pub fn apply(
+        &self,
+        setting: &RawSetting,
+        settings: &mut Settings,
+        server: &mut ServerSettings,
+    ) -> Result<(), Malformed> {
         let result = match self {
             Key::Text(setter) => setter(settings, &setting.value),
             Key::TlsFile => Ok(()),
-            Key::Number(number) => set_number(settings, number, &setting.value),
+            Key::Number(number) => {
+                set_number((number.field)(settings, server), number, &setting.value)
+            }
         };
         result.map_err(|problem| setting.malformed(problem))
     }
@@ -98,11 +105,11 @@ pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {
     value.parse().map_err(|_| format!("`{value}` is not an IP address such as 127.0.0.1 or ::1"))
 }
 
-fn set_number(settings: &mut Settings, number: &Number, value: &str) -> Result<(), String> {
-    let Number { range, default, field, .. } = number;
+fn set_number(field: &mut u64, number: &Number, value: &str) -> Result<(), String> {
+    let Number { range, default, .. } = number;
     match value.parse() {
         Ok(parsed) if range.contains(&parsed) => {
-            *field(settings) = parsed;
+            *field = parsed;
             Ok(())
         }
         _ => Err(format!(

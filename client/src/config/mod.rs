@@ -30,7 +30,7 @@ pub use address::MemberAddress;
 use address::UNRESOLVED;
 pub use password::Password;
 use raw::{Format, Malformed};
-pub use settings::Settings;
+pub use settings::{ServerSettings, Settings};
 
 /// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
 pub const NODES_MAX: usize = 31;
@@ -114,12 +114,7 @@ impl ClusterConfig {
     /// # Errors
     /// [`ConfigError`] with the place and the remedy.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut bytes = Vec::new();
-        // One byte more than the limit shows that the file exceeds it.
-        File::open(path)
-            .and_then(|file| file.take(raw::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Ok(Self::check(path, &bytes)?.resolved())
+        Ok(ConfigFile::load(path)?.cluster)
     }
 
     /// Validates `text` as the content of `path`, whose extension selects the form.
@@ -166,21 +161,7 @@ impl ClusterConfig {
     /// Validates the content of a file without resolving names.
     #[doc(hidden)]
     pub fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
-        let invalid = |Malformed { line, key, problem }| ConfigError::Invalid {
-            path: path.to_owned(),
-            line,
-            key,
-            problem,
-        };
-        let format = Format::of(path);
-        let raw = format.parse(bytes).map_err(invalid)?;
-        for setting in &raw {
-            if let Some(warning) = setting.warning {
-                log::warn!("{}:{}: {}: {warning}", path.display(), setting.line, setting.key);
-            }
-        }
-        let folder = path.parent().unwrap_or(Path::new(""));
-        validate::validate(&raw, format, folder).map_err(invalid)
+        Ok(ConfigFile::check(path, bytes)?.cluster)
     }
 
     /// Returns the default configuration for `nodes` nodes on this machine.
@@ -213,6 +194,60 @@ impl ClusterConfig {
     /// Returns the address that `node` binds to: `listen`, or else its own.
     pub fn bind_ip(&self, node: &NodeConfig) -> IpAddr {
         self.settings.listen.unwrap_or(node.ip)
+    }
+}
+
+/// All that a configuration file says. A node needs it; a client needs only `cluster`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ConfigFile {
+    /// The nodes, and the settings that clients may need too.
+    pub cluster: ClusterConfig,
+    /// The other settings.
+    pub server: ServerSettings,
+}
+
+impl ConfigFile {
+    /// Reads and validates a file.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with the place and the remedy.
+    ///
+    /// # Blocking
+    /// On the disk and the resolver.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let mut bytes = Vec::new();
+        // One byte more than the limit shows that the file exceeds it.
+        File::open(path)
+            .and_then(|file| file.take(raw::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let Self { cluster, server } = Self::check(path, &bytes)?;
+        Ok(Self { cluster: cluster.resolved(), server })
+    }
+
+    fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
+        let invalid = |Malformed { line, key, problem }| ConfigError::Invalid {
+            path: path.to_owned(),
+            line,
+            key,
+            problem,
+        };
+        let format = Format::of(path);
+        let raw = format.parse(bytes).map_err(invalid)?;
+        for setting in &raw {
+            if let Some(warning) = setting.warning {
+                log::warn!("{}:{}: {}: {warning}", path.display(), setting.line, setting.key);
+            }
+        }
+        let folder = path.parent().unwrap_or(Path::new(""));
+        validate::validate(&raw, format, folder).map_err(invalid)
+    }
+}
+
+impl From<ClusterConfig> for ConfigFile {
+    /// Adds the default [`ServerSettings`].
+    fn from(cluster: ClusterConfig) -> Self {
+        Self { cluster, server: ServerSettings::default() }
     }
 }
 

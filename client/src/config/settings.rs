@@ -1,7 +1,10 @@
 //! The cluster-wide settings, with the one table of their defaults and ranges.
 //!
-//! A row of the table defines a field of [`Settings`], its key and its paragraph in a generated
-//! file. A test in `keys.rs` compares the table with `docs/configuration.md`.
+//! A row of the table defines a field, its key and its paragraph in a generated file. A test in
+//! `keys.rs` compares the table with `docs/configuration.md`.
+//!
+//! Programs can build a [`Settings`] by a literal, so it cannot get another field. Add a new key
+//! below `@server`, which puts it into [`ServerSettings`].
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,12 +28,19 @@ pub(super) struct Number {
     pub range: RangeInclusive<u64>,
     /// The lines of the field's documentation, which a generated file repeats.
     pub meaning: &'static [&'static str],
-    pub field: fn(&mut Settings) -> &mut u64,
+    pub field: for<'a> fn(&'a mut Settings, &'a mut ServerSettings) -> &'a mut u64,
 }
 
-/// Defines [`Settings`] and [`NUMBERS`] from rows of `"key" => field = default, range;`.
+/// Defines both structs and [`NUMBERS`] from rows of `"key" => field = default, range;`.
 macro_rules! settings {
-    ($($(#[doc = $doc:literal])+ $key:literal => $field:ident = $default:expr, $range:expr;)+) => {
+    (
+        $($(#[doc = $doc:literal])+ $key:literal => $field:ident = $default:expr, $range:expr;)+
+        @server
+        $(
+            $(#[doc = $server_doc:literal])+
+            $server_key:literal => $server_field:ident = $server_default:expr, $server_range:expr;
+        )+
+    ) => {
         /// The settings that all nodes share.
         #[derive(Clone, Debug)]
         pub struct Settings {
@@ -78,13 +88,35 @@ macro_rules! settings {
             }
         }
 
-        pub(super) const NUMBERS: &[Number] = &[$(Number {
-            name: $key,
-            default: $default,
-            range: $range,
-            meaning: &[$($doc),+],
-            field: |settings| &mut settings.$field,
-        }),+];
+        /// Further settings, which only nodes read. [`ConfigFile`](super::ConfigFile) has them.
+        #[derive(Clone, Debug)]
+        #[non_exhaustive]
+        pub struct ServerSettings {
+            $($(#[doc = $server_doc])+ pub $server_field: u64,)+
+        }
+
+        impl Default for ServerSettings {
+            fn default() -> Self {
+                Self { $($server_field: $server_default,)+ }
+            }
+        }
+
+        pub(super) const NUMBERS: &[Number] = &[
+            $(Number {
+                name: $key,
+                default: $default,
+                range: $range,
+                meaning: &[$($doc),+],
+                field: |settings, _| &mut settings.$field,
+            },)+
+            $(Number {
+                name: $server_key,
+                default: $server_default,
+                range: $server_range,
+                meaning: &[$($server_doc),+],
+                field: |_, server| &mut server.$server_field,
+            },)+
+        ];
     };
 }
 
@@ -113,10 +145,6 @@ settings! {
     "tcp_keepalive" => tcp_keepalive_seconds = 300, 0..=32_767;
     /// The pause between two passes that verify a node's files at 16 MiB/s; 0 disables them.
     "scrub_interval_ms" => scrub_interval_ms = 3_600_000, 0..=31_536_000_000;
-    /// The pause between two comparisons of the replicas; 0 disables them, and the repair.
-    "compare_interval_ms" => compare_interval_ms = 300_000, 0..=31_536_000_000;
-    /// The highest rate at which a node reads its state for such a comparison.
-    "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
     /// The limit on buffered replies for a Redis client that does not read them.
     "output_bytes_max" => output_bytes_max = 64 * MIB, 64 * KIB..=16 * GIB;
     /// The size of the change feed (CHANGES). A watcher that lags further must reread its keys.
@@ -134,6 +162,12 @@ settings! {
     /// and cannot be downgraded. To allow a rollback, set the level that `kvctl status --json`
     /// showed before the upgrade.
     "feature_level_max" => feature_level_max = LEVEL as u64, LEVEL_FIRST as _..=LEVEL as _;
+
+    @server
+    /// The pause between two comparisons of the replicas; 0 disables them, and the repair.
+    "compare_interval_ms" => compare_interval_ms = 300_000, 0..=31_536_000_000;
+    /// The highest rate at which a node reads its state for such a comparison.
+    "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
 }
 
 impl Settings {

@@ -206,3 +206,14 @@ fn the_defaults_are_within_their_bounds_and_the_limits_agree() {
         (Limits::DEFAULT.key_bytes_max, Limits::DEFAULT.value_bytes_max)
     );
 }
+
+#[test]
+fn server_settings_come_from_the_same_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("cluster.conf");
+    std::fs::write(&path, "node0ip=127.0.0.1\nnode0port=7001\ncompare_interval_ms=7\n").unwrap();
+    let file = super::ConfigFile::load(&path).unwrap();
+    assert_eq!(file.server.compare_interval_ms, 7);
+    assert_eq!(file.server.compare_bytes_per_second, 128 << 20);
+    assert_eq!(ClusterConfig::load(&path).unwrap().nodes, file.cluster.nodes);
+}

@@ -1,4 +1,4 @@
-//! Turns the settings of a file into a [`ClusterConfig`], and checks what involves several keys.
+//! Turns the settings of a file into a [`ConfigFile`], and checks what involves several keys.
 //!
 //! Reads the certificates, but resolves no names.
 
@@ -11,7 +11,7 @@ use squall_rpc::tls::Tls;
 use super::keys::{self, Key, TLS_KEYS};
 use super::nodes::RawNodes;
 use super::raw::{Format, Malformed, RawSetting};
-use super::{ClusterConfig, Settings};
+use super::{ClusterConfig, ConfigFile, ServerSettings, Settings};
 
 /// Election timeouts last at least this many heartbeat intervals.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 3;
@@ -36,10 +36,11 @@ pub(super) fn validate(
     raw: &[RawSetting],
     format: Format,
     folder: &Path,
-) -> Result<ClusterConfig, Malformed> {
+) -> Result<ConfigFile, Malformed> {
     let mut given = Given::default();
     let mut raw_nodes = RawNodes::new(format);
     let mut settings = Settings::defaults();
+    let mut server = ServerSettings::default();
     for setting in raw {
         let name = keys::current_name(&setting.name);
         given.insert(name, setting)?;
@@ -47,7 +48,7 @@ pub(super) fn validate(
             raw_nodes.insert(index, setting)?;
         } else {
             let key = Key::find(name).ok_or_else(|| keys::unknown_key(setting, format))?;
-            key.apply(setting, &mut settings)?;
+            key.apply(setting, &mut settings, &mut server)?;
         }
     }
     check_heartbeat(&settings, &given)?;
@@ -64,7 +65,7 @@ pub(super) fn validate(
         config.settings.cluster_id = derived_cluster_id(&config);
         config.settings.cluster_id_is_derived = true;
     }
-    Ok(config)
+    Ok(ConfigFile { cluster: config, server })
 }
 
 fn check_heartbeat(settings: &Settings, given: &Given) -> Result<(), Malformed> {

@@ -32,7 +32,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use squall_client::config::data_dir;
-use squall_client::config::{ClusterConfig, NodeConfig};
+use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig};
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_raft::core::Role;
 use squall_raft::core::types::NodeId;
@@ -54,6 +54,9 @@ pub struct Node {
 
 impl Node {
     /// Starts node `id` of the cluster, with its data below `data_dir` (in `node-<id>`).
+    ///
+    /// The [server's own settings](crate::config::ServerSettings) have their defaults; to read
+    /// them from a file too, use [`Node::start_configured`].
     ///
     /// # Errors
     /// [`NodeError`]. A wrong configuration changes nothing on disk.
@@ -77,6 +80,16 @@ impl Node {
     /// Starts a node like [`Node::start`], with options.
     pub fn start_with(
         config: &ClusterConfig,
+        id: NodeId,
+        data_dir: &Path,
+        options: NodeOptions,
+    ) -> Result<Self, NodeError> {
+        Self::start_configured(&config.clone().into(), id, data_dir, options)
+    }
+
+    /// Starts a node like [`Node::start`], with options and every setting of a file.
+    pub fn start_configured(
+        config: &ConfigFile,
         id: NodeId,
         data_dir: &Path,
         options: NodeOptions,

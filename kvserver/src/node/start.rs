@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use squall_client::config::{ClusterConfig, NodeConfig, data_dir};
+use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig, ServerSettings, data_dir};
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::MachineOptions;
@@ -43,12 +43,12 @@ pub(super) struct Parts {
 }
 
 pub(super) fn start(
-    config: &ClusterConfig,
+    config: &ConfigFile,
     id: NodeId,
     data: &Path,
     options: NodeOptions,
 ) -> Result<Parts, NodeError> {
-    let startup = Startup::new(config, id, data)?;
+    let startup = Startup::new(&config.cluster, id, data)?;
     // Bind first: a second start of the same node must fail before it touches the data.
     let redis_listener = startup.listen(startup.node.redis_port, "Redis clients")?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
@@ -56,7 +56,7 @@ pub(super) fn start(
     let admin = Arc::new(startup.start_request_path(&shared));
     let rpc =
         startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
-    start_background_tasks(&admin);
+    start_background_tasks(&admin, &config.server);
 
     let history = admin.history.clone();
     let system_error = |source| startup.system_error(source);
@@ -266,21 +266,22 @@ impl<'a> Startup<'a> {
 }
 
 /// Each of the tasks ends by itself once the group has stopped.
-fn start_background_tasks(admin: &Arc<Admin>) {
-    let spawn = |name: &str, task: fn(&Admin)| {
+fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
+    let spawn = |name: &str, task: fn(&Admin, &ServerSettings)| {
         let admin = admin.clone();
-        spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin));
+        let settings = settings.clone();
+        spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin, &settings));
     };
-    spawn("upkeep", |admin| upkeep::run_rounds(&admin.shared, &admin.router));
-    spawn("free-space", |admin| upkeep::free_space(&admin.shared));
-    spawn("comparison", |admin| {
-        admin.comparisons.run(&admin.shared, &admin.router.leader, &admin.config.settings);
+    spawn("upkeep", |admin, _| upkeep::run_rounds(&admin.shared, &admin.router));
+    spawn("free-space", |admin, _| upkeep::free_space(&admin.shared));
+    spawn("comparison", |admin, settings| {
+        admin.comparisons.run(&admin.shared, &admin.router.leader, settings);
     });
-    spawn("names", |admin| upkeep::resolve_names(&admin.shared));
-    spawn("history", |admin| {
+    spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
+    spawn("history", |admin, _| {
         let latencies = &admin.router.leader.latencies;
         admin.history.record(&admin.shared, latencies, &admin.front_end, &admin.config.settings);
     });
-    spawn("journal", |admin| admin.history.keep_saved(&admin.shared));
-    spawn("otlp", admin::export_traces);
+    spawn("journal", |admin, _| admin.history.keep_saved(&admin.shared));
+    spawn("otlp", |admin, _| admin::export_traces(admin));
 }

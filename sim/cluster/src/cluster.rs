@@ -284,7 +284,9 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             };
             // A joining node finds its leader in the file, so that must list all nodes.
             let config = if options.join { &inner.traffic.config } else { &inner.bootstrap };
-            let started = Node::start_with(config, own.id, Path::new("/data"), options);
+            let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
+            config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
+            let started = Node::start_configured(&config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Relaxed);
                 inner.check_no_repair(&own);

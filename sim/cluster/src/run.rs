@@ -150,7 +150,6 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     config.settings.snapshot_log_bytes = tuning.snapshot_log_bytes;
     config.settings.lease_reads = tuning.lease_reads;
     config.settings.scrub_interval_ms = tuning.scrub_interval_ms;
-    config.settings.compare_interval_ms = tuning.compare_interval_ms;
     if tuning.has_tiny_limits {
         config.settings.sessions = TINY_SESSIONS;
         config.settings.watch_history_bytes = 2_000;

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use squall_kvserver::config::{ClusterConfig, ConfigError};
+use squall_kvserver::config::{ClusterConfig, ConfigError, ConfigFile};
 
 /// The number of nodes in a new configuration file.
 const NODES_DEFAULT: usize = 3;
@@ -41,7 +41,7 @@ impl Files {
     }
 
     /// Reads the configuration. `nodes` is the option `-n`.
-    pub fn load(&self, nodes: Option<usize>, missing: IfMissing) -> anyhow::Result<ClusterConfig> {
+    pub fn load(&self, nodes: Option<usize>, missing: IfMissing) -> anyhow::Result<ConfigFile> {
         let name = self.config.display();
         if self.config.try_exists().is_ok_and(|exists| !exists) {
             if missing == IfMissing::Fail {
@@ -54,8 +54,8 @@ impl Files {
             self.write_config(nodes.unwrap_or(NODES_DEFAULT))?;
             log::info!("wrote {name}");
         }
-        let config = ClusterConfig::load(&self.config)?;
-        let count = config.nodes.len();
+        let config = ConfigFile::load(&self.config)?;
+        let count = config.cluster.nodes.len();
         if let Some(nodes) = nodes.filter(|nodes| *nodes != count) {
             log::warn!(
                 "-n {nodes} has no effect: {name} exists, and its number of nodes is {count}"

@@ -98,9 +98,9 @@ fn run(arguments: Arguments, logger: &Logger) -> anyhow::Result<()> {
         None if node.selects_node() => one_node::run(files.load(n, missing)?, &node, files, logger),
         None if has_file => {
             let config = files.load(n, missing)?;
-            match own_id::local_ids(&config).as_slice() {
+            match own_id::local_ids(&config.cluster).as_slice() {
                 [] | [_] => one_node::run(config, &node, files, logger),
-                ids => supervise(&config, ids, files),
+                ids => supervise(&config.cluster, ids, files),
             }
         }
         None => supervise_all(n, files),
@@ -127,7 +127,7 @@ fn run(arguments: Arguments, logger: &Logger) -> anyhow::Result<()> {
 
 /// Runs every node of the configuration on this machine. `nodes` is the option `-n`.
 fn supervise_all(nodes: Option<usize>, files: &Files) -> anyhow::Result<()> {
-    let config = files.load(nodes, IfMissing::Write)?;
+    let config = files.load(nodes, IfMissing::Write)?.cluster;
     let ids: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
     supervise(&config, &ids, files)
 }

@@ -5,7 +5,7 @@ use std::{io, thread};
 
 use anyhow::Context;
 use signal_hook::consts::SIGUSR1;
-use squall_kvserver::config::ClusterConfig;
+use squall_kvserver::config::{ClusterConfig, ConfigFile};
 use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
 
 use crate::arguments::NodeArguments;
@@ -19,15 +19,15 @@ enum Event {
 }
 
 pub fn run(
-    mut config: ClusterConfig,
+    mut config: ConfigFile,
     arguments: &NodeArguments,
     files: &Files,
     logger: &Logger,
 ) -> anyhow::Result<()> {
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
     let id = match arguments.id {
-        Some(id) => config.node(id)?.id,
-        None => own_id::find(&config, &files.config)?,
+        Some(id) => config.cluster.node(id)?.id,
+        None => own_id::find(&config.cluster, &files.config)?,
     };
     logger.set_node(id);
     let dir = node::data_dir(&files.data, id);
@@ -38,8 +38,8 @@ pub fn run(
         std::process::id(),
         std::path::absolute(&dir).unwrap_or(dir).display()
     );
-    let join = find_cluster(&mut config, id, files, arguments.join)?
-        || newcomer::must_join(&config, id, &files.data);
+    let join = find_cluster(&mut config.cluster, id, files, arguments.join)?
+        || newcomer::must_join(&config.cluster, id, &files.data);
     squall_hook::set_workers(arguments.workers.unwrap_or(1).into());
 
     let (sender, events) = mpsc::channel();
@@ -53,7 +53,7 @@ pub fn run(
     let data = files.data.clone();
     let start = move || {
         let options = NodeOptions { join, ..NodeOptions::default() };
-        Node::start_with(&config, id, &data, options).map(Arc::new)
+        Node::start_configured(&config, id, &data, options).map(Arc::new)
     };
     let starting = squall_hook::spawn_named(format!("node-{id}"), start);
     let node = starting.join().expect("starting a node does not panic")?;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use squall_api::features;
 use squall_api::status::{Check, Comparison, ComparisonResult};
-use squall_client::config::Settings;
+use squall_client::config::ServerSettings;
 use squall_client::execute::Request;
 use squall_health::InspectRequest;
 use squall_kvserver_core::command::Batch;
@@ -69,7 +69,7 @@ pub(crate) struct Comparisons {
 
 impl Comparisons {
     /// Runs the task that compares.
-    pub fn run(&self, shared: &Shared, leader: &Leader, settings: &Settings) {
+    pub fn run(&self, shared: &Shared, leader: &Leader, settings: &ServerSettings) {
         let checks = &shared.gauges.checks;
         let mut task = Task::new(self, shared, Duration::from_millis(settings.compare_interval_ms));
         loop {
