@@ -9,8 +9,8 @@ use super::*;
 use crate::command::{Group, flag, table};
 
 /// Arguments at the limits of numbers, ranges and ids.
-pub(super) const EDGES: &str = "0 -1 -2 64 1000 0.5 1e308 -1e308 1e-320 inf -inf nan '' (1 [a - + $ > * 1-1 \
-    5-* # i64 u63 i1 #3 ~ 85.05112878 180 -180 SAT FAIL 4294967295 9223372036854775807 \
+pub(super) const EDGES: &str = "0 -1 -2 64 1000 0.5 1e308 -1e308 1e-320 inf -inf nan '' (1 [a - + \
+    $ > * 1-1 5-* # i64 u63 i1 #3 ~ 85.05112878 180 -180 SAT FAIL 4294967295 9223372036854775807 \
     -9223372036854775808 -9223372036854775807 4611686018427387904 \
     18446744073709551615-18446744073709551615 hash*->1";
 
