@@ -40,7 +40,9 @@ function points(read, combine, ids = [...timeline.nodes.keys()]) {
  * @param {(value: number) => string} format
  * @param {[string, number[][]][]} lines */
 function chart(title, format, lines) {
-  const [{ left, top, width, height }, { nowMs, momentMs }, spanMs] = [PLOT, timeline, shownMs()];
+  const { left, top, width, height } = PLOT;
+  const { nowMs, momentMs } = timeline;
+  const spanMs = shownMs();
   const [peakMs, peak] = lines
     .flatMap(([, line]) => line)
     .reduce((a, b) => (b[1] > a[1] ? b : a), [nowMs, 0]);

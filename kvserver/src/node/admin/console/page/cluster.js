@@ -60,7 +60,8 @@ function advice({ severity, at_ms, problem, remedy }) {
 
 /** @param {any} report */
 function summary(report) {
-  const [{ findings, workload }, status] = [report, bestStatus(report)];
+  const { findings, workload } = report;
+  const status = bestStatus(report);
   const worst = findings[0];
   let verdict = t("The cluster is healthy");
   if (worst?.kind === "no_leader") verdict = t("The cluster is unavailable");
@@ -137,7 +138,9 @@ function nodeTable(report) {
 
 /** @returns {View} */
 function overviewView() {
-  const [top, nodes, charts] = [h("section"), h("div"), h("div", { class: "grid" })];
+  const top = h("section");
+  const nodes = h("div");
+  const charts = h("div", { class: "grid" });
   timeline.momentMs = null;
   return {
     element: h("div", {}, top, card(t("Nodes"), nodes), periodControls(false), charts),
@@ -157,11 +160,9 @@ function overviewView() {
 
 /** @returns {View} */
 function requestsView() {
-  const [charts, tallies, slow] = [
-    h("div", { class: "grid" }),
-    h("div", { class: "grid" }),
-    h("div"),
-  ];
+  const charts = h("div", { class: "grid" });
+  const tallies = h("div", { class: "grid" });
+  const slow = h("div");
   /** @type {Record<string, string>} */
   const causes = {
     keys: "KEYS",

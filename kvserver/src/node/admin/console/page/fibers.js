@@ -32,7 +32,8 @@ function flameGraph(folded) {
   const kinds = new Set();
   for (const [, stack, weight] of folded.matchAll(/^(.*) (\d+)$/gm)) {
     root.weight += Number(weight);
-    stack.split(";").reduce(({ callees }, element, index) => {
+    let callees = root.callees;
+    for (const [index, element] of stack.split(";").entries()) {
       const frame = callees.get(element) ?? {
         ...describeFrame(element, index + 1),
         weight: 0,
@@ -41,8 +42,8 @@ function flameGraph(folded) {
       frame.weight += Number(weight);
       callees.set(element, frame);
       kinds.add(frame.kind);
-      return frame;
-    }, root);
+      callees = frame.callees;
+    }
   }
   if (root.weight === 0) return h("p", {}, t("No samples: the node was idle."));
   const graph = h("div", { class: "frames" });
@@ -88,7 +89,8 @@ function flameGraph(folded) {
 /** @param {string} text */
 function fiberList(text) {
   const fibers = [...text.matchAll(/^fiber (\d+)(?: '(.*)')? on worker (\d+): (.*)$/gm)];
-  const [filter, list] = [h("input", { type: "search" }), h("div")];
+  const filter = h("input", { type: "search" });
+  const list = h("div");
   filter.oninput = () => {
     const rows = fibers
       .filter(([line]) => line.includes(filter.value))
@@ -106,7 +108,8 @@ function fiberList(text) {
 
 /** @returns {View} */
 function fibersView() {
-  const [node, result] = [select([[session.node_id]]), h("div")];
+  const node = select([[session.node_id]]);
+  const result = h("div");
   /** @type {(label: string, path: string, render: (text: string) => Node) => HTMLElement} */
   const loader = (label, path, render) =>
     button(label, async () => {

@@ -14,7 +14,8 @@ const SCAN_COUNT_MAX = 5000;
 /** A search then shows what it has, and offers to continue. */
 const SEARCH_MS = 10_000;
 
-const [encoder, decoder] = [new TextEncoder(), new TextDecoder()];
+const encoder = new TextEncoder();
+const decoder = new TextDecoder();
 
 /** @param {string} text */
 const toBinary = (text) =>
@@ -190,7 +191,8 @@ async function showKey(panel, database, key, from) {
   const title = h("h2", { tabindex: -1 }, isolated(readable(key)));
   // The buttons of the previous key must not stay if this one is slow or cannot be read.
   panel.replaceChildren(title);
-  const [name, seconds] = [await run("TYPE"), await run("TTL")];
+  const name = await run("TYPE");
+  const seconds = await run("TTL");
   const type = types(run)[name];
   if (!type) return title.after(t("The key does not exist."));
   const { columns, inputs = columns, add, edit, remove } = type;
@@ -259,11 +261,9 @@ async function showKey(panel, database, key, from) {
 /** @returns {View} */
 function keysView() {
   const database = select(Array.from({ length: 16 }, (_, number) => [number]));
-  const [pattern, list, panel] = [
-    h("input", { value: "*" }),
-    h("div"),
-    h("section", {}, t("Choose a key.")),
-  ];
+  const pattern = h("input", { value: "*" });
+  const list = h("div");
+  const panel = h("section", {}, t("Choose a key."));
   const query = () => ({ number: Number(database.value), match: toBinary(pattern.value || "*") });
   async function search() {
     const { number, match } = query();
@@ -285,11 +285,15 @@ function keysView() {
       try {
         const page = await commandsOn(number, cursor)("SCAN", "MATCH", match, "COUNT", count);
         keys.push(...page[1]);
-        if ((cursor = page[0]) === "0") return showKeys(number, keys);
+        cursor = page[0];
+        if (cursor === "0") return showKeys(number, keys);
         count = Math.min(2 * count, SCAN_COUNT_MAX);
       } catch (error) {
-        if (isTooLarge(error) && count > 1) count = Math.ceil(count / 10);
-        else throw (list.replaceChildren(), error);
+        if (!isTooLarge(error) || count <= 1) {
+          list.replaceChildren();
+          throw error;
+        }
+        count = Math.ceil(count / 10);
       }
     }
     const more = isFull()
@@ -312,12 +316,11 @@ function keysView() {
     list.replaceChildren(h("div", {}, links, more ?? (keys.length === 0 && t("None."))));
   }
   async function create() {
-    const [name, kind] = [
-      h("input", { required: true }),
-      select(Object.keys(types(commandsOn(0, ""))).map((kind) => [kind])),
-    ];
+    const name = h("input", { required: true });
+    const kind = select(Object.keys(types(commandsOn(0, ""))).map((kind) => [kind]));
     if (!(await ask(t("New key"), field(t("Name"), name), field(t("Type"), kind)))) return;
-    const [number, key] = [Number(database.value), toBinary(name.value)];
+    const number = Number(database.value);
+    const key = toBinary(name.value);
     const run = commandsOn(number, key);
     if ((await run("TYPE")) !== "none") throw new Error(t("The key exists already."));
     const { columns, inputs = columns, add } = types(run)[kind.value];

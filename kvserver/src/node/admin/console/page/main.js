@@ -2,6 +2,8 @@
 
 const REFRESH_MS = 2000;
 const REPORT_TIMEOUT_MS = 10_000;
+/** Each includes the ones before it. @type {(string | null)[]} */
+const PERMISSIONS = [null, "keys", "observe", "operate"];
 
 const outage = h("div", { class: "notice", role: "alert" });
 /** @type {View} */
@@ -28,7 +30,8 @@ async function refresh() {
     );
     if (own !== refreshes) return;
     keepSamples(report);
-    view.update?.((lastReport = report));
+    lastReport = report;
+    view.update?.(report);
     patch(outage);
   } catch (error) {
     if (own === refreshes) showOutage(/** @type {Error} */ (error));
@@ -106,14 +109,14 @@ function switchLanguage() {
 }
 
 function show() {
-  const level = [null, "keys", "observe", "operate"].indexOf(session.right);
+  const level = PERMISSIONS.indexOf(session.right);
   const tabs = [
-    { href: "#overview", title: t("Overview"), make: overviewView, needs: 2 },
-    { href: "#requests", title: t("Requests"), make: requestsView, needs: 2 },
-    { href: "#keys", title: t("Keys"), make: keysView, needs: 1 },
-    { href: "#fibers", title: t("Fibers"), make: fibersView, needs: 2 },
-    { href: "#members", title: t("Members"), make: membersView, needs: 3 },
-  ].filter(({ needs }) => needs <= level);
+    { href: "#overview", title: t("Overview"), make: overviewView, needs: "observe" },
+    { href: "#requests", title: t("Requests"), make: requestsView, needs: "observe" },
+    { href: "#keys", title: t("Keys"), make: keysView, needs: "keys" },
+    { href: "#fibers", title: t("Fibers"), make: fibersView, needs: "observe" },
+    { href: "#members", title: t("Members"), make: membersView, needs: "operate" },
+  ].filter(({ needs }) => PERMISSIONS.indexOf(needs) <= level);
   const current = tabs.find(({ href }) => href === location.hash) ?? tabs.at(0);
   const links = tabs.map((tab) =>
     h("a", { href: tab.href, "aria-current": tab === current && "page" }, tab.title),
