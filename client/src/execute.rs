@@ -140,6 +140,12 @@ pub fn by_names<C>(
     (Method::KV_EXECUTE, proto::encode(&message))
 }
 
+/// Converts the reply to a request [`by_names`] to the types that clients of every release know.
+#[inline]
+pub fn with_released_types(reply: Frame) -> Frame {
+    Reply::from(reply).into()
+}
+
 /// Returns the replies of a response, or the failure that it reports.
 pub fn decode_response(response: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
     offload_if(is_large_message(response.len()), || response_from_wire(response))

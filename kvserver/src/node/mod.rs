@@ -4,7 +4,8 @@
 
 // Each part uses only those below it:
 //
-//   start      assembles the parts, with the configuration that `options` derives for each
+//   start      assembles the parts
+//   options    the configuration of each layer
 //   service    the RPC port
 //   admin      the admin port: console, status, metrics, history and the export of traces
 //   gateway    what the Redis front end calls

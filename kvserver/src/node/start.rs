@@ -53,7 +53,7 @@ pub(super) fn start(
     let redis_listener = startup.listen(startup.node.redis_port, "Redis clients")?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let shared = Arc::new(startup.start_group(options)?);
-    let admin = Arc::new(startup.start_request_path(&shared));
+    let admin = Arc::new(startup.build_upper_parts(&shared));
     let rpc =
         startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
     start_background_tasks(&admin, &config.server);
@@ -206,8 +206,8 @@ impl<'a> Startup<'a> {
         ))
     }
 
-    /// Builds the path from the front end to the group. The admin port reports on all of it.
-    fn start_request_path(&self, shared: &Arc<Shared>) -> Admin {
+    /// Builds the request path, the front end and the history. [`Admin`] holds all of them.
+    fn build_upper_parts(&self, shared: &Arc<Shared>) -> Admin {
         let settings = &self.config.settings;
         let router = Arc::new(Router::start(shared.clone(), settings));
         let spans = SpanQueue::new(settings).map(Arc::new);

@@ -19,7 +19,8 @@ pub(super) fn check(
         let reason = "without a password only this machine may connect\n";
         return Err(Response::text(Status::Forbidden, reason));
     }
-    if let (Some(password), Some(presented)) = (&settings.password, &request.bearer)
+    if let Some(password) = &settings.password
+        && let Some(presented) = &request.bearer
         && password.matches(presented)
     {
         return Ok(());

@@ -145,8 +145,9 @@ fn ports(node: &NodeConfig) -> [u16; 3] {
 
 /// Resolves names again, because another host may now have the address that a name once had.
 fn is_same_host(one: &MemberAddress, other: &MemberAddress) -> bool {
-    if let (Some(one), Some(other)) = (&one.name, &other.name)
-        && one.eq_ignore_ascii_case(other)
+    if let Some(name) = &one.name
+        && let Some(other_name) = &other.name
+        && name.eq_ignore_ascii_case(other_name)
     {
         return true;
     }

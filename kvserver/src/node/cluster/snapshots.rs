@@ -52,7 +52,7 @@ struct Chunk {
     data: Bytes,
 }
 
-/// Decides whether a transfer goes on after a failed chunk.
+/// Decides whether a transfer continues after a failed chunk.
 struct Retries {
     refusals: u32,
     /// The highest offset that the peer has requested, and when it did.

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use squall_api::SessionError;
-use squall_client::execute::{ExecuteFailure, Executed, decode_response, from_rpc_error};
+use squall_client::execute::{
+    ExecuteFailure, Executed, decode_response, from_rpc_error, with_released_types,
+};
 use squall_client::latency::StageTimes;
-use squall_resp::{Frame, Reply};
+use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{ExecuteError, ExecuteResponse};
 use squall_rpc::{Client, Method};
@@ -50,8 +52,7 @@ pub(crate) fn response_to_wire(
 }
 
 fn reply_to_wire(reply: Frame, method: Method) -> Bytes {
-    // Clients of every release know the types of `Reply`.
-    let reply = if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
+    let reply = if method == Method::KV_EXECUTE { with_released_types(reply) } else { reply };
     let mut out = Vec::with_capacity(reply.encoded_bytes_min() + DIGITS_BYTES);
     reply.encode_lossless(&mut out);
     out.into()

@@ -14,12 +14,17 @@ const SCRIPT: &str = concat!(
 
 /// Assembles the page. Its security policy lets only elements with this response's nonce run.
 pub(super) fn page() -> Response {
-    let (Ok(high), Ok(low)) = (getrandom::u64(), getrandom::u64()) else {
+    let Ok(nonce) = nonce() else {
         return Response::text(Status::Conflict, "the system has no random numbers");
     };
     let body = include_str!("page/index.html")
-        .replace("NONCE", &format!("{high:016x}{low:016x}"))
+        .replace("NONCE", &nonce)
         .replace("STYLE", include_str!("page/style.css"))
         .replace("SCRIPT", SCRIPT);
     Response::ok("text/html; charset=utf-8", body)
+}
+
+/// Returns 128 random bits, in hexadecimal.
+fn nonce() -> Result<String, getrandom::Error> {
+    Ok(format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?))
 }
