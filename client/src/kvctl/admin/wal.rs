@@ -186,14 +186,14 @@ impl SnapshotFile {
         let Self { path, bytes, condition } = self;
         match condition {
             Condition::Intact { index, term } => json!({
-                "file": path,
+                "file": path_json(path),
                 "bytes": bytes,
                 "index": index,
                 "term": term,
                 "damage": null,
             }),
             Condition::Damaged { reason } => {
-                json!({ "file": path, "bytes": bytes, "damage": reason })
+                json!({ "file": path_json(path), "bytes": bytes, "damage": reason })
             }
         }
     }
@@ -217,7 +217,7 @@ impl Record {
 
     fn to_json(&self) -> Value {
         json!({
-            "file": self.segment,
+            "file": path_json(&self.segment),
             "offset": self.info.offset,
             "bytes": self.info.bytes,
             "kind": self.kind().to_lowercase(),
@@ -246,6 +246,11 @@ fn short_name(segment: &Path) -> String {
     segment.file_name().unwrap_or_default().to_string_lossy().trim_start_matches('0').to_owned()
 }
 
+/// Replaces bytes that are not UTF-8, at which `json!` would panic.
+fn path_json(path: &Path) -> Value {
+    path.to_string_lossy().into()
+}
+
 fn segment_row(segment: &SegmentInfo) -> String {
     let (first_index, last_index) = segment.entries.unzip();
     SEGMENTS.row([
@@ -261,7 +266,7 @@ fn segment_row(segment: &SegmentInfo) -> String {
 fn segment_json(segment: &SegmentInfo) -> Value {
     let (first_index, last_index) = segment.entries.unzip();
     json!({
-        "file": segment.file,
+        "file": path_json(&segment.file),
         "file_bytes": segment.file_bytes,
         "used_bytes": segment.used_bytes,
         "records": segment.records,
@@ -322,7 +327,7 @@ impl Report {
         }
         for Record { segment, info } in &self.records {
             // As JSON strings, which have quotes and no control characters.
-            let file = json!(segment);
+            let file = path_json(segment);
             let reason = json!(describe(&info.content));
             say!("damaged: {file} at byte {}, {} bytes: {reason}", info.offset, info.bytes);
         }
@@ -374,5 +379,23 @@ impl Report {
             ),
             Verdict::Lost { damage } => say!("The log is DAMAGED beyond mending: {damage}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::*;
+
+    #[test]
+    fn report_accepts_a_path_that_is_not_utf8() {
+        let path = PathBuf::from(OsStr::from_bytes(b"n\xff/1"));
+        let info = RecordInfo { offset: 0, bytes: 0, content: RecordContent::Damaged("torn") };
+        let record = Record { segment: path.clone(), info };
+        assert_eq!(record.to_json()["file"], "n\u{fffd}/1");
+        let condition = Condition::Intact { index: 1, term: 1 };
+        assert_eq!(SnapshotFile { path, bytes: 0, condition }.to_json()["file"], "n\u{fffd}/1");
     }
 }
