@@ -13,7 +13,7 @@
 //! | `apply.rs` | Applies an entry. |
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
-//! | `sessions.rs`, `waiters/` | Retried requests; blocked clients. |
+//! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
 //! | `snapshot.rs`, `checksum.rs` | The format of a snapshot. |
 
 mod apply;

@@ -5,8 +5,8 @@
 //! version    u32, little-endian: the feature level plus 1, up to 7
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
-//! records    see store/snapshot.rs
-//! sessions   see sessions.rs
+//! records    see store/snapshot/
+//! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```

@@ -10,7 +10,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-pub use denial::Denial;
-pub(crate) use needs::Needs;
-pub(crate) use rules::find_commands;
-pub use rules::{decode_users, describe_user, join_selectors, set_user};
+pub use self::denial::Denial;
+pub(crate) use self::needs::Needs;
+pub(crate) use self::rules::find_commands;
+pub use self::rules::{decode_users, describe_user, join_selectors, set_user};

@@ -12,14 +12,13 @@ mod tree;
 
 use alloc::vec::Vec;
 
-pub(crate) use hash::Hash;
-pub(crate) use list::{End, List};
-pub(crate) use set::Set;
-pub(crate) use sorted_set::SortedSet;
-pub(crate) use stream::Stream;
-use table::Table;
-use tree::Tree;
-
+pub(crate) use self::hash::Hash;
+pub(crate) use self::list::{End, List};
+pub(crate) use self::set::Set;
+pub(crate) use self::sorted_set::SortedSet;
+pub(crate) use self::stream::Stream;
+use self::table::Table;
+use self::tree::Tree;
 use crate::codec::Sink;
 
 /// The order in which the elements of a range are returned.

@@ -12,11 +12,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-pub(crate) use command_rules::{COMMAND_NUMBERS, Commands, FindCommands, Sign};
-pub(crate) use selector::{KeyAccess, Selector};
 use squall_api::cost::LONG_COST;
-pub use user::{Limit, PasswordHash, User, hash_password};
 
+pub(crate) use self::command_rules::{COMMAND_NUMBERS, Commands, FindCommands, Sign};
+pub(crate) use self::selector::{KeyAccess, Selector};
+pub use self::user::{Limit, PasswordHash, User, hash_password};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::host::offload_if;
 

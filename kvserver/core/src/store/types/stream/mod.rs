@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
-pub(crate) use group::{Group, Pending};
-pub(crate) use id::Id;
-use id::ranks;
 
+pub(crate) use self::group::{Group, Pending};
+pub(crate) use self::id::Id;
+use self::id::ranks;
 use super::{Contents, Direction, Sink, Tree};
 use crate::codec::{self, Varint};
 

@@ -14,9 +14,8 @@ mod tests;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use iter::Iter;
-use node::{CHILDREN_MAX, Content, Node, Put, head};
-
+use self::iter::Iter;
+use self::node::{CHILDREN_MAX, Content, Node, Put, head};
 use super::{Contents, Direction};
 use crate::codec::{self, Sink, Varint};
 
