@@ -157,6 +157,7 @@ pub(crate) struct Mark {
     shared_bytes: usize,
 }
 
+/// Changes in the order of their revisions.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
     /// The number of changes in `encoded`.

@@ -52,6 +52,7 @@ pub(super) enum Due {
     Fields(Arc<[u8]>),
 }
 
+/// One of the store's numbered databases.
 #[derive(Debug)]
 pub struct Database {
     pub(super) order: Order,
@@ -178,7 +179,7 @@ impl Database {
     }
 
     /// Returns the record of `key`, also if it has expired.
-    pub fn stored(&self, key: &[u8]) -> Option<&Record> {
+    pub(crate) fn stored(&self, key: &[u8]) -> Option<&Record> {
         self.stored_at(self.order.position(key), key)
     }
 

@@ -81,6 +81,7 @@ pub use self::view::StoreView;
 pub(crate) use self::work::ELEMENT_BYTES;
 use self::work::WorkCounter;
 
+/// The number of databases, as in Redis.
 pub const DATABASES: usize = 16;
 
 /// A key that a client with `CLIENT TRACKING` has read within an entry.
@@ -203,9 +204,7 @@ impl Store {
         &self.databases[self.selected]
     }
 
-    #[doc(hidden)]
-    #[inline]
-    pub fn database(&self, index: usize) -> &Database {
+    pub(crate) fn database(&self, index: usize) -> &Database {
         &self.databases[index]
     }
 
@@ -267,9 +266,7 @@ impl Store {
     }
 
     /// Returns log time minus Unix time, in milliseconds.
-    #[doc(hidden)]
-    #[inline]
-    pub fn skew_ms(&self) -> i64 {
+    pub(crate) fn skew_ms(&self) -> i64 {
         self.skew_ms
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use squall_api::features::TYPES;
+use squall_api::features::{LEVEL, LEVEL_FIRST, TYPES};
 
 use super::*;
 
@@ -149,6 +149,62 @@ fn cleared_records_are_freed_in_steps() {
     assert!(value.is_unique());
     check_invariants(&store);
     assert_eq!(store.len(0), 1);
+}
+
+fn snapshot(store: &Store) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    store.view().write(&mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn snapshot_of_each_level_round_trips_and_migrates() {
+    let no_commands: users::FindCommands = |_, _| Err(users::RuleError::UnknownCommand);
+    let mut store = Store::at_level(7, LEVEL_FIRST);
+    for level in LEVEL_FIRST..=LEVEL {
+        store.raise_level(level);
+        store.set(format!("kept:{level}").as_bytes(), b"value", Some(100));
+        store.set(b"removed", b"value", None);
+        store.delete(b"removed", 0, Event::DEL);
+
+        let bytes = snapshot(&store);
+        let mut restored = Store::read(7, level, no_commands, &mut &bytes[..]).unwrap();
+        assert_eq!(snapshot(&restored), bytes, "level {level}");
+        restored.raise_level(LEVEL);
+        check_invariants(&restored);
+        assert!(restored.selected().may_have_existed_after(b"removed", store.revision - 2));
+        assert_eq!(restored.len(0), level as usize);
+    }
+}
+
+#[test]
+fn roll_back_restores_every_kind_of_change() {
+    let mut store = Store::at_level(7, LEVEL);
+    let push = |list: &mut types::List| list.push(&[&[0; 1000]]);
+    for key in ["appended", "replaced", "removed", "expiring"] {
+        store.set(key.as_bytes(), b"value", None);
+    }
+    store.edit(b"list", "rpush", 0, push).unwrap();
+    let before = snapshot(&store);
+    let changes_before = store.changes.len();
+
+    store.begin();
+    store.append(b"appended", &[1; 300]);
+    store.patch(b"appended", 2, b"xy", Event::string("setrange"), 0);
+    store.set(b"replaced", b"other", Some(5));
+    store.set(b"created", b"value", None);
+    store.delete(b"removed", 0, Event::DEL);
+    store.set_expiry(b"expiring", Some(9));
+    store.edit(b"list", "rpush", 0, push).unwrap();
+    store.ids.take(1, 0).unwrap();
+    store.swap(0, 3);
+    store.clear();
+    store.roll_back();
+    store.commit();
+
+    check_invariants(&store);
+    assert_eq!(snapshot(&store), before);
+    assert_eq!(store.changes.len(), changes_before);
 }
 
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@ use alloc::string::String;
 
 use crate::command::prelude::*;
 
+/// The first permission that a call lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denial {
     Command(&'static str),

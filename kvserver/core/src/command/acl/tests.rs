@@ -63,7 +63,8 @@ proptest! {
          +client -client +client|id -client|id ~* %R~* %W~* ~a %R~a %W~b resetkeys &a &* \
          resetchannels (+set) (~b) clearselectors memory=1kb connections=0"
     )), 0..12)) {
-        let (mut applied, mut loaded) = (Users::default(), Users::default());
+        let mut applied = Users::default();
+        let mut loaded = Users::default();
         for rule in rules.chunks(1) {
             prop_assert_eq!(
                 set_user(&mut applied, b"app", rule),

@@ -60,6 +60,7 @@ enum Passwords {
     OneOf(Vec<PasswordHash>),
 }
 
+/// A user, as its rules describe it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
     pub name: Bytes,
