@@ -409,8 +409,9 @@ impl Database {
         debug_assert!(self.expiries.len() <= self.len && self.field_expiries.len() <= self.len);
     }
 
-    /// Fills an empty database. `records` are in the store's order, and `keys` has their keys.
-    pub(super) fn fill(&mut self, records: Vec<Record>, keys: KeyIndex) {
+    /// Fills an empty database. `records` are in the store's order, and `index_keys` indexes their
+    /// keys. It runs once the vector of records is freed, which lowers the peak of memory.
+    pub(super) fn fill(&mut self, records: Vec<Record>, index_keys: impl FnOnce() -> KeyIndex) {
         debug_assert!(self.len == 0 && self.accounts.is_empty());
         self.len = records.len();
         let mut expiries = Vec::new();
@@ -425,7 +426,7 @@ impl Database {
         self.fill_buckets(records);
         // Bulk construction takes a fraction of the time of a million insertions.
         self.expiries = expiries.into_iter().collect();
-        self.keys = keys;
+        self.keys = index_keys();
     }
 
     /// Replaces the buckets by those of sorted records.

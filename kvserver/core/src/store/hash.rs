@@ -117,6 +117,9 @@ mod tests {
     #[test]
     fn positions_are_fixed_for_all_time() {
         assert_eq!(position(0, b""), 0xd1fb_a762_150c);
+        let hash_key = 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100;
+        assert_eq!(position(hash_key, b"key:123456789"), 0x4026_0eaf_9307);
+        assert_eq!(Order::new(hash_key).seed, 0x1960_6766_0209_67e4);
         assert_ne!(position(0, b"a"), position(1, b"a"));
         assert_ne!(position(0, b"a"), position(1 << 64, b"a"));
     }

@@ -19,7 +19,7 @@ use super::types::{Collection, Contents, Hash, Stream, Type, Typed};
 use crate::codec::{self, Sink};
 
 /// A longer value has an allocation of its own, which replies share and `APPEND` grows in place.
-pub(super) const PACKED_BYTES_MAX: usize = 256;
+pub(super) const PACKED_STRING_BYTES_MAX: usize = 256;
 
 // The parts of `Record::bytes`. Limits on memory depend on them, so they change only with a feature
 // level.
@@ -82,7 +82,7 @@ impl Value<'_> {
 /// Where a store keeps its strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StringLayout {
-    /// Up to [`PACKED_BYTES_MAX`] in the allocation of the record.
+    /// Up to [`PACKED_STRING_BYTES_MAX`] in the allocation of the record.
     PackedIfShort,
     /// Each in a `Bytes` of its own. No node uses this; see `compat/store.rs`.
     Shared,
@@ -91,7 +91,7 @@ pub(crate) enum StringLayout {
 impl StringLayout {
     /// Returns a value that does not keep the memory around `string` alive.
     pub(super) fn copy(self, string: &[u8]) -> Value<'_> {
-        if self == Self::PackedIfShort && string.len() <= PACKED_BYTES_MAX {
+        if self == Self::PackedIfShort && string.len() <= PACKED_STRING_BYTES_MAX {
             Value::Packed(Type::String, string)
         } else {
             Value::Shared(Bytes::copy_from_slice(string))
@@ -344,7 +344,7 @@ impl Record {
             None => allocated(encoded_bytes),
         };
         // The key, its length, and a quarter for the unused space of leaves.
-        let key_index = key_bytes + 1 + key_bytes.min(PACKED_BYTES_MAX) / 4;
+        let key_index = key_bytes + 1 + key_bytes.min(PACKED_STRING_BYTES_MAX) / 4;
         let expiry_index = match self.expires_at_ms() {
             Some(_) => EXPIRY_BYTES + allocated(HEADER_BYTES + key_bytes),
             None => 0,

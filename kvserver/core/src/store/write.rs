@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::change_log::{ChangeRef, FIELDS_EXPIRED, Kind};
 use super::database::{BEFORE_EXPIRIES_MS, Due};
 use super::patch::Patch;
-use super::record::{Edit, PACKED_BYTES_MAX, Value};
+use super::record::{Edit, PACKED_STRING_BYTES_MAX, Value};
 use super::types::{Collection, Hash, Typed};
 use super::undo::Undo;
 use super::{Event, Record, Store, WrongType};
@@ -119,7 +119,7 @@ impl Store {
             // The record gives up its share of the string, so that the patch need not copy it.
             *record = Record::new(position, key, Value::Shared(Bytes::new()), None, 0, scratch);
             let new = patch.apply(old);
-            let value = if new.len() <= PACKED_BYTES_MAX {
+            let value = if new.len() <= PACKED_STRING_BYTES_MAX {
                 string_layout.copy(&new)
             } else {
                 Value::Shared(new)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! version  varint   the revision of the last change to it
-//! expiry   varint   milliseconds since the Unix epoch plus one; 0 for none
+//! expiry   varint   log time in milliseconds plus one; 0 for none
 //! key      varint length, bytes
 //! value    varint length, bytes
 //! ```
@@ -108,12 +108,12 @@ impl Store {
 
     /// Encodes the trailer up to the scripts; empty before the feature level that has it.
     pub(super) fn encode_trailer(&self) -> Vec<u8> {
+        if self.level < REMOVED_VERSIONS {
+            return Vec::new();
+        }
         let mut trailer = self.skew_ms.to_le_bytes().to_vec();
         for database in &self.databases[..self.snapshot_databases()] {
-            let Some(removed) = &database.removed else {
-                debug_assert!(self.level < REMOVED_VERSIONS);
-                return Vec::new();
-            };
+            let removed = database.removed.as_ref().expect("the migration has started them");
             removed.encode(&mut trailer);
             if self.has_types() {
                 codec::put_varint(&mut trailer, removed.swap_revision);
@@ -142,6 +142,7 @@ impl Store {
         // No later level changes the encoding of records.
         let mut store = Self::at_level(hash_key, level.min(TYPES));
         store.read_records(input)?;
+        // The trailer then replaces what the migrations have started, such as a generation of ids.
         store.raise_level(level);
         if level >= REMOVED_VERSIONS {
             store.read_trailer(find_commands, input)?;
@@ -152,9 +153,10 @@ impl Store {
     fn read_records(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
         self.revision = codec::read_varint(input)?;
         let total = codec::read_varint(input)?;
+        let format = restore::Format::of(self);
         for index in 0..self.snapshot_databases() {
             let count = if self.has_types() { codec::read_varint(input)? } else { total };
-            restore::read(&mut self.databases[index], self.revision, count, input)?;
+            restore::read(&mut self.databases[index], format, count, input)?;
             if count > 0 {
                 self.used = index + 1;
             }

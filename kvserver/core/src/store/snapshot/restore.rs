@@ -16,7 +16,7 @@ use crate::store::hash::Order;
 use crate::store::index::KeyIndex;
 use crate::store::record::Value;
 use crate::store::types::{Collection, Type};
-use crate::store::{Database, Record, SnapshotError, StringLayout};
+use crate::store::{Database, Record, SnapshotError, Store, StringLayout};
 
 /// More threads gain little: one thread reads and checksums the stream.
 const THREADS: usize = 3;
@@ -29,10 +29,22 @@ const QUEUED_CHUNKS_MAX: usize = 2;
 
 /// What decoding needs to know of the store.
 #[derive(Clone, Copy)]
-struct Format {
+pub(super) struct Format {
     order: Order,
+    /// Whether each version has the type in its lowest bits.
+    has_types: bool,
     /// No record's version is higher.
     revision: u64,
+}
+
+impl Format {
+    pub fn of(store: &Store) -> Self {
+        Self {
+            order: store.databases[0].order,
+            has_types: store.has_types(),
+            revision: store.revision,
+        }
+    }
 }
 
 /// The output of one thread.
@@ -65,14 +77,13 @@ impl SortKey {
     }
 }
 
-/// Reads `count` records into an empty database of a store at `revision`.
+/// Reads `count` records into an empty database.
 pub(super) fn read(
     database: &mut Database,
-    revision: u64,
+    format: Format,
     count: u64,
     input: &mut impl BufRead,
 ) -> Result<(), SnapshotError> {
-    let format = Format { order: database.order, revision };
     let decoded = if count < PARALLEL_RECORDS_MIN {
         let mut decoded = Decoded::default();
         split(count, input, |chunk| decoded.add_chunk(&chunk, format))?;
@@ -222,7 +233,7 @@ impl Decoded {
 
 fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Option<Record> {
     let StoredRecord { version, expires_at_ms, key, value } = StoredRecord::take(bytes)?;
-    let type_bits = if format.order.is_by_slot { TYPE_BITS } else { 0 };
+    let type_bits = if format.has_types { TYPE_BITS } else { 0 };
     let type_number = (version % (1 << type_bits)) as u8;
     let version = version >> type_bits;
     let collection;
@@ -249,8 +260,10 @@ fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), Snapsh
     if records.windows(2).any(|pair| pair[0].order(&pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
-    keys.sort_by(SortKey::order);
-    database.fill(records, KeyIndex::from_sorted(keys.iter().map(|sorted| sorted.record.key())));
+    database.fill(records, || {
+        keys.sort_by(SortKey::order);
+        KeyIndex::from_sorted(keys.iter().map(|sorted| sorted.record.key()))
+    });
     Ok(())
 }
 
@@ -261,7 +274,6 @@ mod tests {
     use squall_api::features::LEVEL_FIRST;
 
     use super::*;
-    use crate::store::Store;
 
     /// Returns a store and its encoding. Some records are larger than a chunk.
     fn filled(keys: u32) -> (Store, Vec<u8>) {
@@ -283,11 +295,11 @@ mod tests {
         let mut store = Store::at_level(hash_key, LEVEL_FIRST);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
-        let format = Format { order: store.databases[0].order, revision: store.revision };
+        let format = Format::of(&store);
         if parallel {
             assemble(&mut store.databases[0], decode_in_parallel(count, &mut input, format)?)?;
         } else {
-            read(&mut store.databases[0], store.revision, count, &mut input)?;
+            read(&mut store.databases[0], format, count, &mut input)?;
         }
         Ok(store)
     }

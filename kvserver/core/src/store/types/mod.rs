@@ -142,7 +142,7 @@ impl Type {
 }
 
 /// Each access to a packed collection copies it, so only a small one is packed.
-const PACKED_BYTES_MAX: usize = 512;
+const PACKED_COLLECTION_BYTES_MAX: usize = 512;
 
 impl Collection {
     /// Whether its key ceases to exist.
@@ -153,7 +153,7 @@ impl Collection {
     /// Whether it shares the allocation of its record.
     pub fn is_small(&self) -> bool {
         self.value_type() != Type::Stream
-            && self.bytes() <= PACKED_BYTES_MAX
+            && self.bytes() <= PACKED_COLLECTION_BYTES_MAX
             && self.next_expiry_ms().is_none()
     }
 

@@ -34,10 +34,26 @@ pub(crate) enum Commands {
 }
 
 #[derive(Clone, Debug, PartialEq)]
+struct Rule {
+    sign: Sign,
+    /// In lower case.
+    name: String,
+}
+
+impl Rule {
+    /// Whether `earlier` has the same name, or names a subcommand or first argument of it.
+    fn overrides(&self, earlier: &Rule) -> bool {
+        earlier.name == self.name || earlier.name.split('|').next() == Some(&self.name)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CommandRules {
-    /// In lower case. Invariants: the first is `+@all` or `-@all`; applying them in order yields
-    /// this same list, so a replica that loads a snapshot equals one that has applied the log.
-    rules: Vec<String>,
+    /// Of the rule `@all`, which precedes the others.
+    sign_of_all: Sign,
+    /// Invariant: applying them in order yields this same list, so a replica that loads a snapshot
+    /// equals one that has applied the log.
+    rules: Vec<Rule>,
     /// The result of the rules, by command number.
     is_allowed: Vec<bool>,
     /// Commands that are allowed only with this first argument.
@@ -45,10 +61,12 @@ pub(crate) struct CommandRules {
 }
 
 impl CommandRules {
-    /// Returns the rules that allow or deny every command.
+    /// Returns the rules that allow or deny every command. That includes the numbers of internal
+    /// commands, which no client or script can name, and which are never checked.
     pub(super) fn all(sign: Sign) -> Self {
         Self {
-            rules: vec![rule_text(sign, ALL)],
+            sign_of_all: sign,
+            rules: Vec::new(),
             is_allowed: vec![sign == Sign::Allow; COMMAND_NUMBERS],
             first_arguments: BTreeSet::new(),
         }
@@ -79,33 +97,29 @@ impl CommandRules {
                 }
             }
         }
-        self.append(sign, &name);
+        self.append(Rule { sign, name });
         Ok(())
     }
 
     /// Adds a rule to the list, and drops those that have no effect any more.
-    fn append(&mut self, sign: Sign, name: &str) {
-        self.rules.retain(|rule| {
-            let earlier = &rule[1..];
-            let parent = earlier.split('|').next();
-            earlier != name && parent != Some(name)
-        });
-        self.rules.push(rule_text(sign, name));
+    fn append(&mut self, rule: Rule) {
+        self.rules.retain(|earlier| !rule.overrides(earlier));
+        self.rules.push(rule);
         // A rule that directly follows `@all` with the same sign changes nothing.
-        while let [all, next, ..] = &self.rules[..]
-            && all[..1] == next[..1]
-        {
-            self.rules.remove(1);
+        while self.rules.first().is_some_and(|first| first.sign == self.sign_of_all) {
+            self.rules.remove(0);
         }
-        debug_assert!(self.rules[0].ends_with(ALL));
     }
 
-    pub fn rules(&self) -> &[String] {
-        &self.rules
+    /// Returns the rules as text, from `+@all` or `-@all` on.
+    pub fn rules(&self) -> Vec<String> {
+        let mut texts = vec![rule_text(self.sign_of_all, ALL)];
+        texts.extend(self.rules.iter().map(|rule| rule_text(rule.sign, &rule.name)));
+        texts
     }
 
     pub(super) fn allows_all(&self) -> bool {
-        self.rules == ["+@all"]
+        self.sign_of_all == Sign::Allow && self.rules.is_empty()
     }
 
     pub fn allows(&self, number: u16, first_argument: Option<&[u8]>) -> bool {

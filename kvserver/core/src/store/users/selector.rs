@@ -190,7 +190,7 @@ impl Selector {
             rules.push("resetchannels".into());
         }
         rules.extend(self.channel_rules());
-        rules.extend(self.commands.rules().iter().cloned().map(Bytes::from));
+        rules.extend(self.commands.rules().into_iter().map(Bytes::from));
         rules
     }
 }

@@ -168,7 +168,7 @@ impl User {
 
     fn add_password(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         check_hash(hash)?;
-        let mut hashes = self.password_hashes().to_vec();
+        let mut hashes = self.take_hashes();
         if !hashes.iter().any(|known| known == hash) {
             hashes.push(Bytes::copy_from_slice(hash));
         }
@@ -178,11 +178,19 @@ impl User {
 
     fn remove_password(&mut self, hash: &[u8]) -> Result<(), RuleError> {
         check_hash(hash)?;
-        let mut hashes = self.password_hashes().to_vec();
-        let index = hashes.iter().position(|known| known == hash);
-        hashes.remove(index.ok_or(RuleError::UnknownPassword)?);
+        let index = self.password_hashes().iter().position(|known| known == hash);
+        let index = index.ok_or(RuleError::UnknownPassword)?;
+        let mut hashes = self.take_hashes();
+        hashes.remove(index);
         self.set_passwords(Passwords::OneOf(hashes));
         Ok(())
+    }
+
+    fn take_hashes(&mut self) -> Vec<PasswordHash> {
+        match &mut self.passwords {
+            Passwords::Any => Vec::new(),
+            Passwords::OneOf(hashes) => core::mem::take(hashes),
+        }
     }
 
     /// Returns `None` if the user has no such limit.
