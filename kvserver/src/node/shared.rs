@@ -1,5 +1,5 @@
-//! The handles that the request path, the background tasks and the ports of a node share, and the
-//! questions that take several of them to answer.
+//! The handles that the request path, the background tasks and the ports of a node share. Its
+//! methods combine the values of several handles.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;

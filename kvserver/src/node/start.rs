@@ -278,7 +278,8 @@ fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
         admin.comparisons.run(&admin.shared, &admin.router.leader, settings);
     });
     spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
-    spawn("history", |admin, _| {
+    // Operators know the history's task by this name in `/fibers`.
+    spawn("monitor", |admin, _| {
         let latencies = &admin.router.leader.latencies;
         admin.history.record(&admin.shared, latencies, &admin.front_end, &admin.config.settings);
     });

@@ -277,11 +277,11 @@ await scenario("another site gets nothing in, even with the password", {}, async
 
 await scenario("another node shows its fibers and flame graphs", {}, async () => {
   await open("fibers");
-  await row("history-1");
+  await row("monitor-1");
   await page.locator("option").nth(2).waitFor({ state: "attached" });
   assert.equal(await page.getByRole("combobox").inputValue(), "1");
   await page.getByRole("combobox").selectOption("2");
-  await row("history-2");
+  await row("monitor-2");
   await press("Flame graph of waiting");
   await see("all, 100 %");
   const texts = (selector) => page.locator(selector).allTextContents();

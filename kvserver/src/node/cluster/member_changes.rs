@@ -28,8 +28,8 @@ pub(crate) struct MemberChanges {
     group: RaftGroup,
     peers: Arc<Peers>,
     checks: MemberChecks,
-    /// Held from the check of a change to its end: two changes may be safe only one by one. No
-    /// task ever waits for it.
+    /// Held from the check of a change to its end: two changes may be safe only one by one. Its
+    /// holder sleeps, which `parking_lot` allows here: others only try the lock, and never wait.
     changing: Mutex<()>,
 }
 

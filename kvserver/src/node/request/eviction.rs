@@ -93,7 +93,7 @@ impl Evictor {
         }
         let mut tie_breaker = Random(stats.log_time_ms ^ stats.store_bytes);
         candidates
-            .sort_by_cached_key(|candidate| (candidate.warmth(order), tie_breaker.next_u64()));
+            .sort_by_cached_key(|candidate| (candidate.priority(order), tie_breaker.next_u64()));
         candidates.truncate(candidates.len().div_ceil(CANDIDATES_PER_VICTIM));
 
         let mut victims = Vec::new();
@@ -137,6 +137,14 @@ struct Candidate {
     frequency: i64,
 }
 
+/// The candidate with the lowest is evicted first. A field that the policy ignores is 0.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    frequency: i64,
+    /// The key's last use relative to now, or its expiry.
+    time_ms: i64,
+}
+
 impl Candidate {
     /// Parses an item of the reply to `sample`. The key counts as unused.
     fn parse(sampled: &Frame) -> Option<Self> {
@@ -161,14 +169,13 @@ impl Candidate {
         })
     }
 
-    /// Returns a key for sorting: the candidate with the lowest is evicted first.
-    fn warmth(&self, order: EvictionOrder) -> (i64, i64) {
-        let recency = self.idle_ms.saturating_neg();
+    fn priority(&self, order: EvictionOrder) -> Priority {
+        let by_use = |frequency| Priority { frequency, time_ms: self.idle_ms.saturating_neg() };
         match order {
-            EvictionOrder::Lru => (recency, 0),
-            EvictionOrder::Lfu => (self.frequency, recency),
-            EvictionOrder::Ttl => (self.expiry_ms, 0),
-            EvictionOrder::Random => (0, 0),
+            EvictionOrder::Lru => by_use(0),
+            EvictionOrder::Lfu => by_use(self.frequency),
+            EvictionOrder::Ttl => Priority { frequency: 0, time_ms: self.expiry_ms },
+            EvictionOrder::Random => Priority::default(),
         }
     }
 
@@ -196,7 +203,7 @@ fn execute_call(call: Call, execute: Execute) -> Result<Vec<Frame>, ExecuteFailu
     let read_only = call.is_query();
     let batch = Batch { calls: vec![call], ..Batch::default() };
     let request = Request { read_only, ..Request::of(None, batch) };
-    Ok(execute(&request).map_err(failure::of_preparation)?.replies)
+    Ok(execute(&request).map_err(failure::without_doubt)?.replies)
 }
 
 /// Returns the items of an array, and none for another frame.

@@ -33,9 +33,9 @@ pub(super) fn from_propose_error(error: ProposeError) -> ExecuteFailure {
     }
 }
 
-/// Converts the failure of an entry that only prepares a request. Even if that entry is in doubt,
-/// the request is not: it was not proposed.
-pub(super) fn of_preparation(failure: ExecuteFailure) -> ExecuteFailure {
+/// Turns `Indefinite` into `NotLeader`, for an entry that only prepares a request. Even if that
+/// entry is in doubt, the request is not: it was not proposed.
+pub(super) fn without_doubt(failure: ExecuteFailure) -> ExecuteFailure {
     match failure {
         ExecuteFailure::Indefinite(_) => NO_LEADER,
         failure => failure,

@@ -66,7 +66,8 @@ impl Follower {
         let group = &self.shared.group;
         let read_check = group.read_check();
         let ReadIndex::Applied(ReadPoint { index, now_ms }) = self.read_indexes.next()? else {
-            if must_pass_own_applier(&request.commands) {
+            if is_from_tracking_client(&request.commands) {
+                // Only this node's applier can register the keys for its invalidations.
                 return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
             }
             return self.forward(leader, request);
@@ -160,8 +161,7 @@ impl Follower {
     }
 }
 
-/// Whether a read is that of a tracking client, whose keys only this node's applier can register.
-fn must_pass_own_applier(batch: &Batch) -> bool {
+fn is_from_tracking_client(batch: &Batch) -> bool {
     // Scripts also have a caller for their permissions, which the leader can check.
     batch.caller.as_ref().is_some_and(|caller| caller.tracks_reads || !batch.has(flag::LUA))
 }

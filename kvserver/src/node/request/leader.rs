@@ -33,6 +33,22 @@ pub(crate) struct Leader {
     pub latencies: Arc<Latencies>,
 }
 
+/// The state of the store when a write is admitted.
+#[derive(PartialEq, Eq)]
+enum Memory {
+    Available,
+    /// The entry records this, because a script shows only as it runs whether it needs memory.
+    Full,
+}
+
+/// When a write passed the steps that the group's timeline does not record.
+struct WriteSteps {
+    received: Instant,
+    parsed: Instant,
+    proposed: Instant,
+    applied: Instant,
+}
+
 /// As [`Request::opens_session`], for a parsed batch.
 pub(super) fn opens_session(request: &Request<Batch>) -> bool {
     request.commands.calls.is_empty() && matches!(request.session, Some((_, 1)))
@@ -85,7 +101,10 @@ impl Leader {
         let times = if request.read_only || opens_session(request) {
             None
         } else {
-            self.record_times(request, index, parsed, proposed, applied)
+            self.record_times(
+                index,
+                WriteSteps { received: request.received, parsed, proposed, applied },
+            )
         };
         Ok(Executed { replies, times })
     }
@@ -116,7 +135,7 @@ impl Leader {
     ) -> Result<Output, ExecuteFailure> {
         let group = &self.shared.group;
         let tick = group.propose(Proposal::tick(now_ms).encode());
-        tick.map_err(from_propose_error).map_err(failure::of_preparation)?;
+        tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
         group.read(self.query(request, now_ms)).map_err(from_read_error)
     }
 
@@ -129,7 +148,7 @@ impl Leader {
     ) -> Result<Bytes, ExecuteFailure> {
         let gauges = &self.shared.gauges;
         let batch = &*request.commands;
-        let is_full = self.check_memory(batch)?;
+        let is_full = self.evict_or_refuse(batch)? == Memory::Full;
         check_disk_space(&self.shared, batch)?;
         let raised_level = wait_for_level(&self.shared, request, self.value_bytes_max)?;
         let proposal = Proposal {
@@ -151,32 +170,25 @@ impl Leader {
         Ok(offload_if(batch.cost() >= LONG_COST, encode))
     }
 
-    /// Makes room for a write that needs memory, or refuses it. Returns whether the store is still
-    /// full: the entry records that, because a script shows only as it runs whether it needs any.
-    fn check_memory(&self, batch: &Batch) -> Result<bool, ExecuteFailure> {
-        let Some(reason) = self.memory.refusal() else { return Ok(false) };
+    /// Makes room in a full store for a write that needs memory, or refuses the write.
+    fn evict_or_refuse(&self, batch: &Batch) -> Result<Memory, ExecuteFailure> {
+        let Some(reason) = self.memory.refusal() else { return Ok(Memory::Available) };
         if batch.has(flag::DENYOOM | flag::LUA) && self.evict()? == Eviction::MadeRoom {
-            return Ok(false);
+            return Ok(Memory::Available);
         }
         // A waiter that repeats its request must get through. A blocking move needs no memory.
         if batch.has(Shortage::Memory.refused_flags()) && batch.waiting == Waiting::Never {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
-        Ok(true)
+        Ok(Memory::Full)
     }
 
     /// Records and returns the stage durations of a completed write, if the timeline still has it.
-    fn record_times(
-        &self,
-        request: &Request<Batch>,
-        index: Index,
-        parsed: Instant,
-        proposed: Instant,
-        applied: Instant,
-    ) -> Option<StageTimes> {
+    fn record_times(&self, index: Index, steps: WriteSteps) -> Option<StageTimes> {
+        let WriteSteps { received, parsed, proposed, applied } = steps;
         let timeline = &self.shared.timeline;
         let times = StageTimes::from(StageTimestamps {
-            received: request.received,
+            received,
             parsed,
             proposed,
             appended: timeline.appended(index)?,

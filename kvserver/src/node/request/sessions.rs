@@ -133,7 +133,7 @@ impl SessionPool {
                 && request.received.elapsed() < self.router.leader_wait_timeout
                 && is_wanted();
             if !tries_again {
-                return Err(failure::of_preparation(failure));
+                return Err(failure::without_doubt(failure));
             }
         }
     }

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use squall_raft::core::types::Index;
+use squall_rpc::Status;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse};
-use squall_rpc::{Status, StatusCode};
 
+use super::failure::failed;
 use crate::node::replica::{Query, RaftGroup};
 use crate::sync::StdMutex;
 
@@ -108,8 +109,4 @@ impl Open {
         }
         Ok(())
     }
-}
-
-fn failed(error: impl ToString) -> Status {
-    Status::new(StatusCode::Failed, error.to_string())
 }

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use squall_rpc::Status;
 use squall_rpc::proto::kv::CompactResponse;
-use squall_rpc::{Status, StatusCode};
 
+use super::failure::failed;
 use crate::node::replica::RaftGroup;
 
 /// How long the log may take to shrink after the snapshot.
@@ -30,8 +31,4 @@ pub(super) fn compact(group: &RaftGroup) -> Result<CompactResponse, Status> {
         log_bytes = log_size()?;
     }
     Ok(CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
-}
-
-fn failed(error: impl ToString) -> Status {
-    Status::new(StatusCode::Failed, error.to_string())
 }

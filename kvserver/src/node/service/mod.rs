@@ -3,6 +3,7 @@
 mod backups;
 mod compaction;
 mod execute;
+mod failure;
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode,
 
 use self::backups::Backups;
 use self::execute::ExecuteService;
+use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{
     Carrier, Inbox, MajorityCheck, MemberChanges, MemberChecks, encode_broadcast,
@@ -63,8 +65,7 @@ impl Service {
     }
 
     fn serve_inspect(&self, body: &[u8]) -> Result<Bytes, Status> {
-        let failed = |problem: String| Status::new(StatusCode::Failed, problem);
-        let request = serde_json::from_slice(body).map_err(|error| failed(error.to_string()))?;
+        let request = serde_json::from_slice(body).map_err(failed)?;
         admin::inspect(&self.admin, &request).map(Bytes::from).map_err(failed)
     }
 }
@@ -94,7 +95,7 @@ impl Handler for Service {
         let node = node_id(&context.peer);
         // Reports stay available, so that the console can show the conflict.
         if context.method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
-            return Err(Status::new(StatusCode::Failed, "the nodes started from different states"));
+            return Err(failed("the nodes started from different states"));
         }
         match (context.method, node) {
             (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
