@@ -6,7 +6,7 @@
 //!
 //! The value must be consistent at every step: a panic leaves it to the next holder as it is.
 
-use std::sync::{self, PoisonError};
+use std::sync::{self, PoisonError, TryLockError};
 pub(crate) use std::sync::{MutexGuard as StdMutexGuard, WaitTimeoutResult};
 use std::time::Duration;
 
@@ -22,8 +22,13 @@ impl<T> StdMutex<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns `None` if another task holds the lock.
     pub fn try_lock(&self) -> Option<StdMutexGuard<'_, T>> {
-        self.0.try_lock().ok()
+        match self.0.try_lock() {
+            Ok(guard) => Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 }
 

@@ -59,7 +59,7 @@ impl ChangeBuffer {
             let changes = ChangeLog::with_capacity(chunk_bytes + chunk_bytes / 16);
             self.chunks.push_back(Chunk { after: self.last, changes, bytes: 0 });
         }
-        let chunk = self.chunks.back_mut().expect("there is one now");
+        let chunk = self.chunks.back_mut().expect("a chunk was added if there was none");
         let bytes = chunk.changes.push(change);
         chunk.bytes += bytes;
         self.bytes += bytes;

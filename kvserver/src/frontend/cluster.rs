@@ -64,6 +64,21 @@ pub struct ClientSession {
     pub times: Option<StageTimes>,
 }
 
+impl ClientSession {
+    /// The `client_id` while the connection has no replicated session.
+    const NO_SESSION: u128 = 0;
+
+    pub(super) fn new(id: u64, peer: SocketAddr) -> Self {
+        let received = Instant::now();
+        Self { id, peer, client_id: Self::NO_SESSION, seq: 0, received, times: None }
+    }
+
+    /// Gives up the replicated session, without returning it to the node's pool.
+    pub(super) fn forget(&mut self) {
+        self.client_id = Self::NO_SESSION;
+    }
+}
+
 /// How the cluster executes a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {

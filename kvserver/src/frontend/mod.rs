@@ -5,7 +5,9 @@
 //! | part | responsibility |
 //! |---|---|
 //! | `server`, `console` | Open connections: for a socket, and for a request of the console. |
-//! | `connection`, `local` | The loop of one connection; the commands that it executes itself. |
+//! | `serve` | The loop that checks and dispatches the requests of one connection. |
+//! | `local` | The commands that a connection executes itself. |
+//! | `connection` | One connection's state, and the way of its commands to the cluster. |
 //! | `front_end`, `settings` | What all connections of a node use, and their settings. |
 //! | `shared` | The state that connections share, also with the applier and the other nodes. |
 //! | `clients` | Each client's socket, buffers and mailbox. |
@@ -19,6 +21,7 @@ mod console;
 mod front_end;
 pub(crate) mod local;
 mod parser;
+mod serve;
 mod server;
 mod server_info;
 mod settings;

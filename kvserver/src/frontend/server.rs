@@ -1,5 +1,5 @@
 //! The Redis listener: one task accepts, and one serves each connection. This file owns the socket
-//! from the accept to the close; `connection/` speaks the protocol in between.
+//! from the accept to the close; `serve.rs` speaks the protocol in between.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use socket2::{SockRef, TcpKeepalive};
 use squall_rpc::tls::{Admission, Stream};
 
+use super::serve::serve;
 use super::settings::Tunable;
 use super::{Addresses, Connection, FrontEnd};
 use crate::sync::{Condvar, StdMutex};
@@ -145,7 +146,7 @@ impl FrontEnd {
         peer: SocketAddr,
         local: SocketAddr,
     ) -> io::Result<()> {
-        Connection::without_socket(self, &mut writer, Addresses { peer, local }).run(reader)
+        serve(&mut Connection::without_socket(self, &mut writer, Addresses { peer, local }), reader)
     }
 }
 
@@ -255,7 +256,8 @@ fn serve_socket(stream: &Arc<Stream>, peer: SocketAddr, front: &FrontEnd) -> io:
     let mut writer = clients
         .output_buffer(Arc::clone(stream), &client, bytes_max, idle_timeout)
         .inspect_err(|_| clients.unregister(&client))?;
-    let result = Connection::new(front, &mut writer, Arc::clone(&client)).run(&mut &*client);
+    let result =
+        serve(&mut Connection::new(front, &mut writer, Arc::clone(&client)), &mut &*client);
     writer.finish();
     result
 }

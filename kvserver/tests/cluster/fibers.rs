@@ -96,7 +96,7 @@ fn a_node_draws_flame_graphs_of_itself() {
     load.join().unwrap();
     let svg = svg.unwrap();
     assert!(
-        svg.starts_with("<?xml") && svg.contains("squall_kvserver::frontend::connection"),
+        svg.starts_with("<?xml") && svg.contains("squall_kvserver::frontend::serve::serve"),
         "{svg}"
     );
 

@@ -131,7 +131,7 @@ impl Chunks {
             let pages = MmapMut::map_anon(CHUNK_BYTES)?;
             self.chunks.push_back(Chunk { pages, used: 0, account: Arc::clone(account) });
         }
-        let chunk = self.chunks.back_mut().expect("there is one with free space");
+        let chunk = self.chunks.back_mut().expect("a chunk was added if there was none");
         let added = source(&mut chunk.pages[chunk.used..])?;
         chunk.used += added;
         debug_assert!(chunk.used <= CHUNK_BYTES);

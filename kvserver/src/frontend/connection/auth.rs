@@ -89,7 +89,7 @@ impl Connection<'_> {
 impl Connection<'_> {
     /// Checks a call that has just arrived, and charges it to the user.
     #[inline]
-    pub(super) fn authorize(&mut self, call: &Call) -> Result<(), Frame> {
+    pub fn authorize(&mut self, call: &Call) -> Result<(), Frame> {
         self.refresh_users_for(call)?;
         if call.spec.has(flag::NO_AUTH) {
             return Ok(());

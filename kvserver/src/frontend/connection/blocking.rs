@@ -10,8 +10,8 @@ use squall_resp::Frame;
 
 use super::Connection;
 use super::hand_over::{RETRY_PAUSE, Served};
+use super::replies::Replies;
 use crate::frontend::clients::BlockedMail;
-use crate::frontend::local::client::Replies;
 use crate::frontend::{BackendError, BatchKind};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
@@ -22,7 +22,7 @@ const APPLY_WAIT: Duration = Duration::from_secs(2);
 impl Connection<'_> {
     /// Executes a command that may wait for an element, and writes its reply.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    pub(super) fn run_blocking(&mut self, call: Call) {
+    pub fn run_blocking(&mut self, call: Call) {
         let shared = &self.front.shared;
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
@@ -103,7 +103,7 @@ impl Connection<'_> {
     #[cold]
     fn abandon_wait(&mut self) -> Frame {
         // The session may still be blocked, so no other request may use it.
-        self.session.client_id = 0;
+        self.session.forget();
         let reply = self.client.mailbox.post(|mail| mail.blocked.reply.take());
         reply.unwrap_or_else(|| {
             BackendError::Uncertain("the end of the wait is not known".into()).into()

@@ -17,7 +17,6 @@ use squall_kvserver_core::store::users::Limit;
 use squall_resp::Frame;
 
 use super::Connection;
-use crate::frontend::local::script_reads;
 use crate::frontend::shared::NO_AUTH;
 use crate::frontend::{BackendError, BatchKind, ClientSession, Cluster, IsWanted};
 
@@ -86,7 +85,7 @@ impl Connection<'_> {
 
     /// Executes a batch of a pipeline. Its failure becomes the reply to each call, except to those
     /// that can run despite a lack of memory or disk space.
-    pub fn execute_each(&mut self, batch: &Arc<Batch>) -> BatchOutcome {
+    pub(super) fn execute_each(&mut self, batch: &Arc<Batch>) -> BatchOutcome {
         match self.read_or_write(batch) {
             Ok(outcome) => outcome,
             Err(BatchError::Cluster(error)) => self.execute_despite_shortage(batch, error),
@@ -116,7 +115,7 @@ impl Connection<'_> {
     #[inline]
     fn read_or_write(&mut self, batch: &Arc<Batch>) -> Result<BatchOutcome, BatchError> {
         let (kind, outcome) = if batch.has(flag::LUA)
-            && let Some(outcome) = script_reads::try_as_read(self, batch)?
+            && let Some(outcome) = self.try_as_read(batch)?
         {
             (BatchKind::Read, outcome)
         } else {
@@ -133,7 +132,7 @@ impl Connection<'_> {
     }
 
     #[inline]
-    pub fn send_to_cluster(
+    pub(super) fn send_to_cluster(
         &mut self,
         batch: Arc<Batch>,
         kind: BatchKind,

@@ -1,45 +1,55 @@
-//! One connection: its state, and the loop that serves it.
-//!
-//! The loop reads what is there, takes all whole requests from it, and writes their replies in
-//! order, once per burst. Memory is bounded: the parser limits a request, the pipeline limits a
-//! batch, and replies go out as they are made. A command of the store takes these steps:
+//! One connection: its state, and the steps that `serve.rs` and the commands of `local/` take with
+//! it. A command of the store takes these:
 //!
 //! | file | step |
 //! |---|---|
-//! | `dispatch.rs`, `auth.rs` | Checks the command, and chooses who executes it. |
+//! | `auth.rs` | Checks the user's rules and limits. |
 //! | `pipeline.rs` | Collects consecutive commands into one batch. |
 //! | `execute.rs` | Has the cluster execute the batch. |
+//! | `statistics.rs` | Counts the commands. |
 //! | `replies.rs`, `reply_writer.rs` | Encodes the replies; collects them into few writes. |
 //!
-//! The other files handle special cases. The commands about the connection are in `local/`.
+//! The other files handle special cases.
 
 mod auth;
 mod blocking;
-mod dispatch;
+mod caching;
 mod execute;
 mod hand_over;
 mod own_writes;
 mod pipeline;
+mod publish;
 mod replies;
 mod reply_writer;
+mod script_reads;
 mod shortage;
+mod slow_requests;
+mod statistics;
+mod subscriptions;
+mod transaction;
+mod trials;
 mod waiting;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::command::Spec;
+use squall_kvserver_core::command::{Call, Spec};
 use squall_resp::{Frame, Protocol};
 
+pub(super) use self::caching::{Caching, TrackingMode};
 #[cfg(test)]
 pub(super) use self::pipeline::BATCH_COMMANDS_MAX;
 use self::pipeline::Pipeline;
+pub(super) use self::publish::count_receivers;
+pub(super) use self::replies::Replies;
 use self::reply_writer::ReplyWriter;
+pub(super) use self::subscriptions::LEADER_RETRY;
+use self::subscriptions::Subscriptions;
+pub(super) use self::transaction::{Observation, Queue, Transaction, Watched, aborted};
 use super::clients::{Addresses, Client};
-use super::local::{client, multi, pubsub, tracking};
 use super::shared::Identity;
-use super::{ClientSession, FrontEnd, RequestParser};
+use super::{ClientSession, FrontEnd, ProtocolError, Request, RequestParser};
 use crate::trace_parent::TraceParent;
 
 /// Yield after a read of this size: a client that keeps sending never blocks its fiber.
@@ -59,14 +69,14 @@ pub(crate) struct Connection<'a> {
     pub database: u8,
     /// Invariant: the parser treats the client as authenticated exactly if this has a meter.
     pub identity: Identity,
-    pub replies: client::Replies,
+    pub replies: Replies,
     /// `CLIENT NO-TOUCH` is off.
     pub touches_keys: bool,
     /// Applies to the next batch.
     pub trace_parent: Option<TraceParent>,
-    pub transaction: multi::Transaction,
-    pub subscriptions: pubsub::Subscriptions,
-    pub caching: tracking::Caching,
+    pub transaction: Transaction,
+    pub subscriptions: Subscriptions,
+    pub caching: Caching,
 
     // Input.
     parser: RequestParser,
@@ -74,7 +84,7 @@ pub(crate) struct Connection<'a> {
     /// must not read meanwhile, or bytes would overtake each other. See `waiting.rs`.
     is_read_delegated: bool,
     last_read_bytes: usize,
-    last_command: Option<&'static Spec>,
+    pub last_command: Option<&'static Spec>,
 
     // Execution.
     /// Invariant: it is empty before any other reply is written, which keeps the replies in order,
@@ -108,14 +118,7 @@ impl<'a> Connection<'a> {
     /// Creates the connection of a registered client.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub fn new(front: &'a FrontEnd, writer: &'a mut dyn Write, client: Arc<Client>) -> Box<Self> {
-        let session = ClientSession {
-            id: client.id,
-            peer: client.peer,
-            client_id: 0,
-            seq: 0,
-            received: Instant::now(),
-            times: None,
-        };
+        let session = ClientSession::new(client.id, client.peer);
         let user = front.shared.access.default_user();
         let mut connection = Box::new(Self {
             front,
@@ -124,12 +127,12 @@ impl<'a> Connection<'a> {
             protocol: Protocol::Resp2,
             database: 0,
             identity: Identity { user, users_version: 0, meter: None },
-            replies: client::Replies::On,
+            replies: Replies::On,
             touches_keys: true,
             trace_parent: None,
-            transaction: multi::Transaction::default(),
-            subscriptions: pubsub::Subscriptions::default(),
-            caching: tracking::Caching::default(),
+            transaction: Transaction::default(),
+            subscriptions: Subscriptions::default(),
+            caching: Caching::default(),
             parser: RequestParser::new(front.options().limits),
             is_read_delegated: false,
             last_read_bytes: 0,
@@ -160,33 +163,43 @@ impl<'a> Connection<'a> {
         Self::new(front, writer, client)
     }
 
-    /// Serves the connection until either side ends it.
-    pub fn run(&mut self, mut reader: &mut dyn Read) -> io::Result<()> {
-        while !self.is_closing {
-            if self.is_read_delegated || (self.receives_pushes() && self.client.stream.is_some()) {
-                self.wait_for_input();
-            } else {
+    /// Waits for input, or for messages. Returns false at the end of the connection.
+    #[inline]
+    pub fn begin_burst(&mut self, mut reader: &mut dyn Read) -> io::Result<bool> {
+        if self.is_closing {
+            return Ok(false);
+        }
+        if self.is_read_delegated || (self.receives_pushes() && self.client.stream.is_some()) {
+            self.wait_for_input();
+        } else {
+            self.last_read_bytes = loop {
                 match self.parser.read_from(&mut reader) {
-                    Ok(0) => break,
-                    Ok(count) => self.last_read_bytes = count,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                    Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
+                    Ok(0) => return Ok(false),
+                    Ok(count) => break count,
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                        return Ok(false);
+                    }
                     Err(error) => return Err(error),
                 }
-            }
-            self.serve_burst();
+            };
         }
-        self.failure.take().map_or(Ok(()), Err)
-    }
-
-    /// Executes the requests that have arrived, and sends their replies.
-    #[inline]
-    fn serve_burst(&mut self) {
         self.session.received = Instant::now();
         if self.last_read_bytes >= YIELD_AFTER_BYTES {
             std::thread::yield_now();
         }
-        while !self.is_closing && self.dispatch_next() {}
+        Ok(true)
+    }
+
+    /// Takes the next whole request of the burst.
+    #[inline]
+    pub fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
+        self.parser.next_request()
+    }
+
+    /// Executes the calls that are still collected, and sends all replies.
+    #[inline]
+    pub fn end_burst(&mut self) {
         self.drain_pipeline();
         if self.caching.is_on() && self.receives_invalidations() {
             // As in Redis, those of the client's own writes arrive together with the replies.
@@ -198,6 +211,49 @@ impl<'a> Connection<'a> {
         if std::mem::take(&mut self.is_throttled) {
             std::thread::sleep(THROTTLE_PAUSE);
         }
+    }
+
+    /// Ends the connection without the collected calls and the unsent replies.
+    pub fn abort(&mut self) {
+        self.out.discard();
+        self.pipeline.take();
+        self.is_closing = true;
+    }
+
+    /// Returns the error of a write that has ended the connection.
+    pub fn take_failure(&mut self) -> io::Result<()> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Whether the client has left while a request waited, so that no further one may run.
+    pub fn has_left(&self) -> bool {
+        self.has_left
+    }
+
+    /// Shows a call that is about to run to monitors, and to the idle times of its keys.
+    pub fn observe(&self, call: &Call) {
+        let shared = &self.front.shared;
+        if self.touches_keys {
+            shared.key_use.touch_requested(call, self.session.received);
+        }
+        if shared.is_monitored() {
+            self.show_to_monitors(call);
+        }
+    }
+
+    /// Precedes a local command: brings up to date what it may show, and sends what must precede
+    /// its reply.
+    pub fn prepare_local(&mut self, call: &Call) -> Result<(), Frame> {
+        self.confirm_local(call)?;
+        self.wait_for_own_writes(call);
+        self.update_client_state();
+        // Messages precede the confirmation that ends their subscription, and invalidations a PONG.
+        let may_have_mail =
+            !self.subscriptions.counts().is_empty() || self.receives_invalidations();
+        if may_have_mail && !self.transaction.is_running {
+            self.deliver_messages();
+        }
+        Ok(())
     }
 
     /// Checks what holds between bursts.
@@ -240,8 +296,8 @@ impl<'a> Connection<'a> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        pubsub::leave_all(self);
-        tracking::stop(self);
+        self.stop_listening();
+        self.stop_tracking();
         self.front.clients().unregister(&self.client);
     }
 }

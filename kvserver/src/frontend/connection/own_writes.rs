@@ -10,8 +10,9 @@ use squall_kvserver_core::command::{Batch, Call, Local, flag};
 use squall_resp::Frame;
 
 use super::Connection;
+use super::publish::count_receivers_request;
 use crate::frontend::BroadcastRequest;
-use crate::frontend::local::{integers, pubsub};
+use crate::frontend::shared::integers;
 
 /// A node that lags further must not hold up the clients of the others.
 const LAG_MAX: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ impl Connection<'_> {
     /// and transactions.
     pub(super) fn wait_for_logged_messages(&mut self, publishes: &[Call]) {
         if std::mem::take(&mut self.has_logged_messages) {
-            self.wait_for_nodes(publishes.iter().map(pubsub::count_receivers_request));
+            self.wait_for_nodes(publishes.iter().map(count_receivers_request));
         }
     }
 

@@ -8,7 +8,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
 use super::Connection;
-use crate::frontend::local::{pubsub, scripts, stats};
+use super::publish::publish;
 
 /// The pipeline is drained at either limit, even if more requests have arrived.
 pub(in crate::frontend) const BATCH_COMMANDS_MAX: usize = 1024;
@@ -56,7 +56,7 @@ fn publishes(call: &Call) -> bool {
 }
 
 impl Connection<'_> {
-    pub(super) fn add_to_pipeline(&mut self, call: Call) {
+    pub fn add_to_pipeline(&mut self, call: Call) {
         if !self.pipeline.accepts(&call) {
             self.drain_pipeline();
         }
@@ -86,12 +86,12 @@ impl Connection<'_> {
             });
             let mut outcome = if publishes(&batch.calls[0]) {
                 self.wait_for_logged_messages(&batch.calls);
-                BatchOutcome::complete(pubsub::publish(self.front, &batch.calls))
+                BatchOutcome::complete(publish(self.front, &batch.calls))
             } else {
                 self.execute_each(&batch)
             };
             if has_scripts {
-                scripts::finish_postponed(self, &batch, &mut outcome);
+                self.finish_postponed(&batch, &mut outcome);
             }
             let (done, postponed) = batch.calls.split_at(outcome.replies.len());
             self.reply_to(done, outcome.replies);
@@ -106,7 +106,7 @@ impl Connection<'_> {
     #[inline]
     fn reply_to(&mut self, calls: &[Call], replies: Vec<Frame>) {
         debug_assert_eq!(calls.len(), replies.len());
-        stats::record(self, calls, &replies);
+        self.record(calls, &replies);
         for reply in replies {
             self.send(reply);
         }

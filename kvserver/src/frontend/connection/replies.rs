@@ -5,7 +5,7 @@
 use std::io::{self, Write};
 
 use squall_fiber::offload_if;
-use squall_kvserver_core::command;
+use squall_kvserver_core::command::{self, Spec};
 use squall_kvserver_core::store::users::Limit;
 use squall_resp::Frame;
 
@@ -16,16 +16,52 @@ const ANONYMOUS_REPLY_BYTES_MAX: usize = 128 * 1024;
 /// Freeing a reply counts as the work for a message of this fraction of its size.
 const FREEING_COST_DIVISOR: usize = 8;
 
+/// The state of `CLIENT REPLY`.
+pub(crate) enum Replies {
+    On,
+    Off,
+    /// Skips this many replies, and then acts as `On`.
+    Skip(u8),
+}
+
+impl Replies {
+    /// Counts one reply, and returns whether to send it.
+    fn admits_next(&mut self) -> bool {
+        match self {
+            Replies::On | Replies::Skip(0) => return true,
+            Replies::Skip(left) => *left -= 1,
+            Replies::Off => {}
+        }
+        false
+    }
+}
+
 impl Connection<'_> {
     /// Writes a reply, unless the client has turned replies off.
-    pub(super) fn send(&mut self, reply: Frame) {
+    pub fn send(&mut self, reply: Frame) {
         if self.replies.admits_next() || matches!(reply, Frame::Push(_)) {
             self.write(reply);
         }
     }
 
+    /// Writes the further replies of a local command.
+    pub fn send_trailing(&mut self) {
+        for frame in std::mem::take(&mut self.trailing) {
+            self.write(frame);
+        }
+    }
+
+    /// Replies to a request that does not run. `spec` is `None` if its command is not known.
+    #[cold]
+    pub fn refuse(&mut self, spec: Option<&Spec>, error: Frame) {
+        self.drain_pipeline();
+        let error = self.transaction.note_refusal(spec, error);
+        self.front.shared.stats.count_refusal(spec, &error);
+        self.send(error);
+    }
+
     /// Writes a frame, whatever `CLIENT REPLY` says.
-    pub(super) fn write(&mut self, frame: Frame) {
+    fn write(&mut self, frame: Frame) {
         debug_assert!(self.pipeline.is_empty(), "it would overtake the pipeline's replies");
         self.charge(&frame);
         let written = frame.write_to(self.protocol, &mut self.out);

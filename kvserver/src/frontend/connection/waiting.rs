@@ -11,7 +11,6 @@ use squall_resp::{Frame, Protocol};
 
 use super::Connection;
 use crate::frontend::clients::{Input, Mail};
-use crate::frontend::local::{monitor, pubsub};
 use crate::frontend::shared::for_resp2;
 
 /// How long a subscriber waits for input if it has nothing to renew.
@@ -22,8 +21,8 @@ impl Connection<'_> {
     /// is idle for too long.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn wait_for_input(&mut self) {
-        let retry_join_after = pubsub::join_log(self);
-        let renew_monitor_after = monitor::renew_lease(self);
+        let retry_join_after = self.join_log();
+        let renew_monitor_after = self.renew_monitor_lease();
         let timeout = retry_join_after.or(renew_monitor_after).unwrap_or(IDLE_WAIT);
         self.wait_once(timeout, &|_| false);
     }

@@ -13,6 +13,7 @@ use squall_resp::{Frame, Protocol, error};
 
 use self::clip::Clip;
 use super::local::session;
+use super::serve::serve;
 use super::shared::DenialContext;
 use super::{Addresses, Connection, FrontEnd};
 
@@ -94,7 +95,7 @@ impl ConsoleRequest<'_> {
             session::select(&mut connection, &select.args)?;
         }
         connection.client.state().name = "console".into();
-        let is_whole = connection.run(&mut &request[..]).is_ok();
+        let is_whole = serve(&mut connection, &mut &request[..]).is_ok();
         drop(connection);
         ensure!(is_whole, "ERR the reply exceeds the console's 4 MiB; use a Redis client");
         let reply = Frame::decode(&mut reply.into()).map_err(|error| error!("ERR {error}"))?;

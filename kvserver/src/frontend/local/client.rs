@@ -15,27 +15,8 @@ use squall_resp::{Frame, error, parse_integer};
 
 use crate::frontend::Connection;
 use crate::frontend::clients::Client;
+use crate::frontend::connection::Replies;
 use crate::trace_parent::TraceParent;
-
-/// The state of `CLIENT REPLY`.
-pub(crate) enum Replies {
-    On,
-    Off,
-    /// Skips this many replies, and then acts as `On`.
-    Skip(u8),
-}
-
-impl Replies {
-    /// Counts one reply, and returns whether to send it.
-    pub fn admits_next(&mut self) -> bool {
-        match self {
-            Replies::On | Replies::Skip(0) => return true,
-            Replies::Skip(left) => *left -= 1,
-            Replies::Off => {}
-        }
-        false
-    }
-}
 
 /// `CLIENT REPLY ON | OFF | SKIP`
 pub fn reply(connection: &mut Connection, args: &[Bytes]) -> Outcome {

@@ -1,8 +1,8 @@
 //! Finds the function of a local command.
 
 use bytes::Bytes;
-use squall_kvserver_core::command::Local;
 use squall_kvserver_core::command::prelude::Outcome;
+use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use super::{
@@ -11,8 +11,20 @@ use super::{
 };
 use crate::frontend::Connection;
 
-/// Executes a local command.
-pub fn run(connection: &mut Connection, command: Local, args: &[Bytes]) -> Outcome {
+/// Executes a local command, and returns its first reply. The others are `connection.trailing`.
+pub fn run(connection: &mut Connection, command: Local, call: &Call) -> Frame {
+    if let Err(error) = connection.prepare_local(call) {
+        return connection.recorded(call, error);
+    }
+    let reply = call_function(connection, command, &call.args).unwrap_or_else(|error| error);
+    if !call.spec.has(flag::FAST) {
+        // A pipeline of such commands never waits otherwise.
+        std::thread::yield_now();
+    }
+    connection.recorded(call, reply)
+}
+
+fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) -> Outcome {
     match command {
         Local::AclCat => describe::categories(args),
         Local::AclDeluser => acl::deluser(connection, args),
@@ -64,7 +76,7 @@ pub fn run(connection: &mut Connection, command: Local, args: &[Bytes]) -> Outco
         Local::DebugSleep => debug::sleep(connection, args),
         Local::Discard => multi::discard(connection),
         Local::Echo => session::echo(args),
-        Local::Exec => multi::exec(connection, args),
+        Local::Exec => multi::exec(connection, args, run),
         Local::FunctionStats => scripts::stats(connection),
         Local::Hello => session::hello(connection, args),
         Local::Help => describe::help(args),

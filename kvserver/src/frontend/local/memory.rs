@@ -8,7 +8,7 @@ use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure};
 use squall_kvserver_core::store::EvictionOrder;
 use squall_resp::Frame;
 
-use super::integers;
+use crate::frontend::shared::integers;
 use crate::frontend::{BroadcastRequest, Connection, StoreStats};
 
 fn exists(connection: &mut Connection, key: &Bytes) -> Parsed<bool> {

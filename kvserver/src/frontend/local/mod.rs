@@ -7,7 +7,7 @@
 
 mod acl;
 mod changes;
-pub(crate) mod client;
+mod client;
 mod config;
 mod debug;
 mod describe;
@@ -17,33 +17,23 @@ mod info;
 mod latency;
 pub(crate) mod memory;
 mod migrate;
-pub(crate) mod monitor;
+mod monitor;
 pub(crate) mod multi;
 pub(crate) mod pause;
 mod persistence;
-pub(crate) mod pubsub;
+mod pubsub;
 pub(crate) mod replication;
-pub(crate) mod script_reads;
 pub(crate) mod scripts;
 pub(crate) mod session;
 mod slowlog;
-pub(crate) mod stats;
+mod stats;
 mod syntax;
-pub(crate) mod tracking;
+mod tracking;
 
 use squall_resp::Frame;
 
 /// The version of Redis that the server emulates. Client libraries check it.
 const REDIS_VERSION: &str = "7.0.15";
-
-/// Returns the integers among `frames`. In the results of a broadcast, this skips the nil of a node
-/// that does not know the request.
-pub(crate) fn integers(frames: &[Frame]) -> impl Iterator<Item = i64> {
-    frames.iter().filter_map(|frame| match frame {
-        Frame::Integer(number) => Some(*number),
-        _ => None,
-    })
-}
 
 /// Makes a set of status strings, in which `COMMAND` lists flags.
 fn status_set(words: impl IntoIterator<Item = impl Into<String>>) -> Frame {

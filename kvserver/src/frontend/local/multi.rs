@@ -1,7 +1,6 @@
 //! `WATCH`, `MULTI` and `EXEC`. The queued commands become one call; see `command/transaction.rs`.
 //! The versions of watched keys are checked where it runs, so a failover in between does no harm.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
@@ -9,14 +8,16 @@ use bytes::Bytes;
 use squall_kvserver_core::command::budget::{REPLIES_TOO_LARGE, reply_bytes};
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, database_index, ensure};
 use squall_kvserver_core::command::{
-    Call, Guard, LONG_COST, Local, REPEATED_BYTES_MAX, Spec, flag, guarded,
+    Call, Guard, LONG_COST, Local, REPEATED_BYTES_MAX, flag, guarded,
 };
 use squall_kvserver_core::host::{offload_if, paced};
-use squall_resp::{Frame, error};
+use squall_resp::Frame;
 
-use super::{integers, pubsub, replication, stats, tracking};
-use crate::frontend::clients::QueuedCommands;
-use crate::frontend::shared::DenialContext;
+use super::{replication, tracking};
+use crate::frontend::connection::{
+    Observation, Queue, Transaction, Watched, aborted, count_receivers,
+};
+use crate::frontend::shared::{DenialContext, integers};
 use crate::frontend::{BackendError, Connection, FrontEnd};
 
 /// What an argument counts besides its bytes, so that empty ones reach the limit, too.
@@ -24,43 +25,8 @@ const ARGUMENT_OVERHEAD_BYTES: usize = 8;
 /// The same for a watched key, whose guard carries a version.
 const WATCH_OVERHEAD_BYTES: usize = 32;
 
-/// The transaction state of one connection. `EXEC` resets it, whatever its result, as do `DISCARD`
-/// and `RESET`.
-#[derive(Default)]
-pub(crate) struct Transaction {
-    /// Does not change while `queue` is open: `WATCH` is refused then, and `UNWATCH` is queued.
-    watched: Watched,
-    /// Is open from `MULTI` on.
-    queue: Option<Queue>,
-    /// `EXEC` runs the queued local commands, which must not wait. Invariant: the rest of the state
-    /// is empty meanwhile.
-    pub is_running: bool,
-}
-
-#[derive(Default)]
-struct Watched {
-    /// By database and key.
-    keys: BTreeMap<(u8, Bytes), Observation>,
-    /// The size of `keys`. One `WATCH` may take it beyond `request_bytes_max`; the next is refused.
-    bytes: usize,
-}
-
-/// What the first `WATCH` of a key has seen.
-struct Observation {
-    version: u64,
-    /// The store's revision at that time.
-    revision: u64,
-}
-
-#[derive(Default)]
-struct Queue {
-    /// Incomplete if `has_errors`. Invariant: none has the flag `IMMEDIATE` or `NO_MULTI`.
-    calls: Vec<Call>,
-    /// The size of all calls since `MULTI`, also of those that an error has dropped.
-    bytes: usize,
-    /// A command was refused, so `EXEC` runs none.
-    has_errors: bool,
-}
+/// Executes a queued local command. `dispatch.rs` passes it, since that file is above this one.
+type RunLocal = fn(&mut Connection, Local, &Call) -> Frame;
 
 /// How `EXEC` runs its queue.
 struct Plan {
@@ -80,40 +46,6 @@ enum Step {
     Invalid(Frame),
     /// The connection runs it after those of the store, if the transaction takes place.
     Local(Local, Call),
-}
-
-impl Transaction {
-    pub fn is_queueing(&self) -> bool {
-        self.queue.is_some()
-    }
-
-    /// Returns the number and the size of the queued commands.
-    pub fn queued(&self) -> Option<QueuedCommands> {
-        let queue = self.queue.as_ref()?;
-        Some(QueuedCommands { count: queue.calls.len(), bytes: queue.bytes })
-    }
-
-    pub fn calls(&self) -> &[Call] {
-        self.queue.as_ref().map_or(&[], |queue| &queue.calls)
-    }
-
-    /// Fails the open transaction after a refused command. Returns the reply.
-    pub fn note_refusal(&mut self, spec: Option<&Spec>, error: Frame) -> Frame {
-        if spec.is_some_and(|spec| spec.is(Local::Exec)) {
-            *self = Self::default();
-            return aborted(error);
-        }
-        if let Some(queue) = &mut self.queue {
-            queue.has_errors = true;
-            queue.calls = Vec::new();
-        }
-        error
-    }
-}
-
-fn aborted(cause: Frame) -> Frame {
-    let Frame::Error(text) = cause else { return cause };
-    error!("EXECABORT Transaction discarded because of: {}", text.trim_start_matches("ERR "))
 }
 
 /// Refuses calls that may add data while the store is full.
@@ -199,7 +131,7 @@ pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 /// `EXEC`
-pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+pub fn exec(connection: &mut Connection, args: &[Bytes], run_local: RunLocal) -> Outcome {
     // Without `MULTI`, the keys stay watched.
     let queue = connection.transaction.queue.take();
     let queue = queue.ok_or(Frame::error("ERR EXEC without MULTI"))?;
@@ -224,7 +156,7 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         replies
     };
     connection.transaction.is_running = true;
-    let replies = run_steps(connection, steps, stored_replies);
+    let replies = run_steps(connection, steps, stored_replies, run_local);
     connection.transaction.is_running = false;
     connection.database = database;
     Ok(Frame::Array(replies))
@@ -278,7 +210,7 @@ fn run_reads(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>
     let batch = Arc::new(connection.batch(calls));
     let replies =
         if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
-    stats::record(connection, &batch.calls, &replies);
+    connection.record(&batch.calls, &replies);
     Ok(replies)
 }
 
@@ -291,7 +223,7 @@ fn run_guarded(
     // Subscribers are not replicated, so the store cannot count the receivers of a message.
     let publishes = |call: &Call| call.spec.has(flag::PUBSUB);
     let messages = calls.iter().filter(|call| publishes(call));
-    let mut receivers = pubsub::count_receivers(connection.front, messages).into_iter();
+    let mut receivers = count_receivers(connection.front, messages).into_iter();
 
     let database = connection.database;
     let guards = watched.keys.into_iter().map(|((database, key), seen)| Guard {
@@ -315,13 +247,18 @@ fn run_guarded(
             *reply = count;
         }
     }
-    stats::record(connection, calls, &replies);
+    connection.record(calls, &replies);
     offload_if(calls.len() >= LONG_COST, || drop(batch));
     Ok(Some(replies))
 }
 
 /// Runs the local commands, and returns the replies of all steps.
-fn run_steps(connection: &mut Connection, steps: Vec<Step>, stored: Vec<Frame>) -> Vec<Frame> {
+fn run_steps(
+    connection: &mut Connection,
+    steps: Vec<Step>,
+    stored: Vec<Frame>,
+    run_local: RunLocal,
+) -> Vec<Frame> {
     let mut stored = stored.into_iter();
     let mut replies = Vec::with_capacity(steps.len());
     let mut local_reply_bytes = 0;
@@ -333,7 +270,7 @@ fn run_steps(connection: &mut Connection, steps: Vec<Step>, stored: Vec<Frame>) 
                 replies.push(REPLIES_TOO_LARGE);
             }
             Step::Local(local, call) => {
-                let reply = connection.run_local(local, &call);
+                let reply = run_local(connection, local, &call);
                 local_reply_bytes += reply_bytes(&reply);
                 replies.push(reply);
             }

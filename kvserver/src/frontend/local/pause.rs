@@ -46,7 +46,7 @@ fn wait_for_end_of_pause(connection: &mut Connection, call: &Call) -> bool {
     connection.drain_pipeline();
     let is_exec = call.spec.is(Local::Exec);
     let calls = if is_exec { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
-    let writes = calls.iter().any(|call| may_write(connection, call));
+    let writes = calls.iter().any(|call| is_paused_as_write(connection, call));
     let pauses = &connection.front.shared.pauses;
     let left_ms = || {
         let of_all_ms = pauses.all.left_ms();
@@ -60,7 +60,7 @@ fn wait_for_end_of_pause(connection: &mut Connection, call: &Call) -> bool {
 }
 
 /// Returns whether a pause of writes applies to a call.
-fn may_write(connection: &mut Connection, call: &Call) -> bool {
+fn is_paused_as_write(connection: &mut Connection, call: &Call) -> bool {
     if call.spec.has(flag::WRITE) {
         return true;
     }

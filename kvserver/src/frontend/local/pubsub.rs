@@ -9,53 +9,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure};
-use squall_kvserver_core::command::{Call, LONG_COST, Topic, flag};
+use squall_kvserver_core::command::{LONG_COST, Topic};
 use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::{Frame, glob};
 
-use super::integers;
-use crate::frontend::clients::SubscriptionCounts;
+use crate::frontend::connection::LEADER_RETRY;
+use crate::frontend::shared::sums;
 use crate::frontend::{BroadcastRequest, Connection, FrontEnd};
 
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
-const LEADER_RETRY: Duration = Duration::from_millis(100);
 /// Above every entry of the log, and below the index that a plain `PUBLISH` is given.
 const UNKNOWN_INDEX: u64 = u64::MAX - 1;
-
-/// What one connection listens to. Invariant: `shared/subscribers.rs` has the same for its client.
-#[derive(Default)]
-pub(crate) struct Subscriptions {
-    /// By [`Topic`].
-    names: [BTreeSet<Bytes>; Topic::ALL.len()],
-    pub is_monitor: bool,
-    /// The last renewal of the lease in `monitor.rs`.
-    pub(super) lease_renewed_at: Option<Instant>,
-    /// Some began without a leader, and have [`UNKNOWN_INDEX`] until [`join_log`] succeeds.
-    lacks_index: bool,
-}
-
-impl Subscriptions {
-    pub fn counts(&self) -> SubscriptionCounts {
-        let count = |topic: Topic| self.names[topic as usize].len();
-        SubscriptionCounts {
-            channels: count(Topic::Channel),
-            patterns: count(Topic::Pattern),
-            shards: count(Topic::Shard),
-        }
-    }
-
-    pub fn is_listening(&self) -> bool {
-        self.is_monitor || !self.counts().is_empty()
-    }
-
-    /// Returns the push that confirms one change, with the number of subscriptions after it.
-    fn confirmation(&self, topic: Topic, word: &str, name: Option<&Bytes>) -> Frame {
-        let SubscriptionCounts { channels, patterns, shards } = self.counts();
-        let count = if topic == Topic::Shard { shards } else { channels + patterns };
-        Frame::Push(vec![topic.label(word), name.into(), count.into()])
-    }
-}
 
 /// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...` and `SSUBSCRIBE channel...`
 ///
@@ -92,23 +57,6 @@ fn wait_for_commit_index(connection: &Connection) -> Option<u64> {
     }
 }
 
-/// Lets subscriptions that began without a leader receive the messages of entries. Only a leader
-/// knows which entries are past. Returns how soon to call this again.
-pub fn join_log(connection: &mut Connection) -> Option<Duration> {
-    let Connection { front, client, subscriptions, .. } = connection;
-    if !subscriptions.lacks_index {
-        return None;
-    }
-    let Some(index) = front.cluster.committed_index() else { return Some(LEADER_RETRY) };
-    subscriptions.lacks_index = false;
-    for topic in Topic::ALL {
-        for name in paced(&subscriptions.names[topic as usize]) {
-            front.shared.subscribers.lock().add(topic, name, client, index);
-        }
-    }
-    None
-}
-
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]` and `SUNSUBSCRIBE [channel...]`
 ///
 /// It replies as [`subscribe`] does.
@@ -128,49 +76,6 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
         trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
     Ok(trailing.remove(first))
-}
-
-/// Ends all subscriptions and `MONITOR`, without confirmations.
-pub fn leave_all(connection: &mut Connection) {
-    let id = connection.client.id;
-    let ended = std::mem::take(&mut connection.subscriptions);
-    let mut subscribers = connection.front.shared.subscribers.lock();
-    subscribers.monitors.remove(&id);
-    for topic in Topic::ALL {
-        for name in &ended.names[topic as usize] {
-            subscribers.remove(topic, name, id);
-        }
-    }
-}
-
-/// Returns the sum of all nodes' results for each request of a broadcast.
-fn sums(results: &[Vec<Frame>]) -> Vec<Frame> {
-    results.iter().map(|of_nodes| integers(of_nodes).fold(0, i64::saturating_add).into()).collect()
-}
-
-fn topic_of(call: &Call) -> Topic {
-    if call.spec.has(flag::SHARDED) { Topic::Shard } else { Topic::Channel }
-}
-
-/// Returns the request that counts the receivers of a `PUBLISH` or `SPUBLISH`.
-pub fn count_receivers_request(call: &Call) -> BroadcastRequest<'_> {
-    BroadcastRequest::CountReceivers { topic: topic_of(call), channel: &call.args[1] }
-}
-
-/// `PUBLISH channel message` and `SPUBLISH channel message`, outside the log.
-#[inline(never)]
-pub fn publish(front: &FrontEnd, calls: &[Call]) -> Vec<Frame> {
-    let requests = calls.iter().map(|call| BroadcastRequest::Publish {
-        topic: topic_of(call),
-        channel: &call.args[1],
-        payload: &call.args[2],
-    });
-    sums(&front.broadcast_in_order(requests))
-}
-
-/// Counts the receivers of messages that an entry of the log will publish.
-pub fn count_receivers<'a>(front: &FrontEnd, calls: impl Iterator<Item = &'a Call>) -> Vec<Frame> {
-    sums(&front.broadcast(calls.map(count_receivers_request)))
 }
 
 /// Returns the names that have a subscriber on any node.

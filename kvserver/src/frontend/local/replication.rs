@@ -9,9 +9,9 @@ use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, integer, i
 use squall_kvserver_core::command::{Call, flag};
 use squall_resp::{Frame, array};
 
-use super::integers;
 use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
+use crate::frontend::shared::integers;
 use crate::frontend::{BroadcastRequest, Connection, FrontEnd};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);

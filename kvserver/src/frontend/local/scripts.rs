@@ -1,24 +1,14 @@
-//! Long scripts, and how to kill them.
-//!
-//! Every replica must stop a script at the same step, so no request can interrupt a run. A script
-//! therefore runs in trials. One that uses up its steps is undone, and the connection proposes
-//! the script again with more. Other commands run in between, and a kill prevents the next trial.
+//! What other clients see of a long script (`connection/trials.rs`), and how they kill it.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is};
-use squall_kvserver_core::command::{Batch, Call, Spec, flag, is_step_limit_error};
-use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use squall_resp::{Frame, error};
+use squall_kvserver_core::command::{Call, Spec, flag};
+use squall_resp::Frame;
 
 use crate::frontend::settings::Tunable;
 use crate::frontend::{Connection, FrontEnd};
-
-/// Each trial has this many times the steps of the one before.
-const STEPS_FACTOR: u64 = 8;
 
 const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.");
 
@@ -35,55 +25,6 @@ pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
         running.busy()
     );
     Ok(())
-}
-
-/// Adds the replies of a postponed script, and of the calls after it. Calls that are postponed for
-/// another reason stay so.
-#[inline(never)]
-pub fn finish_postponed(connection: &mut Connection, batch: &Batch, outcome: &mut BatchOutcome) {
-    while outcome.stop == Some(Stop::Postponed)
-        && let [script, rest @ ..] = &batch.calls[outcome.replies.len()..]
-        && script.spec.has(flag::LUA)
-    {
-        outcome.replies.push(run_long(connection, script));
-        outcome.stop = None;
-        if !rest.is_empty() {
-            let mut of_rest = run_trial(connection, rest.to_vec(), Batch::FIRST_TRIAL_STEPS);
-            outcome.replies.append(&mut of_rest.replies);
-            outcome.stop = of_rest.stop;
-        }
-    }
-}
-
-fn run_trial(connection: &mut Connection, calls: Vec<Call>, steps: u64) -> BatchOutcome {
-    let batch = Batch { may_postpone: true, trial_steps: Some(steps), ..connection.batch(calls) };
-    connection.execute_each(&Arc::new(batch))
-}
-
-/// Runs ever longer trials of a script, until one completes or a `KILL` arrives.
-fn run_long(connection: &mut Connection, call: &Call) -> Frame {
-    let started = connection.session.received;
-    let scripts = &connection.front.long_scripts;
-    let running = scripts.insert(call.clone(), started);
-    let mut reply = None;
-    let mut steps = Batch::FIRST_TRIAL_STEPS;
-    while reply.is_none() && !running.must_stop.load(Relaxed) {
-        steps = steps.saturating_mul(STEPS_FACTOR);
-        // Each trial has the whole timeout of a request.
-        connection.session.received = Instant::now();
-        reply = run_trial(connection, vec![call.clone()], steps).replies.pop();
-    }
-    connection.session.received = started;
-    scripts.remove(&running);
-    let was_undone = reply.as_ref().is_none_or(is_step_limit_error);
-    let was_killed =
-        *running.was_killed.get_or_init(|| running.must_stop.load(Relaxed) && was_undone);
-    match reply {
-        Some(reply) if !was_killed => reply,
-        _ => {
-            error!("ERR Script killed by user with {} KILL. Nothing was written.", running.family())
-        }
-    }
 }
 
 /// `SCRIPT KILL` and `FUNCTION KILL`. Waits for the end of the current trial.

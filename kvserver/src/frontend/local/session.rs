@@ -10,10 +10,9 @@ use squall_kvserver_core::host::offload_if;
 use squall_kvserver_core::store::users::{DEFAULT_USER, hash_password};
 use squall_resp::{Frame, Protocol, array, error, parse_integer};
 
-use super::client::{Replies, printable};
-use super::multi::Transaction;
-use super::{REDIS_VERSION, pubsub, tracking};
-use crate::frontend::Connection;
+use super::REDIS_VERSION;
+use super::client::printable;
+use crate::frontend::connection::{Connection, Replies, Transaction};
 use crate::frontend::shared::WRONG_PASSWORD;
 
 /// `PING [message]`
@@ -46,13 +45,13 @@ pub fn quit(connection: &mut Connection) -> Outcome {
 
 /// `RESET`
 pub fn reset(connection: &mut Connection) -> Outcome {
-    pubsub::leave_all(connection);
+    connection.stop_listening();
     connection.transaction = Transaction::default();
     connection.replies = Replies::On;
     connection.protocol = Protocol::Resp2;
     connection.database = 0;
     connection.touches_keys = true;
-    tracking::stop(connection);
+    connection.stop_tracking();
     connection.log_out();
     connection.trace_parent = None;
     connection.client.state().name.clear();

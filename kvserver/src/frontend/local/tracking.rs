@@ -11,6 +11,7 @@ use squall_resp::{Frame, error};
 
 use super::client::is_on;
 use crate::frontend::clients::Client;
+use crate::frontend::connection::{Caching, TrackingMode};
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::Tracker;
 use crate::frontend::{Connection, FrontEnd};
@@ -18,57 +19,8 @@ use crate::frontend::{Connection, FrontEnd};
 /// Each entry of the log is compared with all prefixes.
 const PREFIXES_MAX: usize = 1024;
 
-/// Which keys a client gets invalidations for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    /// Those that it has read.
-    AllReads,
-    /// Those that it has read right after `CLIENT CACHING YES`.
-    OptIn,
-    /// Those that it has read, except right after `CLIENT CACHING NO`.
-    OptOut,
-    /// All with one of its prefixes.
-    Broadcast,
-}
-
-impl Mode {
-    /// Returns whether a client may change to `new` while tracking stays on.
-    fn may_become(self, new: Mode) -> bool {
-        use Mode::{AllReads, OptIn, OptOut};
-        self == new
-            || matches!((self, new), (AllReads, OptIn | OptOut) | (OptIn | OptOut, AllReads))
-    }
-}
-
-/// The state of one connection.
-#[derive(Default)]
-pub(crate) struct Caching {
-    /// `None` while tracking is off.
-    mode: Option<Mode>,
-    /// `CLIENT CACHING` applies to the next command or transaction.
-    pub is_opted: bool,
-    /// The client has requested its id, so another connection may redirect to it.
-    pub may_be_target: bool,
-}
-
-impl Caching {
-    pub fn is_on(&self) -> bool {
-        self.mode.is_some()
-    }
-
-    /// Returns whether the keys that the next command reads are tracked.
-    pub fn tracks_reads(&self) -> bool {
-        match self.mode {
-            Some(Mode::AllReads) => true,
-            Some(Mode::OptIn) => self.is_opted,
-            Some(Mode::OptOut) => !self.is_opted,
-            Some(Mode::Broadcast) | None => false,
-        }
-    }
-}
-
 struct TrackingOptions {
-    mode: Mode,
+    mode: TrackingMode,
     /// The client that receives the invalidations instead of this one.
     redirect: Option<Arc<Client>>,
     prefixes: Vec<Bytes>,
@@ -78,8 +30,12 @@ struct TrackingOptions {
 
 impl TrackingOptions {
     fn parse(front: &FrontEnd, mut options: Options) -> Parsed<Self> {
-        let mut parsed =
-            Self { mode: Mode::AllReads, redirect: None, prefixes: Vec::new(), skips_own: false };
+        let mut parsed = Self {
+            mode: TrackingMode::AllReads,
+            redirect: None,
+            prefixes: Vec::new(),
+            skips_own: false,
+        };
         while let Some(option) = options.keyword() {
             match &*option {
                 "REDIRECT" => {
@@ -95,18 +51,18 @@ impl TrackingOptions {
                 }
                 "PREFIX" => parsed.prefixes.push(Bytes::copy_from_slice(options.value()?)),
                 "NOLOOP" => parsed.skips_own = true,
-                "BCAST" => parsed.choose(Mode::Broadcast)?,
-                "OPTIN" => parsed.choose(Mode::OptIn)?,
-                "OPTOUT" => parsed.choose(Mode::OptOut)?,
+                "BCAST" => parsed.choose(TrackingMode::Broadcast)?,
+                "OPTIN" => parsed.choose(TrackingMode::OptIn)?,
+                "OPTOUT" => parsed.choose(TrackingMode::OptOut)?,
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         Ok(parsed)
     }
 
-    fn choose(&mut self, mode: Mode) -> Parsed<()> {
+    fn choose(&mut self, mode: TrackingMode) -> Parsed<()> {
         ensure!(
-            self.mode == Mode::AllReads || self.mode == mode,
+            self.mode == TrackingMode::AllReads || self.mode == mode,
             "ERR OPTIN, OPTOUT and BCAST are not compatible with each other"
         );
         self.mode = mode;
@@ -120,7 +76,7 @@ pub fn tracking(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     if is_on(&args[2])? {
         start(connection, options)?;
     } else {
-        stop(connection);
+        connection.stop_tracking();
     }
     Ok(Frame::OK)
 }
@@ -130,7 +86,7 @@ fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
     let TrackingOptions { mode, redirect, prefixes, skips_own } = options;
     let front = connection.front;
     ensure!(
-        mode == Mode::Broadcast || prefixes.is_empty(),
+        mode == TrackingMode::Broadcast || prefixes.is_empty(),
         "ERR PREFIX option requires BCAST mode to be enabled"
     );
     ensure!(
@@ -158,14 +114,6 @@ fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
     Ok(())
 }
 
-pub fn stop(connection: &mut Connection) {
-    if connection.caching.mode.take().is_some() {
-        connection.front.shared.tracking.lock().remove_tracker(connection.client.id);
-        connection.client.state().redirect = None;
-        connection.caching.is_opted = false;
-    }
-}
-
 /// Hands the setting `tracking-table-max-keys` to the table of tracked keys.
 pub fn apply_limit(front: &FrontEnd) {
     let items_max = front.config.get(Tunable::TrackedKeysMax) as usize;
@@ -184,8 +132,12 @@ fn check_redirect(connection: &Connection, target: &Client) -> Parsed<()> {
 }
 
 /// Returns the new prefixes, followed by those that the client has already.
-fn all_prefixes(connection: &Connection, mode: Mode, mut prefixes: Vec<Bytes>) -> Vec<Bytes> {
-    if mode == Mode::Broadcast && prefixes.is_empty() {
+fn all_prefixes(
+    connection: &Connection,
+    mode: TrackingMode,
+    mut prefixes: Vec<Bytes>,
+) -> Vec<Bytes> {
+    if mode == TrackingMode::Broadcast && prefixes.is_empty() {
         prefixes.push(Bytes::new());
     }
     let table = connection.front.shared.tracking.lock();
@@ -220,11 +172,11 @@ pub fn caching(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mode = connection.caching.mode;
     match &*keyword(&args[2]) {
         "YES" => ensure!(
-            mode == Some(Mode::OptIn),
+            mode == Some(TrackingMode::OptIn),
             "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
         ),
         "NO" => ensure!(
-            mode == Some(Mode::OptOut),
+            mode == Some(TrackingMode::OptOut),
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         ),
         _ => return Err(SYNTAX_ERROR),
@@ -236,7 +188,7 @@ pub fn caching(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 /// Applies a queued `CLIENT CACHING` before the transaction. Local commands run after its reads,
 /// which would leave these untracked.
 pub fn prepare_transaction(connection: &mut Connection, calls: &[Call]) {
-    if connection.caching.mode == Some(Mode::OptIn)
+    if connection.caching.mode == Some(TrackingMode::OptIn)
         && calls.iter().any(|call| call.spec.is(Local::ClientCaching))
     {
         connection.caching.is_opted = true;
@@ -254,12 +206,12 @@ pub fn info(connection: &mut Connection) -> Outcome {
     let Caching { mode, is_opted, .. } = connection.caching;
     let mut flags = match mode {
         None => vec!["off"],
-        Some(Mode::AllReads) => vec!["on"],
-        Some(Mode::Broadcast) => vec!["on", "bcast"],
-        Some(Mode::OptIn) if is_opted => vec!["on", "optin", "caching-yes"],
-        Some(Mode::OptIn) => vec!["on", "optin"],
-        Some(Mode::OptOut) if is_opted => vec!["on", "optout", "caching-no"],
-        Some(Mode::OptOut) => vec!["on", "optout"],
+        Some(TrackingMode::AllReads) => vec!["on"],
+        Some(TrackingMode::Broadcast) => vec!["on", "bcast"],
+        Some(TrackingMode::OptIn) if is_opted => vec!["on", "optin", "caching-yes"],
+        Some(TrackingMode::OptIn) => vec!["on", "optin"],
+        Some(TrackingMode::OptOut) if is_opted => vec!["on", "optout", "caching-no"],
+        Some(TrackingMode::OptOut) => vec!["on", "optout"],
     };
     let table = connection.front.shared.tracking.lock();
     let tracker = table.trackers.get(&connection.client.id);

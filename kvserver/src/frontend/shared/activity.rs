@@ -152,7 +152,7 @@ impl<'a> Completed<'a> {
     }
 
     fn client_name(&self) -> String {
-        printable((self.client)().as_bytes())
+        display_name((self.client)().as_bytes())
     }
 
     fn is_dominated_by(&self, stage: Stage) -> bool {
@@ -214,11 +214,11 @@ impl<'a> Completed<'a> {
 fn first_key(call: &Call) -> Option<String> {
     let pattern = call.args.get(1).filter(|_| call.spec.has(flag::KEY_PATTERN));
     let key = pattern.or_else(|| call.all().flat_map(Call::keys).next())?;
-    Some(printable(key))
+    Some(display_name(key))
 }
 
 /// Shortens a name, and escapes what a terminal must not receive.
-fn printable(name: &[u8]) -> String {
+fn display_name(name: &[u8]) -> String {
     let (kept, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
     let mut text = String::new();
     for chunk in kept.utf8_chunks() {
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn names_stay_distinct_and_printable() {
-        assert_eq!(printable(b"\xe9\x94\xae\x1b[2J\xff"), r"键\u{1b}[2J\xff");
-        assert_ne!(printable(&[b'a'; 200]), printable(&[b'a'; 201]));
+        assert_eq!(display_name(b"\xe9\x94\xae\x1b[2J\xff"), r"键\u{1b}[2J\xff");
+        assert_ne!(display_name(&[b'a'; 200]), display_name(&[b'a'; 201]));
     }
 }

@@ -173,6 +173,20 @@ impl SharedState {
     }
 }
 
+/// Returns the integers among `frames`. In the results of a broadcast, this skips the nil of a node
+/// that does not know the request.
+pub(crate) fn integers(frames: &[Frame]) -> impl Iterator<Item = i64> {
+    frames.iter().filter_map(|frame| match frame {
+        Frame::Integer(number) => Some(*number),
+        _ => None,
+    })
+}
+
+/// Returns the sum of all nodes' results for each request of a broadcast.
+pub(crate) fn sums(results: &[Vec<Frame>]) -> Vec<Frame> {
+    results.iter().map(|of_nodes| integers(of_nodes).fold(0, i64::saturating_add).into()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::BroadcastRequest::*;

@@ -1,5 +1,5 @@
 //! The scripts of this node's clients that need more than one trial, so that other clients can see
-//! and kill them. `local/scripts.rs` runs the trials.
+//! and kill them. `connection/trials.rs` runs the trials.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,8 +1,9 @@
 //! The state that a node's connections share with each other, the applier and the other nodes.
 //!
-//! Nothing here is replicated. Each part has one job, and its own lock or atomics. Connections use
-//! the parts directly, the applier through [`ApplyObserver`], and other nodes by
-//! [`BroadcastRequest`]s. Those two never wait for a client.
+//! Nothing here is replicated. Each part has one job, and its own lock or atomics. [`SharedState`]
+//! holds those that the node uses, too: the applier through [`ApplyObserver`], and other nodes by
+//! [`BroadcastRequest`]s. Neither ever waits for a client. `FrontEnd` holds those that only
+//! connections use: [`LongScripts`], [`ScriptHistory`] and [`SlowLog`].
 
 mod access;
 mod activity;
@@ -34,7 +35,7 @@ pub(crate) use self::access::{Identity, NO_AUTH, WRONG_PASSWORD};
 pub(crate) use self::activity::{Completed, Outcomes};
 pub(crate) use self::applier::ApplyObserver;
 use self::blocked::BlockedClients;
-pub(crate) use self::broadcast::BroadcastRequest;
+pub(crate) use self::broadcast::{BroadcastRequest, integers, sums};
 pub(crate) use self::denials::DenialContext;
 use self::key_use::KeyUse;
 pub(crate) use self::lease::PauseMode;

@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
 use squall_kvserver_core::command::{Call, NUMBERS, Spec, flag};
 use squall_resp::Frame;
 
 use super::activity::{Activity, Completed};
 use crate::frontend::unix_time;
+use crate::sync::{StdMutex, StdMutexGuard};
 
 /// Scripts can invent any number of error codes. Further or longer ones count as `ERR`.
 const ERROR_CODES_MAX: usize = 128;
@@ -19,9 +19,10 @@ const SPIKES_MAX: usize = 160;
 const HISTOGRAM_BUCKETS: usize = 32;
 const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One lock for all statistics, so that a batch takes it once.
+/// One lock for all statistics, so that a batch takes it once. The search for the key of a sampled
+/// call may yield under it.
 #[derive(Default)]
-pub(crate) struct Stats(Mutex<StatsState>);
+pub(crate) struct Stats(StdMutex<StatsState>);
 
 #[derive(Default)]
 pub(crate) struct StatsState {
@@ -87,8 +88,7 @@ struct RateSample {
 }
 
 impl Stats {
-    /// Locks the statistics. The holder must not wait or yield.
-    pub fn lock(&self) -> MutexGuard<'_, StatsState> {
+    pub fn lock(&self) -> StdMutexGuard<'_, StatsState> {
         self.0.lock()
     }
 

@@ -1,7 +1,7 @@
 //! Invalidates the caches of this node's clients (`CLIENT TRACKING`).
 //!
 //! The applier reports reads and changes in the order of the log, so each change after a read
-//! invalidates it, whichever node took the write. A node that lags cannot know what has changed:
+//! invalidates it, whichever node took the write. A node that lags lacks the latest changes:
 //! a watchdog then invalidates everything.
 
 mod table;
