@@ -9,7 +9,7 @@
 
 use core::num::NonZeroU64;
 
-use super::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
+use super::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use super::prelude::*;
 use super::{Call, flag};
 use crate::store::Store;

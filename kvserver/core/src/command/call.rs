@@ -3,12 +3,13 @@
 use squall_api::features::{LEVEL_FIRST, TYPES, USERS};
 use squall_api::limits::Limits;
 
+use super::data_types::{collection, stream};
 use super::lookup::unknown_command;
 use super::prelude::*;
 use super::refusal::{key_too_long, value_too_long};
 use super::spec::Action;
 use super::{Flags, Group, Internal, Local, Search, Spec, flag, size_cost};
-use super::{collection, panics, stream, transaction, unlogged};
+use super::{panics, transaction, unlogged};
 use crate::store::Store;
 
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
@@ -139,13 +140,13 @@ impl Call {
     #[inline]
     pub fn may_block(&self) -> bool {
         self.spec.has(flag::BLOCKING)
-            && (self.spec.group != Group::Stream || stream::Read::names_timeout(&self.args))
+            && (self.spec.group != Group::Stream || stream::ReadOptions::names_timeout(&self.args))
     }
 
     /// Returns the timeout of a call that may block; `None` if it waits forever.
     pub fn timeout_ms(&self) -> Option<u64> {
         let timeout_ms = match self.spec.keys.first().map(|keys| keys.search) {
-            Some(Search::Streams) => stream::Read::parse(&self.args).ok()?.timeout_ms?,
+            Some(Search::Streams) => stream::ReadOptions::parse(&self.args).ok()?.timeout_ms?,
             Some(Search::Counted) => collection::timeout(&self.args[1]).ok()?,
             _ => collection::timeout(self.args.last()?).ok()?,
         };

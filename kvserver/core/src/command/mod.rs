@@ -2,12 +2,14 @@
 //!
 //! The node that receives a request looks it up in `table.rs`, and parses it into a [`Call`].
 //! Commands about the connection run in the server's front end ([`Local`]). The others travel to
-//! the store in a [`Batch`]. They have one file for each type, in the shape that `prelude.rs`
-//! describes. They are deterministic: the store and the log entry decide the reply and the new
-//! state. Error texts are those of Redis 7.0.
+//! the store in a [`Batch`]. Each is a function in the shape that `prelude.rs` describes. They are
+//! deterministic: the store and the log entry decide the reply and the new state.
+//! Error texts are those of Redis 7.0.
 //!
 //! | files | job |
 //! |---|---|
+//! | `data_types/`, `keyspace/`, `server.rs`, `users.rs` | The commands. |
+//! | `prelude.rs`, `arguments.rs`, `errors.rs` | What they share. |
 //! | `table.rs`, `spec.rs`, `lookup.rs` | The rows; their type; finding one. |
 //! | `flags.rs`, `group.rs`, `key_spec.rs`, `local.rs` | The columns of a row. |
 //! | `call.rs`, `batch/` | A parsed request; the requests of one entry or read. |
@@ -20,69 +22,52 @@
 //! `paced` yield; other long work runs in `offload_if`.
 
 pub mod acl;
+mod arguments;
 mod batch;
-mod bitmap;
 mod blocking;
 pub mod budget;
 mod call;
-mod collection;
 mod context;
-mod dump;
-mod eviction;
-mod expiry;
+mod data_types;
+mod errors;
 mod flags;
-mod geo;
-mod geohash;
 mod group;
-mod hash;
-mod hyperloglog;
-mod key;
 mod key_spec;
-mod list;
+mod keyspace;
 mod local;
-mod long_double;
 mod lookup;
 pub mod migrate;
-mod object;
 mod panics;
 pub mod prelude;
 mod put_back;
 mod random;
-mod range;
 mod receipt;
 mod refusal;
 mod script;
 mod script_host;
 mod server;
-mod set;
 mod shortage;
-mod sort;
-mod sorted_set;
 mod spec;
-mod stream;
-mod stream_group;
-mod string;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
 mod unlogged;
 mod users;
-mod version;
 
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};
 pub use call::Call;
-pub use collection::REPEATED_BYTES_MAX;
 pub use context::Context;
+pub use data_types::collection::REPEATED_BYTES_MAX;
 pub use flags::{Flags, flag};
 pub use group::Group;
 pub use key_spec::{KeySpec, Search};
+pub use keyspace::debug::example;
+pub use keyspace::range::Range;
 pub use local::{Local, Topic};
 pub use lookup::NUMBERS;
-pub use object::example;
 pub use random::Random;
-pub use range::Range;
 pub(crate) use receipt::attach_receipt;
 pub use receipt::detach_receipt;
 pub use refusal::{Refusal, refusal_reply};

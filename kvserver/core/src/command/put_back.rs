@@ -7,10 +7,10 @@
 //!
 //! None of these commands is refused for memory or disk space: each restores what was there.
 
-use super::collection::{self, Queue};
-use super::list::{PUSH_EVENTS, positions};
+use super::data_types::collection::Queue;
+use super::data_types::list::{Search, end_keyword, push_event};
+use super::data_types::stream::{ReadOptions, parse_id};
 use super::prelude::*;
-use super::stream::{Read, id};
 use super::{Call, Internal};
 use crate::store::Fingerprint;
 use crate::store::types::stream::{Group, Id, Pending};
@@ -70,14 +70,14 @@ impl Place {
     }
 
     pub fn receipt_of_move(self, destination: &[u8], end: End) -> Call {
-        let destination = [Bytes::copy_from_slice(destination), List::ENDS[end as usize].into()];
+        let destination = [Bytes::copy_from_slice(destination), end_keyword(end).into()];
         Call::internal(Internal::Unmove, self.encode().into_iter().chain(destination))
     }
 
     fn encode(self) -> [Bytes; 4] {
         let taken = self.taken.to_string().into();
         let expiry_ms = self.expiry_ms.unwrap_or(NO_EXPIRY).to_string().into();
-        [self.key, List::ENDS[self.end as usize].into(), taken, expiry_ms]
+        [self.key, end_keyword(self.end).into(), taken, expiry_ms]
     }
 
     /// Parses `key end taken expiry` after a command's name, and returns the other arguments, too.
@@ -85,7 +85,7 @@ impl Place {
         let [_name, key, end, taken, expiry_ms, rest @ ..] = args else { return Err(SYNTAX_ERROR) };
         let place = Self {
             key: key.clone(),
-            end: collection::end(end, List::ENDS)?,
+            end: List::parse_end(end)?,
             taken: integer(taken)? as u64,
             expiry_ms: Some(integer(expiry_ms)? as u64).filter(|at_ms| *at_ms != NO_EXPIRY),
         };
@@ -114,7 +114,7 @@ impl Place {
             let list = db.read().get::<List>(key)?;
             let inwards = list.range(0..list.len(), end.inwards()).map(fingerprint);
             let ahead = db.store.put_backs.count_ahead(*taken, inwards);
-            db.edit(key, PUSH_EVENTS[*end as usize], |list: &mut List| {
+            db.edit(key, push_event(*end), |list: &mut List| {
                 for (depth, element) in paced((ahead..).zip(elements)) {
                     let rank = if *end == End::Left { depth } else { list.len() - depth };
                     list.insert(rank, &[element]);
@@ -140,13 +140,12 @@ pub fn unmove(args: &[Bytes]) -> Parsed<impl Update> {
     let (place, [destination, end, element]) = Place::parse(args)? else {
         return Err(SYNTAX_ERROR);
     };
-    let end = collection::end(end, List::ENDS)?;
+    let end = List::parse_end(end)?;
     Ok(move |db: &mut Writer| {
         // Check the source's type before the element leaves the destination.
         db.read().find::<List>(&place.key)?;
         let was_there = db.edit(destination, "lrem", |list: &mut List| {
-            let visited = Default::default();
-            let rank = positions(list, element, end == End::Right, usize::MAX, &visited).next();
+            let rank = Search::new(element, end).ranks_in(list).next();
             let Some(rank) = rank else { return false };
             list.remove(rank..rank + 1);
             true
@@ -181,12 +180,12 @@ pub fn unzpop(args: &[Bytes]) -> Parsed<impl Update> {
 
 /// Adds to the receipt that `XREADGROUP` has moved its group from `after` to `last` in the stream
 /// of `key`.
-pub(super) fn note_read(db: &mut Writer, read: &Read, key: &[u8], [after, last]: [Id; 2]) {
+pub(super) fn note_read(db: &mut Writer, read: &ReadOptions, key: &[u8], [after, last]: [Id; 2]) {
     if !issues_receipts(db) {
         return;
     }
     let receipt = db.receipt.get_or_insert_with(|| {
-        let names = read.names.iter().map(|name| Bytes::copy_from_slice(name));
+        let names = [read.group, read.consumer].map(Bytes::copy_from_slice).into_iter();
         let option = if read.is_unacknowledged { "NOACK" } else { "" };
         Call::internal(Internal::Unread, names.chain([option.into()]))
     });
@@ -203,7 +202,7 @@ pub fn unread(args: &[Bytes]) -> Parsed<impl Update> {
         GroupReader { group: &args[1], consumer: &args[2], is_unacknowledged: args[3] == "NOACK" };
     let mut ranges = Vec::new();
     for [key, after, last] in args[4..].as_chunks().0 {
-        ranges.push((key, id(after)?, id(last)?));
+        ranges.push((key, parse_id(after)?, parse_id(last)?));
     }
     Ok(move |db: &mut Writer| {
         let now_ms = db.now_ms;

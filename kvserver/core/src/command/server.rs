@@ -1,25 +1,30 @@
 //! The commands about the server that need the replicated state, or that scripts may call.
 
+use super::keyspace::version;
 use super::prelude::*;
 use crate::store::{ID_RANGE_MAX, Message};
 
+/// `PING [message]` and `ECHO message` within the log
 pub fn ping(args: &[Bytes]) -> Parsed<impl Query> {
     ensure!(args.len() <= 2, wrong_arity("ping"));
     Ok(move |_: Reader| Ok(args.get(1).map_or(Frame::status("PONG"), Frame::from)))
 }
 
-/// Replies with the time of the log, by which keys expire.
+/// `TIME` replies with log time, by which keys expire.
 pub fn time(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
         let now_ms = db.store.to_unix_ms(db.now_ms);
-        Ok(Frame::bulks([now_ms / 1000, now_ms % 1000 * 1000].map(|part| part.to_string())))
+        let seconds = now_ms / 1000;
+        let microseconds = now_ms % 1000 * 1000;
+        Ok(Frame::bulks([seconds.to_string(), microseconds.to_string()]))
     })
 }
 
 /// `INFO` within a script: only what is equal on all replicas.
 pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
-        let (used, limit) = (db.store.bytes(), db.setting(Setting::MemoryBytesMax));
+        let used = db.store.bytes();
+        let limit = db.setting(Setting::MemoryBytesMax);
         Ok(Frame::text(&format!(
             "# Server\r\nredis_version:7.0.15\r\nredis_mode:standalone\r\n\r\n# Memory\r\n\
              used_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n"
@@ -27,15 +32,27 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
     })
 }
 
-/// `PUBLISH` within an entry of the log. The replicated state knows no subscribers to count.
-pub fn publish(args: &[Bytes], is_sharded: bool) -> Parsed<impl Update> {
+/// `PUBLISH channel message` within the log. The replicated state knows no subscribers to count.
+pub fn publish(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let message = Message { is_sharded, channel: args[1].clone(), payload: args[2].clone() };
-        db.store.messages.push(message);
+        db.store.messages.push(message(args));
         Ok(Frame::Integer(0))
     })
 }
 
+/// `SPUBLISH shardchannel message` within the log
+pub fn spublish(args: &[Bytes]) -> Parsed<impl Update> {
+    Ok(move |db: &mut Writer| {
+        db.store.messages.push(Message { is_sharded: true, ..message(args) });
+        Ok(Frame::Integer(0))
+    })
+}
+
+fn message(args: &[Bytes]) -> Message {
+    Message { is_sharded: false, channel: args[1].clone(), payload: args[2].clone() }
+}
+
+/// `NEXTID [count]`
 pub fn next_id(args: &[Bytes]) -> Parsed<impl Update> {
     ensure!(args.len() <= 2, wrong_arity("nextid"));
     let count = args.get(1).map_or(Ok(1), |count| integer(count))? as u64;
@@ -47,8 +64,9 @@ pub fn next_id(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
+/// `CHECK number`
 pub fn check(args: &[Bytes]) -> Parsed<impl Update> {
-    let number = super::version::parse(&args[1])?;
+    let number = version::parse(&args[1])?;
     Ok(move |db: &mut Writer| {
         db.store.request_check(number);
         Ok(Frame::OK)

@@ -34,19 +34,25 @@
 //! `f` is in the file for its type, in the shape that `prelude.rs` describes. The optional
 //! constants `c` let several rows share one function.
 
-use super::expiry::{EX, EXAT, PX, PXAT};
-use super::geo::Form;
+use super::data_types::geo::Form;
+use super::data_types::list::IfAbsent;
+use super::data_types::set::Operation::{Diff, Inter, Union};
+use super::data_types::sorted_set::By::{Lex, Rank, Score};
+use super::data_types::sorted_set::Mode;
+use super::data_types::string::Sign;
+use super::data_types::{
+    bitmap, collection, geo, hash, hyperloglog, list, set, sorted_set, stream, string,
+};
+use super::keyspace::database::Scope;
+use super::keyspace::expiry::{EX, EXAT, PX, PXAT};
+use super::keyspace::key::IfPresent;
+use super::keyspace::{database, debug, dump, eviction, expiry, key, object, range, sort, version};
 use super::local::Local;
 use super::local::Topic::{Channel, Pattern, Shard};
-use super::set::Operation::{Diff, Inter, Union};
-use super::sorted_set::By::{Lex, Rank, Score};
 use super::spec::{Action, first_word};
 use super::{Flags, Group, KeySpec, ScriptCost, Search, Spec, flag};
-use super::{
-    bitmap, collection, dump, eviction, expiry, geo, hash, hyperloglog, key, list, object,
-    put_back, range, script, server, set, sort, sorted_set, stream, stream_group, string,
-    transaction, users, version,
-};
+use super::{put_back, script, server, transaction, users};
+use crate::store::types::Direction::{Forward, Reverse};
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Hash, List, Set, SortedSet, Stream};
 
@@ -195,7 +201,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(list::lmove)
         => "source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout" "As LMOVE, or waits.";
     78 @4 "blmpop" -5 "list" [WRITE BLOCKING] [counted(2, POP)]
-        write(collection::multi_pop::<List>, true)
+        write(collection::blocking_multi_pop::<List>)
         => "timeout numkeys key ... <LEFT|RIGHT> [COUNT count]" "As LMPOP, or waits.";
     79 @4 "blpop" -3 "list" [WRITE NOSCRIPT BLOCKING] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<List>, Left)
@@ -206,7 +212,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     81 @4 "brpoplpush" 4 "list" [WRITE DENYOOM NOSCRIPT BLOCKING] [one(1, POP), one(2, ADD)]
         write(list::lmove) => "source destination timeout" "As RPOPLPUSH, or waits.";
     82 @4 "bzmpop" -5 "sorted-set" [WRITE BLOCKING] [counted(2, POP)]
-        write(collection::multi_pop::<SortedSet>, true)
+        write(collection::blocking_multi_pop::<SortedSet>)
         => "timeout numkeys key ... <MIN|MAX> [COUNT count]" "As ZMPOP, or waits.";
     83 @4 "bzpopmax" -3 "sorted-set" [WRITE NOSCRIPT BLOCKING FAST] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<SortedSet>, Right)
@@ -214,7 +220,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     84 @4 "bzpopmin" -3 "sorted-set" [WRITE NOSCRIPT BLOCKING FAST] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<SortedSet>, Left)
         => "key ... timeout" "Takes the lowest member, or waits.";
-    2 @1 "cad" 3 "string" [WRITE FAST] [one(1, POP)] write(version::cad, -1)
+    2 @1 "cad" 3 "string" [WRITE FAST] [one(1, POP)] write(version::cad)
         => "key old" "Deletes a string if it has this value.";
     3 @1 "cas" -4 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(version::cas)
         => "key old new [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
@@ -312,51 +318,52 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     123 @4 "copy" -3 "generic" [WRITE DENYOOM] [one(1, GET), one(2, PUT)] write(key::copy)
         => "source destination [DB destination-db] [REPLACE]" "Copies a key.";
-    5 @1 "dbsize" 1 "server" [READONLY FAST ALL_KEYS] [] read(key::dbsize)
+    5 @1 "dbsize" 1 "server" [READONLY FAST ALL_KEYS] [] read(database::dbsize)
         => "" "Counts the keys of the database.";
     124 @4 "debug" -2 "server" [ADMIN NOSCRIPT] []
         => "" "Serves test suites on the node's own host." {
-        125 @4 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::digest)
+        125 @4 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(debug::digest)
             => "" "Sums up all data.";
         126 @4 "debug|digest-value" -2 "server" [ADMIN LOOPBACK NOSCRIPT] []
-            read(object::digest_value)
+            read(debug::digest_value)
             => "[key ...]" "Sums up values.";
         127 @4 "debug|error" 3 "server" [ADMIN LOOPBACK] [] local(DebugError)
             => "text" "Replies with this error.";
         128 @4 "debug|help" 2 "server" [ADMIN LOOPBACK] [] local(Help)
             => "" "Lists the subcommands.";
-        129 @4 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
+        129 @4 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(debug::reload)
             => "" "As DEBUG RELOAD.";
         130 @4 "debug|log" 3 "server" [ADMIN LOOPBACK] [] local(DebugLog)
             => "message" "Writes to the node's log.";
-        131 @4 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::debug_object)
+        131 @4 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(debug::object)
             => "key" "Describes a value.";
-        395 @5 "debug|pause-cron" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        395 @5 "debug|pause-cron" 3 "server" [ADMIN LOOPBACK] [] read(debug::ignore)
             => "flag" "Has no effect.";
         132 @4 "debug|populate" -3 "server" [ADMIN LOOPBACK WRITE DENYOOM NOSCRIPT] []
-            write(object::populate) => "count [prefix] [size]" "Creates numbered strings.";
+            write(debug::populate) => "count [prefix] [size]" "Creates numbered strings.";
         133 @4 "debug|protocol" 3 "server" [ADMIN LOOPBACK] []
-            read(object::protocol) local(DebugProtocol)
+            read(debug::protocol) local(DebugProtocol)
             => "type" "Replies with an example of a type.";
         134 @4 "debug|quicklist-packed-threshold" 3 "server" [ADMIN LOOPBACK] []
-            read(object::ignore)
+            read(debug::ignore)
             => "size" "Has no effect.";
-        135 @4 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
+        135 @4 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(debug::reload)
             => "" "Encodes the data as a snapshot, and loads that.";
-        136 @4 "debug|set-active-expire" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        136 @4 "debug|set-active-expire" 3 "server" [ADMIN LOOPBACK] [] read(debug::ignore)
             => "flag" "Has no effect.";
-        137 @4 "debug|set-disable-deny-scripts" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        137 @4 "debug|set-disable-deny-scripts" 3 "server" [ADMIN LOOPBACK] [] read(debug::ignore)
             => "flag" "Has no effect.";
-        138 @4 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(object::sleep) cost(Fixed(1 << 18))
+        138 @4 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(debug::sleep) cost(Fixed(1 << 18))
             local(DebugSleep) => "seconds" "Delays this connection.";
     };
-    6 @1 "decr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, -1)
+    6 @1 "decr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, Sign::Minus)
         => "key" "Subtracts 1 from an integer.";
-    7 @1 "decrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, -1)
+    7 @1 "decrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)]
+        write(string::increment, Sign::Minus)
         => "key decrement" "Subtracts from an integer.";
     8 @1 "del" -2 "generic" [WRITE] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
-    9 @1 "delifeq" 3 "string" [WRITE FAST] [one(1, POP)] write(version::cad, 0)
+    9 @1 "delifeq" 3 "string" [WRITE FAST] [one(1, POP)] write(version::delifeq)
         => "key old" "Deletes a string if it has this value.";
     139 @4 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(Discard)
         => "" "Drops the queued commands.";
@@ -399,9 +406,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
     147 @4 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA CALLS_FUNCTION] [counted(2, GET)]
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function that only reads.";
-    18 @1 "flushall" -1 "server" [WRITE DANGEROUS] [] write(key::flush, true) cost(Fixed(4096))
+    18 @1 "flushall" -1 "server" [WRITE DANGEROUS] []
+        write(database::flush, Scope::All) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties all databases.";
-    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] [] write(key::flush, false) cost(Fixed(4096))
+    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] []
+        write(database::flush, Scope::Selected) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties the database.";
     148 @4 "function" -2 "scripting" [] [] => "" "Manages libraries of functions." {
         149 @4 "function|delete" 3 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
@@ -499,7 +508,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key" "Counts the fields.";
     183 @4 "hmget" -3 "hash" [READONLY FAST] [one(1, GET)] read(hash::hmget)
         => "key field ..." "Reads several fields.";
-    184 @4 "hmset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hset, true)
+    184 @4 "hmset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hmset)
         => "key <field value> ..." "Sets fields.";
     185 @4 "hpersist" -5 "hash" [WRITE FAST] [one(1, DEL)] write(hash::hpersist)
         => "key FIELDS count field ..." "Removes the expiry of fields.";
@@ -515,7 +524,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key [count [WITHVALUES]]" "Picks fields.";
     191 @4 "hscan" -3 "hash" [READONLY] [one(1, GET)] read(hash::hscan)
         => "key cursor [MATCH pattern] [COUNT count] [NOVALUES]" "Lists fields page by page.";
-    192 @4 "hset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hset, false)
+    192 @4 "hset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hset)
         => "key <field value> ..." "Sets fields, and counts the new ones.";
     193 @4 "hsetnx" 4 "hash" [WRITE DENYOOM FAST] [one(1, ADD)] write(hash::hsetnx)
         => "key field value" "Sets a field that is absent.";
@@ -536,15 +545,16 @@ pub(super) static COMMANDS: &[Spec] = table! {
             write(dump::select) local(RefuseImport)
             => "index" "For `kvctl import`: chooses the database within a batch.";
     };
-    23 @1 "incr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, 1)
+    23 @1 "incr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, Sign::Plus)
         => "key" "Adds 1 to an integer.";
-    24 @1 "incrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, 1)
+    24 @1 "incrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)]
+        write(string::increment, Sign::Plus)
         => "key increment" "Adds to an integer.";
     197 @4 "incrbyfloat" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::incrbyfloat)
         => "key increment" "Adds to a decimal number.";
     198 @4 "info" -1 "server" [DANGEROUS CATCH_UP] [] read(server::info) local(Info)
         => "[section ...]" "Describes the node.";
-    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(key::keys)
+    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(database::keys)
         cost(AllKeys) => "pattern" "Lists the keys that match.";
     199 @4 "lastsave" 1 "server" [FAST DANGEROUS] [] local(Lastsave)
         => "" "Gives the present time: every write is durable.";
@@ -574,7 +584,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key" "Counts the elements.";
     212 @4 "lmove" 5 "list" [WRITE DENYOOM] [one(1, POP), one(2, ADD)] write(list::lmove)
         => "source destination <LEFT|RIGHT> <LEFT|RIGHT>" "Moves an element between lists.";
-    213 @4 "lmpop" -4 "list" [WRITE] [counted(1, POP)] write(collection::multi_pop::<List>, false)
+    213 @4 "lmpop" -4 "list" [WRITE] [counted(1, POP)] write(collection::multi_pop::<List>)
         => "numkeys key ... <LEFT|RIGHT> [COUNT count]" "Takes from the first list with elements.";
     214 @4 "lolwut" -1 "server" [READONLY FAST] [] local(Lolwut)
         => "[VERSION version]" "Names the version.";
@@ -583,9 +593,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
     216 @4 "lpos" -3 "list" [READONLY LINEAR] [one(1, GET)] read(list::lpos)
         => "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"
         "Finds the indexes of an element.";
-    217 @4 "lpush" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)] write(list::push, Left, false)
+    217 @4 "lpush" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)]
+        write(list::push, Left, IfAbsent::Create)
         => "key element ..." "Adds elements at the head.";
-    218 @4 "lpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)] write(list::push, Left, true)
+    218 @4 "lpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)]
+        write(list::push, Left, IfAbsent::Skip)
         => "key element ..." "Adds at the head of a list that exists.";
     219 @4 "lrange" 4 "list" [READONLY] [one(1, GET)] read(list::lrange)
         => "key start stop" "Reads a part of a list.";
@@ -601,7 +613,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         225 @4 "memory|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
         226 @4 "memory|malloc-stats" 2 "server" [] [] local(MemoryDoctor)
             => "" "Compares the data with resident memory.";
-        227 @4 "memory|purge" 2 "server" [] [] read(object::ignore)
+        227 @4 "memory|purge" 2 "server" [] [] read(debug::ignore)
             => "" "Has no effect: a node returns freed memory by itself.";
         228 @4 "memory|stats" 2 "server" [] [] local(MemoryStats)
             => "" "Gives figures about this node.";
@@ -625,10 +637,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Streams the commands of all nodes.";
     234 @4 "move" 3 "generic" [WRITE FAST] [one(1, SWAP)] write(key::move_to)
         => "key db" "Moves a key to another database.";
-    27 @1 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, PUT)] write(string::mset, false)
+    27 @1 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, PUT)] write(string::mset)
         => "<key value> ..." "Sets several strings.";
     28 @1 "msetnx" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, "OW insert")]
-        write(string::mset, true)
+        write(string::msetnx)
         => "<key value> ..." "Sets several strings if none of the keys exists.";
     235 @4 "multi" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(Multi)
         => "" "Starts to queue commands.";
@@ -684,7 +696,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PX)
         => "key" "Reads the milliseconds that a key has left.";
     249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] []
-        acl(Channel) write(server::publish, false)
+        acl(Channel) write(server::publish)
         => "channel message" "Sends a message to the subscribers on all nodes.";
     250 @4 "pubsub" -2 "pubsub" [REVEALS] [] => "" "Describes the subscriptions on all nodes." {
         251 @4 "pubsub|channels" -2 "pubsub" [PUBSUB] [] local(PubsubChannels(Channel))
@@ -703,7 +715,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Unsubscribe(Pattern)) => "[pattern ...]" "Leaves patterns.";
     258 @4 "quit" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(Quit) => "" "Ends the connection.";
-    36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] [] read(key::randomkey) => "" "Picks a key.";
+    36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] [] read(database::randomkey)
+        => "" "Picks a key.";
     37 @1 "range" -3 "generic" [READONLY ALL_KEYS] []
         acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
@@ -712,10 +725,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Fails as on a Redis without cluster mode.";
     260 @4 "readwrite" 1 "cluster" [FAST] [] local(NoCluster)
         => "" "Fails as on a Redis without cluster mode.";
-    261 @4 "rename" 3 "generic" [WRITE] [one(1, POP), one(2, PUT)] write(key::rename, false)
+    261 @4 "rename" 3 "generic" [WRITE] [one(1, POP), one(2, PUT)]
+        write(key::rename, IfPresent::Replace)
         => "key newkey" "Renames a key.";
     262 @4 "renamenx" 3 "generic" [WRITE FAST] [one(1, POP), one(2, "OW insert")]
-        write(key::rename, true) => "key newkey" "Renames a key if the new name is free.";
+        write(key::rename, IfPresent::Keep)
+        => "key newkey" "Renames a key if the new name is free.";
     263 @4 "replicaof" 3 "server" [ADMIN NOSCRIPT] [] local(Replicaof)
         => "host port" "Accepts only NO ONE.";
     264 @4 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
@@ -732,15 +747,17 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key [count]" "Takes elements from the tail.";
     267 @4 "rpoplpush" 3 "list" [WRITE DENYOOM] [one(1, POP), one(2, ADD)] write(list::lmove)
         => "source destination" "Moves the tail of a list to the head of another.";
-    268 @4 "rpush" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)] write(list::push, Right, false)
+    268 @4 "rpush" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)]
+        write(list::push, Right, IfAbsent::Create)
         => "key element ..." "Adds elements at the tail.";
-    269 @4 "rpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)] write(list::push, Right, true)
+    269 @4 "rpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, ADD)]
+        write(list::push, Right, IfAbsent::Skip)
         => "key element ..." "Adds at the tail of a list that exists.";
     270 @4 "sadd" -3 "set" [WRITE DENYOOM FAST] [one(1, ADD)] write(set::sadd)
         => "key member ..." "Adds members.";
     271 @4 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP] [] local(Save)
         => "" "Writes a snapshot on this node.";
-    39 @1 "scan" -2 "generic" [READONLY ALL_KEYS] [] read(key::scan)
+    39 @1 "scan" -2 "generic" [READONLY ALL_KEYS] [] read(database::scan)
         => "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Lists keys page by page.";
     272 @4 "scard" 2 "set" [READONLY FAST] [one(1, PEEK)] read(collection::len::<Set>)
         => "key" "Counts the members.";
@@ -762,7 +779,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key ..." "Computes a difference.";
     281 @4 "sdiffstore" -3 "set" [WRITE DENYOOM LINEAR] [one(1, PUT), many(2, -1, 1, GET)]
         write(set::store, Diff) => "destination key ..." "Stores a difference.";
-    282 @4 "select" 2 "connection" [FAST] [] write(key::select) local(Select)
+    282 @4 "select" 2 "connection" [FAST] [] write(database::select) local(Select)
         => "index" "Chooses one of 16 databases.";
     40 @1 "set" -3 "string" [WRITE DENYOOM GET_OPTION] [one(1, SWAP)]
         acl(ReadIfGet) write(string::set)
@@ -772,7 +789,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key offset value" "Sets a bit.";
     41 @1 "setex" 4 "string" [WRITE DENYOOM] [one(1, PUT)] write(string::setex, EX)
         => "key seconds value" "Sets a string that expires.";
-    42 @1 "setnx" 3 "string" [WRITE DENYOOM FAST] [one(1, "OW insert")] write(string::mset, true)
+    42 @1 "setnx" 3 "string" [WRITE DENYOOM FAST] [one(1, "OW insert")] write(string::msetnx)
         => "key value" "Sets a string if the key is absent.";
     284 @4 "setrange" 4 "string" [WRITE DENYOOM] [one(1, EDIT)] write(string::setrange)
         => "key offset value" "Overwrites a part of a string.";
@@ -814,7 +831,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     301 @4 "spop" -2 "set" [WRITE FAST] [one(1, POP)] write(set::spop)
         => "key [count]" "Takes random members.";
     302 @4 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE SHARDED] [one(1, "not_key")]
-        acl(Channel) write(server::publish, true)
+        acl(Channel) write(server::spublish)
         => "shardchannel message" "Sends a message on a shard channel.";
     303 @4 "srandmember" -2 "set" [READONLY] [one(1, GET)] read(set::srandmember)
         => "key [count]" "Picks members.";
@@ -837,7 +854,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(set::store, Union) => "destination key ..." "Stores a union.";
     311 @4 "sunsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
         local(Unsubscribe(Shard)) => "[shardchannel ...]" "Leaves shard channels.";
-    312 @4 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(key::swapdb)
+    312 @4 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(database::swapdb)
         => "index1 index2" "Exchanges two databases.";
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
     314 @4 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, PEEK)] read(key::exists)
@@ -863,67 +880,68 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
     318 @4 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, PEEK)]
         local(Watch) => "key ..." "Makes EXEC depend on keys.";
-    319 @4 "xack" -4 "stream" [WRITE FAST] [one(1, EDIT)] write(stream_group::xack)
+    319 @4 "xack" -4 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xack)
         => "key group id ..." "Acknowledges pending entries.";
     320 @4 "xadd" -5 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xadd)
         => "key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field value> \
             ..." "Appends an entry.";
-    321 @4 "xautoclaim" -6 "stream" [WRITE FAST] [one(1, DEL)] write(stream_group::xautoclaim)
+    321 @4 "xautoclaim" -6 "stream" [WRITE FAST] [one(1, DEL)] write(stream::xautoclaim)
         => "key group consumer min-idle-time start [COUNT count] [JUSTID]"
         "Takes over idle entries page by page.";
-    322 @4 "xclaim" -6 "stream" [WRITE FAST] [one(1, EDIT)] write(stream_group::xclaim)
+    322 @4 "xclaim" -6 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xclaim)
         => "key group consumer min-idle-time id ... [IDLE ms] [TIME time-ms] [RETRYCOUNT count] \
             [FORCE] [JUSTID] [LASTID id]" "Takes over pending entries.";
     323 @4 "xdel" -3 "stream" [WRITE FAST] [one(1, DEL)] write(stream::xdel)
         => "key id ..." "Deletes entries.";
     324 @4 "xgroup" -2 "stream" [] [] => "" "Manages consumer groups." {
         325 @4 "xgroup|create" -5 "stream" [WRITE DENYOOM] [one(2, ADD)]
-            write(stream_group::position, true)
+            write(stream::xgroup_create)
             => "key groupname <id|$> [MKSTREAM] [ENTRIESREAD entries-read]" "Creates a group.";
         326 @4 "xgroup|createconsumer" 5 "stream" [WRITE DENYOOM] [one(2, ADD)]
-            write(stream_group::createconsumer)
+            write(stream::xgroup_createconsumer)
             => "key groupname consumername" "Creates a consumer.";
         327 @4 "xgroup|delconsumer" 5 "stream" [WRITE] [one(2, DEL)]
-            write(stream_group::delconsumer)
+            write(stream::xgroup_delconsumer)
             => "key groupname consumername" "Deletes a consumer.";
-        328 @4 "xgroup|destroy" 4 "stream" [WRITE] [one(2, DEL)] write(stream_group::destroy)
+        328 @4 "xgroup|destroy" 4 "stream" [WRITE] [one(2, DEL)] write(stream::xgroup_destroy)
             => "key groupname" "Deletes a group.";
         329 @4 "xgroup|help" 2 "stream" [] [] local(Help) => "" "Lists the subcommands.";
         330 @4 "xgroup|setid" -5 "stream" [WRITE] [one(2, EDIT)]
-            write(stream_group::position, false)
+            write(stream::xgroup_setid)
             => "key groupname <id|$> [ENTRIESREAD entries-read]" "Sets where a group continues.";
     };
     331 @4 "xinfo" -2 "stream" [] [] => "" "Describes streams." {
         332 @4 "xinfo|consumers" 4 "stream" [READONLY] [one(2, GET)]
-            read(stream_group::info_consumers)
+            read(stream::xinfo_consumers)
             => "key groupname" "Describes the consumers of a group.";
-        333 @4 "xinfo|groups" 3 "stream" [READONLY] [one(2, GET)] read(stream_group::info_groups)
+        333 @4 "xinfo|groups" 3 "stream" [READONLY] [one(2, GET)] read(stream::xinfo_groups)
             => "key" "Describes the groups of a stream.";
         334 @4 "xinfo|help" 2 "stream" [] [] local(Help) => "" "Lists the subcommands.";
-        335 @4 "xinfo|stream" -3 "stream" [READONLY] [one(2, GET)] read(stream_group::info_stream)
+        335 @4 "xinfo|stream" -3 "stream" [READONLY] [one(2, GET)] read(stream::xinfo_stream)
             => "key [FULL [COUNT count]]" "Describes a stream.";
     };
     336 @4 "xlen" 2 "stream" [READONLY FAST] [one(1, PEEK)] read(collection::len::<Stream>)
         => "key" "Counts the entries.";
-    337 @4 "xpending" -3 "stream" [READONLY] [one(1, GET)] read(stream_group::xpending)
+    337 @4 "xpending" -3 "stream" [READONLY] [one(1, GET)] read(stream::xpending)
         => "key group [[IDLE min-idle-time] start end count [consumer]]" "Lists pending entries.";
-    338 @4 "xrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, false)
+    338 @4 "xrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, Forward)
         => "key start end [COUNT count]" "Reads a range of ids.";
     339 @4 "xread" -4 "stream" [READONLY BLOCKING] [streams(1, GET)]
         read(stream::xread) write(stream::xread_blocking)
         => "[COUNT count] [BLOCK ms] STREAMS key ... id ..." "Reads or awaits newer entries.";
     340 @4 "xreadgroup" -7 "stream" [WRITE BLOCKING] [streams(4, GET)]
-        write(stream_group::xreadgroup)
+        write(stream::xreadgroup)
         => "GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ..."
         "Reads or awaits entries as a consumer.";
-    341 @4 "xrevrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, true)
+    341 @4 "xrevrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, Reverse)
         => "key end start [COUNT count]" "Reads a range of ids, newest first.";
     342 @4 "xsetid" -3 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xsetid)
         => "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]"
         "Sets the counters of a stream.";
     343 @4 "xtrim" -4 "stream" [WRITE] [one(1, DEL)] write(stream::xtrim)
         => "key <MAXLEN|MINID> [=|~] threshold [LIMIT count]" "Removes the oldest entries.";
-    344 @4 "zadd" -4 "sorted-set" [WRITE DENYOOM FAST] [one(1, EDIT)] write(sorted_set::zadd, false)
+    344 @4 "zadd" -4 "sorted-set" [WRITE DENYOOM FAST] [one(1, EDIT)]
+        write(sorted_set::zadd, Mode::Add)
         => "key [NX|XX] [GT|LT] [CH] [INCR] <score member> ..." "Sets the scores of members.";
     345 @4 "zcard" 2 "sorted-set" [READONLY FAST] [one(1, PEEK)] read(collection::len::<SortedSet>)
         => "key" "Counts the members.";
@@ -935,7 +953,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     348 @4 "zdiffstore" -4 "sorted-set" [WRITE DENYOOM LINEAR] [one(1, PUT), counted(2, GET)]
         write(sorted_set::store, Diff) => "destination numkeys key ..." "Stores a difference.";
     349 @4 "zincrby" 4 "sorted-set" [WRITE DENYOOM FAST] [one(1, SWAP)]
-        write(sorted_set::zadd, true)
+        write(sorted_set::zadd, Mode::Increment)
         => "key increment member" "Adds to a score.";
     350 @4 "zinter" -3 "sorted-set" [READONLY LINEAR] [counted(1, GET)]
         read(sorted_set::combine, Inter)
@@ -950,7 +968,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     353 @4 "zlexcount" 4 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zcount, Lex)
         => "key min max" "Counts a range of members.";
     354 @4 "zmpop" -4 "sorted-set" [WRITE] [counted(1, POP)]
-        write(collection::multi_pop::<SortedSet>, false)
+        write(collection::multi_pop::<SortedSet>)
         => "numkeys key ... <MIN|MAX> [COUNT count]" "Takes from the first set with members.";
     355 @4 "zmscore" -3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zmscore)
         => "key member ..." "Reads several scores.";
@@ -960,19 +978,19 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key [count]" "Takes the lowest members.";
     358 @4 "zrandmember" -2 "sorted-set" [READONLY] [one(1, GET)] read(sorted_set::zrandmember)
         => "key [count [WITHSCORES]]" "Picks members.";
-    359 @4 "zrange" -4 "sorted-set" [READONLY] [one(1, GET)] read(sorted_set::zrange, None)
+    359 @4 "zrange" -4 "sorted-set" [READONLY] [one(1, GET)] read(sorted_set::zrange)
         => "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
         "Reads a range.";
     360 @4 "zrangebylex" -4 "sorted-set" [READONLY] [one(1, GET)]
-        read(sorted_set::zrange, Some((Lex, false)))
+        read(sorted_set::zrange_by, Lex, Forward)
         => "key min max [LIMIT offset count]" "Reads a range of members.";
     361 @4 "zrangebyscore" -4 "sorted-set" [READONLY] [one(1, GET)]
-        read(sorted_set::zrange, Some((Score, false)))
+        read(sorted_set::zrange_by, Score, Forward)
         => "key min max [WITHSCORES] [LIMIT offset count]" "Reads a range of scores.";
     362 @4 "zrangestore" -5 "sorted-set" [WRITE DENYOOM LINEAR] [one(1, PUT), one(2, GET)]
         write(sorted_set::zrangestore)
         => "dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]" "Stores a range.";
-    363 @4 "zrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, false)
+    363 @4 "zrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, Forward)
         => "key member" "Counts the members below one.";
     364 @4 "zrem" -3 "sorted-set" [WRITE FAST] [one(1, DEL)] write(sorted_set::zrem)
         => "key member ..." "Removes members.";
@@ -984,16 +1002,16 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(sorted_set::zremrange, Score)
         => "key min max" "Removes a range of scores.";
     368 @4 "zrevrange" -4 "sorted-set" [READONLY] [one(1, GET)]
-        read(sorted_set::zrange, Some((Rank, true)))
+        read(sorted_set::zrange_by, Rank, Reverse)
         => "key start stop [WITHSCORES]" "Reads a range of ranks, highest first.";
     369 @4 "zrevrangebylex" -4 "sorted-set" [READONLY] [one(1, GET)]
-        read(sorted_set::zrange, Some((Lex, true)))
+        read(sorted_set::zrange_by, Lex, Reverse)
         => "key max min [LIMIT offset count]" "Reads a range of members, highest first.";
     370 @4 "zrevrangebyscore" -4 "sorted-set" [READONLY] [one(1, GET)]
-        read(sorted_set::zrange, Some((Score, true)))
+        read(sorted_set::zrange_by, Score, Reverse)
         => "key max min [WITHSCORES] [LIMIT offset count]"
         "Reads a range of scores, highest first.";
-    371 @4 "zrevrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, true)
+    371 @4 "zrevrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, Reverse)
         => "key member" "Counts the members above one.";
     372 @4 "zscan" -3 "sorted-set" [READONLY] [one(1, GET)] read(sorted_set::zscan)
         => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";

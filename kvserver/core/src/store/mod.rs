@@ -74,7 +74,7 @@ use self::put_backs::PutBacks;
 pub use self::record::Record;
 pub(crate) use self::record::StringLayout;
 use self::removed::RemovedVersions;
-pub use self::settings::{EvictionOrder, Setting, Settings, parse_amount};
+pub use self::settings::{Eviction, EvictionOrder, Setting, Settings, parse_amount};
 use self::undo::UndoLog;
 use self::users::Users;
 pub use self::view::StoreView;

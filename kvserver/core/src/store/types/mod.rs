@@ -28,12 +28,6 @@ pub(crate) enum Direction {
     Reverse,
 }
 
-impl Direction {
-    pub fn reverse_if(is_reverse: bool) -> Self {
-        if is_reverse { Self::Reverse } else { Self::Forward }
-    }
-}
-
 /// The operations that the store needs of every collection.
 pub(crate) trait Contents: Sized {
     /// Makes an empty one. `seed` keys the hash that orders members.

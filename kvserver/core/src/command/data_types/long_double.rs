@@ -1,0 +1,96 @@
+//! The 80-bit numbers of `INCRBYFLOAT`, in software: ARM must reply what Redis replies on x86.
+
+use rustc_apfloat::ieee::X87DoubleExtended;
+use rustc_apfloat::{Float, Round, Status};
+
+use crate::command::prelude::*;
+
+/// The size of Redis's buffer for such a number.
+const TEXT_BYTES_MAX: usize = 5 * 1024;
+/// Bounds the parser's work. No text that fits the buffer is in range with a larger exponent.
+const DECIMAL_EXPONENT_MAX: u16 = 11_999;
+/// Redis prints 17 decimals.
+const SCALE: u128 = 10_u128.pow(17);
+
+// The format: a sign, 15 bits of exponent, and a mantissa whose first bit is before the point.
+const MANTISSA_BITS: i32 = 64;
+const EXPONENT_MASK: u128 = 0x7fff;
+const EXPONENT_BIAS: i32 = 16383;
+
+/// A digit below `SCALE` can be shifted by this much within a `u128`.
+const SHIFT_BITS_MAX: i32 = 32;
+
+#[derive(Clone, Copy)]
+pub struct LongDouble(X87DoubleExtended);
+
+impl LongDouble {
+    pub fn parse(bytes: &[u8]) -> Parsed<Self> {
+        ensure!(bytes.len() < TEXT_BYTES_MAX, NOT_A_FLOAT);
+        let text = core::str::from_utf8(bytes).map_err(|_| NOT_A_FLOAT)?;
+        let is_decimal =
+            text.parse::<f64>().is_ok() && text.contains(|sign: char| sign.is_ascii_digit());
+        // Infinity and hexadecimal numbers are parsed as a double first.
+        let text = if is_decimal { text } else { &double(bytes)?.to_string() };
+        if let Some((_, exponent)) = text.split_once(['e', 'E']) {
+            let exponent: i16 = exponent.parse().map_err(|_| NOT_A_FLOAT)?;
+            ensure!(exponent.unsigned_abs() <= DECIMAL_EXPONENT_MAX, NOT_A_FLOAT);
+        }
+        let parsed = X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven)
+            .map_err(|_| NOT_A_FLOAT)?;
+        // Rounding is fine, but not to zero or to infinity.
+        ensure!(parsed.status == Status::OK || parsed.value.is_finite_non_zero(), NOT_A_FLOAT);
+        Ok(Self(parsed.value))
+    }
+
+    pub fn is_finite(self) -> bool {
+        self.0.is_finite()
+    }
+
+    /// Returns the text of the sum, without an exponent and without trailing zeros.
+    pub fn add(self, other: Self) -> Parsed<String> {
+        let sum = (self.0 + other.0).value;
+        ensure!(sum.is_finite(), "ERR increment would produce NaN or Infinity");
+        let digits = scaled_digits(sum);
+        let is_zero = digits.iter().all(|digit| *digit == 0);
+        let sign = if sum.is_negative() && !is_zero { "-" } else { "" };
+        let whole: String = digits[1..].iter().rev().map(|digit| format!("{digit:017}")).collect();
+        let text = format!("{sign}{:0>1}.{:017}", whole.trim_start_matches('0'), digits[0]);
+        Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+    }
+}
+
+/// Returns the magnitude in digits to the base `SCALE`, lowest first. The first has the decimals.
+fn scaled_digits(number: X87DoubleExtended) -> Vec<u128> {
+    // The magnitude is `mantissa * 2^exponent`.
+    let bits = number.to_bits();
+    let mantissa = u128::from(bits as u64);
+    let exponent =
+        ((bits >> MANTISSA_BITS) & EXPONENT_MASK) as i32 - EXPONENT_BIAS - (MANTISSA_BITS - 1);
+
+    // A negative exponent divides. The product has fewer than 127 bits, so that shift leaves 0.
+    let scaled = shift_rounded(mantissa * SCALE, exponent.clamp(-127, 0).unsigned_abs());
+    let mut digits = vec![scaled % SCALE, scaled / SCALE % SCALE, scaled / SCALE / SCALE];
+
+    // A positive one multiplies.
+    for done in (0..exponent).step_by(SHIFT_BITS_MAX as usize) {
+        let shift = (exponent - done).min(SHIFT_BITS_MAX);
+        let mut carry = 0;
+        for digit in &mut digits {
+            let product = (*digit << shift) + carry;
+            *digit = product % SCALE;
+            carry = product / SCALE;
+        }
+        digits.push(carry);
+    }
+    digits
+}
+
+/// Divides by a power of two, and rounds to the nearest, ties to even.
+fn shift_rounded(number: u128, bits: u32) -> u128 {
+    if bits == 0 {
+        return number;
+    }
+    let below_half = (1 << (bits - 1)) - 1;
+    let odd = (number >> bits) & 1;
+    (number + below_half + odd) >> bits
+}

@@ -1,0 +1,124 @@
+//! `XINFO`: describes a stream, its groups and their consumers.
+
+use super::group::{group_of_subcommand, subcommand_syntax_error};
+use crate::command::prelude::*;
+use crate::store::types::Stream;
+use crate::store::types::stream::{Group, Id, Pending};
+
+const FULL_DEFAULT_COUNT: usize = 10;
+
+/// `XINFO GROUPS key`
+pub fn xinfo_groups(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(move |db: Reader| {
+        let stream = db.find::<Stream>(&args[2])?.ok_or(NO_SUCH_KEY)?;
+        Ok(Frame::array(stream.groups().map(|(name, group)| {
+            Frame::fields([
+                ("name", name.into()),
+                ("consumers", group.consumers().len().into()),
+                ("pending", group.pending_len().into()),
+                ("last-delivered-id", group.last_id.into()),
+                ("entries-read", group.entries_read.into()),
+                ("lag", stream.lag(group).into()),
+            ])
+        })))
+    })
+}
+
+/// `XINFO CONSUMERS key group`
+pub fn xinfo_consumers(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(move |db: Reader| {
+        let stream = db.find::<Stream>(&args[2])?.ok_or(NO_SUCH_KEY)?;
+        let consumers = group_of_subcommand(&stream, args)?.consumers();
+        Ok(Frame::array(consumers.iter().map(|(name, consumer)| {
+            Frame::fields([
+                ("name", Frame::bulk(name)),
+                ("pending", consumer.pending_len().into()),
+                ("idle", db.now_ms.saturating_sub(consumer.seen_ms).into()),
+            ])
+        })))
+    })
+}
+
+enum Detail {
+    Summary,
+    /// Lists up to `count` entries of the stream, of each group and of each consumer.
+    Full {
+        count: usize,
+    },
+}
+
+impl Detail {
+    fn parse(args: &[Bytes]) -> Parsed<Self> {
+        Ok(match &args[3..] {
+            [] => Detail::Summary,
+            [full] if is(full, "FULL") => Detail::Full { count: FULL_DEFAULT_COUNT },
+            [full, option, count] if is(full, "FULL") && is(option, "COUNT") => {
+                let count = usize::try_from(integer(count)?);
+                Detail::Full { count: count.map_or(FULL_DEFAULT_COUNT, unlimited_if_zero) }
+            }
+            _ => return Err(subcommand_syntax_error(args)),
+        })
+    }
+}
+
+/// `XINFO STREAM key [FULL [COUNT count]]`
+pub fn xinfo_stream(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(move |db: Reader| {
+        let stream = db.find::<Stream>(&args[2])?.ok_or(NO_SUCH_KEY)?;
+        let detail = Detail::parse(args)?;
+        let counters = stream.counters();
+        // There is no radix tree, but clients expect its size.
+        let nodes = stream.len().div_ceil(db.setting(Setting::StreamNodeEntries).max(1));
+        let mut fields = vec![
+            ("length", stream.len().into()),
+            ("radix-tree-keys", nodes.into()),
+            ("radix-tree-nodes", (nodes + 1).into()),
+            ("last-generated-id", counters.last_id.into()),
+            ("max-deleted-entry-id", counters.max_deleted_id.into()),
+            ("entries-added", counters.entries_added.into()),
+            ("recorded-first-entry-id", stream.first().map_or(Id::MIN, |first| first.id).into()),
+        ];
+        match detail {
+            Detail::Summary => fields.extend([
+                ("groups", stream.groups().len().into()),
+                ("first-entry", stream.first().into()),
+                ("last-entry", stream.last().into()),
+            ]),
+            Detail::Full { count } => {
+                let describe = |(name, group)| describe_group(db, &stream, name, group, count);
+                fields.push(("entries", Frame::array(stream.after(Id::MIN).take(count))));
+                fields.push(("groups", Frame::array(stream.groups().map(describe))));
+            }
+        }
+        Ok(Frame::fields(fields))
+    })
+}
+
+fn describe_group(db: Reader, stream: &Stream, name: &[u8], group: &Group, count: usize) -> Frame {
+    let unix_ms = |pending: &Pending| db.store.to_unix_ms(pending.delivered_ms);
+    let pending = group
+        .pending_in(Id::MIN..=Id::MAX, None)
+        .take(count)
+        .map(|pending| array![pending.id, pending.consumer, unix_ms(&pending), pending.deliveries]);
+    let consumers = group.consumers().iter().map(|(name, consumer)| {
+        let pending = group
+            .pending_in(Id::MIN..=Id::MAX, Some(name))
+            .take(count)
+            .map(|pending| array![pending.id, unix_ms(&pending), pending.deliveries]);
+        Frame::fields([
+            ("name", Frame::bulk(name)),
+            ("seen-time", db.store.to_unix_ms(consumer.seen_ms).into()),
+            ("pel-count", consumer.pending_len().into()),
+            ("pending", Frame::array(pending)),
+        ])
+    });
+    Frame::fields([
+        ("name", name.into()),
+        ("last-delivered-id", group.last_id.into()),
+        ("entries-read", group.entries_read.into()),
+        ("lag", stream.lag(group).into()),
+        ("pel-count", group.pending_len().into()),
+        ("pending", Frame::array(pending)),
+        ("consumers", Frame::array(consumers)),
+    ])
+}

@@ -1,0 +1,180 @@
+//! `XREADGROUP`: delivers entries to a consumer.
+//!
+//! It checks all streams before it changes one: an error would lose what is delivered already.
+
+use squall_raft_core::planted::{PlantedBug, planted};
+
+use super::group::edit_as_consumer;
+use super::id::parse_id;
+use super::read::{ReadOptions, ReadReply};
+use crate::command::prelude::*;
+use crate::command::{Blocking, put_back};
+use crate::store::types::Stream;
+use crate::store::types::stream::{Group, Id, Pending};
+
+const DOLLAR_IN_GROUP: Frame = Frame::error(
+    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
+     this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
+     just return an empty result set.",
+);
+
+/// What a consumer wants from one stream.
+#[derive(Clone, Copy)]
+enum Wanted {
+    /// `>`: entries that the group has not delivered.
+    New,
+    /// Its own pending entries after this id.
+    PendingAfter(Id),
+}
+
+impl Wanted {
+    fn parse(argument: &[u8]) -> Parsed<Self> {
+        match argument {
+            b">" => Ok(Wanted::New),
+            b"$" => Err(DOLLAR_IN_GROUP),
+            id => parse_id(id).map(Wanted::PendingAfter),
+        }
+    }
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`
+pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
+    let read = ReadOptions::parse(args)?;
+    Ok(move |db: &mut Writer| {
+        let mut reply = ReadReply::default();
+        for (key, wanted) in check_streams(db, &read)? {
+            if reply.is_excessive(db.read()) {
+                break;
+            }
+            if let Some(entries) = deliver(db, &read, key, wanted)? {
+                reply.add(key, entries);
+            }
+        }
+        if reply.is_empty() {
+            db.wait(args, read.keys, Type::Stream, read.timeout_ms);
+        }
+        Ok(reply.into_frame(db.protocol))
+    })
+}
+
+/// Checks groups, ids and memory, and returns what is wanted from each key.
+fn check_streams<'a>(db: &Writer, read: &ReadOptions<'a>) -> Parsed<Vec<(&'a Bytes, Wanted)>> {
+    let mut streams = Vec::new();
+    let mut added_bytes = 0_usize;
+    for (key, id) in read.streams().filter(|(key, _)| db.tries(key)) {
+        if matches!(db.blocking, Blocking::Woken(_)) {
+            check_still_exists(db.read(), key, read.group)?;
+        }
+        let stream = db.read().get::<Stream>(key)?;
+        let group = stream.group(read.group).ok_or_else(|| {
+            error!(
+                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+                text(key),
+                text(read.group)
+            )
+        })?;
+        let wanted = Wanted::parse(id)?;
+        added_bytes = added_bytes.saturating_add(growth_bytes(&stream, group, read, wanted));
+        streams.push((key, wanted));
+    }
+    db.check_reserve(added_bytes)?;
+    Ok(streams)
+}
+
+/// A client that has waited gets other errors than one that has just arrived.
+fn check_still_exists(db: Reader, key: &[u8], group: &[u8]) -> Parsed<()> {
+    let Ok(Some(stream)) = db.find::<Stream>(key) else {
+        return Err(Frame::error("UNBLOCKED the stream key no longer exists"));
+    };
+    ensure!(
+        stream.group(group).is_some(),
+        "NOGROUP the consumer group this client was blocked on no longer exists"
+    );
+    Ok(())
+}
+
+/// Estimates by how much a read lets its group grow.
+fn growth_bytes(stream: &Stream, group: &Group, read: &ReadOptions, wanted: Wanted) -> usize {
+    if let Wanted::PendingAfter(_) = wanted {
+        return group.growth_bytes(read.consumer, 0);
+    }
+    let unread = group.last_id.next().map_or(0, |next| stream.len() - stream.count_below(next));
+    if unread == 0 {
+        return 0;
+    }
+    let newly_pending = if read.is_unacknowledged { 0 } else { unread.min(read.count) };
+    group.growth_bytes(read.consumer, newly_pending)
+}
+
+/// Returns the entries from one stream, or `None` if the reply leaves that stream out.
+fn deliver(
+    db: &mut Writer,
+    read: &ReadOptions,
+    key: &[u8],
+    wanted: Wanted,
+) -> Parsed<Option<Frame>> {
+    let now_ms = db.now_ms;
+    let last_id = |stream: &Stream| stream.group(read.group).map(|group| group.last_id);
+    let mut moved = None;
+    let entries = edit_as_consumer(db, key, read.group, "xreadgroup", |stream| {
+        let before = last_id(stream);
+        let entries = match wanted {
+            Wanted::New => deliver_new(stream, read, now_ms),
+            Wanted::PendingAfter(after) => Some(deliver_pending(stream, read, after, now_ms)),
+        };
+        moved = before.zip(last_id(stream));
+        entries
+    })?;
+    if let Some((before, last)) = moved
+        && before < last
+    {
+        put_back::note_read(db, read, key, [before, last]);
+    }
+    Ok(entries)
+}
+
+/// Delivers the entries that the group has not read. Without any it changes nothing, as in Redis
+/// 7.0: a client that keeps waiting would wake itself.
+fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<Frame> {
+    let Group { last_id, entries_read, .. } = *stream.group(read.group)?;
+    let (ids, entries): (Vec<Id>, Vec<Frame>) =
+        stream.after(last_id).take(read.count).map(|entry| (entry.id, entry.into())).unzip();
+    let last_id = *ids.last()?;
+    let entries_read = paced(&ids).fold(entries_read, |count, id| stream.count_read(count, *id));
+
+    let consumer = read.consumer;
+    let group = stream.group_mut(read.group);
+    group.last_id = if planted(PlantedBug::GroupStopsAtFirstEntry) { ids[0] } else { last_id };
+    group.entries_read = entries_read;
+    group.touch(consumer, now_ms);
+    for id in paced(ids) {
+        if !read.is_unacknowledged {
+            group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });
+        }
+    }
+    Some(Frame::Array(entries))
+}
+
+/// Delivers the consumer's pending entries again. A deleted one appears with nil for its fields.
+fn deliver_pending(stream: &mut Stream, read: &ReadOptions, after: Id, now_ms: u64) -> Frame {
+    let consumer = read.consumer;
+    let group = stream.group_mut(read.group);
+    group.touch(consumer, now_ms);
+    let pending: Vec<(Id, u64)> = group
+        .pending_in(after..=Id::MAX, Some(consumer))
+        .filter(|pending| pending.id > after)
+        .take(read.count)
+        .map(|pending| (pending.id, pending.deliveries.saturating_add(1)))
+        .collect();
+    let mut entries = Vec::with_capacity(pending.len());
+    for (id, deliveries) in paced(pending) {
+        let Some(entry) = stream.get(id) else {
+            entries.push(array![id, Frame::NilArray]);
+            continue;
+        };
+        entries.push(entry.into());
+        let delivered = Pending { id, delivered_ms: now_ms, deliveries, consumer };
+        stream.group_mut(read.group).assign(delivered);
+    }
+    Frame::Array(entries)
+}

@@ -1,0 +1,141 @@
+//! `RANGE` and `PREFIX`: keys in the order of their bytes.
+
+use core::ops::Bound;
+
+use super::database::skipped_max;
+use crate::command::prelude::*;
+use crate::store::{Database, prefix_end};
+
+const DEFAULT_LIMIT: usize = 1000;
+/// A page ends once it exceeds this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The arguments of `RANGE` and `PREFIX`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Range<'a> {
+    /// The lowest key, or the highest if `is_reverse`.
+    from: Bound<&'a [u8]>,
+    to: RangeEnd<'a>,
+    /// At least 1.
+    limit: usize,
+    is_reverse: bool,
+    with_values: bool,
+    with_versions: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RangeEnd<'a> {
+    At(Bound<&'a [u8]>),
+    /// With the last key that has this prefix.
+    Prefix(&'a [u8]),
+}
+
+impl<'a> Range<'a> {
+    fn parse(from: Bound<&'a [u8]>, to: RangeEnd<'a>, options: &'a [Bytes]) -> Parsed<Self> {
+        let mut range = Self {
+            from,
+            to,
+            limit: DEFAULT_LIMIT,
+            is_reverse: false,
+            with_values: true,
+            with_versions: false,
+        };
+        let mut options = Options(options);
+        while let Some(option) = options.keyword() {
+            match (&*option, to) {
+                ("KEYSONLY", _) => range.with_values = false,
+                ("WITHVERSIONS", _) => range.with_versions = true,
+                ("REV", RangeEnd::At(_)) => range.is_reverse = true,
+                ("FROM", RangeEnd::Prefix(prefix)) => {
+                    let from = parse_bound(options.value()?)?;
+                    // A bound before the prefix would add keys that lack it.
+                    if let Bound::Included(key) | Bound::Excluded(key) = from
+                        && key >= prefix
+                    {
+                        range.from = from;
+                    }
+                }
+                ("LIMIT", _) => {
+                    let limit = options.integer()?;
+                    ensure!(limit > 0, "ERR LIMIT must be positive");
+                    range.limit = limit as usize;
+                }
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        Ok(range)
+    }
+
+    fn command(self) -> impl Query {
+        move |db: Reader| {
+            let is_long = self.limit.saturating_add(skipped_max(db)) >= LONG_COST;
+            Ok(offload_if(is_long, || self.read(db.database, db.now_ms)))
+        }
+    }
+
+    fn read(&self, database: &Database, now_ms: u64) -> Frame {
+        let end;
+        let to = match self.to {
+            RangeEnd::At(to) => to,
+            RangeEnd::Prefix(prefix) => {
+                end = prefix_end(prefix);
+                end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)
+            }
+        };
+        if self.is_reverse {
+            self.page(database.range(to, self.from, now_ms).rev())
+        } else {
+            self.page(database.range(self.from, to, now_ms))
+        }
+    }
+
+    /// Replies with the `from` of the next page (nil after the last), and the items.
+    fn page<'s>(&self, records: impl Iterator<Item = &'s Record>) -> Frame {
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut last_key: &[u8] = &[];
+        for (count, record) in records.enumerate() {
+            if count == self.limit || bytes > PAGE_BYTES {
+                return array![[b"(", last_key].concat(), Frame::Array(items)];
+            }
+            last_key = record.key();
+            items.push(last_key.into());
+            bytes += last_key.len();
+            if self.with_values {
+                let is_string = record.value_type() == Type::String;
+                items.push(if is_string { record.to_value().into() } else { Frame::Nil });
+                bytes += record.value_slice().len();
+            }
+            if self.with_versions {
+                items.push(Frame::Integer(record.version() as i64));
+            }
+        }
+        array![Frame::Nil, Frame::Array(items)]
+    }
+}
+
+/// Parses `-` or `+` (unbounded), `[key` (inclusive) or `(key` (exclusive), as `ZRANGE` does.
+fn parse_bound(argument: &[u8]) -> Parsed<Bound<&[u8]>> {
+    match argument {
+        b"-" | b"+" => Ok(Bound::Unbounded),
+        [b'[', key @ ..] => Ok(Bound::Included(key)),
+        [b'(', key @ ..] => Ok(Bound::Excluded(key)),
+        _ => Err(Frame::error(
+            "ERR a bound of a range is - or + for no bound, [key for the key and what follows, or \
+             (key for what follows it",
+        )),
+    }
+}
+
+/// `RANGE from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
+pub fn range(args: &[Bytes]) -> Parsed<impl Query> {
+    let from = parse_bound(&args[1])?;
+    let to = RangeEnd::At(parse_bound(&args[2])?);
+    Ok(Range::parse(from, to, &args[3..])?.command())
+}
+
+/// `PREFIX prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
+pub fn prefix(args: &[Bytes]) -> Parsed<impl Query> {
+    let prefix = &args[1];
+    Ok(Range::parse(Bound::Included(prefix), RangeEnd::Prefix(prefix), &args[2..])?.command())
+}
