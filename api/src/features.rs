@@ -6,7 +6,9 @@
 //!
 //! To extend a replicated format, raise [`LEVEL`], add a constant here, and check it before use.
 
-/// The highest level that this release supports.
+/// The highest level that this version supports.
+///
+/// The last release has level 5. Until the next one, new features may join level 6.
 pub const LEVEL: u32 = 6;
 
 /// The level of releases without levels, and of a new cluster until its leader raises it.

@@ -13,10 +13,10 @@ use squall_rdb::Format;
 use squall_resp::Frame;
 use squall_script::{Engine, STACK_BYTES_MIN};
 
-/// Returns an empty store that follows the rules of a feature level from 5 on. Its time stays at
+/// Returns an empty store that follows the rules of a feature level, at least 5. Its time stays at
 /// `now_ms`, a Unix time.
 pub fn scratch_store(level: u32, limits: Limits, now_ms: u64) -> Box<dyn ScratchStore> {
-    let store = Store::at_level(0, level);
+    let store = Store::at_level(0, level.max(squall_api::features::USERS));
     Box::new(Scratch { store, engine: Engine::default(), limits, now_ms })
 }
 
