@@ -85,7 +85,8 @@ fn hangup_and_repeated_sigterm_stop_a_leader_in_order() {
 
 #[test]
 fn follower_passes_on_a_refusal_with_one_code() {
-    let mut cluster = Cluster::prepare(&["value_bytes_max=10"]);
+    // From level 4 on a follower sends checked commands, which the leader does not check again.
+    let mut cluster = Cluster::prepare(&["value_bytes_max=10", "feature_level_max=3"]);
     (1..=2).for_each(|id| cluster.start_node(id));
     cluster.wait_for_leader();
     cluster.write_config_of(3, &["election_timeout_ms=60000", "leader_wait_timeout_ms=30000"]);
