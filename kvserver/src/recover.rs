@@ -229,7 +229,7 @@ impl Survivor {
             error => error.to_string(),
         }));
         let mut failure = RecoverError::NoState;
-        for Replay { start, snapshot, entries } in self.0.replays() {
+        for Replay { start, snapshot, entries, .. } in self.0.replays() {
             if let Some(index) = omitted.filter(|index| *index <= start.index) {
                 failure = RecoverError::Compacted(index);
                 continue;

@@ -12,11 +12,26 @@ use std::fmt;
 
 /// The frames to show one by one. By default, each call into the runtime or kernel is one frame.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Expand {
     /// Those of the scheduler, the hooks, std and libc.
     pub runtime: bool,
     /// Those of Linux.
     pub kernel: bool,
+}
+
+impl Expand {
+    /// Sets whether to show the runtime's frames.
+    #[must_use]
+    pub fn with_runtime(self, runtime: bool) -> Self {
+        Self { runtime, ..self }
+    }
+
+    /// Sets whether to show the kernel's frames.
+    #[must_use]
+    pub fn with_kernel(self, kernel: bool) -> Self {
+        Self { kernel, ..self }
+    }
 }
 
 /// Stacks and their weights. `Display` writes them in the folded format.

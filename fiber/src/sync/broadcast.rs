@@ -75,6 +75,7 @@ impl<T: Clone> Channel<T> {
 
 /// Why a [`Receiver`] returned no value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RecvError {
     /// The receiver has lost this many values. It continues with the oldest one that is left.
     #[error("the receiver was too slow and has lost {0} values")]

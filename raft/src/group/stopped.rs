@@ -17,6 +17,7 @@ pub struct StoppedMember {
 }
 
 /// A way to rebuild a member's state: restore the snapshot, then apply the entries.
+#[non_exhaustive]
 pub struct Replay<'a> {
     /// The position of the snapshot; zero without one.
     pub start: SnapshotMeta,

@@ -39,7 +39,7 @@ impl Options {
             seconds: query.number("seconds", SECONDS_DEFAULT, SECONDS_MAX)?,
             rate_hz: query.number("rate", rate_hz_default, RATE_HZ_MAX)? as u32,
             // The node's sampler does not see the kernel.
-            expand: Expand { runtime, kernel: false },
+            expand: Expand::default().with_runtime(runtime),
             as_text: query.has("folded"),
         })
     }

@@ -135,7 +135,7 @@ struct Profile {
 fn main() -> ExitCode {
     let Arguments { action, expand } = Arguments::parse();
     let (runtime, kernel) = (expand.contains(&Part::Runtime), expand.contains(&Part::Kernel));
-    match act(action, Expand { runtime, kernel }) {
+    match act(action, Expand::default().with_runtime(runtime).with_kernel(kernel)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("squall-profile: {error:#}");
