@@ -114,7 +114,8 @@ pub struct BackupInfo {
 pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
     let bytes = fs::metadata(file).map_err(at("inspect", file))?.len();
     let mut reader = SnapshotReader::open(file)?;
-    let (writer, SnapshotMeta { index, term }) = (reader.writer(), reader.meta());
+    let writer = reader.writer();
+    let SnapshotMeta { index, term } = reader.meta();
     let content = SnapshotSummary::read(&mut reader)
         .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
     reader.finish()?;

@@ -57,7 +57,8 @@ pub(crate) fn write_store(
     };
     let needs_newer = records().any(|(_, record)| record.field_expiry_ms().is_some());
     let format = if needs_newer { newer } else { Format::Redis70 };
-    let (mut writer, mut keys) = (Writer::new(out, format)?, 0);
+    let mut writer = Writer::new(out, format)?;
+    let mut keys = 0;
     if let Frame::Bulk(bytes) = store.scripts().query(&["FUNCTION".into(), "DUMP".into()]) {
         let sources = Payload::new(&bytes, u64::MAX).and_then(|payload| payload.functions());
         for source in sources.map_err(io::Error::other)? {

@@ -63,7 +63,8 @@ const TOKENS: [&[u8]; 12] = [
 
 fn mutate(input: &mut Vec<u8>, random: &mut Rng) {
     let at = random.usize(..=input.len());
-    let (next, end) = (input.len().min(at + 1), input.len().min(at + random.usize(..24)));
+    let next = input.len().min(at + 1);
+    let end = input.len().min(at + random.usize(..24));
     match random.u8(..12) {
         0..3 => input[at..next].iter_mut().for_each(|byte| *byte ^= 1 << random.u8(..8)),
         3..5 => input[at..next].fill(random.u8(..)),
@@ -86,7 +87,8 @@ fn fuzz(rounds: usize, samples: &[&[u8]], mut decode: impl FnMut(&[u8])) {
         .map(|seconds| Duration::from_secs(seconds.parse().unwrap()));
     let mut random = if time.is_some() { Rng::new() } else { Rng::with_seed(1) };
     samples.iter().for_each(|sample| decode(sample));
-    let (started, mut round) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut round = 0;
     while time.map_or(round < rounds, |time| started.elapsed() < time) {
         let mut input = samples[round % samples.len()].to_vec();
         (0..random.u8(1..5)).for_each(|_| mutate(&mut input, &mut random));
@@ -110,7 +112,8 @@ fn entry() -> Bytes {
 }
 
 fn state() -> Vec<u8> {
-    let (mut machine, mut bytes) = (KvStateMachine::new(OPTIONS), Vec::new());
+    let mut machine = KvStateMachine::new(OPTIONS);
+    let mut bytes = Vec::new();
     machine.apply(&entry()).unwrap();
     machine.view().write_snapshot(&mut bytes).unwrap();
     bytes
@@ -132,7 +135,8 @@ fn redis_protocol() {
     fuzz(1000, &[COMMANDS.as_bytes(), request, reply], |input| {
         let _ = Reply::decode(&mut Bytes::copy_from_slice(input));
         let parse = |piece_bytes| {
-            let (mut parser, mut requests) = (RequestParser::new(limits), Vec::new());
+            let mut parser = RequestParser::new(limits);
+            let mut requests = Vec::new();
             let _ = input.chunks(piece_bytes).try_for_each(|piece| {
                 parser.feed(piece);
                 std::iter::from_fn(|| parser.next_request().transpose())
@@ -166,7 +170,8 @@ fn log_entries() {
     let batch = Proposal::decode(&next).unwrap().commands.into();
     let by_numbers = Proposal::tick(10).map(|_| &batch).encode_batch(Default::default());
     fuzz(1000, &[&next, &by_numbers, &Proposal::set_skew(5, 10).encode()], |input| {
-        let (mut machine, input) = (KvStateMachine::new(OPTIONS), Bytes::copy_from_slice(input));
+        let mut machine = KvStateMachine::new(OPTIONS);
+        let input = Bytes::copy_from_slice(input);
         machine.apply(&Proposal::raise(features::LEVEL, 1).encode()).unwrap();
         machine.expect([&input].into_iter());
         if let Ok(proposal) = Proposal::decode(&input) {
@@ -203,7 +208,8 @@ fn state_with_a_right_checksum() {
     fuzz(2000, &[&state[..state.len() - 4], &session_ahead, last_revision], |input| {
         let summed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
         if let Ok(mut machine) = KvStateMachine::read_snapshot(OPTIONS, &mut &summed[..]) {
-            let (_, mut written) = (machine.apply(&next.encode()), Vec::new());
+            let _ = machine.apply(&next.encode());
+            let mut written = Vec::new();
             machine.view().write_snapshot(&mut written).unwrap();
             KvStateMachine::read_snapshot(OPTIONS, &mut &written[..]).unwrap();
         }
@@ -249,7 +255,8 @@ fn frames_and_messages() {
 #[test]
 fn log_files() {
     let options = WalOptions { zeroed_slice_bytes: 0, reserve_bytes: 0, ..WalOptions::default() };
-    let (dir, name) = (tempfile::tempdir().unwrap(), "00000000000000000001.wal");
+    let dir = tempfile::tempdir().unwrap();
+    let name = "00000000000000000001.wal";
     let (mut wal, _) = Wal::open(dir.path(), IDENTITY, options).unwrap();
     for entry in entries() {
         wal.append(Some(&HardState { term: 1, vote: None, commit: entry.index - 1 }), &[entry])

@@ -108,6 +108,12 @@ impl Crate {
     fn definition<'a>(&'a self, path: &'a [String]) -> &'a [String] {
         let module = self.module_of(path);
         let Some(name) = path.get(module.len()) else { return module };
+        // The root re-exports the modules of `compat` by a glob.
+        if module.is_empty()
+            && let Some(released) = self.modules.get(&vec!["compat".to_owned(), name.clone()])
+        {
+            return released;
+        }
         let re_export = self.imports.iter().find(|import| {
             import.user == module
                 && import.used.last() == Some(name)

@@ -13,6 +13,7 @@ use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
 use squall_kvserver::backup::{self, BackupError, BackupInfo};
 use squall_kvserver::command::{self, Kind};
+use squall_kvserver_core::state_machine::SnapshotSummary;
 use squall_rdb::Format;
 
 fn main() -> std::process::ExitCode {
@@ -77,6 +78,6 @@ impl kvctl::Server for Server {
 }
 
 fn describe(BackupInfo { cluster_id, node_id, index, term, bytes, content }: BackupInfo) -> Backup {
-    let (keys, revision, log_time_ms) = (content.keys, content.revision, content.log_time_ms);
+    let SnapshotSummary { keys, revision, log_time_ms, .. } = content;
     Backup { cluster_id, node_id, index, term, bytes, keys, revision, log_time_ms }
 }

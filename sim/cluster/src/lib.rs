@@ -23,6 +23,7 @@ mod workloads;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// The locks within a simulation are std's: a waiter for one of parking_lot's reads a clock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -44,7 +44,8 @@ impl Logger {
         let known = node.clone();
         env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("info"))
             .format(move |out, record| {
-                let (time, level) = (out.timestamp_millis(), record.level());
+                let time = out.timestamp_millis();
+                let level = record.level();
                 let origin = known.get().unwrap_or(&origin);
                 writeln!(out, "{time} {level:5} {origin} {}", record.args())
             })

@@ -40,14 +40,19 @@ pub fn must_join(config: &ClusterConfig, id: u64, data: &Path) -> bool {
 fn request_members(config: &ClusterConfig, id: u64) -> mpsc::Receiver<Vec<MemberStatus>> {
     let (sender, lists) = mpsc::channel();
     for peer in config.nodes.iter().filter(|peer| peer.id != id) {
-        let (settings, address, sender) =
-            (config.settings.clone(), peer.admin_address(), sender.clone());
+        let settings = config.settings.clone();
+        let address = peer.admin_address();
+        let sender = sender.clone();
         let _ = thread::Builder::new().spawn(move || {
             let page = http::get_json(&settings, address, "/status").ok()?;
             let status = NodeStatus::deserialize(page).ok()?;
             let is_same_cluster = status.cluster_id == settings.cluster_id_short();
             let members = status.members();
-            (is_same_cluster && !members.is_empty()).then(|| sender.send(members.to_vec()))
+            if is_same_cluster && !members.is_empty() {
+                // The caller takes only the first list.
+                let _ = sender.send(members.to_vec());
+            }
+            Some(())
         });
     }
     lists

@@ -1,9 +1,10 @@
 //! `sim planted`: enables each planted bug in turn, and counts the seeds and seconds until a run
 //! fails. Needs a build with `--features planted-bugs`.
 
-use crate::runner::{Line, in_parallel, lock};
+use crate::runner::{Line, in_parallel};
 use anyhow::{Context, ensure};
 use clap::Parser;
+use parking_lot::Mutex;
 use squall_raft::planted::{PlantedBug, VARIABLE};
 use squall_sim_cluster::plan::Profile;
 use std::ffi::OsString;
@@ -11,7 +12,6 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::time::Instant;
 
 /// Seeds per turn of a profile or a scenario file.
@@ -99,15 +99,15 @@ pub fn main(words: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
     println!("|---|---|---|---|---|---|");
     in_parallel(arguments.jobs, || {
         loop {
-            let Some(bug) = lock(&next).next() else { return Ok(()) };
+            let Some(bug) = next.lock().next() else { return Ok(()) };
             let row = find(*bug, arguments.seeds, sources.clone())?.unwrap_or_else(|| {
-                *lock(&missed) += 1;
+                *missed.lock() += 1;
                 format!("all | NOT FOUND in {} | | ", arguments.seeds)
             });
             println!("| {} | {} | {row} |", bug.name(), bug.meaning());
         }
     })?;
-    Ok(if *lock(&missed) == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if *missed.lock() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs seeds until one fails, and returns the last four cells of the bug's row.

@@ -3,6 +3,7 @@
 
 use crate::Arguments;
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use squall_sim_cluster::plan::Profile;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const SEEDS_PER_CHILD: u64 = 20;
@@ -144,10 +145,6 @@ pub fn in_parallel(
     })
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub fn run_all(arguments: &Arguments) -> anyhow::Result<bool> {
     let state = State {
         totals: Totals { first_seed: arguments.seeds.0, ..Totals::default() },
@@ -170,7 +167,7 @@ pub fn run_all(arguments: &Arguments) -> anyhow::Result<bool> {
         });
     }
     in_parallel(arguments.jobs, || runner.work())?;
-    let mut state = lock(&runner.state);
+    let mut state = runner.state.lock();
     state.totals.seconds = runner.started.elapsed().as_secs_f64();
     show_progress(&state.totals, runner.started);
     if arguments.json {
@@ -246,16 +243,16 @@ fn show_progress(totals: &Totals, started: Instant) {
 impl Runner {
     /// Kills the children, so that `run_all` prints the summary.
     fn stop(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.stopped = true;
         for child in &state.children {
             // The child may have exited already.
-            let _ = lock(child).kill();
+            let _ = child.lock().kill();
         }
     }
 
     fn next_batch(&self) -> Option<Batch> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.stopped || (!state.totals.failures.is_empty() && !self.arguments.keep_going) {
             return None;
         }
@@ -288,10 +285,10 @@ impl Runner {
         let words = child.stderr.take().context("the child has a pipe")?;
         let child = Arc::new(Mutex::new(child));
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.children.push(Arc::clone(&child));
             if state.stopped {
-                let _ = lock(&child).kill();
+                let _ = child.lock().kill();
             }
         }
         let mut next = first;
@@ -299,7 +296,7 @@ impl Runner {
             let line: Line = serde_json::from_str(&line?).context("bad output from a child")?;
             ensure!(line.seed == next, "a child ran seed {} instead of {next}", line.seed);
             next += 1;
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.totals.add(line, profile);
             if state.shown.is_none_or(|shown| shown.elapsed() >= PROGRESS_INTERVAL) {
                 state.shown = Some(Instant::now());
@@ -307,8 +304,8 @@ impl Runner {
             }
         }
         let last_lines = std::io::read_to_string(words)?;
-        let status = lock(&child).wait()?;
-        let mut state = lock(&self.state);
+        let status = child.lock().wait()?;
+        let mut state = self.state.lock();
         state.children.retain(|other| !Arc::ptr_eq(other, &child));
         if next <= last && !state.stopped {
             let last_lines: Vec<&str> = last_lines.lines().rev().take(8).collect();
