@@ -18,8 +18,7 @@ pub trait Server {
     fn find_command(&self, command: &[Bytes]) -> Result<(&'static str, CommandKind), Reply>;
     /// Returns the names of all commands.
     fn command_names(&self) -> Vec<&'static str>;
-    /// Splits an inline command into words; `None` if its quotes are unbalanced. `kvctl` itself
-    /// calls [`squall_resp::split_inline`].
+    /// Splits an inline command into words; `None` if its quotes are unbalanced.
     fn split_inline(&self, line: &[u8]) -> Option<Vec<Bytes>> {
         squall_resp::split_inline(line)
     }

@@ -37,10 +37,6 @@ impl kvctl::Server for Server {
         command::table().iter().map(|spec| spec.name()).collect()
     }
 
-    fn split_inline(&self, line: &[u8]) -> Option<Vec<Bytes>> {
-        squall_kvserver::resp::split_inline(line)
-    }
-
     fn save(
         &self,
         admin: &mut AdminClient,

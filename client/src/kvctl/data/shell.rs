@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use rustyline::error::ReadlineError;
-use squall_resp::split_inline;
 
 use crate::kvctl::output::{print_reply, say};
-use crate::kvctl::{Cluster, Command, FAILED};
+use crate::kvctl::{Cluster, Command, FAILED, Server};
 
 const HELP: &str = "\
 Type a Redis command: SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
@@ -71,7 +70,7 @@ fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
 
 /// Executes the commands of `input`, which has several lines after a paste, up to the first error.
 fn execute(cluster: &Cluster, input: &str) -> Outcome {
-    let Some(commands) = split_commands(input) else {
+    let Some(commands) = split_commands(cluster.server, input) else {
         eprintln!("kvctl: a quotation mark is missing in: {input}");
         return Outcome::Failed;
     };
@@ -89,13 +88,13 @@ fn execute(cluster: &Cluster, input: &str) -> Outcome {
 }
 
 /// Ends a command at each line end outside quotation marks. `None` if one of those is missing.
-fn split_commands(input: &str) -> Option<Vec<Command>> {
+fn split_commands(server: &dyn Server, input: &str) -> Option<Vec<Command>> {
     let mut commands = Vec::new();
     // The lines of a command whose quotation is still open.
     let mut unfinished = String::new();
     for line in input.split_inclusive(['\n', '\r']) {
         unfinished += line;
-        let Some(words) = split_inline(unfinished.as_bytes()) else { continue };
+        let Some(words) = server.split_inline(unfinished.as_bytes()) else { continue };
         if !words.is_empty() {
             commands.push(words);
         }

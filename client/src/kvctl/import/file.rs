@@ -55,7 +55,7 @@ struct Verifier<'a> {
 impl Verifier<'_> {
     /// Returns RDB data that the cluster accepts, and what a conversion has omitted.
     fn verify(&self, path: &Path) -> Result<(Input, Skipped)> {
-        let parts = if let Some(manifest) = Manifest::find(path)? {
+        let parts = if let Some(manifest) = Manifest::find(path, self.cluster.server)? {
             if manifest.path != path && !path.is_dir() {
                 let name = manifest.path.display();
                 self.loader.progress.warn(format_args!("importing all files that {name} lists"));

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use squall_resp::split_inline;
 
 use super::input::Input;
 use super::words::number;
+use crate::kvctl::Server;
 
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
@@ -55,25 +55,25 @@ pub fn is_named_as_part(path: &Path) -> bool {
 
 impl Manifest {
     /// Returns the manifest that `path` is, contains, or is listed in.
-    pub fn find(path: &Path) -> Result<Option<Self>> {
+    pub fn find(path: &Path, server: &dyn Server) -> Result<Option<Self>> {
         if path.is_dir() {
             return match &manifests_in(path)?[..] {
-                [manifest] => Self::read(manifest).map(Some),
+                [manifest] => Self::read(manifest, server).map(Some),
                 [] => bail!("it has no manifest; name an appendonlydir, or a file"),
                 _ => bail!("it has several manifests; name one"),
             };
         }
         if is_manifest(path) {
-            return Self::read(path).map(Some);
+            return Self::read(path, server).map(Some);
         }
-        Ok(Self::listing(path))
+        Ok(Self::listing(path, server))
     }
 
     /// Returns the manifest beside `file` that lists it. Errors are ignored: an ordinary file may
     /// be in an unreadable directory, or beside other programs' manifests.
-    fn listing(file: &Path) -> Option<Self> {
+    fn listing(file: &Path, server: &dyn Server) -> Option<Self> {
         let candidates = manifests_in(file.canonicalize().ok()?.parent()?).ok()?;
-        let mut manifests = candidates.iter().filter_map(|path| Self::read(path).ok());
+        let mut manifests = candidates.iter().filter_map(|path| Self::read(path, server).ok());
         manifests.find(|manifest| manifest.lists(file))
     }
 
@@ -82,7 +82,7 @@ impl Manifest {
         listed.any(|listed| name_without_gz(listed) == name_without_gz(file))
     }
 
-    fn read(path: &Path) -> Result<Self> {
+    fn read(path: &Path, server: &dyn Server) -> Result<Self> {
         let input = Input::open(path)?;
         let mut content = input.read()?.reader.take(MANIFEST_BYTES_MAX);
         let mut base = None;
@@ -96,7 +96,7 @@ impl Manifest {
                 continue;
             }
             let malformed = || format!("line {line_number} of {} is malformed", path.display());
-            let words = split_inline(line).with_context(malformed)?;
+            let words = server.split_inline(line).with_context(malformed)?;
             let entry = Entry::parse(&words).with_context(malformed)?;
             let file = path.with_file_name(entry.name);
             match entry.role {
