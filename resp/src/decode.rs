@@ -13,6 +13,7 @@ pub const DEPTH_MAX: usize = 64;
 pub struct DecodeError(pub(crate) &'static str);
 
 pub(crate) const MALFORMED_NUMBER: DecodeError = DecodeError("a malformed number");
+const UNKNOWN_TYPE: DecodeError = DecodeError("an unknown type");
 pub(crate) const UNTERMINATED_STRING: DecodeError = DecodeError("a bulk string without an end");
 
 impl Frame {
@@ -57,10 +58,11 @@ impl Line {
             (b'#', "t" | "f") => Frame::Boolean(text == "t"),
             (b'_', "") | (b'$', "-1") => Frame::Nil,
             (b'*', "-1") => Frame::NilArray,
-            _ => {
+            (b'$' | b'=' | b'*' | b'~' | b'>' | b'%', _) => {
                 let count = text.parse().map_err(|_| MALFORMED_NUMBER)?;
                 return Ok(Line::Header { kind, count });
             }
+            _ => return Err(UNKNOWN_TYPE),
         }))
     }
 }
@@ -81,7 +83,7 @@ pub(crate) fn frame<I: Input>(input: &mut I, depth: usize) -> Result<Frame, I::E
         b'~' => items(input, count, depth + 1).map(Frame::Set),
         b'>' => items(input, count, depth + 1).map(Frame::Push),
         b'%' => pairs(input, count, depth + 1).map(Frame::Map),
-        _ => Err(DecodeError("an unknown type").into()),
+        _ => Err(UNKNOWN_TYPE.into()),
     }
 }
 
@@ -132,6 +134,12 @@ impl Input for Bytes {
 mod tests {
     use super::*;
     use crate::{Aggregate, Protocol, array};
+
+    #[test]
+    fn line_of_another_protocol_has_an_unknown_type() {
+        let mut input = Bytes::from("HTTP/1.1 400 Bad Request\r\n");
+        assert_eq!(Frame::decode(&mut input), Err(UNKNOWN_TYPE));
+    }
 
     #[test]
     fn every_type_has_its_form_in_both_protocols_and_survives_storage() {

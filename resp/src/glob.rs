@@ -159,25 +159,25 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn agrees_with_the_recursive_definition(
-                pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
-                text in "[ab\\[\\]-]{0,8}",
-            ) {
-                let pattern = pattern.as_bytes();
-    let text = text.as_bytes();
-                prop_assert_eq!(matches(pattern, text), naive(pattern, text));
-                prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
-            }
-
-            #[test]
-            fn segments_of_several_blocks_agree_with_the_recursive_definition(
-                pattern in "a?(\\*(a{1,40}(\\?|b|\\[ab\\]|\\[\\^a\\])){1,4}){1,2}\\*?",
-                text in "(a{0,90}b){0,30}",
-            ) {
-                let pattern = pattern.as_bytes();
-    let text = text.as_bytes();
-                prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
-            }
+        #[test]
+        fn agrees_with_the_recursive_definition(
+            pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
+            text in "[ab\\[\\]-]{0,8}",
+        ) {
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
+            prop_assert_eq!(matches(pattern, text), naive(pattern, text));
+            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
         }
+
+        #[test]
+        fn segments_of_several_blocks_agree_with_the_recursive_definition(
+            pattern in "a?(\\*(a{1,40}(\\?|b|\\[ab\\]|\\[\\^a\\])){1,4}){1,2}\\*?",
+            text in "(a{0,90}b){0,30}",
+        ) {
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
+            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
+        }
+    }
 }
