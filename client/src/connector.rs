@@ -10,9 +10,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Short, so that a client soon notices a node that has restarted.
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// The `trace_id` of an RPC that is not traced.
-pub(crate) const UNTRACED: u64 = 0;
-
 /// The credentials and settings that a client uses for every node.
 pub(crate) struct Connector {
     identity: LocalIdentity,

@@ -122,8 +122,11 @@ impl Examination {
         for certificate in &report.certificates {
             self.check_certificate(Some(id), certificate, report.now_ms);
         }
-        let mut add = |kind, values: Values| {
-            self.add(kind, Some(id), &[&[("node", &id as _)], values].concat());
+        // The text of each of these findings has the placeholder `{node}`.
+        let mut add = |kind, own_values: Values| {
+            let mut values = own_values.to_vec();
+            values.push(("node", &id));
+            self.add(kind, Some(id), &values);
         };
         if status.raft.as_ref().is_some_and(|raft| raft.disk_full) {
             add(Kind::DiskFull, &[]);

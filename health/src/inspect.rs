@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use squall_rpc::runtime::spawn_named;
-use squall_rpc::{Client, Method, RpcError};
+use squall_rpc::{Client, Method, RpcError, UNTRACED};
 
 use crate::Window;
 
@@ -85,7 +85,6 @@ fn call<R: DeserializeOwned>(
     body: String,
     timeout: Duration,
 ) -> Result<R, InspectError> {
-    const UNTRACED: u64 = 0;
     let client = client.ok_or(InspectError::UnknownAddress)?;
     let response = client.call(Method::KV_INSPECT, body.into(), timeout, UNTRACED)?;
     Ok(serde_json::from_slice(&response)?)

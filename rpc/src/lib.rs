@@ -71,3 +71,7 @@ pub use handshake::{LocalIdentity, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, PeerI
 pub use method::Method;
 pub use metrics::RpcMetrics;
 pub use server::{CallContext, Handler, Server};
+
+/// The `trace_id` of a call that belongs to no trace.
+#[doc(hidden)]
+pub const UNTRACED: u64 = 0;

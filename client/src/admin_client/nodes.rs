@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
-use squall_rpc::{Client, Method, RpcError, proto};
+use squall_rpc::{Client, Method, RpcError, UNTRACED, proto};
 
 use crate::config::{ClusterConfig, MemberAddress};
-use crate::connector::{Connector, UNTRACED};
+use crate::connector::Connector;
 
 /// The timeout for one node's list of members.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -178,11 +178,27 @@ impl KvClient {
         read_only: bool,
         trace: Option<NonZeroU64>,
     ) -> Result<Vec<Reply>, KvClientError> {
+        if read_only { self.read_batch(commands, trace) } else { self.write_batch(commands, trace) }
+    }
+
+    /// Executes commands that only read, and so need no session.
+    pub(crate) fn read_batch(
+        &self,
+        commands: Vec<Vec<Bytes>>,
+        trace: Option<NonZeroU64>,
+    ) -> Result<Vec<Reply>, KvClientError> {
         let mut state = self.state.lock();
-        if read_only {
-            let mut request = Request { trace, read_only, ..Request::of(None, commands) };
-            return state.router.execute(&mut request, self.timeout);
-        }
+        let mut request = Request { trace, read_only: true, ..Request::of(None, commands) };
+        state.router.execute(&mut request, self.timeout)
+    }
+
+    /// Executes commands as one log entry, exactly once.
+    pub(crate) fn write_batch(
+        &self,
+        commands: Vec<Vec<Bytes>>,
+        trace: Option<NonZeroU64>,
+    ) -> Result<Vec<Reply>, KvClientError> {
+        let mut state = self.state.lock();
         let commands = Arc::new(commands);
         // An idle session expires. The request was not executed then, so retry in a new session.
         match self.write(&mut state, &commands, trace) {
@@ -223,13 +239,11 @@ impl KvClient {
     }
 
     fn read_one(&self, command: &[&[u8]]) -> Result<Reply, KvClientError> {
-        let read_only = true;
-        only_reply(self.execute(batch_of(command), read_only)?)
+        only_reply(self.read_batch(batch_of(command), None)?)
     }
 
     fn write_one(&self, command: &[&[u8]]) -> Result<Reply, KvClientError> {
-        let read_only = false;
-        only_reply(self.execute(batch_of(command), read_only)?)
+        only_reply(self.write_batch(batch_of(command), None)?)
     }
 }
 

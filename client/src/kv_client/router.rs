@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use squall_api::cost::{LONG_COST, size_cost};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
-use squall_rpc::{Client, Method, RpcError, proto};
+use squall_rpc::{Client, Method, RpcError, UNTRACED, proto};
 
 use super::KvClientError;
 use crate::config::{ClusterConfig, MemberAddress};
-use crate::connector::{Connector, UNTRACED};
+use crate::connector::Connector;
 use crate::execute::{self, ExecuteFailure, Origin, Request};
 use crate::runtime::{PlantedBug, offload_if, planted};
 use crate::{Reply, SessionError};

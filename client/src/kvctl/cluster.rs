@@ -64,8 +64,7 @@ impl Cluster {
 
     /// Executes a batch of commands that only read, and returns a reply for each.
     pub fn read(&self, commands: Vec<Command>) -> Result<Vec<Reply>> {
-        let read_only = true;
-        Ok(self.kv_client()?.execute(commands, read_only)?)
+        Ok(self.kv_client()?.read_batch(commands, None)?)
     }
 
     pub fn admin(&self) -> AdminClient {

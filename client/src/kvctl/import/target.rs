@@ -86,9 +86,8 @@ fn entry_bytes(command: &Command) -> usize {
 
 /// Executes commands as one log entry. An error reply is a failure.
 fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
-    let read_only = false;
     let replies =
-        client.execute(commands.to_vec(), read_only).context("cannot write to the cluster")?;
+        client.write_batch(commands.to_vec(), None).context("cannot write to the cluster")?;
     for (command, reply) in commands.iter().zip(&replies) {
         if let Reply::Error(text) = reply {
             bail!("the cluster refuses {}: {text}", describe(command));

@@ -93,12 +93,11 @@ impl Timeline {
     /// Executes the write, and records this client's events.
     fn of_write(cluster: &Cluster, command: Command) -> Result<Self> {
         let kv_client = cluster.kv_client()?;
-        let read_only = false;
         // Connect and open the session first, outside the measurement.
-        kv_client.execute(Vec::new(), read_only)?;
+        kv_client.write_batch(Vec::new(), None)?;
         let id = NonZeroU64::new(fastrand::u64(1..)).expect("the range starts at 1");
         let sent_us = now_us();
-        let reply = kv_client.execute_traced(vec![command], read_only, Some(id))?.pop();
+        let reply = kv_client.write_batch(vec![command], Some(id))?.pop();
         let returned_us = now_us();
         let reply = reply.context("the cluster did not answer")?;
         let events = vec![

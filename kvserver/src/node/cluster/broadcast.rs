@@ -10,11 +10,10 @@ use squall_fiber::offload_if;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
-use squall_rpc::{Client, Method, RpcError};
+use squall_rpc::{Client, Method, RpcError, UNTRACED};
 
 use super::inbox::{LARGE_BYTES_MIN, Stamp};
 use super::members::Members;
-use super::peer::UNTRACED;
 use super::peers::Peers;
 use crate::sync::StdMutex;
 

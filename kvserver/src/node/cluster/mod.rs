@@ -29,7 +29,6 @@ pub(super) use self::member_checks::MemberChecks;
 pub(super) use self::members::{Members, reported_peer_role};
 pub(super) use self::origin::Origins;
 pub(crate) use self::origin::REVISIONS_SKIPPED;
-pub(super) use self::peer::UNTRACED;
 pub(super) use self::peers::Peers;
 pub(super) use self::snapshots::receive_snapshot_chunk;
 pub(super) use self::transport::RaftTransport;

@@ -19,9 +19,6 @@ use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError
 use super::wire;
 use crate::sync::StdMutex;
 
-/// The trace id of a call that belongs to no trace.
-pub(crate) const UNTRACED: u64 = 0;
-
 /// Entries from this size on, together, are large.
 const LARGE_BYTES_MIN: usize = 4 << 20;
 /// A queued batch from this size on is encoded on the blocking pool.

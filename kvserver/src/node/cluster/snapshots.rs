@@ -12,9 +12,8 @@ use squall_hook::spawn_named;
 use squall_raft::core::types::{NodeId, Term};
 use squall_raft::group::{IncomingError, SnapshotHeader, SnapshotTransfer};
 use squall_rpc::proto::raft::{SnapshotChunkRequest, SnapshotChunkResponse};
-use squall_rpc::{Client, Method, RpcError, Status, StatusCode, proto};
+use squall_rpc::{Client, Method, RpcError, Status, StatusCode, UNTRACED, proto};
 
-use super::peer::UNTRACED;
 use super::wire;
 use crate::node::replica::RaftGroup;
 

@@ -11,11 +11,10 @@ use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
-use squall_rpc::{Method, RpcError, StatusCode, proto};
+use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
 use super::failure::from_read_error;
 use super::rpc::failure_to_wire;
-use crate::node::cluster::UNTRACED;
 use crate::node::oneshot;
 use crate::node::replica::{Query, RaftGroup};
 use crate::node::shared::Shared;

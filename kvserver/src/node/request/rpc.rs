@@ -14,9 +14,7 @@ use squall_client::latency::StageTimes;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{ExecuteError, ExecuteResponse};
-use squall_rpc::{Client, Method};
-
-use crate::node::cluster::UNTRACED;
+use squall_rpc::{Client, Method, UNTRACED};
 
 /// Space for the digits of a number or a length, which `Frame::encoded_bytes_min` leaves out.
 const DIGITS_BYTES: usize = 24;

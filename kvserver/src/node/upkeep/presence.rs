@@ -19,9 +19,8 @@ use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Owner, Waiting};
 use squall_kvserver_core::state_machine::Presence;
 use squall_raft::core::types::Term;
-use squall_rpc::Method;
+use squall_rpc::{Method, UNTRACED};
 
-use crate::node::cluster::UNTRACED;
 use crate::node::request::Router;
 use crate::node::shared::Shared;
 
