@@ -178,7 +178,7 @@ impl SnapshotFile {
         let start = SEGMENTS.partial_row(&[&"snapshot", &mib(self.bytes), &""]);
         match self.condition {
             Condition::Intact { index, .. } => format!("{start} at entry {index}"),
-            Condition::Damaged { .. } => format!("{start} at entry null"),
+            Condition::Damaged { .. } => format!("{start} DAMAGED"),
         }
     }
 
@@ -388,6 +388,13 @@ mod tests {
     use std::os::unix::ffi::OsStrExt;
 
     use super::*;
+
+    #[test]
+    fn row_of_a_damaged_snapshot_has_no_entry() {
+        let condition = Condition::Damaged { reason: "checksum".into() };
+        let snapshot = SnapshotFile { path: "1.snap".into(), bytes: 1 << 20, condition };
+        assert_eq!(snapshot.to_row(), "snapshot          1.0           DAMAGED");
+    }
 
     #[test]
     fn report_accepts_a_path_that_is_not_utf8() {
