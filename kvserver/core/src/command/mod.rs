@@ -15,7 +15,7 @@
 //! | `call.rs`, `batch/` | A parsed request; the requests of one entry or read. |
 //! | `context.rs`, `random.rs`, `blocking.rs` | What a command runs on. |
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
-//! | `receipt.rs`, `put_back.rs` | Undoes a blocking command whose client has left. |
+//! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
 //! | `acl/`, `budget.rs`, `shortage.rs`, `refusal.rs`, `panics.rs` | Limits and failures. |
 //!
 //! A command that can take long lets consensus continue. The iterators of collections and

@@ -1,5 +1,5 @@
 //! The receipt of a blocking command: the start of the call that puts back what the command took
-//! (`put_back.rs`).
+//! (`put_back/`).
 //!
 //! A receipt travels within the reply, so the session table, snapshots and RPCs keep it. No command
 //! replies with a push, so a push is a reply with a receipt:

@@ -1,4 +1,4 @@
-//! Remembers the list elements that were put back lately (`command/put_back.rs`). Several of them
+//! Remembers the list elements that were put back lately (`command/put_back/`). Several of them
 //! arrive in any order, and must end up in the order in which they were taken.
 
 use alloc::collections::VecDeque;

@@ -1,5 +1,5 @@
 //! Hands the elements that a blocking command has taken to its client. If the client has left, they
-//! go back to the store (`command/put_back.rs`).
+//! go back to the store (`command/put_back/`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

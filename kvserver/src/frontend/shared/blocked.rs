@@ -1,6 +1,6 @@
 //! The clients of this node that wait in a blocking command, so that the applier can wake them.
 //!
-//! The waits themselves are replicated state (`state_machine/waiters.rs`). There a wait names its
+//! The waits themselves are replicated state (`state_machine/waiters/`). There a wait names its
 //! node and a token, and here the token leads to the client.
 
 use std::collections::BTreeMap;

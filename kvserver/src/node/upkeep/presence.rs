@@ -1,4 +1,4 @@
-//! Detects failed nodes that have blocked clients; see `state_machine/waiters.rs`. The leader's
+//! Detects failed nodes that have blocked clients; see `state_machine/waiters/`. The leader's
 //! upkeep runs it.
 //!
 //! The leader keeps one call open to each such node. When a process dies, its connections close,

@@ -7,7 +7,7 @@ use squall_raft_core::planted::{PlantedBug, planted};
 use super::collection::{self, Queue, edit};
 use crate::command::Blocking;
 use crate::command::prelude::*;
-use crate::command::put_back::Place;
+use crate::command::put_back::PopSource;
 use crate::store::types::{Direction, End, List};
 
 impl Queue for List {
@@ -91,7 +91,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
             return Ok(Frame::Nil);
         };
         db.check_new_key(destination)?;
-        let place = Place::before_pop(db, source, pop_end);
+        let place = PopSource::before_pop(db, source, pop_end);
         // The push comes first: it checks the type, and a list that rotates keeps its expiry.
         db.edit(destination, push_event(push_end), |list: &mut List| {
             list.push_at(push_end, &element)

@@ -1,7 +1,7 @@
 //! Pops from the ends of lists and sorted sets, also from the first of several keys.
 
 use crate::command::prelude::*;
-use crate::command::put_back::Place;
+use crate::command::put_back::PopSource;
 use crate::store::types::{End, Typed};
 
 /// Adding a timeout below this to log time cannot overflow.
@@ -68,7 +68,7 @@ impl<'a> PopFirst<'a> {
             if !db.tries(key) {
                 continue;
             }
-            let place = Place::before_pop(db, key, self.end);
+            let place = PopSource::before_pop(db, key, self.end);
             let popped = pop::<T>(db, key, self.end, self.count.unwrap_or(1))?;
             if popped.is_empty() {
                 continue;

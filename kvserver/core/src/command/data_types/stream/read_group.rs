@@ -128,7 +128,7 @@ fn deliver(
     if let Some((before, last)) = moved
         && before < last
     {
-        put_back::note_read(db, read, key, [before, last]);
+        put_back::add_read_to_receipt(db, read, key, before, last);
     }
     Ok(entries)
 }
