@@ -129,8 +129,10 @@ impl Folder {
     }
 
     fn files(self) -> Vec<PathBuf> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(self.name());
-        let entries = folder.read_dir().expect("the tests run in the repository");
+        // Not a path from compile time: checkouts that share a build would use each other's files.
+        let current = std::env::current_dir().expect("a test runs in the folder of its crate");
+        let entries = current.ancestors().find_map(|root| root.join(self.name()).read_dir().ok());
+        let entries = entries.expect("the tests run in the repository");
         let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
         files.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
         files.sort();
