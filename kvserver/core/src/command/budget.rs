@@ -1,19 +1,16 @@
-//! Bounds the memory that one log entry takes, from feature level 6 on, and that of one user.
+//! Bounds the memory that one log entry takes, from feature level 6 on.
 //!
 //! The leader admits an entry as a whole, and a short one can ask for any amount. Every node would
 //! run out of memory, and again when it replays the entry. So all replicas count what an entry has
 //! taken, and refuse the same commands. The numbers here change only with a feature level.
-//!
-//! A user's limit on memory is its *quota*. Beyond it, commands that may grow the store fail. Work
-//! that has begun, or that drains a queue, may continue up to twice the quota.
 
 use core::num::NonZeroU64;
 
 use super::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use super::prelude::*;
+use super::quota::OVERDRAFT_FACTOR;
 use super::{Call, flag};
 use crate::store::Store;
-use crate::store::users::Limit;
 
 /// Beyond this size of replies and writes, the rest of a pipeline runs as another request.
 pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -21,8 +18,6 @@ pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
 const STORED_PER_ARGUMENT_BYTE: u64 = 4;
 /// Under any limit on memory, this much is available to finish work.
 const RESERVE_BYTES: u64 = 1 << 20;
-/// Work that has begun may reach this multiple of a limit.
-const OVERDRAFT_FACTOR: u64 = 2;
 /// The memory accounted to each part of a reply, in addition to its content.
 const FRAME_BYTES: usize = 48;
 /// Replies and names up to this size are never the reason for a refusal.
@@ -123,12 +118,6 @@ struct Usage {
     messages: usize,
 }
 
-/// The limit on the memory of the client's user.
-struct Quota<'a> {
-    user: &'a [u8],
-    limit_bytes: u64,
-}
-
 impl Writer<'_> {
     /// Runs a command of the entry or of a transaction, and counts what it takes.
     ///
@@ -185,8 +174,9 @@ impl Writer<'_> {
     /// script may call this: it changes nothing, so a rollback need not restore anything.
     pub(crate) fn check_growth(&self) -> Parsed<()> {
         self.check_written()?;
-        let is_full = self.budget.as_ref().is_some_and(|it| it.is_beyond_ceiling(self.store));
-        ensure!(!is_full, OUT_OF_MEMORY);
+        if let Some(budget) = &self.budget {
+            ensure!(!budget.is_beyond_ceiling(self.store), OUT_OF_MEMORY);
+        }
         Ok(())
     }
 
@@ -211,7 +201,7 @@ impl Writer<'_> {
             ensure!(self.store.counted_bytes() + added_bytes as u64 <= bytes_max, OUT_OF_MEMORY);
         }
         // A woken command runs in the entry of another client, whose quota does not concern it.
-        if self.is_woken() { Ok(()) } else { self.check_quota(added_bytes) }
+        if self.is_woken() { Ok(()) } else { self.check_overdraft(added_bytes) }
     }
 
     /// As [`Writer::check_reserve`], for a command that moves data to `key`.
@@ -222,65 +212,13 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Refuses `added_bytes` beyond twice the quota.
-    pub(crate) fn check_quota(&self, added_bytes: usize) -> Parsed<()> {
-        let Some(Quota { user, limit_bytes }) = self.budgeted_quota() else { return Ok(()) };
-        let bytes = self.store.user_bytes(user) + added_bytes as u64;
-        if bytes <= limit_bytes.saturating_mul(OVERDRAFT_FACTOR) {
-            return Ok(());
-        }
-        Err(self.refused_for_quota(error!(
-            "OOM user '{}' would have {bytes} bytes, beyond twice its limit memory={limit_bytes}",
-            text(user)
-        )))
-    }
-
-    /// Returns the error for a command that may grow the store, if the user is beyond its quota.
-    pub(crate) fn quota_refusal(&self) -> Option<Frame> {
-        self.refusal_beyond(1)
-    }
-
-    /// As [`Writer::quota_refusal`], for a script that has begun to write.
-    pub(crate) fn overdraft_refusal(&self) -> Option<Frame> {
-        self.refusal_beyond(OVERDRAFT_FACTOR)
-    }
-
-    fn refusal_beyond(&self, quotas: u64) -> Option<Frame> {
-        let Quota { user, limit_bytes } = self.quota()?;
-        let bytes = self.store.user_bytes(user);
-        if bytes <= limit_bytes.saturating_mul(quotas) {
-            return None;
-        }
-        let user = text(user);
-        Some(error!("OOM user '{user}' has {bytes} bytes, beyond its limit memory={limit_bytes}"))
-    }
-
-    /// Reports that a command has failed with this error for the quota, and returns the error.
-    pub(crate) fn refused_for_quota(&self, error: Frame) -> Frame {
-        if let Some(observer) = self.observer
-            && let Some(client) = self.client
-        {
-            observer.exceeded_quota(client.caller);
-        }
-        error
-    }
-
     /// Returns the size to which this entry may raise the loaded scripts and functions, if it is
     /// limited. They belong to no user, so each user's limit applies to all of them.
     pub(crate) fn loaded_bytes_max(&self) -> Option<u64> {
-        if self.is_full && self.budget.is_some() {
+        self.budget.as_ref()?;
+        if self.is_full {
             return Some(RESERVE_BYTES);
         }
-        Some(self.budgeted_quota()?.limit_bytes.max(RESERVE_BYTES))
-    }
-
-    fn quota(&self) -> Option<Quota<'_>> {
-        let user = self.client?.user;
-        Some(Quota { user: &user.name, limit_bytes: user.limit(Limit::Memory)? })
-    }
-
-    /// Returns the quota for the checks that came with the budget's feature level.
-    fn budgeted_quota(&self) -> Option<Quota<'_>> {
-        self.budget.as_ref().and_then(|_| self.quota())
+        Some(self.quota()?.limit_bytes.max(RESERVE_BYTES))
     }
 }

@@ -211,7 +211,7 @@ impl Call {
         if self.spec.level > db.store.level() {
             return unknown_command(&self.args);
         }
-        if self.is_transaction() {
+        if !self.inner.is_empty() {
             return transaction::run(db, self).unwrap_or_else(|error| error);
         }
         let Some(update) = self.spec.action.update else { return self.query(db.read()) };

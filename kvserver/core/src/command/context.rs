@@ -109,7 +109,7 @@ pub struct Writer<'a> {
     /// calls.
     pub(crate) receipt: Option<Call>,
 
-    // Limits; see `budget.rs`.
+    // Limits; see `budget.rs` and `quota.rs`.
     /// The leader found the store beyond its memory limit.
     pub(crate) is_full: bool,
     /// `None` below [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
@@ -125,8 +125,8 @@ pub struct Writer<'a> {
     pub(crate) observer: Option<&'a dyn ScriptObserver>,
     /// See [`Batch::trial_steps`]. `None` within a transaction.
     pub(crate) trial_steps: Option<u64>,
-    /// No further call of the batch runs; see [`Batch::may_postpone`].
-    pub(crate) is_postponed: bool,
+    /// The last script has used up its `trial_steps`, and was undone.
+    pub(crate) has_failed_trial: bool,
     /// `Some` outside the log, where nothing may change.
     pub(crate) unlogged: Option<Unlogged>,
 }
@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
             engine: Some(engine),
             observer: None,
             trial_steps: None,
-            is_postponed: false,
+            has_failed_trial: false,
             unlogged: None,
         }
     }

@@ -16,7 +16,8 @@
 //! | `context.rs`, `random.rs`, `blocking.rs` | What a command runs on. |
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
 //! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
-//! | `acl/`, `budget.rs`, `shortage.rs`, `refusal.rs`, `panics.rs` | Limits and failures. |
+//! | `acl/`, `budget.rs`, `quota.rs` | Permissions; the memory of an entry, and of a user. |
+//! | `shortage.rs`, `refusal.rs`, `panics.rs` | Full memory or disks; oversized requests; bugs. |
 //!
 //! A command that can take long lets consensus continue. The iterators of collections and
 //! `paced` yield; other long work runs in `offload_if`.
@@ -40,6 +41,7 @@ pub mod migrate;
 mod panics;
 pub mod prelude;
 mod put_back;
+mod quota;
 mod random;
 mod receipt;
 mod refusal;

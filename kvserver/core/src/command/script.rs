@@ -53,7 +53,7 @@ fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
     db.store.scripts = scripts;
     // The script may have chosen another protocol for its commands.
     db.protocol = run.protocol;
-    db.is_postponed = trial_steps.is_some() && engine.ran_out_of_steps();
+    db.has_failed_trial = trial_steps.is_some() && engine.ran_out_of_steps();
 
     if db.store.tracked_reads.len() > earlier_reads {
         // Redis 7.0 tracks the declared keys of a script that reads.

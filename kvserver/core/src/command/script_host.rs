@@ -82,7 +82,7 @@ pub(super) struct StoreHost<'a, 'b> {
     /// The writer's random numbers at the start, for a rollback.
     first_random: Random,
     /// The error for growth, if the user was beyond its quota at the start.
-    quota_refusal: Option<Frame>,
+    quota_error: Option<Frame>,
     /// The store or the quota is full, and the script may not begin to make it grow.
     denies_growth: bool,
     has_written: bool,
@@ -94,7 +94,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     pub fn new(db: &'a mut Writer<'b>) -> Self {
         Self {
             first_random: db.random,
-            quota_refusal: db.quota_refusal(),
+            quota_error: db.quota_error(),
             denies_growth: false,
             has_written: false,
             steps: 0,
@@ -108,8 +108,8 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     }
 
     fn out_of_memory(&self) -> Frame {
-        match &self.quota_refusal {
-            Some(error) => self.db.refused_for_quota(error.clone()),
+        match &self.quota_error {
+            Some(error) => self.db.report_quota_error(error.clone()),
             None => OUT_OF_MEMORY,
         }
     }
@@ -154,9 +154,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     fn check_growth(&self) -> Parsed<()> {
         // A script may finish what it has begun, but cannot evade its user's limit that way.
         ensure!(!self.denies_growth || self.has_written, self.out_of_memory());
-        if let Some(error) = self.db.overdraft_refusal() {
-            return Err(self.db.refused_for_quota(error));
-        }
+        self.db.check_script_overdraft()?;
         self.db.check_growth()
     }
 
@@ -211,7 +209,7 @@ impl Host for StoreHost<'_, '_> {
     }
 
     fn admit(&mut self, flags: squall_script::Flags) -> Parsed<()> {
-        let is_full = self.db.is_full || self.quota_refusal.is_some();
+        let is_full = self.db.is_full || self.quota_error.is_some();
         self.denies_growth = is_full && !flags.allow_oom && !flags.no_writes;
         // As in Redis, a script that declares its flags fails at once, and not at its first write.
         ensure!(!(self.denies_growth && flags.has_shebang), self.out_of_memory());

@@ -129,8 +129,7 @@ fn parse_guards(args: &[Bytes]) -> Parsed<Vec<(&Bytes, u64)>> {
     pairs.iter().map(|[key, version]| Ok((key, number(version)? as u64))).collect()
 }
 
-/// The parser in the table's row. [`Call::run`] calls [`run`] instead of the result, which knows
-/// no inner calls.
+/// A transaction without inner calls, which only tests its guards.
 pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
     let guards = parse_guards(args)?;
     Ok(move |db: &mut Writer| Ok(if all_hold(db, &guards) { Frame::EMPTY } else { Frame::Nil }))
@@ -167,6 +166,7 @@ fn may_have_existed(database: &Database, key: &[u8], since: u64) -> bool {
     database.may_have_existed_after(key, since) && !planted(PlantedBug::DeletionUnwatched)
 }
 
+/// Runs a transaction that has inner calls.
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     if !all_hold(db, &parse_guards(&call.args)?) {
         return Ok(Frame::Nil);
@@ -174,7 +174,7 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     // A refusal halfway would tear the transaction, so its own size counts in advance.
     if db.client.is_some() && call.inner.iter().any(may_grow) {
         let growing = call.inner.iter().filter(|inner| may_grow(inner));
-        db.check_quota(growing.flat_map(|inner| &inner.args).map(Bytes::len).sum())?;
+        db.check_overdraft(growing.flat_map(|inner| &inner.args).map(Bytes::len).sum())?;
     }
     // A `SELECT` in here lasts until the end, and a script cannot be postponed.
     let selected = db.store.selected_index();
@@ -196,7 +196,7 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
 fn run_inner(db: &mut Writer, call: &Call) -> Outcome {
     // A command can add far more than its arguments, so the earlier ones may have used the quota.
     if may_grow(call) {
-        db.check_quota(0)?;
+        db.check_overdraft(0)?;
     }
     Ok(db.run_counted(call))
 }

@@ -91,6 +91,7 @@ impl KvStateMachine {
             sessions: &mut self.sessions,
             waiters: &mut self.waiters,
             term: position.term,
+            is_pipeline_full: false,
         };
         let outcome = execution.run(entry_start);
         self.store.select(0);
@@ -129,6 +130,8 @@ struct Execution<'a> {
     sessions: &'a mut Sessions,
     waiters: &'a mut Waiters,
     term: Term,
+    /// The calls so far have taken so much memory that the others are postponed.
+    is_pipeline_full: bool,
 }
 
 impl Execution<'_> {
@@ -194,7 +197,7 @@ impl Execution<'_> {
 
     fn run_call(&mut self, call: &Call) -> ControlFlow<Stop, Frame> {
         let batch = &self.proposal.commands;
-        if self.db.is_postponed {
+        if self.is_pipeline_full {
             return Break(Stop::Postponed);
         }
         match batch.waiting {
@@ -204,10 +207,10 @@ impl Execution<'_> {
                 self.db.blocking = Blocking::Allowed;
             }
             Waiting::Never => {
-                if let Some(error) = self.db.quota_refusal()
+                if let Some(error) = self.db.quota_error()
                     && call.has(flag::DENYOOM)
                 {
-                    return Continue(self.db.refused_for_quota(error));
+                    return Continue(self.db.report_quota_error(error));
                 }
             }
             Waiting::Allowed { .. } | Waiting::Absent(_) => {}
@@ -229,11 +232,10 @@ impl Execution<'_> {
             self.waiters.send_reply(owner, token, reply.clone());
         }
         self.serve_waiters(call_start);
-        // The call was a script that has used up its trial, and was undone.
-        if self.db.is_postponed {
+        if self.db.has_failed_trial {
             return Break(Stop::Postponed);
         }
-        self.db.is_postponed = batch.may_postpone && self.db.has_filled_pipeline();
+        self.is_pipeline_full = batch.may_postpone && self.db.has_filled_pipeline();
         Continue(reply)
     }
 }

@@ -3,6 +3,9 @@
 //! The session table and the RPC between nodes carry one frame for each call. A call without a
 //! reply gets a marker, which no command replies. The markers are part of those formats, and only
 //! this file knows them.
+//!
+//! [`NOT_KEPT`] is no marker, but an error for clients. It counts as a stop only for a blocking
+//! command, whose node has another way to the reply.
 
 use core::ops::ControlFlow;
 
@@ -131,11 +134,6 @@ impl BatchOutcome {
         outcome.replies.pop();
         Self::stopped(outcome.replies, Stop::NeedsLog(reason))
     }
-}
-
-impl Stop {
-    /// The error for a client whose reply cannot be recovered after [`Stop::ReplyNotKept`].
-    pub const NOT_KEPT_REPLY: Frame = NOT_KEPT;
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! with an earlier stamp, or the next leader, could still find that key. The node then advances log
 //! time and repeats the read.
 
-use core::ops::ControlFlow::{self, Break, Continue};
+use core::ops::ControlFlow::{Break, Continue};
 
 use squall_raft_core::planted::{PlantedBug, planted};
 
@@ -13,7 +13,7 @@ use super::{BatchOutcome, KvStateMachine, Stop};
 use crate::command::REPEATED_BYTES_MAX;
 use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, reply_bytes};
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Context, Random, ScriptObserver, Unlogged};
+use crate::command::{Batch, Context, Random, ScriptObserver, Unlogged};
 
 /// The result of [`KvStateMachine::query_scripts`].
 #[non_exhaustive]
@@ -77,8 +77,7 @@ impl KvStateMachine {
         db.budget = budget;
         db.unlogged = Some(Unlogged::new(self.log_time_ms));
 
-        let outcome =
-            BatchOutcome::collect(&batch.calls, |call| run_unlogged(&mut db, batch, call));
+        let outcome = run_unlogged(&mut db, batch);
         let shows_unlogged_expiry = db.needs_log().is_none()
             && db.unlogged.is_some_and(|unlogged| unlogged.shows_expiry)
             && !planted(PlantedBug::UnloggedExpiryShown);
@@ -87,18 +86,20 @@ impl KvStateMachine {
     }
 }
 
-fn run_unlogged(db: &mut Writer, batch: &Batch, call: &Call) -> ControlFlow<Stop, Frame> {
-    if db.is_postponed {
-        return Break(Stop::Postponed);
-    }
-    let reply = db.run_counted(call);
-    if let Some(reason) = db.needs_log() {
-        return Break(Stop::NeedsLog(reason));
-    }
-    // The call was a script that has used up its trial.
-    if db.is_postponed {
-        return Break(Stop::Postponed);
-    }
-    db.is_postponed = batch.may_postpone && db.has_filled_pipeline();
-    Continue(reply)
+fn run_unlogged(db: &mut Writer, batch: &Batch) -> BatchOutcome {
+    let mut is_pipeline_full = false;
+    BatchOutcome::collect(&batch.calls, |call| {
+        if is_pipeline_full {
+            return Break(Stop::Postponed);
+        }
+        let reply = db.run_counted(call);
+        if let Some(reason) = db.needs_log() {
+            return Break(Stop::NeedsLog(reason));
+        }
+        if db.has_failed_trial {
+            return Break(Stop::Postponed);
+        }
+        is_pipeline_full = batch.may_postpone && db.has_filled_pipeline();
+        Continue(reply)
+    })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Batch, Call, Waiting, detach_receipt};
+use squall_kvserver_core::state_machine::sessions::NOT_KEPT;
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_resp::Frame;
 
@@ -127,7 +128,7 @@ impl Connection<'_> {
                  too long to keep, and this node lags behind the leader",
                 self.session.peer
             );
-            Stop::NOT_KEPT_REPLY
+            NOT_KEPT
         })
     }
 }

@@ -50,7 +50,7 @@ const RECENT_TIME_DIVISOR: u64 = 4;
 const SHORT_REPLY_BYTES_MAX: u64 = 1024;
 
 /// Replaces a reply that the table has not kept, or has dropped.
-pub(crate) const NOT_KEPT: Frame = Frame::error(
+pub const NOT_KEPT: Frame = Frame::error(
     "ERR the command was executed, but its reply was lost on the way and is too long to have been \
      kept",
 );

@@ -52,10 +52,10 @@ impl Waiters {
     ) {
         let queue = QueueId { at: at.clone(), type_number: value_type as u8 };
         let is_stream = value_type == Type::Stream;
-        let mut untried = 0;
+        let mut lowest_ticket = 0;
         for _ in paced(0_usize..) {
-            let Some(ticket) = self.first_in_queue(&queue, untried) else { return };
-            untried = ticket + 1;
+            let Some(ticket) = self.first_in_queue(&queue, lowest_ticket) else { return };
+            lowest_ticket = ticket + 1;
             // The readers of a group also learn that their stream is gone.
             if !is_stream && db.read().record(&at.key).map(Record::value_type) != Some(value_type) {
                 return;
