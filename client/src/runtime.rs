@@ -3,16 +3,16 @@
 //! No other module tests that feature.
 
 #[cfg(feature = "fibers")]
-pub(crate) use fibers::{PlantedBug, offload_if, planted, uptime};
+pub(crate) use fibers::{Bug, offload_if, planted, uptime};
 pub(crate) use squall_rpc::runtime::{Rounded, spawn_named};
 #[cfg(not(feature = "fibers"))]
-pub(crate) use threads::{PlantedBug, offload_if, planted, uptime};
+pub(crate) use threads::{Bug, offload_if, planted, uptime};
 
 #[cfg(feature = "fibers")]
 mod fibers {
     pub use squall_fiber::offload_if;
     pub use squall_hook::uptime;
-    pub use squall_raft_core::planted::{PlantedBug, planted};
+    pub use squall_raft_core::bugs::{Bug, planted};
 }
 
 #[cfg(not(feature = "fibers"))]
@@ -39,13 +39,13 @@ mod threads {
     }
 
     /// The clients' bugs that the simulation plants.
-    pub enum PlantedBug {
+    pub enum Bug {
         CacheIgnoresLease,
         EveryHintFollowed,
     }
 
     /// Returns false: the simulation runs only with fibers.
-    pub fn planted(_: PlantedBug) -> bool {
+    pub fn planted(_: Bug) -> bool {
         false
     }
 }

@@ -15,4 +15,6 @@ pub mod wal;
 
 pub use error::RaftError;
 pub use squall_fiber::offload_if;
+#[doc(hidden)]
+pub use squall_raft_core::bugs;
 pub use squall_raft_core::{self as core, planted};

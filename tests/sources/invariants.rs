@@ -333,7 +333,7 @@ const CONSTANT_STATICS: &[&str] = &[
     "NUMBERS:&{Number}",
     "ZEROES:Zeroes",
     // The planted bug of a test build, read once from the environment.
-    "CHOSEN:std::sync::LazyLock<Option<PlantedBug>>",
+    "CHOSEN:std::sync::LazyLock<Option<Bug>>",
 ];
 
 /// The name and type of every other static, also inside functions and macros.

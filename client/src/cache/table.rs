@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lru::LruCache;
 
 use super::CacheStats;
-use crate::runtime::{PlantedBug, planted};
+use crate::runtime::{Bug, planted};
 
 /// An estimate for the list node, the hash table's slot and the allocator's headers.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -50,7 +50,7 @@ impl Table {
     }
 
     pub fn get(&mut self, key: &[u8], now: Duration) -> Lookup {
-        let has_lease = now < self.lease_end || planted(PlantedBug::CacheIgnoresLease);
+        let has_lease = now < self.lease_end || planted(Bug::CacheIgnoresLease);
         match self.entries.get(key) {
             Some(entry) if has_lease && now < entry.expires_at => {
                 self.stats.hits += 1;

@@ -13,7 +13,7 @@ use super::KvClientError;
 use crate::config::{ClusterConfig, MemberAddress};
 use crate::connector::Connector;
 use crate::execute::{self, ExecuteFailure, Origin, Request};
-use crate::runtime::{PlantedBug, offload_if, planted};
+use crate::runtime::{Bug, offload_if, planted};
 use crate::{Reply, SessionError};
 
 /// The pause before all nodes are tried again.
@@ -135,7 +135,7 @@ impl Router {
         if hint.is_some_and(|id| self.index_of(id).is_none()) {
             self.learn_members();
         }
-        if planted(PlantedBug::EveryHintFollowed) {
+        if planted(Bug::EveryHintFollowed) {
             search.turn = self.target;
             search.follows_hint = false;
         }

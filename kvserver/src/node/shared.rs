@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use squall_api::status::Role;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
-use squall_raft::planted::{PlantedBug, planted};
 
 use super::cluster::{
     Broadcast, Clock, DiskAdmission, FeatureLevels, Members, Origins, Peers, RaftTransport,
@@ -58,7 +58,7 @@ impl Shared {
     /// # Blocking
     /// If the log clock is not set, until this node as the leader has applied all earlier entries.
     pub fn log_time_ms(&self) -> Result<u64, ReadError> {
-        if planted(PlantedBug::ExpiryByWallClock) {
+        if planted(Bug::ExpiryByWallClock) {
             return Ok(self.clock.readings().wall_ms);
         }
         match self.clock.now_ms() {

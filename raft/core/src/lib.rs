@@ -64,6 +64,8 @@
 #[macro_use]
 extern crate alloc;
 
+#[doc(hidden)]
+pub mod bugs;
 mod compat;
 mod config;
 #[doc(hidden)]
@@ -72,7 +74,6 @@ mod invariants;
 mod log;
 mod membership;
 mod message;
-pub mod planted;
 mod progress;
 pub mod quorum;
 mod raft;

@@ -3,14 +3,14 @@
 //! A `plant!` line is the wrong decision of a [planted bug](crate::planted). Skip these lines to
 //! read the algorithm: only the `planted-bugs` build runs them, and no other file has any.
 
-use crate::planted::{PlantedBug, planted};
+use crate::bugs::{Bug, planted};
 use crate::types::{Entry, Index, NodeId, SnapshotMeta, Term};
 use crate::{Body, Membership, Raft, Role};
 
 /// Returns `$wrong` from the enclosing function if one of the bugs is active.
 macro_rules! plant {
     ($($bug:ident)|+ $(if $guard:expr)? => $wrong:expr) => {
-        if ($(planted(PlantedBug::$bug))||+) $(&& $guard)? {
+        if ($(planted(Bug::$bug))||+) $(&& $guard)? {
             return $wrong;
         }
     };

@@ -12,11 +12,11 @@ use super::replay_time::ReplayTime;
 use super::reply::ProposeError;
 use super::snapshot_worker::SnapshotJob;
 use super::traits::{Observer, StateMachine};
+use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, EntryKind, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
-use crate::planted::{PlantedBug, planted};
 use crate::snapshot::SnapshotStore;
 
 /// Commands per prefetch: enough to overlap cache misses, few enough to stay in the cache.
@@ -79,7 +79,7 @@ impl<M: StateMachine> Applier<M> {
                     self.replay_time = ReplayTime::default();
                     let view = self.machine.snapshot();
                     let mut snapshot = self.applied;
-                    if planted(PlantedBug::SnapshotIndexOffByOne) {
+                    if planted(Bug::SnapshotIndexOffByOne) {
                         snapshot.index += 1;
                     }
                     let members = self.members.clone();
@@ -88,8 +88,7 @@ impl<M: StateMachine> Applier<M> {
                 ApplyJob::End => return Ok(()),
             }
             let applied = self.applied.index;
-            let may_answer =
-                |index: Index| index <= applied || planted(PlantedBug::ReadBeforeApplied);
+            let may_answer = |index: Index| index <= applied || planted(Bug::ReadBeforeApplied);
             while let Some((_, reads)) = self.reads.take_front_if(|(index, _)| may_answer(*index)) {
                 let mut reads = reads.into_iter();
                 while !reads.as_slice().is_empty() {
@@ -164,7 +163,7 @@ impl<M: StateMachine> Applier<M> {
         let index = snapshot.index;
         squall_fiber::offload_if(true, || self.machine.restore(&mut content))
             .map_err(|source| RaftError::Restore { index, source })?;
-        if !planted(PlantedBug::SnapshotOfOldMembers) {
+        if !planted(Bug::SnapshotOfOldMembers) {
             self.members = content.members().clone();
         }
         content.finish()?;

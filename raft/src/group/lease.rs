@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::bugs::{Bug, planted};
 use crate::core::types::Index;
-use crate::planted::{PlantedBug, planted};
 
 /// The lease clock, in nanoseconds.
 pub(super) fn now() -> u64 {
@@ -24,8 +24,7 @@ impl Lease {
     /// Must precede the messages of the same batch. A follower may show a new commit to a reader,
     /// which must then see it here too, and the target of a transfer may win immediately.
     pub fn publish(&self, until: u64, committed: Index) {
-        let until =
-            if planted(PlantedBug::LeaseByOldClock) && now() < until { u64::MAX } else { until };
+        let until = if planted(Bug::LeaseByOldClock) && now() < until { u64::MAX } else { until };
         self.committed.store(committed, Ordering::Release);
         self.until.store(until, Ordering::Release);
     }

@@ -12,10 +12,10 @@ use super::raft_loop::send_messages;
 use super::snapshot_worker::SnapshotJob;
 use super::timeline::{Stage, Timeline};
 use super::traits::{LogStore, Observer, StateMachine, Transport};
+use crate::bugs::{Bug, planted};
 use crate::core::Message;
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
-use crate::planted::{PlantedBug, planted};
 use crate::snapshot::SnapshotStore;
 use crate::wal::WalError;
 
@@ -140,7 +140,7 @@ impl Waiting {
 /// Returns whether an action of the log found space. Without space it had no effect.
 fn fits(result: Result<(), WalError>) -> Result<bool, RaftError> {
     match result {
-        Err(WalError::NoSpace { .. }) => Ok(planted(PlantedBug::FullDiskIgnored)),
+        Err(WalError::NoSpace { .. }) => Ok(planted(Bug::FullDiskIgnored)),
         result => Ok(result.map(|()| true)?),
     }
 }

@@ -24,12 +24,12 @@ use super::scrubber::Damage;
 use super::snapshot_worker::SnapshotJob;
 use super::timeline::Stage;
 use super::traits::{Observer, ReadCheck, Sent, StateMachine, Transport};
+use crate::bugs::{Bug, planted};
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::core::{
     Body, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState,
 };
 use crate::error::RaftError;
-use crate::planted::{PlantedBug, planted};
 
 /// Events per batch. Bounds how long a flood can delay a heartbeat.
 const EVENTS_MAX: usize = 4096;
@@ -281,8 +281,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
             Event::ReplayIsLong => self.schedule.force(),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
-            Event::SnapshotSent { ok: false, .. }
-                if planted(PlantedBug::FailedSnapshotUnreported) => {}
+            Event::SnapshotSent { ok: false, .. } if planted(Bug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => drop(reply.send(self.status())),
             Event::Died(error) => return Err(error),
@@ -510,7 +509,7 @@ impl<M: StateMachine> RaftLoop<M> {
         let committed = self.core.committed();
         let kept = self.pending.partition_point(|p| p.index <= committed);
         for proposal in self.pending.drain(kept..) {
-            let refused = planted(PlantedBug::UncertainReportedAsRefused);
+            let refused = planted(Bug::UncertainReportedAsRefused);
             let error =
                 if refused { ProposeError::NotLeader { leader } } else { ProposeError::Indefinite };
             proposal.reply.answer(Err(error));

@@ -10,10 +10,10 @@ use super::incoming::SnapshotHeader;
 use super::reply::TakeSnapshotError;
 use super::scrubber::Damage;
 use super::traits::{SnapshotTransfer, SnapshotView, StateMachine, Transport};
+use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::error::RaftError;
-use crate::planted::{PlantedBug, planted};
 use crate::snapshot::{SnapshotError, SnapshotStore};
 
 pub(super) enum SnapshotJob {
@@ -49,7 +49,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
         while let Ok(job) = self.jobs.recv() {
             match job {
                 SnapshotJob::Write { snapshot, members, view } => {
-                    if planted(PlantedBug::CutBeforeSnapshot) {
+                    if planted(Bug::CutBeforeSnapshot) {
                         let _ = self.events.send(Event::SnapshotTaken(Ok(snapshot)));
                         let _ = self.write(snapshot, &members, view);
                         continue;

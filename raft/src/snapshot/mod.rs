@@ -54,9 +54,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::types::SnapshotMeta;
-use crate::planted::{PlantedBug, planted};
 use crate::wal::Identity;
 use crate::wal::disk::{Access, DirLock, Disk, DiskFault, OsDisk, create_dir_durably, file_names};
 use crate::wal::reader::{Reader, is_unreadable};
@@ -381,13 +381,13 @@ impl Draft {
     fn finish(&mut self) -> Result<PathBuf> {
         let path = self.directory.path.join(file_name(self.meta));
         self.attempt(|draft| {
-            if !planted(PlantedBug::SnapshotNotSynced) {
+            if !planted(Bug::SnapshotNotSynced) {
                 draft.sync()?;
             }
             let disk = &draft.directory.disk;
             disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
             draft.state = DraftState::Finished;
-            if planted(PlantedBug::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
+            if planted(Bug::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
         })?;
         Ok(path)
     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::planted::{PlantedBug, planted};
+use crate::bugs::{Bug, planted};
 
 /// Only the owner has access to the data, whatever the umask.
 const FILE_MODE: u32 = 0o600;
@@ -90,7 +90,7 @@ pub(crate) enum Access {
 
 /// Opens an existing file for [`Disk::write_blocks`], and for reading.
 pub(crate) fn open_for_blocks(path: &Path, access: Access) -> io::Result<(File, Access)> {
-    let synced = if planted(PlantedBug::NoSync) { 0 } else { libc::O_DSYNC };
+    let synced = if planted(Bug::NoSync) { 0 } else { libc::O_DSYNC };
     let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(path);
     if access == Access::Direct {
         match open(synced | libc::O_DIRECT) {

@@ -129,9 +129,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::bugs::{Bug, planted};
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
-use crate::planted::{PlantedBug, planted};
 use codec::{
     ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail,
 };
@@ -526,7 +526,7 @@ impl Wal {
         self.sync()?;
         self.state = state;
         self.drop_closed(|segment| {
-            segment.last_live < keep_from + u64::from(planted(PlantedBug::NeededSegmentRemoved))
+            segment.last_live < keep_from + u64::from(planted(Bug::NeededSegmentRemoved))
         })
     }
 
@@ -713,7 +713,7 @@ impl Wal {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;
             dropped = true;
         }
-        if dropped && !planted(PlantedBug::RecycledNameNotSynced) {
+        if dropped && !planted(Bug::RecycledNameNotSynced) {
             // Otherwise a crash could leave a reused spare under its old name.
             self.store.sync_dir().map_err(|fault| self.fatal(fault))?;
         }

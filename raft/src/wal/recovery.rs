@@ -15,8 +15,8 @@ use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
 use super::reader::{Reader, is_unreadable};
 use super::segment::{NOTE_BYTES, NOTE_NAME};
 use super::{Identity, Result, TornTail, WalError};
+use crate::bugs::{Bug, planted};
 use crate::core::types::{Entry, Index};
-use crate::planted::{PlantedBug, planted};
 
 /// Size of the read buffer.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -252,7 +252,7 @@ impl Replay {
             found.synced_to = found.synced_to.max(again.later.synced_to);
             last_blocks = again.last_blocks;
         }
-        if found.synced_to > tail.end && !planted(PlantedBug::CutCorruptMiddle) {
+        if found.synced_to > tail.end && !planted(Bug::CutCorruptMiddle) {
             let reason = format!(
                 "{}, but a later record proves that the log was synced up to byte {}",
                 stop.unwrap_or("a record is missing"),

@@ -15,8 +15,8 @@ use super::codec::{
 use super::disk::{Access, BLOCK_BYTES, Blocks, Disk, DiskFault, open_for_blocks};
 use super::recovery::{End, FoundSegment};
 use super::{Identity, WalOptions};
+use crate::bugs::{Bug, planted};
 use crate::core::types::Index;
-use crate::planted::{PlantedBug, planted};
 
 type Result<T> = std::result::Result<T, DiskFault>;
 
@@ -307,7 +307,7 @@ impl SegmentStore {
     pub(super) fn publish(&self, draft: ActiveSegment) -> Result<ActiveSegment> {
         let path = self.segment_path(draft.sequence);
         self.rename(&draft.path, &path)?;
-        if !planted(PlantedBug::NameNotSynced) {
+        if !planted(Bug::NameNotSynced) {
             self.sync_dir()?;
         }
         Ok(ActiveSegment { path, ..draft })
@@ -439,8 +439,7 @@ fn write(disk: &dyn Disk, segment: &mut ActiveSegment, blocks: &[u8], offset: u6
         (segment.file, segment.access) = opened.map_err(DiskFault::of("open", &segment.path))?;
         written = disk.write_blocks(&segment.file, blocks, offset);
     }
-    if written.is_err() && planted(PlantedBug::SyncRetried) && disk.sync_data(&segment.file).is_ok()
-    {
+    if written.is_err() && planted(Bug::SyncRetried) && disk.sync_data(&segment.file).is_ok() {
         written = Ok(());
     }
     written.map_err(DiskFault::of("write", &segment.path))?;

@@ -1,7 +1,7 @@
 //! The commands of scripts and functions. `squall_script` runs them, and reaches the store through
 //! `script_host.rs`.
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 use squall_script::{Engine, Limits, Run};
 
 use super::panics::{self, Panicked};
@@ -32,7 +32,7 @@ fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
         memory_bytes_max: db.store.settings.get(Setting::ScriptMemoryBytesMax),
     };
     let mut run = Run { seed: db.random.next_u64(), protocol: db.protocol, limits };
-    if planted(PlantedBug::ScriptSeedByOwnClock) {
+    if planted(Bug::ScriptSeedByOwnClock) {
         run.seed = planted_wall_clock().as_micros() as u64;
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The charges decide where replicas stop a script, so they change only with a feature level.
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 use squall_script::Host;
 
 use super::acl::Denial;
@@ -230,7 +230,7 @@ impl Host for StoreHost<'_, '_> {
     }
 
     fn roll_back(&mut self) {
-        if !planted(PlantedBug::StoppedScriptKeepsWrites) {
+        if !planted(Bug::StoppedScriptKeepsWrites) {
             self.db.store.roll_back();
         }
         self.db.random = self.first_random;

@@ -10,7 +10,7 @@
 //!
 //! A key with a reserved prefix is a [`Marker`] for the guards after it.
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::prelude::*;
 use super::{Call, Spec, flag};
@@ -155,7 +155,7 @@ fn all_hold(db: &Writer, guards: &[(&Bytes, u64)]) -> bool {
                 None => version == ABSENT && !may_have_existed(database, key, absent_since),
             },
         };
-        if !holds && !planted(PlantedBug::GuardsIgnored) {
+        if !holds && !planted(Bug::GuardsIgnored) {
             return false;
         }
     }
@@ -163,7 +163,7 @@ fn all_hold(db: &Writer, guards: &[(&Bytes, u64)]) -> bool {
 }
 
 fn may_have_existed(database: &Database, key: &[u8], since: u64) -> bool {
-    database.may_have_existed_after(key, since) && !planted(PlantedBug::DeletionUnwatched)
+    database.may_have_existed_after(key, since) && !planted(Bug::DeletionUnwatched)
 }
 
 /// Runs a transaction that has inner calls.
@@ -182,7 +182,7 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
         let reply = run_inner(db, inner).unwrap_or_else(|error| error);
-        let ends = planted(PlantedBug::TransactionEndsAtError) && reply.is_error();
+        let ends = planted(Bug::TransactionEndsAtError) && reply.is_error();
         replies.push(reply);
         if ends {
             break;

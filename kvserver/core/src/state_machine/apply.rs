@@ -7,7 +7,7 @@ use core::ops::ControlFlow::{self, Break, Continue};
 
 use squall_api::SessionError;
 use squall_api::features::{self, LEVEL_FIRST};
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::{Index, Term};
 
 use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
@@ -99,7 +99,7 @@ impl KvStateMachine {
     }
 
     fn advance_time(&mut self, mut now_ms: u64) {
-        if planted(PlantedBug::ExpiryByOwnClock) {
+        if planted(Bug::ExpiryByOwnClock) {
             now_ms = planted_wall_clock().as_millis() as u64;
         }
         self.log_time_ms = self.log_time_ms.max(now_ms);

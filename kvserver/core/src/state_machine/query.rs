@@ -7,7 +7,7 @@
 
 use core::ops::ControlFlow::{Break, Continue};
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::{BatchOutcome, KvStateMachine, Stop};
 use crate::command::REPEATED_BYTES_MAX;
@@ -30,7 +30,7 @@ impl KvStateMachine {
         let database = self.store.database(batch.database.into());
         database.has_expiry_between(self.log_time_ms, now_ms)
             && batch.calls.iter().any(|call| call.shows_expiry(database, self.log_time_ms, now_ms))
-            && !planted(PlantedBug::UnloggedExpiryShown)
+            && !planted(Bug::UnloggedExpiryShown)
     }
 
     /// Runs a batch of reads without scripts.
@@ -80,7 +80,7 @@ impl KvStateMachine {
         let outcome = run_unlogged(&mut db, batch);
         let shows_unlogged_expiry = db.needs_log().is_none()
             && db.unlogged.is_some_and(|unlogged| unlogged.shows_expiry)
-            && !planted(PlantedBug::UnloggedExpiryShown);
+            && !planted(Bug::UnloggedExpiryShown);
         self.store.select(0);
         ScriptRead { outcome, shows_unlogged_expiry }
     }

@@ -17,7 +17,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use squall_api::features::{LEVEL_FIRST, TYPES};
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::checksum::{ChecksumReader, ChecksumWriter};
 use super::sessions::{Sessions, SessionsView};
@@ -109,7 +109,7 @@ impl KvStateMachine {
         let Header { level, log_time_ms } = Header::read(&mut input)?;
         let store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
-        if planted(PlantedBug::SessionsLostInSnapshot) {
+        if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
         let waiters = if level >= TYPES { read_waiters(&mut input)? } else { Waiters::default() };

@@ -9,7 +9,7 @@
 
 use alloc::vec::Vec;
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use crate::codec;
 use crate::host::io::BufRead;
@@ -63,7 +63,7 @@ impl Ids {
     pub fn take(&mut self, count: u64, unix_ms: u64) -> Option<u64> {
         // A clock beyond the range must not use up all numbers.
         let now_ms = unix_ms.checked_sub(EPOCH_MS).filter(|ms| *ms < TIME_END_MS).unwrap_or(0);
-        if planted(PlantedBug::IdsFollowClock) && now_ms < self.next.time_ms {
+        if planted(Bug::IdsFollowClock) && now_ms < self.next.time_ms {
             self.next = NextId::first_at(now_ms);
         }
         let mut first = self.next.max(NextId::first_at(now_ms));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Batch, Call};
-use squall_raft::planted::{PlantedBug, planted};
+use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::Connection;
@@ -56,7 +56,7 @@ impl Connection<'_> {
 
     #[cold]
     fn put_back(&mut self, undo: Call) {
-        if planted(PlantedBug::UnsentElementDropped) {
+        if planted(Bug::UnsentElementDropped) {
             return;
         }
         // Without a caller: the user's permissions and limits concern its own commands.

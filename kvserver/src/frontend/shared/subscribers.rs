@@ -8,7 +8,7 @@ use squall_kvserver_core::command::Topic;
 use squall_kvserver_core::command::prelude::glob_matches;
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::users::Users;
-use squall_raft::planted::{PlantedBug, planted};
+use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use crate::frontend::clients::Client;
@@ -132,7 +132,7 @@ fn deliver(audience: &Audience, message: Frame, index: u64) {
     debug_assert!(!audience.is_empty());
     let message = Arc::new(message);
     for Subscription { client, after_index } in audience.values() {
-        if index > *after_index || planted(PlantedBug::PastMessagesPublished) {
+        if index > *after_index || planted(Bug::PastMessagesPublished) {
             client.push(&message);
         }
     }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use squall_client::config::{MemberAddress, NodeConfig};
 use squall_kvserver_core::state_machine::Proposal;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{ChangeError, MemberChange, Membership, Role, Status};
 use squall_raft::group::MemberError;
-use squall_raft::planted::{PlantedBug, planted};
 
 use super::clock::Clock;
 use super::peers::Peers;
@@ -68,7 +68,7 @@ impl MemberChecks {
             return Ok(());
         };
         let changes_voters = joint.is_joint();
-        if !changes_voters || planted(PlantedBug::RemovalUnchecked) {
+        if !changes_voters || planted(Bug::RemovalUnchecked) {
             return Ok(());
         }
         let after = joint.left();

@@ -18,9 +18,9 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 use squall_kvserver_core::state_machine::SnapshotSummary;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{HardState, Index, NodeId, SnapshotMeta};
 use squall_raft::group::Storage;
-use squall_raft::planted::{PlantedBug, planted};
 
 use crate::node::marker;
 use crate::node::replica::RaftGroup;
@@ -160,7 +160,7 @@ impl Origins {
     pub(super) fn admit(&self, from: NodeId, origin: Option<Origin>) -> bool {
         let mut state = self.state.lock();
         let (own, other) = match (state.own, origin) {
-            (Some(own), Some(other)) if own != other && !planted(PlantedBug::OriginIgnored) => {
+            (Some(own), Some(other)) if own != other && !planted(Bug::OriginIgnored) => {
                 (own, other)
             }
             _ => {

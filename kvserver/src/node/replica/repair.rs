@@ -11,10 +11,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use squall_raft::RaftError;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Role;
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::Storage;
-use squall_raft::planted::{PlantedBug, planted};
 
 use super::raft_adapter::{RaftGroup, stop_group};
 use crate::node::error::NodeError;
@@ -44,7 +44,7 @@ impl Repair {
         let has_discarded = is_diverged(dir).map_err(system)?;
         if has_discarded {
             log::warn!("node {id} discards its wrong state, and gets that of the leader");
-            if !planted(PlantedBug::DivergedStateKept) {
+            if !planted(Bug::DivergedStateKept) {
                 storage.forget().map_err(data)?;
             }
             marker::remove(dir, MARKER).map_err(system)?;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use squall_client::execute::{ExecuteFailure, failure_from_wire, from_rpc_error};
 use squall_hook::spawn_named;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId};
-use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
@@ -91,7 +91,7 @@ fn serve_readers(queue: &Receiver<oneshot::Sender<Response>>, shared: &Shared) {
             Some(point) => ReadIndex::Unapplied(point.index),
             None => ReadIndex::Unsupported,
         });
-        if planted(PlantedBug::ReadJoinsOldQuestion) {
+        if planted(Bug::ReadJoinsOldQuestion) {
             readers.extend(queue.try_iter());
         }
         for reader in readers {

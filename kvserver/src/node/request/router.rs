@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use squall_client::config::Settings;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_kvserver_core::command::{Batch, flag};
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
-use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
 
 use super::failure::NO_LEADER;
@@ -74,7 +74,7 @@ impl Router {
             if received.elapsed() >= self.leader_wait_timeout {
                 break failure;
             }
-            if in_doubt.is_some() && planted(PlantedBug::RetryWithoutSession) {
+            if in_doubt.is_some() && planted(Bug::RetryWithoutSession) {
                 request.to_mut().session = None;
             }
             if hint.is_none() {

@@ -2,7 +2,7 @@
 
 use core::cell::Cell;
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::collection::{self, Queue, edit};
 use crate::command::Blocking;
@@ -96,7 +96,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
         db.edit(destination, push_event(push_end), |list: &mut List| {
             list.push_at(push_end, &element)
         })?;
-        if !(planted(PlantedBug::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
+        if !(planted(Bug::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
             collection::pop::<List>(db, source, pop_end, 1)?;
         }
         db.receipt = place.map(|place| place.receipt_of_move(destination, push_end));

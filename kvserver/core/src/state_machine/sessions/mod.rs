@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 
 use squall_api::SessionError;
 use squall_api::limits::SessionLimits;
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 pub(crate) use self::snapshot::SessionsView;
@@ -152,13 +152,13 @@ impl Sessions {
     ) -> Result<Option<Vec<Frame>>, SessionError> {
         self.evict_idle(now_ms);
         let Some(session) = self.by_client.get(&client_id) else {
-            let is_new = seq <= 1 || planted(PlantedBug::ForgottenSessionRuns);
+            let is_new = seq <= 1 || planted(Bug::ForgottenSessionRuns);
             return if is_new { Ok(None) } else { Err(SessionError::Expired { seq }) };
         };
-        if seq < session.seq && !planted(PlantedBug::StaleRequestRuns) {
+        if seq < session.seq && !planted(Bug::StaleRequestRuns) {
             return Err(SessionError::Stale { seq, last_seq: session.seq });
         }
-        if seq != session.seq || planted(PlantedBug::RepeatedRequestRuns) {
+        if seq != session.seq || planted(Bug::RepeatedRequestRuns) {
             return Ok(None);
         }
         let replies = session.replies.clone();

@@ -12,7 +12,7 @@
 //! ```
 
 use bytes::Buf;
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::{Waiter, Waiters};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
@@ -45,7 +45,7 @@ impl Waiters {
         for _ in 0..take_varint(rest)? {
             waiters.presence.owners.insert(Owner::take(rest)?);
         }
-        while !rest.is_empty() && !planted(PlantedBug::WaitersLostInSnapshot) {
+        while !rest.is_empty() && !planted(Bug::WaitersLostInSnapshot) {
             waiters.push(Waiter::take(whole, rest)?);
         }
         Some(waiters)

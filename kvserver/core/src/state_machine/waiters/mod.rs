@@ -14,7 +14,7 @@ mod serve;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::Term;
 
 use super::sessions::Sessions;
@@ -192,7 +192,7 @@ impl Waiters {
     pub fn finish(&mut self, ticket: Ticket, reply: Frame, sessions: &mut Sessions, now_ms: u64) {
         let waiter = self.remove(ticket);
         let (client_id, seq) = waiter.request;
-        let kept = if planted(PlantedBug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
+        let kept = if planted(Bug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
         sessions.cache_replies(client_id, seq, now_ms, core::slice::from_ref(kept));
         self.wakeups.push(waiter.wakeup(WakeupCause::Reply(reply)));
     }

@@ -5,7 +5,7 @@ use crate::runner::{Line, in_parallel};
 use anyhow::{Context, ensure};
 use clap::Parser;
 use parking_lot::Mutex;
-use squall_raft::planted::{PlantedBug, VARIABLE};
+use squall_raft::bugs::{Bug, VARIABLE};
 use squall_sim_cluster::plan::Profile;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
@@ -87,10 +87,10 @@ impl Source {
 pub fn main(words: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse_from(words);
     ensure!(cfg!(feature = "planted-bugs"), "this build has no planted bugs: run `make planted`");
-    let is_selected = |bug: &PlantedBug| {
+    let is_selected = |bug: &Bug| {
         arguments.bugs.is_empty() || arguments.bugs.iter().any(|name| name == bug.name())
     };
-    let bugs: Vec<PlantedBug> = PlantedBug::ALL.iter().copied().filter(is_selected).collect();
+    let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(is_selected).collect();
     ensure!(!bugs.is_empty(), "no planted bug has that name");
     let sources = Source::all(&arguments.scripts)?;
     let next = Mutex::new(bugs.iter());
@@ -112,7 +112,7 @@ pub fn main(words: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
 
 /// Runs seeds until one fails, and returns the last four cells of the bug's row.
 fn find(
-    bug: PlantedBug,
+    bug: Bug,
     seeds: u64,
     sources: impl Iterator<Item = (Source, u64, u64)> + Clone,
 ) -> anyhow::Result<Option<String>> {

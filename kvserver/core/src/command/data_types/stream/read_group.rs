@@ -2,7 +2,7 @@
 //!
 //! It checks all streams before it changes one: an error would lose what is delivered already.
 
-use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::group::edit_as_consumer;
 use super::id::parse_id;
@@ -144,7 +144,7 @@ fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<F
 
     let consumer = read.consumer;
     let group = stream.group_mut(read.group);
-    group.last_id = if planted(PlantedBug::GroupStopsAtFirstEntry) { ids[0] } else { last_id };
+    group.last_id = if planted(Bug::GroupStopsAtFirstEntry) { ids[0] } else { last_id };
     group.entries_read = entries_read;
     group.touch(consumer, now_ms);
     for id in paced(ids) {

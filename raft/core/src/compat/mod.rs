@@ -1,6 +1,8 @@
 //! Deprecated aliases of renamed items.
 #![allow(missing_docs, reason = "each deprecation note names the documented item")]
 
+pub mod planted;
+
 use bytes::Bytes;
 
 use crate::types::{NodeId, SnapshotMeta};

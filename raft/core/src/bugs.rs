@@ -10,19 +10,20 @@ macro_rules! bugs {
     ($($(#[doc = $text:literal])+ $name:ident = $word:literal,)*) => {
         /// A bug that the `planted-bugs` build can activate.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum PlantedBug {
+        #[non_exhaustive]
+        pub enum Bug {
             $($(#[doc = $text])+ $name,)*
         }
 
-        impl PlantedBug {
+        impl Bug {
             /// All bugs, in declaration order.
-            pub const ALL: &[PlantedBug] = &[$(PlantedBug::$name),*];
+            pub const ALL: &[Bug] = &[$(Bug::$name),*];
 
             /// Returns the value of [`VARIABLE`] that selects this bug.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
-                    $(PlantedBug::$name => $word,)*
+                    $(Bug::$name => $word,)*
                 }
             }
 
@@ -30,7 +31,7 @@ macro_rules! bugs {
             #[must_use]
             pub fn meaning(self) -> &'static str {
                 match self {
-                    $(PlantedBug::$name => concat!($($text),+).trim_ascii(),)*
+                    $(Bug::$name => concat!($($text),+).trim_ascii(),)*
                 }
             }
         }
@@ -178,19 +179,15 @@ bugs! {
     DivergedStateKept = "diverged-state-kept",
 }
 
-#[doc(hidden)]
-#[deprecated = "renamed to `PlantedBug`"]
-pub type Mistake = PlantedBug;
-
 /// Returns whether the bug is active.
 #[cfg(feature = "planted-bugs")]
 #[must_use]
-pub fn planted(bug: PlantedBug) -> bool {
+pub fn planted(bug: Bug) -> bool {
     extern crate std;
     // Cached: a simulation calls this millions of times.
-    static CHOSEN: std::sync::LazyLock<Option<PlantedBug>> = std::sync::LazyLock::new(|| {
+    static CHOSEN: std::sync::LazyLock<Option<Bug>> = std::sync::LazyLock::new(|| {
         let name = std::env::var(VARIABLE).ok()?;
-        PlantedBug::ALL.iter().copied().find(|bug| bug.name() == name)
+        Bug::ALL.iter().copied().find(|bug| bug.name() == name)
     });
     *CHOSEN == Some(bug)
 }
@@ -199,6 +196,6 @@ pub fn planted(bug: PlantedBug) -> bool {
 #[cfg(not(feature = "planted-bugs"))]
 #[must_use]
 #[inline(always)]
-pub const fn planted(_: PlantedBug) -> bool {
+pub const fn planted(_: Bug) -> bool {
     false
 }
