@@ -47,7 +47,7 @@ fn macros(jobs: squall::sync::Receiver<u32>) {
         recv(jobs) -> job => job.ok(),
         timeout(Duration::from_secs(1)) => None,
     };
-    let _: squall_resp::Frame = squall_resp::array!["text", 1_i64, squall_resp::error!("ERR {}", 1)];
+    let _ = squall_resp::array!["text", 1_i64, squall_resp::error!("ERR {}", 1)];
 }
 
 /// It sees neither `From` nor the traits of other crates.

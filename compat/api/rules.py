@@ -10,7 +10,10 @@ def declared_type(item: Json) -> Json:
     inner = item["inner"][kind_of(item)]
     match kind_of(item):
         case "function":
-            return [[argument for _name, argument in inner["sig"]["inputs"]], inner["sig"]["output"]]
+            return [
+                [argument for _name, argument in inner["sig"]["inputs"]],
+                inner["sig"]["output"],
+            ]
         case "struct_field":
             return inner
         case "constant" | "assoc_const" | "static":

@@ -106,7 +106,7 @@ def link(crates: dict[str, Json]) -> Json:
 
 
 def is_hidden(item: Json) -> bool:
-    """A deprecated item may be hidden from the docs, and is still promised."""
+    """A deprecated item may be hidden from the docs, and must still work."""
     return {"other": "#[doc(hidden)]"} in item["attrs"] and item["deprecation"] is None
 
 

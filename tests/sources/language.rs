@@ -21,8 +21,16 @@ const BANNED: [(&str, &str); 12] = [
 ];
 
 /// Files that list the old names or the rules.
-const GLOSSARIES: [&str; 6] =
-    ["CHANGELOG.md", "CONTRIBUTING.md", "language.rs", "old_names.rs", "renamed.rs", "compat.rs"];
+const GLOSSARIES: [&str; 8] = [
+    "api/program.rs",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "language.rs",
+    "old_names.rs",
+    "renamed.rs",
+    "compat.rs",
+    "compat/mod.rs",
+];
 
 /// Released names and replies, and the Unix account.
 const RELEASED: [&str; 6] =

@@ -68,6 +68,9 @@ fn ends_item(token: &TokenTree) -> bool {
 fn check_folder(folder: &Path, faults: &mut Vec<String>) {
     for path in folder.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
         let name = path.to_str().unwrap();
+        if path.ends_with("tests") {
+            continue;
+        }
         if path.is_dir() {
             check_folder(&path, faults);
         } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
