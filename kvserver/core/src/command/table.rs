@@ -14,7 +14,7 @@
 //! | `2` | The number of arguments, with the name. `-2` means at least 2. |
 //! | `"string"` | The group; see `group.rs`. |
 //! | `[READONLY FAST]` | The flags; see `flags.rs`. |
-//! | `[one(1, PEEK)]` | Where the keys are, and the access to them; see the functions below. |
+//! | `[one(1, PEEK)]` | Where the keys are, and the access to them; see below this header. |
 //! | `read(..)` | One or more actions; see the next table. |
 //! | `"key"` | The syntax: `[optional]`, `<group>`, `...` to repeat, a bar between alternatives. |
 //! | `"Counts .."` | The summary, as one sentence. |
@@ -57,13 +57,22 @@ use crate::store::types::End::{Left, Right};
 use crate::store::types::{Hash, List, Set, SortedSet, Stream};
 
 // The usual kinds of access to a key, in the words of Redis's key specifications.
+
+/// Returns or compares the value.
 const GET: &str = "RO access";
+/// Returns only facts about the key, such as its length.
 const PEEK: &str = "RO";
+/// Only adds to the value.
 const ADD: &str = "RW insert";
+/// Changes the value without returning it.
 const EDIT: &str = "RW update";
+/// Removes from the value without returning it.
 const DEL: &str = "RW delete";
+/// Removes from the value, and returns what it removes.
 const POP: &str = "RW access delete";
+/// Changes the value, and returns some of it.
 const SWAP: &str = "RW access update";
+/// Replaces the value without reading it.
 const PUT: &str = "OW update";
 
 /// The key at argument `start`. The name is argument 0.
