@@ -3,6 +3,7 @@
 mod backend;
 mod backend_feed;
 mod renamed;
+mod unwind_safety;
 
 #[doc(hidden)]
 pub use renamed::*;
