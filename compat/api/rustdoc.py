@@ -105,9 +105,10 @@ def link(crates: dict[str, Json]) -> Json:
     return crates["squall"] | linked
 
 
-def is_hidden(item: Json) -> bool:
+def is_visible(item: Json) -> bool:
     """A deprecated item may be hidden from the docs, and must still work."""
-    return {"other": "#[doc(hidden)]"} in item["attrs"] and item["deprecation"] is None
+    is_hidden = {"other": "#[doc(hidden)]"} in item["attrs"] and item["deprecation"] is None
+    return item["visibility"] in ("public", "default") and not is_hidden
 
 
 class Api:
@@ -125,9 +126,7 @@ class Api:
         return self.linked["index"].get(str(item_id))
 
     def visible(self, ids: list[int | None]) -> Iterator[Json]:
-        for item in filter(None, map(self.item, ids)):
-            if item["visibility"] in ("public", "default") and not is_hidden(item):
-                yield item
+        return filter(is_visible, filter(None, map(self.item, ids)))
 
     def add(self, path: str, item: Json) -> None:
         """Adds an item under this path, and its members."""
@@ -148,14 +147,21 @@ class Api:
         for impl in self.visible(inner.get("impls", [])):
             if impl["inner"]["impl"]["trait"] is None:
                 ids += impl["inner"]["impl"]["items"]
-        for member in self.visible(ids):
-            use = member["inner"].get("use")
-            if use is None:
+        for member in filter(None, map(self.item, ids)):
+            if kind_of(member) == "use" and member["visibility"] == "public":
+                yield from self.re_exported(member)
+            elif is_visible(member):
                 yield member["name"], member
-            elif (target := self.item(use["id"])) and use["is_glob"]:
-                yield from self.members(target)
-            elif target and not is_hidden(target):
-                yield use["name"], target
+
+    def re_exported(self, use_item: Json) -> Iterator[tuple[str, Json]]:
+        """Lists what a `pub use` names. A hidden one counts only for deprecated items."""
+        use = use_item["inner"]["use"]
+        target = self.item(use["id"])
+        if target is None:
+            return
+        for name, item in self.members(target) if use["is_glob"] else [(use["name"], target)]:
+            if is_visible(item) and (is_visible(use_item) or item["deprecation"]):
+                yield name, item
 
 
 def kind_of(item: Json) -> str:
