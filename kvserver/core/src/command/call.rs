@@ -117,6 +117,7 @@ impl Call {
     }
 
     /// Refuses a key or another argument that is too long.
+    #[inline]
     pub fn check_limits(&self, limits: &Limits) -> Parsed<()> {
         let longest = self.args.iter().map(Bytes::len).max().unwrap_or(0) as u64;
         if longest > limits.key_bytes_max
@@ -176,10 +177,16 @@ impl Call {
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].
+    #[inline]
     pub fn cost(&self) -> usize {
         let slow_cost = if self.spec.has(flag::FAST) { 0 } else { SLOW_COST };
-        let inner_cost: usize = self.inner.iter().map(Call::cost).sum();
+        let inner_cost = if self.inner.is_empty() { 0 } else { self.inner_cost() };
         size_cost(&self.args) + slow_cost + inner_cost
+    }
+
+    #[inline(never)] // It ends the recursion, so that `cost` can be inlined.
+    fn inner_cost(&self) -> usize {
+        self.inner.iter().map(Call::cost).sum()
     }
 
     /// Executes a command that only reads. Any other gets an error reply.
