@@ -18,6 +18,7 @@ pub(crate) mod io {
     };
 }
 
+/// Threads decode a snapshot in parallel, and only `DEBUG SLEEP` sleeps.
 pub(crate) mod thread {
     pub use super::std::thread::{scope, sleep, yield_now};
 }

@@ -12,7 +12,8 @@ const FIRST_OPTION: usize = 6;
 pub fn options(args: &[Bytes]) -> impl Iterator<Item = (Keyword, Range<usize>)> {
     let mut next = FIRST_OPTION;
     core::iter::from_fn(move || {
-        let (option, start) = (keyword(args.get(next)?), next + 1);
+        let option = keyword(args.get(next)?);
+        let start = next + 1;
         next = match &*option {
             "AUTH" => start + 1,
             "AUTH2" => start + 2,
