@@ -154,7 +154,7 @@ impl Call {
         (timeout_ms > 0).then_some(timeout_ms)
     }
 
-    /// Whether it can run on a [`Reader`], outside the log.
+    /// Whether it can run on a `Reader`, outside the log.
     #[inline]
     pub fn is_query(&self) -> bool {
         self.spec.action.query.is_some()

@@ -1,7 +1,7 @@
 //! The records of users, with the rules of Redis's ACL. Part of the replicated state.
 //!
 //! This module parses, lists and encodes rules. It does not know the command table: its caller
-//! passes a [`FindCommands`], and `command/acl/` checks calls against the result.
+//! passes a `FindCommands`, and `command/acl/` checks calls against the result.
 
 mod command_rules;
 mod selector;
