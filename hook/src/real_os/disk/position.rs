@@ -28,7 +28,13 @@ fn acquire(fd: RawFd) -> MutexGuard<'static, ()> {
 /// Excludes all other readers of the position, or returns `None` if that is impossible.
 #[inline]
 pub(super) fn lock(fd: RawFd, slot: &Slot) -> Option<MutexGuard<'static, ()>> {
-    (!slot.is_shared()).then(|| acquire(fd)).filter(|_| !slot.is_shared())
+    if slot.is_shared() {
+        // Another fiber may be between the steps of a read from before the slot was marked.
+        wait_for_holder(fd);
+        return None;
+    }
+    let guard = acquire(fd);
+    (!slot.is_shared()).then_some(guard)
 }
 
 /// Call before a plain thread reads from any descriptor.
@@ -45,7 +51,13 @@ pub(crate) fn note_thread(fd: RawFd) {
 #[cold]
 fn share_with_thread(fd: RawFd, slot: &Slot) {
     slot.set_shared();
-    // Waits for a read that has begun. A handler may have interrupted the holder itself.
+    wait_for_holder(fd);
+}
+
+/// Waits for the end of a read that has begun, where that cannot deadlock.
+#[inline(never)]
+fn wait_for_holder(fd: RawFd) {
+    // A handler may have interrupted the holder itself, and a forked child has lost the holder.
     let may_wait = squall_fiber::with_current(|own| own.is_none_or(|own| own.may_suspend()));
     if may_wait && !squall_fiber::is_forked_child() {
         drop(acquire(fd));
