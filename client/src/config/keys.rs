@@ -16,6 +16,8 @@ const CLUSTER_ID_DIGITS: usize = 32;
 
 /// Stores a value in the settings, or returns the problem with its remedy.
 type Setter = fn(&mut Settings, &str) -> Result<(), String>;
+/// As [`Setter`], for a setting that only nodes read.
+type ServerSetter = fn(&mut ServerSettings, &str) -> Result<(), String>;
 
 const TEXT_KEYS: [(&str, Setter); 6] = [
     ("cluster_id", set_cluster_id),
@@ -26,8 +28,24 @@ const TEXT_KEYS: [(&str, Setter); 6] = [
     ("otlp_endpoint", set_otlp_endpoint),
 ];
 
+const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[("sentinel_name", set_sentinel_name)];
+
 /// These name files, which can only be loaded together.
 pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
+
+/// The keys of a node, as TOML spells them. The other form omits the underscores.
+pub(super) const NODE_KEYS: &[&str] = &[
+    "ip",
+    "port",
+    "redis_port",
+    "admin_port",
+    "sentinel_port",
+    "cluster_port",
+    "announce_ip",
+    "announce_redis_port",
+    "announce_sentinel_port",
+    "announce_cluster_port",
+];
 
 /// Old keys that files may still use, each with its current name.
 pub(super) const ALIASES: [(&str, &str); 4] = [
@@ -40,6 +58,7 @@ pub(super) const ALIASES: [(&str, &str); 4] = [
 /// A cluster-wide key.
 pub(super) enum Key {
     Text(Setter),
+    ServerText(ServerSetter),
     TlsFile,
     Number(&'static Number),
 }
@@ -49,6 +68,9 @@ impl Key {
     pub fn find(name: &str) -> Option<Key> {
         if let Some((_, setter)) = TEXT_KEYS.iter().find(|(key, _)| *key == name) {
             return Some(Key::Text(*setter));
+        }
+        if let Some((_, setter)) = SERVER_TEXT_KEYS.iter().find(|(key, _)| *key == name) {
+            return Some(Key::ServerText(*setter));
         }
         if TLS_KEYS.contains(&name) {
             return Some(Key::TlsFile);
@@ -65,6 +87,7 @@ impl Key {
     ) -> Result<(), Malformed> {
         let result = match self {
             Key::Text(setter) => setter(settings, &setting.value),
+            Key::ServerText(setter) => setter(server, &setting.value),
             Key::TlsFile => Ok(()),
             Key::Number(number) => {
                 set_number((number.field)(settings, server), number, &setting.value)
@@ -77,8 +100,9 @@ impl Key {
 /// Returns the current names of all cluster-wide keys.
 fn names() -> Vec<&'static str> {
     let text = TEXT_KEYS.iter().map(|(name, _)| *name);
+    let server_text = SERVER_TEXT_KEYS.iter().map(|(name, _)| *name);
     let numbers = NUMBERS.iter().map(|number| number.name);
-    text.chain(TLS_KEYS).chain(numbers).collect()
+    text.chain(server_text).chain(TLS_KEYS).chain(numbers).collect()
 }
 
 /// Resolves an alias.
@@ -90,11 +114,12 @@ pub(super) fn current_name(name: &str) -> &str {
 pub(super) fn unknown_key(setting: &RawSetting, format: Format) -> Malformed {
     let node_keys = match format {
         Format::Toml if setting.node.is_some() => {
-            return setting.malformed("unknown; a node has ip, port, redis_port and admin_port");
+            return setting.malformed(format!("unknown; a node has {}", NODE_KEYS.join(", ")));
         }
-        Format::Toml => "[[node]]",
+        Format::Toml => "[[node]]".to_owned(),
         Format::Lines => {
-            "node0ip, node0port, node0redisport, node0adminport (and so on for node1, …)"
+            let keys: Vec<_> = NODE_KEYS.iter().map(|name| format.node_key(0, name)).collect();
+            format!("{} (and so on for node1, …)", keys.join(", "))
         }
     };
     let cluster_keys = names().join(", ");
@@ -154,6 +179,16 @@ fn set_admin_hosts(settings: &mut Settings, value: &str) -> Result<(), String> {
         }
         settings.admin_hosts.push(name.to_owned());
     }
+    Ok(())
+}
+
+fn set_sentinel_name(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+    // Spaces separate the fields of Sentinel's events, and commas those of its `INFO`.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    if value.is_empty() || !value.bytes().all(is_plain) {
+        return Err(format!("`{value}` is not a name of letters, digits, `.`, `-` and `_`"));
+    }
+    server.sentinel_name = value.to_owned();
     Ok(())
 }
 

@@ -39,6 +39,8 @@ pub const NODES_MAX: usize = 31;
 const DEFAULT_RPC_PORT: u16 = 7001;
 const DEFAULT_REDIS_PORT: u16 = 7379;
 const DEFAULT_ADMIN_PORT: u16 = 7479;
+const DEFAULT_CLUSTER_PORT: u16 = 7579;
+const DEFAULT_SENTINEL_PORT: u16 = 26379;
 /// The default offsets of a node's other ports from its RPC port.
 pub(crate) const REDIS_PORT_OFFSET: u16 = 1000;
 pub(crate) const ADMIN_PORT_OFFSET: u16 = 2000;
@@ -97,6 +99,24 @@ impl NodeConfig {
     pub fn admin_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.admin_port)
     }
+}
+
+/// The settings of one node that only nodes read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeSettings {
+    /// The port for clients in Sentinel mode, if it is to be open.
+    pub sentinel_port: Option<u16>,
+    /// The port for clients in cluster mode, if it is to be open.
+    pub cluster_port: Option<u16>,
+    /// The IP address or host name at which clients reach the node, if it is not the node's own.
+    pub announce_ip: Option<String>,
+    /// The port at which clients reach the Redis port, if it differs.
+    pub announce_redis_port: Option<u16>,
+    /// The port at which clients reach the Sentinel port, if it differs.
+    pub announce_sentinel_port: Option<u16>,
+    /// The port at which clients reach the cluster port, if it differs.
+    pub announce_cluster_port: Option<u16>,
 }
 
 /// A validated configuration.

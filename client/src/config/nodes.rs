@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::{parse_ip, unknown_key};
+use super::keys::{NODE_KEYS, parse_ip, unknown_key};
 use super::raw::{Format, Malformed, RawSetting};
-use super::{ADMIN_PORT_OFFSET, MemberAddress, NODES_MAX, NodeConfig, REDIS_PORT_OFFSET};
+use super::{
+    ADMIN_PORT_OFFSET, MemberAddress, NODES_MAX, NodeConfig, NodeSettings, REDIS_PORT_OFFSET,
+};
 
 /// The settings of the nodes, as the file has them.
 pub(super) struct RawNodes<'a> {
@@ -15,13 +17,8 @@ pub(super) struct RawNodes<'a> {
     nodes: BTreeMap<usize, RawNode<'a>>,
 }
 
-#[derive(Default)]
-struct RawNode<'a> {
-    ip: Option<&'a RawSetting>,
-    port: Option<&'a RawSetting>,
-    redis_port: Option<&'a RawSetting>,
-    admin_port: Option<&'a RawSetting>,
-}
+/// The settings of one node, by their names in [`NODE_KEYS`].
+type RawNode<'a> = BTreeMap<&'static str, &'a RawSetting>;
 
 /// One of a node's ports.
 struct Port<'a> {
@@ -45,20 +42,18 @@ impl<'a> RawNodes<'a> {
             let problem = format!("a cluster has at most {NODES_MAX} nodes, counted from 0");
             return Err(setting.malformed(problem));
         }
-        let node = self.nodes.entry(index).or_default();
-        let field = match (setting.name.as_str(), self.format) {
-            ("ip", _) => &mut node.ip,
-            ("port", _) => &mut node.port,
-            ("redis_port", Format::Toml) | ("redisport", Format::Lines) => &mut node.redis_port,
-            ("admin_port", Format::Toml) | ("adminport", Format::Lines) => &mut node.admin_port,
-            _ => return Err(unknown_key(setting, self.format)),
+        let is_named = |name: &&&str| match self.format {
+            Format::Toml => setting.name == **name,
+            Format::Lines => setting.name == name.replace('_', ""),
         };
-        *field = Some(setting);
+        let name = NODE_KEYS.iter().find(is_named);
+        let name = name.ok_or_else(|| unknown_key(setting, self.format))?;
+        self.nodes.entry(index).or_default().insert(name, setting);
         Ok(())
     }
 
     /// Returns the nodes by id, without gaps. Their names are not resolved.
-    pub fn validate(&self) -> Result<Vec<MemberAddress>, Malformed> {
+    pub fn validate(&self) -> Result<Vec<(MemberAddress, NodeSettings)>, Malformed> {
         let Some((&last, _)) = self.nodes.last_key_value() else {
             let remedy = match self.format {
                 Format::Toml => "add a [[node]] with ip and port",
@@ -74,7 +69,7 @@ impl<'a> RawNodes<'a> {
         &self,
         index: usize,
         taken: &mut TakenPorts,
-    ) -> Result<MemberAddress, Malformed> {
+    ) -> Result<(MemberAddress, NodeSettings), Malformed> {
         let key = |name| self.format.node_key(index, name);
         let missing = |name| Malformed {
             line: None,
@@ -82,18 +77,23 @@ impl<'a> RawNodes<'a> {
             problem: "missing; every node from 0 up needs an ip and a port".into(),
         };
         let raw = self.nodes.get(&index).ok_or_else(|| missing("ip"))?;
-        let (ip, name) = parse_host(raw.ip.ok_or_else(|| missing("ip"))?)?;
+        let required = |name| raw.get(name).copied().ok_or_else(|| missing(name));
+        let optional_port =
+            |name| raw.get(name).map(|setting| Port::parse(key(name), setting)).transpose();
+        let (ip, name) = parse_host(required("ip")?)?;
 
-        let rpc = Port::parse(key("port"), raw.port.ok_or_else(|| missing("port"))?)?;
-        let other_port = |name, given, offset| match given {
-            Some(setting) => Port::parse(key(name), setting),
+        let rpc = Port::parse(key("port"), required("port")?)?;
+        let other_port = |name, offset| match optional_port(name)? {
+            Some(port) => Ok(port),
             None => rpc.plus(offset, name, key(name)),
         };
-        let redis = other_port("redis_port", raw.redis_port, REDIS_PORT_OFFSET)?;
-        let admin = other_port("admin_port", raw.admin_port, ADMIN_PORT_OFFSET)?;
+        let redis = other_port("redis_port", REDIS_PORT_OFFSET)?;
+        let admin = other_port("admin_port", ADMIN_PORT_OFFSET)?;
+        let sentinel = optional_port("sentinel_port")?;
+        let cluster = optional_port("cluster_port")?;
 
         let host = name.clone().unwrap_or_else(|| ip.to_string());
-        for port in [&rpc, &redis, &admin] {
+        for port in [&rpc, &redis, &admin].into_iter().chain(&sentinel).chain(&cluster) {
             port.reserve(&host, taken)?;
         }
         let node = NodeConfig {
@@ -103,7 +103,31 @@ impl<'a> RawNodes<'a> {
             redis_port: redis.number,
             admin_port: admin.number,
         };
-        Ok(MemberAddress { node, name })
+
+        let announced = |name, bound_name, bound: Option<&Port>| match (optional_port(name)?, bound)
+        {
+            (Some(port), None) => Err(port
+                .source
+                .malformed(format!("the node has no such port; set {}", key(bound_name)))),
+            (port, _) => Ok(port.map(|port| port.number)),
+        };
+        let settings = NodeSettings {
+            announce_ip: raw.get("announce_ip").copied().map(parse_announced_host).transpose()?,
+            announce_redis_port: announced("announce_redis_port", "redis_port", Some(&redis))?,
+            announce_sentinel_port: announced(
+                "announce_sentinel_port",
+                "sentinel_port",
+                sentinel.as_ref(),
+            )?,
+            announce_cluster_port: announced(
+                "announce_cluster_port",
+                "cluster_port",
+                cluster.as_ref(),
+            )?,
+            sentinel_port: sentinel.map(|port| port.number),
+            cluster_port: cluster.map(|port| port.number),
+        };
+        Ok((MemberAddress { node, name }, settings))
     }
 }
 
@@ -121,6 +145,12 @@ fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Malforme
         ));
     }
     Ok((ip, None))
+}
+
+/// Only clients resolve this name.
+fn parse_announced_host(setting: &RawSetting) -> Result<String, Malformed> {
+    let (ip, name) = parse_host(setting)?;
+    Ok(name.unwrap_or_else(|| ip.to_string()))
 }
 
 impl<'a> Port<'a> {

@@ -13,13 +13,15 @@ use std::ops::RangeInclusive;
 use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
-use super::Password;
+use super::{NodeSettings, Password};
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+/// The name in Redis's own examples, and therefore in most applications.
+const SENTINEL_NAME_DEFAULT: &str = "mymaster";
 
 /// A numeric setting.
 pub(super) struct Number {
@@ -92,12 +94,20 @@ macro_rules! settings {
         #[derive(Clone, Debug)]
         #[non_exhaustive]
         pub struct ServerSettings {
+            /// The name by which Sentinel clients request the cluster.
+            pub sentinel_name: String,
+            /// The settings of each node of the file, by id.
+            pub nodes: BTreeMap<u64, NodeSettings>,
             $($(#[doc = $server_doc])+ pub $server_field: u64,)+
         }
 
         impl Default for ServerSettings {
             fn default() -> Self {
-                Self { $($server_field: $server_default,)+ }
+                Self {
+                    sentinel_name: SENTINEL_NAME_DEFAULT.to_owned(),
+                    nodes: BTreeMap::new(),
+                    $($server_field: $server_default,)+
+                }
             }
         }
 

@@ -55,7 +55,8 @@ pub(super) fn validate(
     settings.tls = load_tls(&given, folder)?;
 
     let mut config = ClusterConfig { nodes: Vec::new(), settings };
-    for address in raw_nodes.validate()? {
+    for (address, node_settings) in raw_nodes.validate()? {
+        server.nodes.insert(address.node.id, node_settings);
         if let Some(name) = address.name {
             config.settings.host_names.insert(address.node.id, name);
         }

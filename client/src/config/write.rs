@@ -8,9 +8,9 @@ use std::path::Path;
 use super::keys::ALIASES;
 use super::raw::Format;
 use super::settings::{NUMBERS, Number};
-use super::{ClusterConfig, ConfigError, NodeConfig};
+use super::{ClusterConfig, ConfigError, DEFAULT_CLUSTER_PORT, DEFAULT_SENTINEL_PORT, NodeConfig};
 
-/// The start of a file, as TOML. Only keys that every release knows may be active in the file.
+/// The start of a file, as TOML.
 const HEAD: &str = r#"# A Squall cluster. All nodes read the same file; restart them after a change.
 
 # Identifies the cluster. Never change it: nodes refuse data with another id.
@@ -27,6 +27,9 @@ cluster_id = "{id}"
 
 # The address to bind to, if it is not the node's own, as in a container.
 # listen = "0.0.0.0"
+
+# The name by which Sentinel clients request this cluster.
+# sentinel_name = "mymaster"
 
 # How a leader confirms its leadership for a read. `quorum` takes one round of heartbeats for all
 # waiting reads. `lease` skips the round and is faster, but relies on clocks that keep running: do
@@ -71,6 +74,9 @@ impl ClusterConfig {
             text += &format!("#   {old} for {new}\n");
         }
         text += "\n# The nodes: an address, and the ports for peers, Redis clients and metrics.\n";
+        text +=
+            "# Clients find a live node through the Sentinel port or the cluster port. Both are\n";
+        text += "# optional, and releases below feature level 6 do not accept their keys.\n";
         for (index, node) in self.nodes.iter().enumerate() {
             text += &render_node(index, node, format);
         }
@@ -85,14 +91,18 @@ fn as_uuid(id: u128) -> String {
 
 fn render_node(index: usize, node: &NodeConfig, format: Format) -> String {
     let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = node;
+    let sentinel_port = usize::from(DEFAULT_SENTINEL_PORT) + index;
+    let cluster_port = usize::from(DEFAULT_CLUSTER_PORT) + index;
     match format {
         Format::Toml => format!(
             "[[node]]\nip = \"{ip}\"\nport = {rpc_port}\n\
-             redis_port = {redis_port}\nadmin_port = {admin_port}\n\n"
+             redis_port = {redis_port}\nadmin_port = {admin_port}\n\
+             sentinel_port = {sentinel_port}\ncluster_port = {cluster_port}\n\n"
         ),
         Format::Lines => format!(
             "node{index}ip={ip}\nnode{index}port={rpc_port}\n\
-             node{index}redisport={redis_port}\nnode{index}adminport={admin_port}\n"
+             node{index}redisport={redis_port}\nnode{index}adminport={admin_port}\n\
+             node{index}sentinelport={sentinel_port}\nnode{index}clusterport={cluster_port}\n"
         ),
     }
 }
@@ -121,6 +131,7 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::ConfigFile;
 
     #[test]
     fn generated_file_parses_in_both_forms() {
@@ -130,6 +141,9 @@ mod tests {
             let read = ClusterConfig::parse(Path::new(name), &text).unwrap();
             assert_eq!(read.nodes, config.nodes, "{text}");
             assert_eq!(read.settings.cluster_id, 0x1234);
+            let last =
+                &ConfigFile::check(Path::new(name), text.as_bytes()).unwrap().server.nodes[&3];
+            assert_eq!((last.sentinel_port, last.cluster_port), (Some(26381), Some(7581)));
         }
     }
 
