@@ -11,9 +11,11 @@ mod keys;
 mod nodes;
 mod password;
 mod raw;
+mod redis;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod units;
 mod validate;
 mod write;
 
@@ -30,7 +32,11 @@ pub use address::MemberAddress;
 use address::UNRESOLVED;
 pub use password::Password;
 use raw::{Format, Malformed};
+#[doc(hidden)]
+pub use redis::Equivalent;
 pub use settings::{ServerSettings, Settings};
+#[doc(hidden)]
+pub use units::{Unit, UnitError};
 
 /// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
 pub const NODES_MAX: usize = 31;
