@@ -43,6 +43,19 @@ pub fn get_json(
     address: SocketAddr,
     path: &str,
 ) -> Result<Value, StatusError> {
+    let body = get_text(settings, address, path)?;
+    serde_json::from_str(&body).map_err(|_| StatusError::Malformed("JSON"))
+}
+
+/// Requests a page as [`get_json`] does, and returns its text.
+///
+/// # Errors
+/// [`StatusError`] unless the response has status 200.
+pub fn get_text(
+    settings: &Settings,
+    address: SocketAddr,
+    path: &str,
+) -> Result<String, StatusError> {
     if address.ip().is_unspecified() {
         return Err(StatusError::Unresolved);
     }
@@ -54,8 +67,7 @@ pub fn get_json(
         password: settings.password.as_ref(),
         timeout: TIMEOUT,
     };
-    let body = request.send()?;
-    serde_json::from_str(&body).map_err(|_| StatusError::Malformed("JSON"))
+    request.send()
 }
 
 /// Sends a `GET` for `path`; see [`request`].

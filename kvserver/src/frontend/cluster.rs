@@ -88,6 +88,15 @@ pub(crate) enum BatchKind {
     Write,
 }
 
+/// For how long a node has had no leader, once that is longer than an ordinary election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderLoss {
+    /// Health checks fail, and a request that finds no leader ends its connection.
+    Recent,
+    /// Also longer than `leader_wait_timeout_ms`. Clients that only wait are disconnected, too.
+    Lasting,
+}
+
 /// Tells a request that finds no leader whether to try again.
 pub(crate) type IsWanted<'a> = &'a dyn Fn() -> bool;
 
@@ -160,6 +169,11 @@ pub(crate) trait Cluster: Send + Sync {
     -> Result<Option<Bytes>, BackendError>;
 
     fn has_leader(&self) -> bool;
+
+    /// Returns `None` with a leader, and for as long as an ordinary election takes.
+    fn leader_loss(&self) -> Option<LeaderLoss> {
+        None
+    }
 
     /// Returns why the store is full, if it is.
     fn memory_refusal(&self) -> Option<String>;

@@ -65,6 +65,11 @@ impl FrontEnd {
         self.shared.stats.lock().commands_total
     }
 
+    /// Whether the node can serve clients, or soon will: it has a leader, and is not stopping.
+    pub(super) fn is_available(&self) -> bool {
+        !self.shared.is_stopping() && self.cluster.leader_loss().is_none()
+    }
+
     /// Counts a request that came through the RPC port.
     pub(crate) fn count(&self, request: &Completed) {
         self.shared.stats.lock().activity.count(request);

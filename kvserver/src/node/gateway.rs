@@ -15,7 +15,7 @@ use super::request::{Router, SessionPool, SpanQueue};
 use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::frontend::{
-    BackendError, BatchKind, ClientSession, Cluster, IsWanted, ServerInfo, StoreStats,
+    BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, ServerInfo, StoreStats,
 };
 use crate::trace_parent::TraceParent;
 
@@ -187,6 +187,10 @@ impl Cluster for Gateway {
 
     fn has_leader(&self) -> bool {
         self.shared.leader().is_some()
+    }
+
+    fn leader_loss(&self) -> Option<LeaderLoss> {
+        self.shared.leader_loss()
     }
 
     fn save(&self) -> Result<(), String> {

@@ -14,7 +14,7 @@ use super::cluster::{
 };
 use super::replica::{Gauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
-use crate::frontend::SharedState;
+use crate::frontend::{LeaderLoss, SharedState};
 
 pub(super) struct Shared {
     pub id: NodeId,
@@ -51,6 +51,11 @@ impl Shared {
 
     pub fn is_leader(&self) -> bool {
         self.leader() == Some(self.id)
+    }
+
+    /// Returns `None` with a leader, and for as long as an ordinary election takes.
+    pub fn leader_loss(&self) -> Option<LeaderLoss> {
+        self.transport.leader_watch.loss(|| self.leader())
     }
 
     /// Returns the time that a leader gives to entries and reads.

@@ -17,7 +17,9 @@ use squall_raft::wal::Identity;
 use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 
 use super::admin::{self, Admin, AdminServer, History};
-use super::cluster::{Clock, DiskAdmission, FeatureLevels, Members, Origins, Peers, RaftTransport};
+use super::cluster::{
+    Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers, RaftTransport,
+};
 use super::error::NodeError;
 use super::gateway::Gateway;
 use super::options::{self, NodeOptions};
@@ -137,6 +139,7 @@ impl<'a> Startup<'a> {
             disks: disks.clone(),
             clock: clock.clone(),
             origins: origins.clone(),
+            leader_watch: LeaderWatch::new(id, settings),
             snapshot_log_bytes: settings.snapshot_log_bytes,
         });
 

@@ -129,6 +129,6 @@ fn commands_of_closed_connections_do_not_run_after_an_election() {
     drop(workers);
     wait_for_clients(&cluster, survivor, 1);
     cluster.start_node(other);
-    assert_eq!(subscriber.run("PING"), "[pong ]");
     assert_eq!(cluster.redis(survivor).run("LRANGE jobs 0 -1"), "[a b c d]");
+    assert_eq!(subscriber.run("PING"), "[pong ]");
 }

@@ -46,6 +46,7 @@ mod otlp;
 mod own_writes;
 mod partition;
 mod pause;
+mod probes;
 mod pubsub;
 mod recover;
 mod refused_writes;

@@ -15,19 +15,12 @@ fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
     for id in &others {
         cluster.kill_node(*id);
     }
-    let mut redis = cluster.redis(alone);
     // Until the leader steps down, it may accept a write with an unknown outcome.
     eventually("the leader has stepped down", || (cluster.leader() != Some(alone)).then_some(()));
-    for _ in 0..2 {
-        assert_eq!(redis.call(&["SET", "a", "2"]), cluster_down());
-        assert_eq!(redis.call(&["GET", "a"]), cluster_down());
-        assert_eq!(redis.call(&["DBSIZE"]), cluster_down());
+    for command in [&["SET", "a", "2"][..], &["GET", "a"], &["DBSIZE"]] {
+        assert_eq!(cluster.redis(alone).call(command), cluster_down());
     }
-    assert_eq!(
-        redis.call(&["PING"]),
-        Reply::Status("PONG".into()),
-        "the connection itself is fine"
-    );
+    let mut redis = cluster.redis(alone);
     let info = redis.call(&["INFO", "raft"]).text();
     assert!(info.contains("raft_leader:none"), "{info}");
     for line in ["get a", "member remove 2", "status", "doctor"] {
@@ -54,6 +47,6 @@ fn a_leader_that_has_just_lost_its_followers_answers_no_read() {
     }
     // Another leader may exist, and no quorum confirms this one.
     assert_eq!(redis.call(&["GET", "a"]), cluster_down());
-    let write = redis.call(&["SET", "a", "2"]).text();
+    let write = cluster.redis(leader).call(&["SET", "a", "2"]).text();
     assert!(write.starts_with("CLUSTERDOWN") || write.starts_with("UNCERTAIN"), "{write}");
 }

@@ -73,12 +73,12 @@ fn node_that_missed_a_new_password_serves_no_data_without_it() {
     [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
     cluster.start_node(3);
     let mut intruder = cluster.redis(3);
-    assert_eq!(intruder.run("PING"), "PONG");
+    assert_eq!(intruder.run("ECHO in"), "in");
     intruder.send(b"GET secret\r\n").unwrap();
     [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGCONT));
     let mut reply = intruder.next();
     while reply.starts_with("CLUSTERDOWN") {
-        reply = intruder.run("GET secret");
+        reply = cluster.redis(3).run("GET secret");
     }
     assert!(reply.starts_with("NOAUTH"), "{reply}");
 }
@@ -176,23 +176,24 @@ fn node_without_a_leader_shows_no_data_to_a_user_that_may_be_deleted() {
     cluster.wait_for_all_features();
     let rules = "ACL SETUSER app on >sesame +@all ~* &*";
     eventually("the user exists", || (cluster.redis(1).run(rules) == "OK").then_some(()));
-    let [mut app, mut subscriber, mut monitor] =
-        [1; 3].map(|node| log_in(&cluster, node, "app sesame"));
+    let app = |cluster: &Cluster| log_in(cluster, 1, "app sesame");
+    let [mut subscriber, mut monitor] = [(); 2].map(|()| app(&cluster));
     let mut owner = cluster.redis(1);
-    assert_eq!(subscriber.run("SUBSCRIBE news"), owner.run("SUBSCRIBE news"));
-    assert_eq!(monitor.run("MONITOR"), "OK");
+    assert_eq!(subscriber.run("SUBSCRIBE news"), "[subscribe news 1]");
+    assert_eq!([monitor.run("MONITOR"), owner.run("MONITOR")], ["OK", "OK"]);
     [2, 3].into_iter().for_each(|node| cluster.kill_node(node));
     for mut listener in [subscriber, monitor] {
-        assert_eq!(listener.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+        let end = std::iter::repeat_with(|| listener.receive()).find_map(Result::err);
+        assert_eq!(end.unwrap().kind(), std::io::ErrorKind::UnexpectedEof);
     }
     for command in ["CHANGES 0", "SLOWLOG GET", "MONITOR", "PSUBSCRIBE *", "ACL LIST"] {
-        assert_refused(&mut app, command, "CLUSTERDOWN");
+        assert_refused(&mut app(&cluster), command, "CLUSTERDOWN");
     }
-    assert!(app.run("MULTI;SLOWLOG GET;EXEC").contains("CLUSTERDOWN"));
-    assert!(app.run("INFO raft").contains("raft_leader:none"));
+    assert!(app(&cluster).run("MULTI;SLOWLOG GET;EXEC").contains("CLUSTERDOWN"));
+    assert!(app(&cluster).run("INFO raft").contains("raft_leader:none"));
     // The default user cannot be deleted.
-    assert_eq!(cluster.redis(1).run("PUBLISH news still"), "1");
-    assert_eq!(owner.next(), "[message news still]");
+    assert_eq!(cluster.redis(1).run("ECHO still"), "still");
+    while !owner.next().contains("still") {}
 }
 
 #[test]

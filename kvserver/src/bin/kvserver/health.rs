@@ -1,6 +1,6 @@
 //! `kvserver health`: whether one node is ready for clients, for containers and rolling restarts.
 //!
-//! It reads only the status of that node and of its leader, so a failed third node has no effect.
+//! It requests `/readyz` of that node, so a failed third node has no effect.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use squall_api::status::{NodeStatus, PeerRole};
-use squall_client::{ClusterConfig, http};
+use squall_client::ClusterConfig;
+use squall_client::http::{self, StatusError};
 use squall_rpc::Endpoint;
 
 /// The time in which a node must apply what its leader had committed.
@@ -25,9 +26,36 @@ pub fn check(id: Option<u64>, must_vote: bool, file: &Path) -> anyhow::Result<()
     let leader_id = own.leader().with_context(|| format!("node {id} has no leader"))?;
     let votes = own.member(id).is_some_and(|member| member.role() != PeerRole::Learner);
     ensure!(votes || !must_vote, "node {id} does not vote; run `kvctl member promote {id}`");
-    let leader_address = admin_address(&mut config, &own, leader_id)
+    match http::get_text(&config.settings, address, "/readyz?exclude=non_learner") {
+        Ok(_) => {}
+        Err(StatusError::Refused(page)) => match failures(&page) {
+            Some(failures) => bail!("node {id} is not ready: {failures}"),
+            None => compare_with_leader(&mut config, &own, leader_id)?,
+        },
+        Err(error) => return Err(error).context(format!("node {id}")),
+    }
+    println!("node {id} is ready; node {leader_id} leads");
+    Ok(())
+}
+
+/// Returns the reasons of the checks that have failed, if the page is a probe's.
+fn failures(page: &str) -> Option<String> {
+    let failed = page.lines().filter_map(|line| line.strip_prefix("[-]")?.split_once(": "));
+    let reasons = Vec::from_iter(failed.map(|(_, reason)| reason));
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+/// Checks a node of an earlier release, which has no `/readyz`, during an upgrade.
+fn compare_with_leader(
+    config: &mut ClusterConfig,
+    own: &NodeStatus,
+    leader_id: u64,
+) -> anyhow::Result<()> {
+    let id = own.node_id;
+    let address = config.node(id)?.admin_address();
+    let leader_address = admin_address(config, own, leader_id)
         .with_context(|| format!("node {id} has no address for its leader, node {leader_id}"))?;
-    let leader = status(&config, leader_id, leader_address)?;
+    let leader = status(config, leader_id, leader_address)?;
     // A follower's own commit index ends with its log, so it does not show the lag.
     let commit = match &leader.raft {
         Some(raft) if leader.is_leader() => raft.commit,
@@ -35,9 +63,8 @@ pub fn check(id: Option<u64>, must_vote: bool, file: &Path) -> anyhow::Result<()
     };
     let started = Instant::now();
     loop {
-        let applied = status(&config, id, address)?.raft.map_or(0, |raft| raft.applied);
+        let applied = status(config, id, address)?.raft.map_or(0, |raft| raft.applied);
         if applied >= commit {
-            println!("node {id} is ready; node {leader_id} leads");
             return Ok(());
         }
         ensure!(started.elapsed() < LAG_MAX, "node {id} has applied {applied} of {commit} entries");

@@ -108,6 +108,11 @@ impl ClientState {
         self.is_monitor || !self.subscriptions.is_empty()
     }
 
+    /// Whether the client expects something that the commands of other clients cause.
+    pub(super) fn waits_for_others(&self) -> bool {
+        self.is_blocked || !self.subscriptions.is_empty() || self.redirect.is_some()
+    }
+
     /// Returns the letters of `CLIENT LIST`.
     fn flags(&self) -> String {
         let flags = [

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use squall_kvserver_core::host::paced;
 use squall_rpc::tls::Stream;
 
 pub(crate) use self::client::{Addresses, Client, Login, QueuedCommands, SubscriptionCounts};
@@ -98,6 +99,27 @@ impl Clients {
         if is_reading {
             client.shut_down(Shutdown::Read);
         }
+    }
+
+    /// Disconnects blocked clients, subscribers, and clients that expect invalidations.
+    pub(crate) fn disconnect_waiting(&self) {
+        let mut count = 0;
+        for client in paced(self.all()) {
+            if client.state().waits_for_others() {
+                self.disconnect(&client);
+                count += 1;
+            }
+        }
+        if count > 0 {
+            log::info!("{count} waiting Redis clients are disconnected: the node has no leader");
+        }
+    }
+
+    /// Closes both directions at once. The connection of a blocked client outlasts that until a
+    /// leader has ended its wait, and puts back what it gets.
+    pub(crate) fn disconnect(&self, client: &Client) {
+        self.unregister(client);
+        client.shut_down(Shutdown::Both);
     }
 
     /// Ends the input of a client that has lost its access. A client that deletes its own user

@@ -5,7 +5,7 @@
 //!
 //! After a start, or when it is cut off, a node gets no confirmation. It then refuses nothing for
 //! good, because it may lack a new password or permission. And it shows nothing of other clients to
-//! a user that may have been deleted. `INFO`, `PING` and the like work, so that the node stays
+//! a user that may have been deleted. `INFO`, `CLIENT` and the like work, so that the node stays
 //! diagnosable.
 
 use std::slice;

@@ -13,7 +13,7 @@ use super::Connection;
 use super::hand_over::{RETRY_PAUSE, Served};
 use super::replies::Replies;
 use crate::frontend::clients::BlockedMail;
-use crate::frontend::{BackendError, BatchKind};
+use crate::frontend::{BackendError, BatchKind, LeaderLoss};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -86,6 +86,10 @@ impl Connection<'_> {
                     return self.final_reply(outcome);
                 }
                 Err(error) if self.may_retry(&error) => {
+                    if cluster.leader_loss() == Some(LeaderLoss::Lasting) {
+                        self.front.clients().disconnect(&self.client);
+                        self.is_closing = true;
+                    }
                     repeat_after = RETRY_PAUSE;
                     std::thread::sleep(RETRY_PAUSE);
                 }

@@ -18,7 +18,7 @@ use squall_resp::Frame;
 
 use super::Connection;
 use crate::frontend::shared::NO_AUTH;
-use crate::frontend::{BackendError, BatchKind, ClientSession, Cluster, IsWanted};
+use crate::frontend::{BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss};
 
 /// A client that sends a command and closes at once must not lose it to a leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_millis(100);
@@ -149,11 +149,13 @@ impl Connection<'_> {
 
     /// Runs a request that stops waiting for a leader when the client leaves. The connection then
     /// ends: its commands must not run after the election, when the client may have repeated them.
+    ///
+    /// It also ends after a wait in vain at a node without a leader, so that the client moves on.
     #[inline]
     pub(super) fn while_connected<R>(
         &mut self,
-        request: impl FnOnce(&dyn Cluster, &mut ClientSession, IsWanted) -> R,
-    ) -> R {
+        request: impl FnOnce(&dyn Cluster, &mut ClientSession, IsWanted) -> Result<R, BackendError>,
+    ) -> Result<R, BackendError> {
         let received = self.session.received;
         let has_left = Cell::new(false);
         let is_wanted = || {
@@ -169,6 +171,19 @@ impl Connection<'_> {
             self.has_left = true;
             self.is_closing = true;
         }
+        if let Err(BackendError::NoLeader | BackendError::Uncertain(_)) = result {
+            self.is_closing |= self.front.cluster.leader_loss().is_some();
+        }
         result
+    }
+
+    /// Fails if the node has no leader or is stopping, for a command that does not need one.
+    pub fn check_availability(&mut self) -> Result<(), BackendError> {
+        if self.front.shared.is_stopping() {
+            return Err(BackendError::Stopping);
+        }
+        let Some(loss) = self.front.cluster.leader_loss() else { return Ok(()) };
+        self.is_closing |= loss == LeaderLoss::Lasting;
+        Err(BackendError::NoLeader)
     }
 }

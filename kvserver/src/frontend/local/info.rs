@@ -210,11 +210,18 @@ fn stats(report: &mut Report) {
 
 /// Every node takes writes, so a client that searches for a master has found one.
 fn replication(report: &mut Report) {
-    report.add(&[
-        ("role", &"master"),
-        ("connected_slaves", &0),
-        ("master_repl_offset", &report.info.raft_applied_index),
-    ]);
+    if report.front.is_available() {
+        report.add(&[("role", &"master")]);
+    } else {
+        report.add(&[
+            ("role", &"slave"),
+            ("master_host", &"?"),
+            ("master_port", &0),
+            ("master_link_status", &"down"),
+        ]);
+    }
+    report
+        .add(&[("connected_slaves", &0), ("master_repl_offset", &report.info.raft_applied_index)]);
 }
 
 fn cpu(report: &mut Report) {

@@ -26,6 +26,7 @@ const UNKNOWN_INDEX: u64 = u64::MAX - 1;
 ///
 /// Each name gets a confirmation. The first is the reply, and the others trail it.
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
+    connection.check_availability()?;
     let index = wait_for_commit_index(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
     subscriptions.lacks_index |= index.is_none();

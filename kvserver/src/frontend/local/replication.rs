@@ -1,6 +1,7 @@
 //! Redis's commands about replication, as far as they have a meaning in a Raft cluster.
 //!
 //! Every node takes writes, so each presents itself as a master, and the others as its replicas.
+//! One without a leader presents itself as a replica that has lost its master.
 
 use std::time::{Duration, Instant};
 
@@ -75,6 +76,9 @@ fn responding_replicas(front: &FrontEnd) -> usize {
 /// `ROLE`
 pub fn role(connection: &mut Connection) -> Outcome {
     let offset = connection.front.cluster.info().raft_applied_index;
+    if !connection.front.is_available() {
+        return Ok(array!["slave", "?", 0_i64, "connect", offset]);
+    }
     let replicas = Frame::EMPTY;
     Ok(array!["master", offset, replicas])
 }

@@ -16,8 +16,11 @@ use crate::frontend::connection::{Connection, Replies, Transaction};
 use crate::frontend::shared::WRONG_PASSWORD;
 
 /// `PING [message]`
+///
+/// Load balancers and pools use it as their health check.
 pub fn ping(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 2, wrong_arity("ping"));
+    connection.check_availability()?;
     let message = args.get(1).cloned();
     if connection.is_in_subscriber_mode() {
         // In the form of a message, which is all that such a client expects.
@@ -149,7 +152,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         ("proto", version.into()),
         ("id", connection.client.id.into()),
         ("mode", "standalone".into()),
-        ("role", "master".into()),
+        ("role", if connection.front.is_available() { "master" } else { "replica" }.into()),
         ("modules", Frame::EMPTY),
     ]))
 }

@@ -117,9 +117,10 @@ impl SharedState {
         }
     }
 
-    /// Disconnects the subscribers and monitors that may have lost their access. For a node that
-    /// has had no leader for a while.
-    pub fn expel_unconfirmed_listeners(&self) {
+    /// Disconnects the clients that wait for the log, so that they move to another node, and the
+    /// monitors that may have lost their access. For a node that has had no leader for a while.
+    pub fn disconnect_waiting_clients(&self) {
+        self.clients.disconnect_waiting();
         self.access.expel_unconfirmed_listeners(&self.clients);
     }
 }

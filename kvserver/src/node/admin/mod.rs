@@ -7,7 +7,7 @@
 //   access, console_api, otlp    who may connect; the console's requests; the export of traces
 //   inspect                      this node's reports, and the requests for those of others
 //   pages                        the paths of the admin port
-//   status, metrics, profile, console
+//   status, metrics, probes, profile, console
 //   parts                        `Admin`: all that the files above report on
 //   history, slots, query, http
 mod access;
@@ -20,6 +20,7 @@ mod metrics;
 mod otlp;
 mod pages;
 mod parts;
+mod probes;
 mod profile;
 mod query;
 mod server;

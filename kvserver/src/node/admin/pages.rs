@@ -14,6 +14,8 @@ use super::{console, metrics, profile, status};
 const HELP: &str = "\
 /         the console, for a browser
 /status   this node and its view of the cluster, as JSON
+/livez    200 if this node works, 503 if it needs a restart; ?verbose lists the checks
+/readyz   200 if it can serve clients, 503 if not; ?exclude=CHECK omits one, /readyz/CHECK runs one
 /metrics  counters and gauges, in Prometheus' text format or, if accepted, OpenMetrics
 /checks   the latest checksums of the state, which the nodes compare, as JSON
 /latency  the duration of each stage of the writes that this node led, as JSON

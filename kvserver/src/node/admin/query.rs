@@ -12,8 +12,17 @@ impl<'a> Query<'a> {
 
     /// Returns the value of a parameter; empty if it has no `=`.
     pub fn value(self, key: &str) -> Option<&'a str> {
-        let mut pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs.find(|(name, _)| *name == key).map(|(_, value)| value)
+        self.values(key).next()
+    }
+
+    /// Returns the items of a parameter that may be repeated, or have a list with commas.
+    pub fn list(self, key: &str) -> impl Iterator<Item = &'a str> {
+        self.values(key).flat_map(|value| value.split(','))
+    }
+
+    fn values(self, key: &str) -> impl Iterator<Item = &'a str> {
+        let pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.filter(move |(name, _)| *name == key).map(|(_, value)| value)
     }
 
     /// Whether a parameter is present and not 0.

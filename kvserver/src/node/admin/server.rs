@@ -12,7 +12,7 @@ use squall_rpc::tls::{Admission, Stream};
 use super::http::{self, Outcome, Request, Response};
 use super::parts::Admin;
 use super::slots::{Slot, Slots};
-use super::{access, console_api, pages};
+use super::{access, console_api, pages, probes};
 
 /// The time that a client has to send its request, and again to read the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,7 +93,10 @@ impl Connection {
     }
 
     fn admit_and_respond(&self, request: &Request) -> Result<Outcome, Response> {
-        let Admin { config, node, .. } = &*self.admin;
+        let Admin { config, node, shared, router, .. } = &*self.admin;
+        if let Some(response) = probes::get(shared, router, &request.path) {
+            return Ok(Outcome::Respond(response));
+        }
         access::check(&config.settings, node.id, self.peer.ip(), request)?;
         if pages::is_probe(&request.path) {
             return self.respond(request);

@@ -10,6 +10,7 @@ use squall_rpc::proto::raft::message::Body;
 
 use super::clock::{Clock, Readings};
 use super::disk_admission::DiskAdmission;
+use super::leader_watch::LeaderWatch;
 use super::members::Members;
 use super::origin::{Origin, Origins};
 use super::peers::Peers;
@@ -22,6 +23,7 @@ pub(crate) struct RaftTransport {
     pub disks: Arc<DiskAdmission>,
     pub clock: Arc<Clock>,
     pub origins: Arc<Origins>,
+    pub leader_watch: LeaderWatch,
     /// The setting, which determines the size of a snapshot's chunks.
     pub snapshot_log_bytes: u64,
 }
@@ -37,11 +39,15 @@ impl RaftTransport {
     /// Passes a peer's messages to the group, unless the peer has started from another state.
     pub fn receive(&self, group: &RaftGroup, from: NodeId, batch: MessageBatch) {
         let origin = Origin::from_wire(batch.group);
-        if is_from_a_leader(&batch) {
+        let is_from_a_leader = is_from_a_leader(&batch);
+        if is_from_a_leader {
             self.origins.follow(group, origin);
         }
         if !self.origins.admit(from, origin) {
             return;
+        }
+        if is_from_a_leader {
+            self.leader_watch.record_message_of_leader();
         }
         self.peers.learn_announced(from, &batch.sender_address);
         self.disks.record(from, batch.disk_full);

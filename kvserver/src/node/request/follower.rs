@@ -22,9 +22,7 @@ use squall_rpc::proto::kv::BatchRequest;
 use squall_rpc::{Method, proto};
 
 use super::failure::{NO_LEADER, from_apply_error, from_read_error};
-use super::read_index::{
-    self, LEADER_TIMEOUT, ReadIndex, ReadIndexes, ReadPoint, has_no_successor,
-};
+use super::read_index::{self, LEADER_TIMEOUT, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
 use super::rpc::send;
 use crate::node::oneshot;
 use crate::node::replica::Query;
@@ -34,6 +32,17 @@ use crate::node::shared::Shared;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the encoding of a batch usually needs beyond its arguments.
 const BATCH_HEAD_BYTES: usize = 32;
+
+/// Why this node's state may lack acknowledged writes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stale {
+    #[error("the node has no leader")]
+    NoLeader,
+    #[error("no majority has confirmed the leader in time")]
+    Unconfirmed,
+    #[error("the node has not caught up with its leader")]
+    Lagging,
+}
 
 pub(crate) struct Follower {
     shared: Arc<Shared>,
@@ -100,7 +109,7 @@ impl Follower {
         let Some(client) = self.shared.peers.client(leader) else { return Err(NO_LEADER) };
         let batch = &*request.commands;
         let message = offload_if(batch.cost() >= LONG_COST, || self.encode(request));
-        let is_wanted = &has_no_successor(&self.shared.group, leader);
+        let is_wanted = &may_still_lead(&self.shared, leader);
         let result = send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted);
         if result.is_ok() && !request.read_only {
             self.writes_completed.fetch_add(1, Relaxed);
@@ -137,21 +146,26 @@ impl Follower {
         if self.writes_awaited.load(Relaxed) >= completed {
             return;
         }
-        let group = &self.shared.group;
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        let (sender, applied) = mpsc::sync_channel(1);
-        let on_applied = move |_| _ = sender.send(());
-        match self.shared.leader() {
-            None => return,
-            Some(id) if id == self.shared.id => group.read_with(Query::barrier(), on_applied),
-            Some(_) => match self.read_indexes.next_until(deadline) {
-                Some(index) => group.read_at(index, Query::barrier(), on_applied),
-                // This ends the wait below.
-                None => drop(on_applied),
-            },
+        if self.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT) != Err(Stale::NoLeader) {
+            self.writes_awaited.fetch_max(completed, Relaxed);
         }
-        let _ = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-        self.writes_awaited.fetch_max(completed, Relaxed);
+    }
+
+    /// Waits until this node has applied all that was committed before the call.
+    pub fn wait_until_current(&self, deadline: Instant) -> Result<(), Stale> {
+        let group = &self.shared.group;
+        let (sender, applied) = mpsc::sync_channel(1);
+        let on_applied = move |read: Result<_, _>| _ = sender.send(read.is_ok());
+        let failure = if self.shared.leader().ok_or(Stale::NoLeader)? == self.shared.id {
+            group.read_with(Query::barrier(), on_applied);
+            Stale::Unconfirmed
+        } else {
+            let index = self.read_indexes.next_until(deadline).ok_or(Stale::Unconfirmed)?;
+            group.read_at(index, Query::barrier(), on_applied);
+            Stale::Lagging
+        };
+        let is_applied = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        if is_applied == Ok(true) { Ok(()) } else { Err(failure) }
     }
 
     /// Returns `None` if no leader responds, and 0 if its release does not report the index.

@@ -19,6 +19,7 @@ mod rpc;
 mod sessions;
 mod spans;
 
+pub(super) use self::follower::Stale;
 pub(super) use self::leader::Leader;
 pub(super) use self::placeholders::execute_admitted;
 pub(super) use self::read_index::serve_read_index;

@@ -15,6 +15,7 @@ use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
 use super::failure::from_read_error;
 use super::rpc::failure_to_wire;
+use crate::frontend::LeaderLoss;
 use crate::node::oneshot;
 use crate::node::replica::{Query, RaftGroup};
 use crate::node::shared::Shared;
@@ -65,12 +66,13 @@ impl ReadIndexes {
     }
 
     /// As [`Self::next`], until `deadline`, and whether or not this node has applied the index.
+    /// The index is 0 if the leader's release does not report it.
     pub fn next_until(&self, deadline: Instant) -> Option<Index> {
         match self.enqueue().wait_until(deadline)?.ok()? {
             ReadIndex::Applied(ReadPoint { index, .. }) | ReadIndex::Unapplied(index) => {
                 Some(index)
             }
-            ReadIndex::Unsupported => None,
+            ReadIndex::Unsupported => Some(0),
         }
     }
 
@@ -107,7 +109,7 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     let id = leader.ok_or_else(no_leader)?;
     let client = shared.peers.client(id).ok_or_else(no_leader)?;
     let request = proto::encode(&ReadIndexRequest {});
-    let is_wanted = &has_no_successor(&shared.group, id);
+    let is_wanted = &may_still_lead(shared, id);
     let result =
         client.call_while(Method::KV_READ_INDEX, request, LEADER_TIMEOUT, UNTRACED, is_wanted);
     let body = match result {
@@ -125,13 +127,15 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     }
 }
 
-/// Returns a check that fails once `group` knows a successor of `leader`. It cancels calls to a
-/// frozen or partitioned leader, which would otherwise wait for their timeout.
-pub(super) fn has_no_successor(group: &RaftGroup, leader: NodeId) -> impl Fn() -> bool {
-    let term = group.soft_state().term;
+/// Returns a check that fails once this node knows a successor of `leader`, or has had no leader
+/// for long. It cancels calls to a frozen or partitioned leader, which would otherwise wait for
+/// their timeout.
+pub(super) fn may_still_lead(shared: &Shared, leader: NodeId) -> impl Fn() -> bool {
+    let term = shared.group.soft_state().term;
     move || {
-        let now = group.soft_state();
-        now.term <= term || now.leader.is_none_or(|current| current == leader)
+        let now = shared.group.soft_state();
+        (now.term <= term || now.leader.is_none_or(|current| current == leader))
+            && shared.leader_loss() != Some(LeaderLoss::Lasting)
     }
 }
 

@@ -1,10 +1,11 @@
 //! The task that runs a round of upkeep four times a second.
 //!
 //! The leader raises the feature level, corrects log time, and expires and evicts keys. A node
-//! without a leader announces its address and logs why it waits. Every node watches its clock.
+//! without a leader announces its address, logs why it waits, and disconnects the clients that wait
+//! in vain. Every node watches its clock.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use squall_api::features;
 use squall_kvserver_core::state_machine::Proposal;
@@ -13,6 +14,7 @@ use squall_raft::group::ProposeError;
 
 use super::leader_wait::LeaderWait;
 use super::presence::OwnerWatch;
+use crate::frontend::LeaderLoss;
 use crate::node::cluster::is_clock_off;
 use crate::node::request::Router;
 use crate::node::shared::Shared;
@@ -20,16 +22,12 @@ use crate::node::shared::Shared;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Ticks in one round while expired keys wait. Each removes 64.
 const TICKS_MAX: usize = 256;
-/// An ordinary election must not disconnect subscribers, even if requests do not wait for it.
-const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 struct Upkeep<'a> {
     shared: &'a Shared,
     router: &'a Router,
     owner_watch: OwnerWatch,
     leader_wait: LeaderWait,
-    /// The latest round in which this node knew a leader, or its start.
-    had_leader_at: Instant,
     /// Whether the wall clock was off in the previous round.
     was_clock_off: bool,
 }
@@ -40,7 +38,6 @@ pub(crate) fn run_rounds(shared: &Arc<Shared>, router: &Arc<Router>) {
         router,
         owner_watch: OwnerWatch::new(shared.clone(), router.clone()),
         leader_wait: LeaderWait::default(),
-        had_leader_at: Instant::now(),
         was_clock_off: false,
     };
     loop {
@@ -53,9 +50,12 @@ pub(crate) fn run_rounds(shared: &Arc<Shared>, router: &Arc<Router>) {
 impl Upkeep<'_> {
     fn run_round(&mut self, raft: &Status) {
         self.leader_wait.check(self.shared, raft);
-        match raft.leader {
-            Some(_) => self.had_leader_at = Instant::now(),
-            None => self.wait_for_leader(raft),
+        self.shared.transport.leader_watch.record_round(INTERVAL, raft.leader);
+        if raft.leader.is_none() {
+            self.wait_for_leader(raft);
+        }
+        if self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
+            self.shared.front_state.disconnect_waiting_clients();
         }
         if raft.leader == Some(raft.id) {
             self.owner_watch.check(raft.term);
@@ -66,11 +66,7 @@ impl Upkeep<'_> {
     }
 
     fn wait_for_leader(&self, raft: &Status) {
-        let front_state = &self.shared.front_state;
-        front_state.access.expire_confirmation();
-        if self.had_leader_at.elapsed() >= self.router.leader_wait_timeout.max(ELECTION_GRACE) {
-            front_state.expel_unconfirmed_listeners();
-        }
+        self.shared.front_state.access.expire_confirmation();
         // A learner that has moved would never send a message of its own.
         self.shared.transport.announce(&raft.membership);
     }

@@ -1,0 +1,123 @@
+//! `/livez` and `/readyz`, in the form of etcd's and Kubernetes' probes. They need no password, so
+//! their responses must show nothing but the result.
+
+use std::fmt::Write;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use super::http::{Response, Status};
+use super::query::Query;
+use crate::node::replica::Query as Read;
+use crate::node::request::{Router, Stale};
+use crate::node::shared::Shared;
+
+/// The time for all checks of one request.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before a read is repeated during an election.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy)]
+enum Check {
+    RaftLoop,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+    Shutdown,
+}
+
+/// These depend on no other node: a restart does not bring a majority back.
+const LIVE: &[Check] = &[Check::RaftLoop, Check::SerializableRead];
+const READY: &[Check] =
+    &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::Shutdown];
+
+/// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`], or the Raft loop.
+pub(super) fn get(shared: &Shared, router: &Router, path: &str) -> Option<Response> {
+    let (page, query) = Query::split(path);
+    let page = page.strip_prefix('/')?;
+    let (probe, name) = page.split_once('/').unwrap_or((page, ""));
+    let all = match probe {
+        "livez" => LIVE,
+        "readyz" => READY,
+        _ => return None,
+    };
+    let is_selected = |check: &&Check| name.is_empty() || name == check.name();
+    if !all.iter().any(|check| is_selected(&check)) {
+        let names = Vec::from_iter(all.iter().map(|check| check.name())).join(", ");
+        return Some(Response::text(
+            Status::NotFound,
+            format!("/{probe} has the checks {names}\n"),
+        ));
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    let (mut lines, mut has_failed) = (String::new(), false);
+    for check in all.iter().filter(is_selected) {
+        let name = check.name();
+        // Writing to a string cannot fail.
+        let _ = if query.list("exclude").any(|excluded| excluded == name) {
+            writeln!(lines, "[+]{name} excluded: ok")
+        } else if let Err(reason) = check.run(shared, router, deadline) {
+            has_failed = true;
+            writeln!(lines, "[-]{name} failed: {reason}")
+        } else {
+            writeln!(lines, "[+]{name} ok")
+        };
+    }
+    if query.list("exclude").any(|excluded| all.iter().all(|check| check.name() != excluded)) {
+        lines += "warn: `exclude` names a check that this probe does not have\n";
+    }
+    Some(if has_failed {
+        Response::text(Status::Unavailable, lines)
+    } else if query.has("verbose") {
+        Response::text(Status::Ok, lines + "ok\n")
+    } else {
+        Response::text(Status::Ok, "ok\n")
+    })
+}
+
+impl Check {
+    fn name(self) -> &'static str {
+        match self {
+            Self::RaftLoop => "raft_loop",
+            Self::SerializableRead => "serializable_read",
+            Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
+            Self::Shutdown => "shutdown",
+        }
+    }
+
+    /// Fails with the reason.
+    fn run(self, shared: &Shared, router: &Router, deadline: Instant) -> Result<(), String> {
+        let (passes, reason) = match self {
+            Self::RaftLoop => (shared.is_running(), "Raft has stopped"),
+            Self::SerializableRead => (reads_own_state(shared, deadline), "the store is busy"),
+            Self::LinearizableRead => {
+                return read_linearizably(shared, router, deadline).map_err(|why| why.to_string());
+            }
+            Self::NonLearner => {
+                (shared.members.get().is_voter(shared.id), "the node does not vote")
+            }
+            Self::Shutdown => (!shared.front_state.is_stopping(), "the node is stopping"),
+        };
+        if passes { Ok(()) } else { Err(reason.to_owned()) }
+    }
+}
+
+fn reads_own_state(shared: &Shared, deadline: Instant) -> bool {
+    let (sender, result) = mpsc::sync_channel(1);
+    shared.group.read_at(0, Read::barrier(), move |read| _ = sender.send(read.is_ok()));
+    result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(false)
+}
+
+/// Waits for an ordinary election, as a client's read does.
+fn read_linearizably(shared: &Shared, router: &Router, deadline: Instant) -> Result<(), Stale> {
+    while shared.leader_loss().is_none() {
+        let Err(stale) = router.follower.wait_until_current(deadline) else { return Ok(()) };
+        // A quiesced group would not notice that its leader has failed.
+        shared.group.unquiesce();
+        if Instant::now() + 2 * RETRY_PAUSE >= deadline {
+            return Err(stale);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    Err(Stale::NoLeader)
+}
