@@ -91,18 +91,20 @@ spec:
             - {name: admin, containerPort: 7479}
           # Recovery reads all data into memory.
           startupProbe:
-            exec: {command: [entrypoint, alive]}
+            httpGet: {path: /livez/raft_loop, port: admin}
             periodSeconds: 5
             timeoutSeconds: 10
             failureThreshold: 360
           # Independent of the other nodes: a restart does not bring a majority back.
+          # Nor does it shorten a long command, which would fail /livez/serializable_read.
           livenessProbe:
-            exec: {command: [entrypoint, alive]}
+            httpGet: {path: /livez/raft_loop, port: admin}
             timeoutSeconds: 10
             failureThreshold: 6
-          # The disruption budget counts ready pods, so a learner must not be ready.
+          # The disruption budget counts ready pods, so a learner must not be ready. With TLS,
+          # each probe needs `scheme: HTTPS`.
           readinessProbe:
-            exec: {command: [entrypoint, health, --voter]}
+            httpGet: {path: /readyz, port: admin}
             periodSeconds: 5
             timeoutSeconds: 10
           # The service needs some seconds to stop sending new connections.

@@ -5,6 +5,8 @@ each new pod has another address, and its name is published only after its start
 """
 
 import base64
+import contextlib
+import http.client
 import os
 import subprocess
 import threading
@@ -107,7 +109,14 @@ class Pod:
         )
 
     def succeeds(self, handler: Object) -> bool:
-        return self.execute(*handler["exec"]["command"]).returncode == 0
+        if "exec" in handler:
+            return self.execute(*handler["exec"]["command"]).returncode == 0
+        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        admin = http.client.HTTPConnection(self.ip, ports[handler["httpGet"]["port"]], timeout=10)
+        with contextlib.suppress(OSError), contextlib.closing(admin):
+            admin.request("GET", handler["httpGet"]["path"])
+            return admin.getresponse().status == 200
+        return False
 
     def is_running(self) -> bool:
         return self.process is not None and self.process.poll() is None
