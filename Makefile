@@ -99,8 +99,9 @@ compat:
 # Records the replies in kvserver/transcripts/; see docs/testing.md.
 .PHONY: transcripts
 transcripts:
-	SQUALL_RECORD=1 cargo test -p squall-kvserver-core --lib store_transcripts
-	SQUALL_RECORD=1 cargo test -p squall-kvserver --test in_process connection_transcripts
+	judges=$$(compat/redis/judges.py) && export PATH="$$judges:$$PATH" SQUALL_RECORD=1 && \
+	cargo test -p squall-kvserver-core --lib store_transcripts && \
+	cargo test -p squall-kvserver --test in_process connection_transcripts
 
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
@@ -111,7 +112,7 @@ redis-py-suite: all
 	compat/redis/py_suite.py $(REDIS)
 
 redis-differential: all
-	compat/redis/differential.py --seed $$(date +%s) --seconds 600 $(REDIS)
+	compat/redis/differential.py --seed $$(date +%s) --seconds 300 $(REDIS)
 
 redis-applications: all
 	compat/redis/applications.py $(REDIS)

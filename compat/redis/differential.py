@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
-"""Sends the same random commands to redis-server and to Squall, and compares the replies.
+"""Sends the same random commands to Squall and to Redis or Valkey, and compares the replies.
 
 Clients use RESP2 and RESP3, several databases, and all nodes. A round starts with empty databases,
 runs --steps steps from its own seed, and ends with a comparison of all data. A step is a command,
 a pipeline, a transaction, a script, or a group of clients that block and are woken.
 
 Examples:
-  differential.py                                   seeds 1, 2, ... for 20 s
-  differential.py --seed 17 --rounds 1              repeats the round that reported seed 17
-  differential.py --seconds 300 --keep-going        one example of each kind of difference
-  differential.py --server redis                    checks this tool: redis-server on both sides
+  differential.py                                     seeds 1, 2, ... for 10 s with each judge
+  differential.py --judge redis --seed 17 --rounds 1  repeats the round that reported seed 17
+  differential.py --only HSET,HGETEX --nodes 1        some commands, and one that adds their data
+  differential.py --seconds 300 --keep-going          one example of each kind of difference
+  differential.py --server redis                      checks this tool: the judge on both sides
 """
 
+import argparse
 import contextlib
 import itertools
 import os
@@ -19,9 +21,11 @@ import select
 import time
 from collections import Counter
 
+import judges
 import replies
 import tool
-from generator import TYPES, Generator, can_block
+from generator import TYPES, Generator, can_block, read_templates
+from judges import Judge
 from resp import Command, Connection, Reply
 from servers import Server, Setup
 from twin import DifferenceError, History, Twin
@@ -72,9 +76,11 @@ def wait_until_blocked(waiter: Connection, observer: Connection, before: int) ->
 
 
 class Round(contextlib.ExitStack):
-    def __init__(self, seed: int, reference: int, nodes: dict[int, int]) -> None:
+    def __init__(
+        self, random: Generator, judge: Judge, reference: int, nodes: dict[int, int]
+    ) -> None:
         super().__init__()
-        self.random = Generator(seed)
+        self.random, self.judge = random, judge
         self.reference, self.nodes = reference, nodes
         self.history = History(maxlen=5000)
         self.steps = 0
@@ -208,39 +214,52 @@ def chosen_nodes(server: Server, at: str | None) -> dict[int, int]:
     return {node: port for node, port in server.ports.items() if not at or port == server.port()}
 
 
-def main() -> bool:
-    parser = tool.parser(__doc__)
-    add = parser.add_argument
-    add("--seed", type=int, default=1, help="seed of the first round (default: 1)")
-    add("--seconds", type=float, default=20, help="start rounds for this long (default: 20)")
-    add("--rounds", type=int, help="run this many rounds, whatever time they take")
-    add("--steps", type=int, default=3000, help="steps per round (default: 3000)")
-    add("--keep-going", action="store_true", help="after a difference, start the next round")
-    Setup.add_options(parser, nodes=3, at="all nodes")
-    options = parser.parse_args()
-    # SORT ALPHA depends on redis-server's locale, and its timeouts are as precise as its hz.
-    os.environ["LC_ALL"] = "C"
-    reference_setup = Setup("redis", redis_options=("--hz", "500"))
+def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
+    templates = read_templates(judge.name, options.only.upper().split(",") if options.only else ())
+    if not templates:
+        print(f"{judge}: no line of commands.txt for it has {options.only}")
+        return len(options.judge or judges.VERSIONS) > 1
+    # The timeouts of redis-server are as precise as its hz.
+    reference_setup = Setup("redis", redis_options=("--hz", "500"), redis_program=judge.program)
     setup = reference_setup if options.server == "redis" else Setup.from_options(options)
     differences: Counter[tuple[str, ...]] = Counter()
     steps = 0
     with reference_setup.start() as reference, setup.start() as server:
         deadline = time.monotonic() + options.seconds
         for rounds, seed in enumerate(itertools.count(options.seed), 1):
-            with Round(seed, reference.port(), chosen_nodes(server, options.at)) as current:
+            nodes = chosen_nodes(server, options.at)
+            with Round(Generator(seed, templates), judge, reference.port(), nodes) as current:
                 try:
                     current.run(options.steps)
                 except DifferenceError as error:
                     if error.kind not in differences:
-                        print(f"seed {seed}, step {current.steps}, {error}\n", flush=True)
+                        print(f"{judge}, seed {seed}, step {current.steps}, {error}\n", flush=True)
                     differences[error.kind] += 1
             steps += current.steps
             is_last = rounds >= options.rounds if options.rounds else time.monotonic() > deadline
             if is_last or server.dead_nodes() or (differences and not options.keep_going):
                 break
         found = f"{differences.total()} differences of {len(differences)} kinds"
-        print(f"seeds {options.seed} to {seed}: {steps} steps, {found}")
+        print(f"{judge}, seeds {options.seed} to {seed}: {steps} steps, {found}")
         return not differences and not server.dead_nodes()
+
+
+def main() -> bool:
+    parser = tool.parser(__doc__)
+    add = parser.add_argument
+    judges.add_option(parser)
+    add("--only", metavar="WORD,...", help="only the lines of commands.txt with one of these words")
+    add("--seed", type=int, default=1, help="seed of the first round (default: 1)")
+    add("--seconds", type=float, default=10, help="time for each judge's rounds (default: 10)")
+    add("--rounds", type=int, help="run this many rounds, whatever time they take")
+    add("--steps", type=int, default=3000, help="steps per round (default: 3000)")
+    add("--keep-going", action="store_true", help="after a difference, start the next round")
+    Setup.add_options(parser, nodes=3, at="all nodes")
+    options = parser.parse_args()
+    # SORT ALPHA depends on the judge's locale.
+    os.environ["LC_ALL"] = "C"
+    results = [compare_with(judge, options) for judge in judges.from_options(options)]
+    return all(results)
 
 
 if __name__ == "__main__":

@@ -64,6 +64,16 @@ def node_modules(*packages: str) -> Path:
     return cached(f"node-{digest(*packages)}", fill) / "node_modules"
 
 
+def conda_programs(package: str, version: str) -> Path:
+    """Returns the folder with the programs of a package from conda-forge."""
+
+    def fill(folder: Path) -> None:
+        source = "--override-channels", "--channel=conda-forge", f"{package}={version}"
+        execute(folder, "micromamba", "create", "--yes", "--prefix", folder / "env", *source)
+
+    return cached(f"{package}-{version}", fill) / "env/bin"
+
+
 def debian_mirror() -> str:
     if mirror := os.environ.get("DEBIAN_MIRROR"):
         return mirror

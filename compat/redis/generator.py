@@ -5,7 +5,7 @@ import hashlib
 import itertools
 import random
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from resp import Command
@@ -78,10 +78,15 @@ def parse(template: str) -> Group:
     return group("(")
 
 
-def read_templates() -> Iterator[str]:
+def read_templates(judge: str, only: Collection[str]) -> list[str]:
+    """Returns the lines for this judge. If `only` has words, a line must contain one of them."""
+    templates = []
     for line in (HERE / "commands.txt").read_text().splitlines():
-        if found := re.fullmatch(r"(?:(\d+)x )?([^#].*)", line):
-            yield from [found[2]] * int(found[1] or 1)
+        if found := re.fullmatch(r"(?:@(redis|valkey) )?(?:(\d+)x )?([^#].*)", line):
+            is_wanted = not only or any(word in only for word in re.findall(r"[\w-]+", found[3]))
+            if is_wanted and found[1] in (None, judge):
+                templates += [found[3]] * int(found[2] or 1)
+    return templates
 
 
 def can_block(command: Command) -> bool:
@@ -89,9 +94,9 @@ def can_block(command: Command) -> bool:
 
 
 class Generator(random.Random):
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, templates: list[str]) -> None:
         super().__init__(seed)
-        self.templates = list(read_templates())
+        self.templates = templates
         self.last_id = 20
         self.values: dict[str, Callable[[], object]] = {
             **{name: functools.partial(self.choice, s.split()) for name, s in CHOICES.items()},

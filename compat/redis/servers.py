@@ -32,6 +32,7 @@ class Setup:
     programs: Path = Path(os.environ.get("SQUALL_BIN", ROOT / "bin"))
     settings: tuple[str, ...] = ()
     redis_options: tuple[str, ...] = ()
+    redis_program: Path = Path("redis-server")
 
     @staticmethod
     def add_options(parser: argparse.ArgumentParser, nodes: int, at: str = "leader") -> None:
@@ -136,7 +137,7 @@ class RedisServer(Server):
     def command(self, node: int) -> list[object]:
         address = "--bind", "127.0.0.1", "--port", self.ports[node]
         options = "--save", "", "--enable-debug-command", "yes", *self.setup.redis_options
-        return ["redis-server", *address, *options]
+        return [self.setup.redis_program, *address, *options]
 
     def is_leader(self, node: int) -> bool:
         return True

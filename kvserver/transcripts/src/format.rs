@@ -20,8 +20,8 @@ pub struct Transcript {
 pub struct Section {
     /// It runs once in each. The replies in the file are those of the first.
     pub protocols: &'static [Protocol],
-    /// Whether all its steps count as marked with `@squall`.
-    is_squall_only: bool,
+    /// Applies to each step that has no mark of its own.
+    source: Source,
     pub steps: Vec<Step>,
 }
 
@@ -34,14 +34,23 @@ pub struct Step {
     pub request: String,
     pub action: Action,
     pub client: usize,
-    /// `@squall`: redis-server does not run it.
-    pub is_squall_only: bool,
+    pub source: Source,
     /// `@sorted`: the order of the reply's elements does not count.
     pub is_sorted: bool,
     /// `None` until it is recorded.
     pub reply: Option<Expected>,
     /// Present only where it does not follow from `reply`.
     pub resp2_reply: Option<Expected>,
+}
+
+/// The server from which a reply is recorded. Each also runs the steps of those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Redis,
+    /// `@valkey`
+    Valkey,
+    /// `@squall`
+    Squall,
 }
 
 pub enum Action {
@@ -88,7 +97,7 @@ impl Transcript {
             };
             let mut step = Step::parse(&joined, number).map_err(at_line)?;
             step.preamble = std::mem::take(&mut preamble);
-            step.is_squall_only |= section.is_squall_only;
+            step.source = step.source.max(section.source);
             section.steps.push(step);
         }
         Ok(Self { sections, trailer: preamble })
@@ -99,15 +108,16 @@ impl Section {
     fn parse(mut heading: &str) -> Result<Self, String> {
         let mut section = Self {
             protocols: &[Protocol::Resp3, Protocol::Resp2],
-            is_squall_only: false,
+            source: Source::Redis,
             steps: Vec::new(),
         };
         while let Some(mark) = take_mark(&mut heading) {
             match mark {
-                "squall" => section.is_squall_only = true,
+                "squall" => section.source = Source::Squall,
+                "valkey" => section.source = Source::Valkey,
                 "resp2" => section.protocols = &[Protocol::Resp2],
                 "resp3" => section.protocols = &[Protocol::Resp3],
-                _ => return Err(format!("a heading takes @squall, @resp2 or @resp3, not @{mark}")),
+                _ => return Err(format!("@{mark} is not a mark of a heading")),
             }
         }
         Ok(section)
@@ -124,7 +134,7 @@ impl Step {
             request: request.to_owned(),
             action: Action::Receive,
             client: 1,
-            is_squall_only: false,
+            source: Source::Redis,
             is_sorted: false,
             reply,
             resp2_reply,
@@ -133,7 +143,8 @@ impl Step {
         let mut awaits_reply = true;
         while let Some(mark) = take_mark(&mut command) {
             match mark {
-                "squall" => step.is_squall_only = true,
+                "squall" => step.source = Source::Squall,
+                "valkey" => step.source = Source::Valkey,
                 "sorted" => step.is_sorted = true,
                 "send" => awaits_reply = false,
                 _ => step.client = mark.parse().map_err(|_| format!("@{mark} is not a mark"))?,

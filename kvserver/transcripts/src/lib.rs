@@ -21,6 +21,7 @@ use squall_resp::{Frame, Protocol};
 
 use format::{Action, Transcript};
 pub use notation::on_the_wire;
+use record::Scope;
 pub use tcp::Connections;
 
 /// The server under test. Each section of a transcript gets a new, empty one.
@@ -70,7 +71,8 @@ impl Folder {
         }
     }
 
-    /// Runs each transcript. With `SQUALL_RECORD=1` it first writes the replies into the files.
+    /// Runs each transcript. With `SQUALL_RECORD=1` it first writes the replies into the files;
+    /// with `SQUALL_RECORD=new` only those that are missing.
     ///
     /// `start` returns an empty server whose clients use the given protocol.
     ///
@@ -88,8 +90,8 @@ impl Folder {
         assert!(
             failures.is_empty(),
             "\n{}\n{} replies differ. `make transcripts` records the replies of new lines from \
-             redis-server; start a line with `@squall` if Redis 7.0 lacks the command or differs \
-             on purpose. See docs/testing.md.",
+             Redis 8; start a line with `@valkey` if only Valkey has the command, and with \
+             `@squall` if both lack it or differ on purpose. See docs/testing.md.",
             failures.join("\n"),
             failures.len()
         );
@@ -113,10 +115,11 @@ impl Folder {
     /// Returns a description of each reply that differs.
     fn check_file<S: Server>(self, path: &Path, start: impl Fn(Protocol) -> S) -> Vec<String> {
         let mut failures = Vec::new();
-        if std::env::var_os("SQUALL_RECORD").is_some() {
+        if let Some(scope) = std::env::var_os("SQUALL_RECORD") {
+            let scope = if scope == "new" { Scope::New } else { Scope::All };
             let mut transcript = self.read(path);
-            for mismatch in record::record(&mut transcript, &start) {
-                failures.push(format!("{}:{mismatch} (from redis-server)\n", self.label(path)));
+            for mismatch in record::record(&mut transcript, scope, &start) {
+                failures.push(format!("{}:{mismatch} (from the judge)\n", self.label(path)));
             }
             std::fs::write(path, transcript.to_string()).expect("a transcript is writable");
         }

@@ -1,5 +1,6 @@
-//! Fills in the replies of a transcript: from redis-server, or for `@squall` from our server.
+//! Fills in the replies of a transcript: from Redis, Valkey or our server, as each is marked.
 
+use std::fmt::Display;
 use std::io::{BufRead, BufReader};
 use std::iter::zip;
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use squall_resp::Protocol;
 use tempfile::TempDir;
 
-use crate::format::{Expected, Step, Transcript};
+use crate::format::{Expected, Source, Step, Transcript};
 use crate::notation::show_reply;
 use crate::play::{Replies, compare, play};
 use crate::{Connections, Server};
@@ -16,22 +17,53 @@ use crate::{Connections, Server};
 /// Another process can take a free port before redis-server does.
 const START_ATTEMPTS: usize = 5;
 
-/// Returns a description of each pattern that the reply of redis-server does not match.
+/// A server whose replies count as correct. `compat/redis/judges.py` installs these versions.
+#[derive(Clone, Copy)]
+struct Judge {
+    program: &'static str,
+    /// How its log names the version.
+    version: &'static str,
+}
+
+const REDIS: Judge = Judge { program: "redis-server", version: "Redis version=8.8." };
+const VALKEY: Judge = Judge { program: "valkey-server", version: "Valkey version=9.1." };
+
+/// Which steps get a reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    All,
+    /// Those without one.
+    New,
+}
+
+/// Returns a description of each pattern that the reply of a judge does not match.
 pub fn record<S: Server>(
     transcript: &mut Transcript,
+    scope: Scope,
     start: impl Fn(Protocol) -> S,
 ) -> Vec<String> {
     let mut mismatches = Vec::new();
     for section in &mut transcript.sections {
-        let of_squall = play(section, &start, |_| true);
-        let of_redis = play(section, start_redis, |step| !step.is_squall_only);
-        for (step, (of_squall, of_redis)) in zip(&mut section.steps, zip(of_squall, of_redis)) {
-            if let Some(replies) = of_redis {
+        for source in [Source::Redis, Source::Valkey, Source::Squall] {
+            let is_wanted = |step: &Step| {
+                step.source == source && (scope == Scope::All || step.reply.is_none())
+            };
+            if !section.steps.iter().any(is_wanted) {
+                continue;
+            }
+            let is_included = |step: &Step| step.source <= source;
+            let replies = match source {
+                Source::Redis => play(section, |protocol| REDIS.start(protocol), is_included),
+                Source::Valkey => play(section, |protocol| VALKEY.start(protocol), is_included),
+                Source::Squall => play(section, &start, is_included),
+            };
+            for (step, replies) in zip(&mut section.steps, replies) {
+                let Some(replies) = replies.filter(|_| is_wanted(step)) else { continue };
                 fill_in(step, &replies);
-                let mismatch = compare(section.protocols[0], step, &replies);
-                mismatches.extend(mismatch.map(|mismatch| mismatch.to_string()));
-            } else if let Some(replies) = of_squall {
-                fill_in(step, &replies);
+                if source != Source::Squall {
+                    let mismatch = compare(section.protocols[0], step, &replies);
+                    mismatches.extend(mismatch.map(|mismatch| mismatch.to_string()));
+                }
             }
         }
     }
@@ -62,25 +94,39 @@ impl Drop for RedisServer {
     }
 }
 
-fn start_redis(protocol: Protocol) -> Connections {
-    let started = (0..START_ATTEMPTS).find_map(|_| try_start_redis(protocol));
-    started.expect("redis-server starts; is it version 7.0?")
-}
+impl Judge {
+    fn start(self, protocol: Protocol) -> Connections {
+        let started = (0..START_ATTEMPTS).find_map(|_| self.try_start(protocol));
+        started.unwrap_or_else(|| self.missing("it does not start, or has another version"))
+    }
 
-fn try_start_redis(protocol: Protocol) -> Option<Connections> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let address = listener.and_then(|listener| listener.local_addr()).expect("a port is free");
-    let directory = tempfile::tempdir().expect("the temporary directory is writable");
-    let process = Command::new("redis-server")
-        .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
-        .args(["--save", "", "--enable-debug-command", "yes"])
-        .current_dir(&directory)
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("recording needs redis-server 7.0 in the PATH");
-    let mut server = RedisServer { process, _directory: directory };
-    // Its log proves that the port is its own.
-    let log = BufReader::new(server.process.stdout.as_mut().expect("the output is piped"));
-    let is_ready = log.lines().map_while(Result::ok).any(|line| line.contains("Ready to accept"));
-    is_ready.then(|| Connections::new(address, protocol, server))
+    fn missing(self, cause: impl Display) -> ! {
+        let Self { program, version } = self;
+        panic!(
+            "recording needs {program} with {version}x: {cause}. \
+             Run `export PATH=$(compat/redis/judges.py):$PATH`."
+        )
+    }
+
+    fn try_start(self, protocol: Protocol) -> Option<Connections> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+        let address = listener.and_then(|listener| listener.local_addr()).expect("a port is free");
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
+        let process = Command::new(self.program)
+            .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
+            .args(["--save", "", "--enable-debug-command", "yes"])
+            .current_dir(&directory)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap_or_else(|error| self.missing(error));
+        let mut server = RedisServer { process, _directory: directory };
+        // Its log proves that the port is its own.
+        let log = BufReader::new(server.process.stdout.as_mut().expect("the output is piped"));
+        let mut has_version = false;
+        let is_ready = log.lines().map_while(Result::ok).any(|line| {
+            has_version |= line.contains(self.version);
+            line.contains("Ready to accept")
+        });
+        (is_ready && has_version).then(|| Connections::new(address, protocol, server))
+    }
 }
