@@ -94,14 +94,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a certificate that is valid for less than 30 days"
-          description: "Renew tls_certificate, and restart the node."
+          description: "Renew tls_certificate. The node reloads the file."
       - alert: SquallCaCertificateExpires
         expr: (squall_ca_certificate_expiry_seconds > 0) - time() < 30 * 86400
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a CA certificate that is valid for less than 30 days"
-          description: "Renew tls_ca_certificate, and restart the node."
+          description: "Renew tls_ca_certificate. The node reloads the file."
       - alert: SquallCommandPanics
         expr: increase(squall_command_panics_total[1h]) > 0
         labels: { severity: warning }

@@ -54,8 +54,8 @@ fn remove(dir: &Path) {
     }
 }
 
-/// Reads `/proc`, because `sigaction` needs `unsafe`.
-fn ignores_hangup() -> bool {
+/// Returns whether `nohup` has started the process. Reads `/proc`: `sigaction` needs `unsafe`.
+pub fn ignores_hangup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status
         .lines()

@@ -1,13 +1,16 @@
 //! The supervisor: starts one process per node on this machine, restarts them, and stops them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use squall_hook::Rounded;
 
 use crate::config::ClusterConfig;
@@ -59,13 +62,43 @@ pub fn supervise(
     sender: &mpsc::Sender<Event>,
     events: &mpsc::Receiver<Event>,
 ) -> Result<(), SupervisorError> {
-    let program =
-        std::env::current_exe().map_err(|source| SupervisorError::Start { id: ids[0], source })?;
-    let nodes = ids.iter().map(|id| Supervised::new(*id)).collect();
-    let mut supervisor = Supervisor { program, config_file, data_dir, sender, nodes, failed: 0 };
-    let result = supervisor.run(events);
-    stop(&mut supervisor.nodes, events);
-    result
+    Processes::default().supervise(ids, config_file, data_dir, sender, events)
+}
+
+/// The running processes of a supervisor. Clones share them, so another thread can signal them.
+#[derive(Clone, Debug, Default)]
+pub struct Processes(Arc<Mutex<BTreeSet<Pid>>>);
+
+impl Processes {
+    /// Works like [`supervise`], and keeps track of the processes.
+    ///
+    /// # Errors
+    /// As [`supervise`].
+    pub fn supervise(
+        &self,
+        ids: &[u64],
+        config_file: &Path,
+        data_dir: &Path,
+        sender: &mpsc::Sender<Event>,
+        events: &mpsc::Receiver<Event>,
+    ) -> Result<(), SupervisorError> {
+        let program = std::env::current_exe()
+            .map_err(|source| SupervisorError::Start { id: ids[0], source })?;
+        let nodes = ids.iter().map(|id| Supervised::new(*id, self.clone())).collect();
+        let mut supervisor =
+            Supervisor { program, config_file, data_dir, sender, nodes, failed: 0 };
+        let result = supervisor.run(events);
+        stop(&mut supervisor.nodes, events);
+        result
+    }
+
+    /// Sends SIGHUP to the nodes, so that they reload their certificates.
+    pub fn reload(&self) {
+        for pid in self.0.lock().iter() {
+            // A node that has just ended reads the files at its next start.
+            let _ = kill(*pid, Signal::SIGHUP);
+        }
+    }
 }
 
 struct Supervisor<'a> {
@@ -159,6 +192,7 @@ struct Supervised {
     lifeline: Option<std::process::ChildStdin>,
     /// `Some` while the process runs.
     pid: Option<u32>,
+    processes: Processes,
     started: Instant,
     /// `None` while the node runs, and if it must not start again.
     start_at: Option<Instant>,
@@ -167,12 +201,13 @@ struct Supervised {
 }
 
 impl Supervised {
-    fn new(id: u64) -> Self {
+    fn new(id: u64, processes: Processes) -> Self {
         Self {
             id,
             starts: 0,
             lifeline: None,
             pid: None,
+            processes,
             started: Instant::now(),
             start_at: Some(Instant::now()),
             pause: RESTART_PAUSE_MIN,
@@ -193,8 +228,13 @@ impl Supervised {
         self.started = Instant::now();
         self.start_at = None;
         let events = events.clone();
+        let pid = Pid::from_raw(child.id() as i32);
+        let processes = self.processes.clone();
+        processes.0.lock().insert(pid);
         let watch = move || {
-            if let Ok(status) = child.wait() {
+            let ended = child.wait();
+            processes.0.lock().remove(&pid);
+            if let Ok(status) = ended {
                 // The supervisor may have ended first.
                 let _ = events.send(Event::Ended(id, status));
             }

@@ -44,6 +44,7 @@
 
 #![forbid(unsafe_code)]
 
+mod certificates;
 mod client;
 mod config;
 mod endpoint;

@@ -48,6 +48,13 @@ pub struct CallContext {
 
 /// The application behind a server, shared by all its connections.
 pub trait Handler: Send + Sync {
+    /// Returns whether the cluster also has this id, as it does while its peers change to a new
+    /// one. The server then responds with it, so that the peer learns no other.
+    fn is_cluster_alias(&self, cluster_id: &[u8; 16]) -> bool {
+        let _ = cluster_id;
+        false
+    }
+
     /// Admits a connection whose peer has the right cluster and version.
     ///
     /// # Errors
@@ -335,27 +342,30 @@ impl Shared {
             Opening::Hello(hello) => hello,
             Opening::Goaway(goaway) => return Err(CloseReason::Refused(goaway.code())),
         };
-        let checked =
-            handshake::check_hello(&self.local, &hello, connection.addr).and_then(|peer| {
-                if over_limit {
-                    let message = format!(
-                        "{} connections are open (connections_max)",
-                        self.config.connections_max
-                    );
-                    return Err(Refusal::new(Code::TooManyConnections, message));
-                }
-                catch_unwind(AssertUnwindSafe(|| self.handler.admit(&peer)))
-                    .unwrap_or_else(|_| {
-                        count(&self.config.metrics.handler_panics);
-                        Err("admission failed".into())
-                    })
-                    .map_err(|message| Refusal::new(Code::NotAdmitted, message))?;
-                Ok(peer)
-            });
+        let sent = <[u8; 16]>::try_from(&hello.cluster_id[..]).ok();
+        let alias = sent.filter(|id| self.handler.is_cluster_alias(id));
+        let local =
+            LocalIdentity { cluster_id: alias.unwrap_or(self.local.cluster_id), ..self.local };
+        let checked = handshake::check_hello(&local, &hello, connection.addr).and_then(|peer| {
+            if over_limit {
+                let message = format!(
+                    "{} connections are open (connections_max)",
+                    self.config.connections_max
+                );
+                return Err(Refusal::new(Code::TooManyConnections, message));
+            }
+            catch_unwind(AssertUnwindSafe(|| self.handler.admit(&peer)))
+                .unwrap_or_else(|_| {
+                    count(&self.config.metrics.handler_panics);
+                    Err("admission failed".into())
+                })
+                .map_err(|message| Refusal::new(Code::NotAdmitted, message))?;
+            Ok(peer)
+        });
         match checked {
             Ok(peer) => {
                 connection.greeted.store(true, Ordering::Relaxed);
-                handshake::send_hello(stream, &self.local, self.config.idle_timeout)?;
+                handshake::send_hello(stream, &local, self.config.idle_timeout)?;
                 Ok((peer, handshake::heartbeat_interval(&hello)))
             }
             Err(refusal) => {

@@ -1,54 +1,49 @@
 //! TLS over the same blocking sockets, for connections that leave the machine.
 //!
-//! Owns certificates and the encryption of a byte stream, for all ports of a node. No task waits
-//! for the socket while it holds the TLS state, so reads and writes stay concurrent.
+//! Owns the encryption of a byte stream, for all ports of a node. No task waits for the socket
+//! while it holds the TLS state, so reads and writes stay concurrent.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{
-    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
-};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, Connection, ServerConnection};
 
+use crate::certificates::{Certificates, Paths};
+pub use crate::certificates::{TlsError, Watcher};
 pub use crate::expiry::Expiry;
 use crate::sync::Mutex;
 
 const INPUT_BYTES: usize = 16 * 1024;
-
-/// Why the operator's certificate files cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants and fields")]
-pub enum TlsError {
-    #[error("{}: no {what} in PEM form can be read: {source}", path.display())]
-    File { path: PathBuf, what: &'static str, source: pem::Error },
-    #[error("{} cannot be used: {problem}", path.display())]
-    Unusable { path: PathBuf, problem: String },
-}
-
-impl TlsError {
-    /// Returns the file at fault.
-    pub fn path(&self) -> &Path {
-        match self {
-            TlsError::File { path, .. } | TlsError::Unusable { path, .. } => path,
-        }
-    }
-}
+/// The first byte from a TLS client. No request of RPC, RESP or HTTP begins with it.
+const HANDSHAKE_RECORD: u8 = 22;
 
 /// The local certificate, and the CA that signs the peers' certificates.
+///
+/// Clones share the certificates, and follow changes of their files: a new connection reads them
+/// again, at most once a second, unless a [`Watcher`] does.
 #[derive(Clone)]
 pub struct Tls {
-    with_client_auth: Arc<ServerConfig>,
-    without_client_auth: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
+    certificates: Arc<Certificates>,
     names: BTreeMap<IpAddr, String>,
-    expiry: Option<Expiry>,
+    mode: Mode,
+}
+
+/// Which connections are encrypted. Peers in the same or in adjacent modes can connect, and so can
+/// one in [`Mode::Allow`] and one without TLS. So they can change one at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// Accepts connections with and without TLS, and connects without.
+    Allow,
+    /// Accepts connections with and without TLS, and connects with it.
+    Prefer,
+    /// All connections use TLS.
+    Require,
 }
 
 impl std::fmt::Debug for Tls {
@@ -75,56 +70,52 @@ impl Tls {
     /// # Blocking
     /// Suspends the fiber while it reads the files.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Tls, TlsError> {
-        let certificates = read_certificates(certificate)?;
-        let private_key = PrivateKeyDer::from_pem_file(key).map_err(|source| TlsError::File {
-            path: key.to_owned(),
-            what: "private key",
-            source,
-        })?;
-        let authorities = read_certificates(authority)?;
-        let expiry = Expiry::of(&certificates, &authorities);
-        let mut roots = RootCertStore::empty();
-        for root in authorities {
-            roots.add(root).map_err(|error| unusable(authority, &error))?;
-        }
-        let roots = Arc::new(roots);
-        #[expect(deprecated, reason = "post-quantum key exchange needs a C++ toolchain")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let members =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|error| unusable(authority, &error))?;
-        let server = || {
-            ServerConfig::builder_with_provider(Arc::clone(&provider))
-                .with_safe_default_protocol_versions()
-                .map_err(|error| unusable(certificate, &error))
-        };
-        let with_client_auth = server()?
-            .with_client_cert_verifier(members)
-            .with_single_cert(certificates.clone(), private_key.clone_key())
-            .map_err(|error| unusable(certificate, &error))?;
-        let without_client_auth = server()?
-            .with_no_client_auth()
-            .with_single_cert(certificates.clone(), private_key.clone_key())
-            .map_err(|error| unusable(certificate, &error))?;
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unusable(certificate, &error))?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(certificates, private_key)
-            .map_err(|error| unusable(certificate, &error))?;
-        Ok(Tls {
-            with_client_auth: Arc::new(with_client_auth),
-            without_client_auth: Arc::new(without_client_auth),
-            client: Arc::new(client),
-            names: BTreeMap::new(),
-            expiry,
-        })
+        let paths =
+            Paths { certificate: certificate.into(), key: key.into(), authority: authority.into() };
+        let certificates = Arc::new(Certificates::load(paths)?);
+        Ok(Tls { certificates, names: BTreeMap::new(), mode: Mode::Require })
+    }
+
+    /// Reads the files again, for the new connections of all clones. Returns whether they have
+    /// changed. `host` is the name or address at which peers reach this process.
+    ///
+    /// # Errors
+    /// [`TlsError`] if the files cannot be loaded, or fail [`Tls::verify`] or [`Tls::is_for`]
+    /// whereas the current certificates pass. Those then stay in use.
+    ///
+    /// # Blocking
+    /// Suspends the fiber while it reads the files.
+    pub fn reload(&self, host: &str) -> Result<bool, TlsError> {
+        self.certificates.reload(Some(host))
+    }
+
+    /// Leaves it to the caller to poll for changes of the files. `host` is as in [`Tls::reload`].
+    pub fn watch(&self, host: &str) -> Watcher {
+        Watcher::new(self.certificates.clone(), host)
+    }
+
+    /// Checks that a peer with the same CAs would accept the local certificate now.
+    ///
+    /// # Errors
+    /// [`TlsError::Unusable`] with the reason.
+    pub fn verify(&self) -> Result<(), TlsError> {
+        self.certificates.current().verify(&self.certificates.paths)
+    }
+
+    /// Returns whether the local certificate names `host`, a host name or an IP address.
+    pub fn is_for(&self, host: &str) -> bool {
+        self.certificates.current().is_for(host)
     }
 
     /// Returns when the loaded certificates expire; `None` if their dates cannot be read.
     pub fn expiry(&self) -> Option<Expiry> {
-        self.expiry
+        self.certificates.current().expiry
+    }
+
+    /// Replaces the default, [`Mode::Require`].
+    #[must_use]
+    pub fn with_mode(self, mode: Mode) -> Tls {
+        Tls { mode, ..self }
     }
 
     /// Expects the server at `ip` to have a certificate for `name`, not for its address.
@@ -133,17 +124,6 @@ impl Tls {
         self.names.insert(ip, name.to_owned());
         self
     }
-}
-
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |source| TlsError::File { path: path.to_owned(), what: "certificate", source };
-    let found: Vec<_> =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(failed)?;
-    if found.is_empty() { Err(failed(pem::Error::NoItemsFound)) } else { Ok(found) }
-}
-
-fn unusable(path: &Path, problem: &dyn std::fmt::Display) -> TlsError {
-    TlsError::Unusable { path: path.to_owned(), problem: problem.to_string() }
 }
 
 /// A plain or encrypted connection. One task may read while another writes.
@@ -189,7 +169,8 @@ impl Stream {
         &self.socket
     }
 
-    /// Runs the server's TLS handshake. Must precede all other I/O.
+    /// Runs the server's TLS handshake, unless the [`Mode`] admits a client that begins none. Must
+    /// precede all other I/O.
     ///
     /// # Errors
     /// A socket error, or [`io::ErrorKind::InvalidData`] for a peer without TLS or certificate.
@@ -197,15 +178,32 @@ impl Stream {
     /// # Blocking
     /// Suspends the fiber until the handshake ends, or `deadline`.
     pub fn accept(&self, tls: &Tls, admission: Admission, deadline: Instant) -> io::Result<()> {
+        if tls.mode != Mode::Require && !self.is_handshake_next(deadline)? {
+            return Ok(());
+        }
+        let certificates = tls.certificates.for_handshake();
         let config = match admission {
-            Admission::Members => &tls.with_client_auth,
-            Admission::Anybody => &tls.without_client_auth,
+            Admission::Members => &certificates.with_client_auth,
+            Admission::Anybody => &certificates.without_client_auth,
         };
         let connection = ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
         self.handshake(connection.into(), deadline)
     }
 
-    /// Runs the client's TLS handshake. The certificate must be valid for `peer`.
+    /// Waits for the client's first byte. A silent client is plain, as an idle one of a pool is: a
+    /// TLS client begins its handshake at once.
+    fn is_handshake_next(&self, deadline: Instant) -> io::Result<bool> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+        let mut first = [0];
+        match self.socket.peek(&mut first) {
+            Err(error) if !is_timeout(&error) => Err(error),
+            _ => Ok(first == [HANDSHAKE_RECORD]),
+        }
+    }
+
+    /// Runs the client's TLS handshake, except in [`Mode::Allow`]. The certificate must be valid
+    /// for `peer`.
     ///
     /// # Errors
     /// As [`Stream::accept`].
@@ -213,12 +211,15 @@ impl Stream {
     /// # Blocking
     /// As [`Stream::accept`].
     pub fn connect(&self, tls: &Tls, peer: IpAddr, deadline: Instant) -> io::Result<()> {
+        if tls.mode == Mode::Allow {
+            return Ok(());
+        }
         let name = match tls.names.get(&peer) {
             Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
             None => ServerName::IpAddress(peer.into()),
         };
-        let connection =
-            ClientConnection::new(Arc::clone(&tls.client), name).map_err(io::Error::other)?;
+        let config = tls.certificates.for_handshake().client.clone();
+        let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
         self.handshake(connection.into(), deadline)
     }
 

@@ -31,6 +31,11 @@ impl MemberAddress {
         }
     }
 
+    /// Returns the name or else the IP address: what the node's certificate must have.
+    pub fn host(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.node.ip.to_string())
+    }
+
     /// Names the node for an operator. The file counts from 0, which invites a wrong id.
     pub fn describe(&self) -> String {
         let id = self.node.id;

@@ -45,6 +45,7 @@ pub use self::options::NodeOptions;
 pub(crate) use self::replica::is_diverged;
 use self::shared::Shared;
 use self::start::Parts;
+pub use self::upkeep::reload_certificates;
 #[cfg(test)]
 pub(crate) use self::{admin::http, cluster::wire};
 

@@ -281,6 +281,9 @@ fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
         admin.comparisons.run(&admin.shared, &admin.router.leader, settings);
     });
     spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
+    if admin.config.settings.tls.is_some() {
+        spawn("certificates", |admin, _| upkeep::watch_certificates(&admin.shared, &admin.config));
+    }
     // Operators know the history's task by this name in `/fibers`.
     spawn("monitor", |admin, _| {
         let latencies = &admin.router.leader.latencies;

@@ -14,6 +14,7 @@ mod signals;
 
 use std::io;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc;
 
@@ -132,17 +133,48 @@ fn supervise_all(nodes: Option<usize>, files: &Files) -> anyhow::Result<()> {
     supervise(&config, &ids, files)
 }
 
+/// The supervisor, as signals reach it.
+struct Signalled {
+    file: PathBuf,
+    processes: supervisor::Processes,
+    events: mpsc::Sender<supervisor::Event>,
+}
+
+impl signals::Target for Signalled {
+    fn stop(&self) -> bool {
+        self.events.send(supervisor::Event::Stop).is_ok()
+    }
+
+    /// A restarted node has read the present file. If that fails to load, a certificate may be
+    /// half written.
+    fn has_certificates(&self) -> bool {
+        !ClusterConfig::load(&self.file).is_ok_and(|config| config.settings.tls.is_none())
+    }
+
+    fn reload(&self) {
+        self.processes.reload();
+    }
+
+    fn is_supervised(&self) -> bool {
+        false
+    }
+}
+
 /// Runs the nodes `ids`, each in its own process.
 fn supervise(config: &ClusterConfig, ids: &[u64], files: &Files) -> anyhow::Result<()> {
     let data = files.data.display();
     files::create_private_dir(&files.data).with_context(|| format!("cannot create {data}"))?;
     let (sender, events) = mpsc::channel();
-    let stop = sender.clone();
-    signals::on_stop(move || stop.send(supervisor::Event::Stop).is_ok())?;
+    let processes = supervisor::Processes::default();
+    signals::handle(Signalled {
+        file: files.config.clone(),
+        processes: processes.clone(),
+        events: sender.clone(),
+    })?;
     for node in &config.nodes {
         let remark = if ids.contains(&node.id) { "" } else { " (start it on its own host)" };
         println!("{}{remark}", node::describe(config, node));
     }
     println!("data in {data}, configuration in {}; Ctrl-C stops", files.config.display());
-    Ok(supervisor::supervise(ids, &files.config, &files.data, &sender, &events)?)
+    Ok(processes.supervise(ids, &files.config, &files.data, &sender, &events)?)
 }

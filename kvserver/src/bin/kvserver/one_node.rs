@@ -18,6 +18,32 @@ enum Event {
     Stop,
 }
 
+/// The node, as signals reach it.
+struct Signalled {
+    config: ClusterConfig,
+    id: u64,
+    is_supervised: bool,
+    events: mpsc::Sender<Event>,
+}
+
+impl signals::Target for Signalled {
+    fn stop(&self) -> bool {
+        self.events.send(Event::Stop).is_ok()
+    }
+
+    fn has_certificates(&self) -> bool {
+        self.config.settings.tls.is_some()
+    }
+
+    fn reload(&self) {
+        node::reload_certificates(&self.config, self.id);
+    }
+
+    fn is_supervised(&self) -> bool {
+        self.is_supervised
+    }
+}
+
 pub fn run(
     mut config: ConfigFile,
     arguments: &NodeArguments,
@@ -43,8 +69,12 @@ pub fn run(
     squall_hook::set_workers(arguments.workers.unwrap_or(1).into());
 
     let (sender, events) = mpsc::channel();
-    let stop = sender.clone();
-    signals::on_stop(move || stop.send(Event::Stop).is_ok())?;
+    signals::handle(Signalled {
+        config: config.cluster.clone(),
+        id,
+        is_supervised: arguments.supervised,
+        events: sender.clone(),
+    })?;
     if arguments.supervised {
         stop_with_supervisor(sender.clone())?;
     }

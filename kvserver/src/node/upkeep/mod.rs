@@ -3,6 +3,7 @@
 //! They are separate tasks because each may block for long: on the log, a disk, a peer or the
 //! resolver.
 
+mod certificates;
 mod comparison;
 mod free_space;
 mod leader_wait;
@@ -10,6 +11,8 @@ mod names;
 mod presence;
 mod rounds;
 
+pub use self::certificates::reload_certificates;
+pub(super) use self::certificates::watch_certificates;
 pub(super) use self::comparison::Comparisons;
 pub(super) use self::free_space::free_space;
 pub(super) use self::names::resolve_names;

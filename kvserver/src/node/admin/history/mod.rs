@@ -58,11 +58,11 @@ impl History {
         let mut sampler = Sampler::new(shared, latencies, front_end);
         let mut ticked_at = Instant::now();
         let mut last_leader: Option<NodeId> = None;
-        let certificates = Certificate::both(settings.tls.as_ref()).into_iter().flatten();
-        let mut reminders: Vec<_> = certificates.map(Reminder::new).collect();
+        let certificates = || Certificate::both(settings.tls.as_ref()).into_iter().flatten();
+        let mut reminders: Vec<_> = certificates().map(Reminder::new).collect();
         while let Some(status) = shared.group.status() {
-            for reminder in &mut reminders {
-                reminder.check(shared.id);
+            for (reminder, current) in reminders.iter_mut().zip(certificates()) {
+                reminder.check(shared.id, current);
             }
             let now_ms = shared.cluster_time_ms();
             let leader = status.raft.leader;

@@ -1,4 +1,4 @@
-//! Logs that a certificate expires: at the start, once a day, and when it has happened.
+//! Logs that a certificate expires: when it is loaded, once a day, and when it has happened.
 
 use std::time::{Duration, Instant};
 
@@ -18,14 +18,17 @@ impl Reminder {
         Self { certificate, due: Instant::now() }
     }
 
-    pub fn check(&mut self, id: NodeId) {
+    pub fn check(&mut self, id: NodeId, current: Certificate) {
+        if current != self.certificate {
+            *self = Self::new(current);
+        }
         let now = Instant::now();
         let Some(left) = self.certificate.expires_soon(wall_ms()) else { return };
         if now < self.due {
             return;
         }
         let key = &self.certificate.key;
-        let remedy = "renew it, and restart the node";
+        let remedy = "replace the file with a renewed one";
         if left.is_zero() {
             log::error!("node {id}: the certificate in {key} has expired; {remedy}");
             self.due = now + INTERVAL;
