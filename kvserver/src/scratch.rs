@@ -9,6 +9,7 @@ use squall_client::kvctl::ScratchStore;
 use squall_kvserver_core::command::prelude::{Writer, database_index};
 use squall_kvserver_core::command::{Call, Context, flag};
 use squall_kvserver_core::store::Store;
+use squall_kvserver_core::store::export::Content;
 use squall_rdb::Format;
 use squall_resp::Frame;
 use squall_script::{Engine, STACK_BYTES_MIN};
@@ -64,6 +65,7 @@ impl ScratchStore for Scratch {
         while self.store.release_expiries(STEP_KEYS, self.now_ms).is_some() {
             self.store.discard_output();
         }
-        crate::export::write_store(&self.store, self.now_ms, Format::Redis74, out).map(drop)
+        let view = self.store.export_view(self.now_ms);
+        view.write_rdb(Content::Everything, Format::Redis74, out).map(drop)
     }
 }

@@ -63,6 +63,11 @@ impl<W: Write> Writer<W> {
         self.out.write_all(bytes)
     }
 
+    /// Returns the destination, for example to take what a buffer has received.
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.out
+    }
+
     /// Writes the source of a library of functions.
     pub fn write_function(&mut self, source: &[u8]) -> io::Result<()> {
         let mut record = vec![FUNCTION];

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
 use super::{ServerInfo, StoreStats};
@@ -157,6 +158,11 @@ pub(crate) trait Cluster: Send + Sync {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted>;
+
+    /// Returns this node's keys, once it has applied all that was committed before the call.
+    fn export_view(&self) -> Result<ExportView, BackendError> {
+        Err(BackendError::Refused("this server cannot copy its store".into()))
+    }
 
     /// Waits, for a limited time, until this node has applied the writes of its clients.
     fn catch_up(&self);

@@ -8,9 +8,12 @@ use squall_api::features;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::store::export::ExportView;
 use squall_resp::Frame;
 
 use super::cluster::Broadcast;
+use super::oneshot;
+use super::replica::Query;
 use super::request::{Router, SessionPool, SpanQueue};
 use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
@@ -129,6 +132,16 @@ impl Cluster for Gateway {
 
     fn broadcast_in_order(&self, request: &Frame) -> Vec<Frame> {
         self.broadcast.call_in_order(request)
+    }
+
+    fn export_view(&self) -> Result<ExportView, BackendError> {
+        let index = self.committed_index().ok_or(BackendError::NoLeader)?;
+        let (sender, receiver) = oneshot::pair();
+        let query = Query { wants_export_view: true, ..Query::barrier() };
+        self.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
+        let output = receiver.wait_until(Instant::now() + self.router.leader_wait_timeout);
+        let view = output.flatten().and_then(|output| output.export_view);
+        view.map(|view| *view).ok_or(BackendError::Overloaded("it lags behind the leader".into()))
     }
 
     fn catch_up(&self) {

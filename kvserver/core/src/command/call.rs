@@ -1,6 +1,6 @@
 //! A command after the lookup, as it travels from the receiving node through the log.
 
-use squall_api::features::{LEVEL_FIRST, TYPES, USERS};
+use squall_api::features::{LEVEL_FIRST, SAFEGUARDS, TYPES, USERS};
 use squall_api::limits::Limits;
 
 use super::data_types::{collection, stream};
@@ -11,6 +11,9 @@ use super::spec::Action;
 use super::{Flags, Group, Internal, Local, Search, Spec, flag, size_cost};
 use super::{panics, transaction, unlogged};
 use crate::store::Store;
+
+const READ_ONLY: Frame =
+    Frame::error("READONLY You can't write against a read only cluster (the setting read-only).");
 
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
 const SLOW_COST: usize = 4;
@@ -167,7 +170,11 @@ impl Call {
 
     /// Returns the level of the options that are newer than their command.
     fn level_of_options(&self) -> u32 {
-        if self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| arg == "maxmemory-policy") {
+        let sets =
+            |name| self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| is(arg, name));
+        if sets("read-only") {
+            SAFEGUARDS
+        } else if sets("maxmemory-policy") {
             USERS
         } else if self.is_transaction() && transaction::names_database(self) {
             TYPES
@@ -222,6 +229,9 @@ impl Call {
             return transaction::run(db, self).unwrap_or_else(|error| error);
         }
         let Some(update) = self.spec.action.update else { return self.query(db.read()) };
+        if db.store.settings.is_read_only() && self.spec.has(flag::WRITE) {
+            return READ_ONLY;
+        }
         // Lua needs the stack of the applier, and pauses by itself.
         let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);
         let outcome = offload_if(is_long, || panics::catch(|| update(db, &self.args)));

@@ -407,6 +407,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key time [NX|XX|GT|LT]" "Sets when a key expires.";
     16 @1 "expiretime" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, EXAT)
         => "key" "Reads when a key expires, in seconds.";
+    490 @6 "export" -2 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Export)
+        => "<CHANGES|RESUME revision|DUMPS>" "Serves `kvctl export --to`.";
     17 @1 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";
@@ -702,6 +704,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     248 @4 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED REVEALS] []
         acl(ChannelPatterns) local(Subscribe(Pattern))
         => "pattern ..." "Subscribes to patterns.";
+    491 @6 "psync" -3 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(Psync)
+        => "replicationid offset" "Refuses a replica.";
     35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PX)
         => "key" "Reads the milliseconds that a key has left.";
     249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] []
@@ -740,6 +744,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     262 @4 "renamenx" 3 "generic" [WRITE FAST] [one(1, POP), one(2, "OW insert")]
         write(key::rename, IfPresent::Keep)
         => "key newkey" "Renames a key if the new name is free.";
+    492 @6 "replconf" -1 "server" [ADMIN NOSCRIPT ALLOW_BUSY] [] local(Replconf)
+        => "[option value] ..." "Sets options for SYNC.";
     263 @4 "replicaof" 3 "server" [ADMIN NOSCRIPT] [] local(Replicaof)
         => "host port" "Accepts only NO ONE.";
     264 @4 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
@@ -865,6 +871,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Unsubscribe(Shard)) => "[shardchannel ...]" "Leaves shard channels.";
     312 @4 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(database::swapdb)
         => "index1 index2" "Exchanges two databases.";
+    493 @6 "sync" 1 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Sync)
+        => "" "Sends an RDB file, and closes the connection.";
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
     314 @4 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, PEEK)] read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";

@@ -39,6 +39,7 @@ use squall_script::Engine;
 use self::sessions::Sessions;
 use self::waiters::Waiters;
 use crate::store::Store;
+use crate::store::export::ExportView;
 
 pub use apply::{ApplyError, LogPosition};
 pub use entry::{Entry, LeaderMemory, ProposalError};
@@ -137,6 +138,12 @@ impl KvStateMachine {
     #[doc(hidden)]
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns the keys and functions as of the last entry, for another task.
+    #[doc(hidden)]
+    pub fn export_view(&self) -> ExportView {
+        self.store.export_view(self.log_time_ms)
     }
 
     /// Returns the nodes with blocked clients, which the leader must watch.

@@ -68,6 +68,8 @@ fn search(records: &[Record], guess: usize, position: u64, key: &[u8]) -> Result
     Err(index)
 }
 
+type Records<'a> = Box<dyn Iterator<Item = &'a Record> + 'a>;
+
 impl Bucket {
     /// Makes a bucket of sorted records.
     pub fn new(mut records: Vec<Record>, bits: u32) -> Self {
@@ -132,8 +134,26 @@ impl Bucket {
         }
     }
 
+    /// Visits the records of the parts that two versions of a bucket do not share.
+    pub fn for_each_unshared<'a, E>(
+        &'a self,
+        other: &'a Self,
+        bits: u32,
+        visit: &mut dyn FnMut(Records<'a>, Records<'a>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        match (self, other) {
+            (Bucket::Empty, Bucket::Empty) => Ok(()),
+            (Bucket::Whole(own), Bucket::Whole(other)) if Arc::ptr_eq(own, other) => Ok(()),
+            (Bucket::Divided(own), Bucket::Divided(other)) => (own.iter().zip(other.iter()))
+                .try_for_each(|(own, other)| {
+                    own.for_each_unshared(other, bits - PIECE_BITS, visit)
+                }),
+            _ => visit(self.records_from(0, bits), other.records_from(0, bits)),
+        }
+    }
+
     /// Returns the records from `start` on, which is a position of this bucket or 0.
-    pub fn records_from(&self, start: u64, bits: u32) -> Box<dyn Iterator<Item = &Record> + '_> {
+    pub fn records_from(&self, start: u64, bits: u32) -> Records<'_> {
         match self {
             Bucket::Empty => Box::new(core::iter::empty()),
             Bucket::Whole(records) => {

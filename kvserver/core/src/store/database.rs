@@ -43,6 +43,15 @@ pub(super) struct DatabaseView {
     /// The number of records in `buckets`.
     pub len: usize,
     pub buckets: Vec<Bucket>,
+    order: Order,
+}
+
+impl DatabaseView {
+    /// As [`Database::stored`].
+    pub fn stored(&self, key: &[u8]) -> Option<&Record> {
+        let position = self.order.position(key);
+        self.buckets.get(slot_of(position))?.get(position, key)
+    }
 }
 
 /// A key with something to purge.
@@ -301,7 +310,7 @@ impl Database {
     }
 
     pub(super) fn view(&self) -> DatabaseView {
-        DatabaseView { len: self.len, buckets: self.buckets.clone() }
+        DatabaseView { len: self.len, buckets: self.buckets.clone(), order: self.order }
     }
 }
 

@@ -28,6 +28,7 @@ mod deadlines;
 mod error;
 mod event_classes;
 mod events;
+pub mod export;
 pub mod hash;
 mod held_expiries;
 mod ids;

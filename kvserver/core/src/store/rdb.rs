@@ -172,9 +172,25 @@ fn encode<'a>(kind: Kind, elements: impl IntoIterator<Item = Element<'a>>) -> En
     out
 }
 
-impl Store {
+/// What the encoding of values needs of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Dumper {
+    seed: u64,
+    skew_ms: i64,
+}
+
+impl Dumper {
+    /// As [`Store::seed`].
+    pub fn seed(self) -> u64 {
+        self.seed
+    }
+
+    /// As [`Store::to_unix_ms`].
+    pub fn to_unix_ms(self, log_time_ms: u64) -> u64 {
+        log_time_ms.saturating_add_signed(self.skew_ms.saturating_neg())
+    }
+
     /// Encodes a value without the fields that have expired.
-    #[doc(hidden)]
     pub fn dump(&self, record: &Record, now_ms: u64) -> Result<Encoder, WrongType> {
         let seed = self.seed();
         Ok(match record.value_type() {
@@ -236,6 +252,12 @@ impl Store {
             }
         }
         out
+    }
+}
+
+impl Store {
+    pub(crate) fn dumper(&self) -> Dumper {
+        Dumper { seed: self.seed(), skew_ms: self.skew_ms() }
     }
 
     /// Sets `key` to a collection that does not remove its key.

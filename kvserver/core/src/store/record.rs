@@ -236,6 +236,11 @@ impl Record {
         self.position().cmp(&other.position()).then_with(|| self.key().cmp(other.key()))
     }
 
+    /// Whether both are one allocation, and therefore equal.
+    pub(super) fn is_shared_with(&self, other: &Self) -> bool {
+        core::ptr::eq(self.encoded(), other.encoded())
+    }
+
     pub(crate) fn value_type(&self) -> Type {
         match &self.0 {
             Layout::Packed(_, value_type, _) => *value_type,

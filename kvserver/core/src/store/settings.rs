@@ -4,7 +4,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use squall_api::features::USERS;
+use squall_api::features::{SAFEGUARDS, USERS};
 
 use super::{SnapshotError, event_classes};
 use crate::codec;
@@ -48,6 +48,8 @@ settings! {
     IntegerSetEntries = 512, "set-max-intset-entries";
     /// An index of `POLICIES`. From feature level 5 on.
     EvictionPolicy = 0, "maxmemory-policy";
+    /// 1 makes every write command fail. From feature level 6 on.
+    ReadOnly = 0, "read-only";
 }
 
 /// Which keys are evicted first.
@@ -122,6 +124,11 @@ impl Setting {
                      noeviction",
                 )
             }
+            Setting::ReadOnly => match &text.to_ascii_lowercase()[..] {
+                b"no" => Ok(0),
+                b"yes" => Ok(1),
+                _ => Err("argument must be 'yes' or 'no'"),
+            },
             _ => parse_amount(text).ok_or("argument must be a memory value"),
         }
     }
@@ -169,18 +176,28 @@ impl Settings {
         self.policy().eviction
     }
 
+    #[inline]
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.get(Setting::ReadOnly) != 0
+    }
+
     /// Returns the value as `CONFIG GET` shows it.
     pub fn format(&self, setting: Setting) -> String {
         match setting {
             Setting::KeyspaceEvents => event_classes::format_classes(self.get(setting)),
             Setting::EvictionPolicy => self.policy().name.into(),
+            Setting::ReadOnly => if self.is_read_only() { "yes" } else { "no" }.into(),
             _ => self.get(setting).to_string(),
         }
     }
 
     /// Appends their number, then the values, as varints.
     pub(super) fn encode(&self, level: u32, out: &mut Vec<u8>) {
-        let count = if level >= USERS { self.0.len() } else { Setting::EvictionPolicy as usize };
+        let count = match level {
+            SAFEGUARDS.. => self.0.len(),
+            USERS => Setting::ReadOnly as usize,
+            _ => Setting::EvictionPolicy as usize,
+        };
         let values = &self.0[..count];
         codec::put_varint(out, values.len() as u64);
         for value in values {

@@ -155,6 +155,11 @@ impl Client {
         self.state.lock()
     }
 
+    /// Returns the bytes that wait in its buffers, and how long it has read none of them.
+    pub fn backlog(&self) -> (usize, Duration) {
+        (self.account.bytes(), self.account.stalled_for())
+    }
+
     pub fn is_on_this_host(&self) -> bool {
         self.peer.ip().to_canonical().is_loopback()
     }

@@ -14,6 +14,7 @@
 mod auth;
 mod blocking;
 mod caching;
+mod copying;
 mod execute;
 mod hand_over;
 mod own_writes;
@@ -38,6 +39,7 @@ use squall_kvserver_core::command::{Call, Spec};
 use squall_resp::{Frame, Protocol};
 
 pub(super) use self::caching::{Caching, TrackingMode};
+use self::copying::Copying;
 #[cfg(test)]
 pub(super) use self::pipeline::BATCH_COMMANDS_MAX;
 use self::pipeline::Pipeline;
@@ -77,6 +79,8 @@ pub(crate) struct Connection<'a> {
     pub transaction: Transaction,
     pub subscriptions: Subscriptions,
     pub caching: Caching,
+    /// `None` until the client begins to copy the store.
+    copying: Option<Box<Copying>>,
 
     // Input.
     parser: RequestParser,
@@ -133,6 +137,7 @@ impl<'a> Connection<'a> {
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
             caching: Caching::default(),
+            copying: None,
             parser: RequestParser::new(front.options().limits),
             is_read_delegated: false,
             last_read_bytes: 0,

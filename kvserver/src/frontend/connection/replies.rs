@@ -25,6 +25,13 @@ pub(crate) enum Replies {
 }
 
 impl Replies {
+    /// Omits the reply to the current command.
+    pub fn skip_next(&mut self) {
+        if let Replies::On | Replies::Skip(0) = self {
+            *self = Replies::Skip(1);
+        }
+    }
+
     /// Counts one reply, and returns whether to send it.
     fn admits_next(&mut self) -> bool {
         match self {

@@ -6,8 +6,9 @@ use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use super::{
-    acl, changes, client, config, debug, describe, fixed, info, latency, memory, migrate, monitor,
-    multi, pause, persistence, pubsub, replication, scripts, session, slowlog, stats, tracking,
+    acl, changes, client, config, debug, describe, export, fixed, info, latency, memory, migrate,
+    monitor, multi, pause, persistence, pubsub, replication, scripts, session, slowlog, stats,
+    sync, tracking,
 };
 use crate::frontend::Connection;
 
@@ -77,6 +78,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::Discard => multi::discard(connection),
         Local::Echo => session::echo(args),
         Local::Exec => multi::exec(connection, args, run),
+        Local::Export => export::export(connection, args),
         Local::FunctionStats => scripts::stats(connection),
         Local::Hello => session::hello(connection, args),
         Local::Help => describe::help(args),
@@ -99,11 +101,13 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::ObjectFreq => memory::freq(connection, args),
         Local::ObjectIdletime => memory::idletime(connection, args),
         Local::Ping => session::ping(connection, args),
+        Local::Psync => sync::psync(connection),
         Local::PubsubChannels(topic) => pubsub::channels(connection, args, topic),
         Local::PubsubNumpat => pubsub::numpat(connection),
         Local::PubsubNumsub(topic) => pubsub::numsub(connection, args, topic),
         Local::Quit => session::quit(connection),
         Local::RefuseImport => Err(fixed::NO_IMPORT),
+        Local::Replconf => sync::replconf(connection, args),
         Local::Replicaof => replication::replicaof(args),
         Local::Reset => session::reset(connection),
         Local::Role => replication::role(connection),
@@ -115,6 +119,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::SlowlogLen => slowlog::len(connection),
         Local::SlowlogReset => slowlog::reset(connection),
         Local::Subscribe(topic) => pubsub::subscribe(connection, args, topic),
+        Local::Sync => sync::sync(connection),
         Local::Unsubscribe(topic) => pubsub::unsubscribe(connection, args, topic),
         Local::Unwatch => multi::unwatch(connection),
         Local::Wait => replication::wait(connection, args),

@@ -12,6 +12,7 @@ mod config;
 mod debug;
 mod describe;
 pub(crate) mod dispatch;
+mod export;
 mod fixed;
 mod info;
 mod latency;
@@ -27,6 +28,7 @@ pub(crate) mod scripts;
 pub(crate) mod session;
 mod slowlog;
 mod stats;
+mod sync;
 mod syntax;
 mod tracking;
 

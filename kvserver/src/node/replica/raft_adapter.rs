@@ -15,6 +15,7 @@ use squall_kvserver_core::state_machine::{
     ApplyError, BatchOutcome, Entry, KvStateMachine, LogPosition, MachineOptions, Observer,
     RemovalCounts, Stop,
 };
+use squall_kvserver_core::store::export::ExportView;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{GroupHandle, SnapshotView, StateMachine};
 
@@ -44,6 +45,8 @@ pub(crate) fn stop_group(group: &RaftGroup) {
 pub(crate) struct Query {
     /// An expiry that is not in the log must not be shown; see [`Output::needs_tick`].
     pub is_strict: bool,
+    /// Requests [`Output::export_view`].
+    pub wants_export_view: bool,
     pub now_ms: u64,
     /// Bounds the arguments of the commands of scripts.
     pub value_bytes_max: u64,
@@ -64,6 +67,8 @@ pub(crate) struct Output {
     /// The read was not executed: log time must first reach the reader's time.
     pub needs_tick: bool,
     pub result: Result<BatchOutcome, ApplyError>,
+    /// The state that the read has seen.
+    pub export_view: Option<Box<ExportView>>,
 }
 
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
@@ -119,7 +124,7 @@ impl<O: Observer> ReplicatedMachine<O> {
     }
 
     fn query_scripts(&mut self, query: Query) -> Output {
-        let Query { is_strict, now_ms, value_bytes_max, commands } = query;
+        let Query { is_strict, now_ms, value_bytes_max, commands, .. } = query;
         self.run(cost_with_scripts(commands.cost()), |this| {
             let context = command::Context { now_ms, value_bytes_max };
             let seed = this.random.next_u64();
@@ -131,7 +136,7 @@ impl<O: Observer> ReplicatedMachine<O> {
                 this.observer.keys_used(&commands.calls, this.machine.store());
             }
             let needs_tick = is_strict && ran.shows_unlogged_expiry;
-            Output { index: 0, needs_tick, result: Ok(ran.outcome) }
+            Output { index: 0, needs_tick, result: Ok(ran.outcome), export_view: None }
         })
     }
 
@@ -200,14 +205,14 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
-        Ok(Output { index, needs_tick: false, result })
+        Ok(Output { index, needs_tick: false, result, export_view: None })
     }
 
     fn query(&mut self, query: Query) -> Output {
         if query.commands.has(flag::LUA) {
             return self.query_scripts(query);
         }
-        let Query { is_strict, now_ms, commands, .. } = query;
+        let Query { is_strict, wants_export_view, now_ms, commands, .. } = query;
         self.run(BATCH_COST + commands.cost(), |this| {
             // Also for a read that the leader then serves, from a state that is no older.
             this.observer.reads_starting(&commands);
@@ -220,7 +225,8 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
             if !commands.is_untouching {
                 this.observer.keys_used(&commands.calls, this.machine.store());
             }
-            Output { index: 0, needs_tick, result: Ok(outcome) }
+            let export_view = wants_export_view.then(|| Box::new(this.machine.export_view()));
+            Output { index: 0, needs_tick, result: Ok(outcome), export_view }
         })
     }
 

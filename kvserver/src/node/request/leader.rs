@@ -120,6 +120,7 @@ impl Leader {
         Query {
             // On full disks a tick may never commit, and reads must continue.
             is_strict: self.shared.disks.has_quorum(),
+            wants_export_view: false,
             now_ms,
             value_bytes_max: self.value_bytes_max,
             commands: Arc::clone(&request.commands),

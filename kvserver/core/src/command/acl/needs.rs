@@ -27,6 +27,8 @@ pub(crate) enum Needs {
     SortPatterns,
     /// Reads the keys that begin with the first argument.
     Prefix,
+    /// Reads all keys.
+    AllKeys,
     /// Reads the keys between the first two arguments.
     Range,
     /// `CHANGES` reads the keys of its option `KEY` or `PREFIX`, or else all.
@@ -82,6 +84,7 @@ pub(super) fn for_each_need(call: &Call, check: &mut Check) -> Result<(), Denial
             Ok(())
         }
         Needs::Prefix => check(Need::Prefix(&args[1])),
+        Needs::AllKeys => check(Need::Prefix(b"")),
         Needs::Range => check(Need::Prefix(common_prefix(&args[1], &args[2]))),
         Needs::ChangeFilter => check(change_filter(&args[2..])),
         Needs::Guards => {

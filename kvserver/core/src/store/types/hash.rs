@@ -80,6 +80,15 @@ impl Hash {
         self.fields.pairs_in(ranks).map(|(field, payload)| (field, Field::decode(payload).value))
     }
 
+    /// Returns the names and values of all fields that differ from `other`, and of some others.
+    pub fn unshared<'a>(
+        &'a self,
+        other: &Self,
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let fields = self.fields.unshared(&other.fields);
+        fields.map(|(field, payload)| (field, Field::decode(payload).value))
+    }
+
     /// See [`Table::scan`].
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
         self.fields.scan(cursor, count)

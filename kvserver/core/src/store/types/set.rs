@@ -37,6 +37,14 @@ impl Set {
         self.members_in(0..self.len())
     }
 
+    /// Returns all members that `other` lacks, and some that it has.
+    pub fn unshared_members<'a>(
+        &'a self,
+        other: &Self,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.unshared(other).map(|(member, _)| member)
+    }
+
     pub fn members_in(&self, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
         self.pairs_in(ranks).map(|(member, _)| member)
     }

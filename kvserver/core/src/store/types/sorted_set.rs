@@ -136,6 +136,11 @@ impl SortedSet {
         self.by_score.iter().map(split)
     }
 
+    /// Returns all members that differ from `other`, and some others.
+    pub fn unshared<'a>(&'a self, other: &Self) -> impl Iterator<Item = (&'a [u8], f64)> + use<'a> {
+        self.by_score.unshared(&other.by_score).map(split)
+    }
+
     pub fn range(
         &self,
         ranks: Range<usize>,

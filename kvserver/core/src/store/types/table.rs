@@ -117,6 +117,14 @@ impl Table {
         self.entries.range(ranks, Direction::Forward).map(|entry| self.split(entry))
     }
 
+    /// See [`Tree::unshared`].
+    pub(super) fn unshared<'a>(
+        &'a self,
+        other: &Self,
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.entries.unshared(&other.entries).map(|entry| self.split(entry))
+    }
+
     /// Returns the next cursor, or 0 at the end, and the ranks of about `count` members.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
         if !self.is_hashed {

@@ -118,6 +118,14 @@ impl Group {
         entry.map(Pending::decode).filter(|pending| pending.id == id)
     }
 
+    /// Returns all pending entries that differ from `other`, and some others.
+    pub fn unshared_pending<'a>(
+        &'a self,
+        other: &Self,
+    ) -> impl Iterator<Item = Pending<'a>> + use<'a> {
+        self.pending.unshared(&other.pending).map(Pending::decode)
+    }
+
     /// Returns the pending entries of one consumer, or of all.
     pub fn pending_in<'a>(
         &'a self,

@@ -118,6 +118,11 @@ impl Stream {
         self.entries.range(ranks(&self.entries, ids), direction).map(Entry::decode)
     }
 
+    /// Returns all entries that `other` lacks, and some that it has, by id.
+    pub fn unshared<'a>(&'a self, other: &Self) -> impl Iterator<Item = Entry<'a>> + use<'a> {
+        self.entries.unshared(&other.entries).map(Entry::decode)
+    }
+
     /// Returns the entries with a higher id.
     pub fn after(&self, id: Id) -> impl Iterator<Item = Entry<'_>> {
         id.next().into_iter().flat_map(|next| self.range(next..=Id::MAX, Direction::Forward))

@@ -8,6 +8,7 @@
 mod iter;
 mod leaf;
 mod node;
+mod shared;
 #[cfg(test)]
 mod tests;
 

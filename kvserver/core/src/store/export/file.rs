@@ -1,0 +1,69 @@
+//! Writes a view as an RDB file, of which only one value is in memory at a time.
+
+use alloc::vec::Vec;
+
+use squall_rdb::{Format, Payload, Writer};
+
+use super::{ExportView, LONG_VALUE_BYTES};
+use crate::host::{io, offload_if, paced};
+use crate::store::hash::HASH_BITS;
+use crate::store::{Record, bucket};
+
+/// The output receives pieces of at least this size.
+const PIECE_BYTES_MIN: usize = 64 << 10;
+
+/// What an RDB file holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Content {
+    #[default]
+    Everything,
+    Functions,
+}
+
+impl ExportView {
+    /// Writes the format of Redis 7.0, or `newer` if a hash field expires. Returns the format and
+    /// the number of keys. Each call writes the same bytes.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    pub fn write_rdb(
+        &self,
+        content: Content,
+        newer: Format,
+        out: &mut dyn io::Write,
+    ) -> io::Result<(Format, u64)> {
+        let records = || self.live_records().take_while(|_| content == Content::Everything);
+        let needs_newer = records().any(|(_, record)| record.field_expiry_ms().is_some());
+        let format = if needs_newer { newer } else { Format::Redis70 };
+        let mut writer = Writer::new(Vec::new(), format)?;
+        let dump = self.function_dump();
+        let sources = Payload::new(&dump, u64::MAX).and_then(|payload| payload.functions());
+        for source in sources.map_err(io::Error::other)? {
+            writer.write_function(&source)?;
+        }
+        let (dumper, now_ms) = (self.dumper, self.now_ms);
+        let mut keys = 0;
+        for (index, record) in records() {
+            let expiry_ms = record.expires_at_ms().map(|at_ms| dumper.to_unix_ms(at_ms));
+            offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
+                let value = dumper.dump(record, now_ms).map_err(|_| io::ErrorKind::InvalidData)?;
+                writer.write_key(index, record.key(), expiry_ms, value)
+            })?;
+            keys += 1;
+            if writer.get_mut().len() >= PIECE_BYTES_MIN {
+                out.write_all(&core::mem::take(writer.get_mut()))?;
+            }
+        }
+        out.write_all(&writer.finish()?)?;
+        out.flush()?;
+        Ok((format, keys))
+    }
+
+    /// Returns the records that have not expired, each after the index of its database.
+    fn live_records(&self) -> impl Iterator<Item = (u64, &Record)> {
+        let records = self.databases.iter().zip(0..).flat_map(|(database, index)| {
+            bucket::records_from(&database.buckets, 0, HASH_BITS).map(move |record| (index, record))
+        });
+        paced(records).filter(|(_, record)| record.is_live(self.now_ms))
+    }
+}

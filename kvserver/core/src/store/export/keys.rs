@@ -1,0 +1,155 @@
+//! Finds the keys in which two views differ, and writes commands or dumps for them.
+
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use super::commands::{KeyCommands, Output, word};
+use super::{ExportView, LONG_VALUE_BYTES};
+use crate::host::{io, offload_if, thread};
+use crate::store::Record;
+use crate::store::bucket::Bucket;
+use crate::store::database::BEFORE_EXPIRIES_MS;
+use crate::store::hash::{HASH_BITS, SLOTS};
+
+/// Other fibers run after this many records were compared.
+const RECORDS_PER_YIELD: usize = 1024;
+
+/// A key in which two views differ.
+#[derive(Clone, Copy)]
+enum Difference<'a> {
+    Removed(&'a Record),
+    Written { old: Option<&'a Record>, new: &'a Record },
+}
+
+impl<'a> Difference<'a> {
+    fn key(self) -> &'a [u8] {
+        let (Self::Removed(record) | Self::Written { new: record, .. }) = self;
+        record.key()
+    }
+}
+
+/// Sends `SELECT` before the first command, and whenever the database changes.
+struct Selection<'a> {
+    out: Output<'a>,
+    database: Option<usize>,
+}
+
+impl Selection<'_> {
+    fn of_key<'a>(&'a mut self, database: usize, key: &'a [u8]) -> io::Result<KeyCommands<'a>> {
+        if self.database.replace(database) != Some(database) {
+            (self.out)(&[b"SELECT", &word(database)])?;
+        }
+        Ok(KeyCommands { key, out: self.out })
+    }
+}
+
+/// All functions fail only with the errors of `out`.
+impl ExportView {
+    /// Whether [`Self::write_changes`] can start from `old`. A corrected clock moves all expiries.
+    pub fn continues(&self, old: &Self) -> bool {
+        self.dumper == old.dumper
+    }
+
+    /// Writes the commands that turn a server with the keys of `old`, or without keys, into one
+    /// with the keys of this view.
+    ///
+    /// The commands that change a part of an expiring value begin with `PERSIST`. If that replies
+    /// with 0, the key has expired at that server, and needs [`Self::write_keys`].
+    pub fn write_changes(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
+        let mut selection = Selection { out, database: None };
+        self.compare(old, &mut |database, difference| {
+            let commands = &mut selection.of_key(database, difference.key())?;
+            match difference {
+                Difference::Removed(_) => commands.delete(),
+                Difference::Written { old: None, new } => self.create(new, commands),
+                Difference::Written { old: Some(old), new } => self.update(old, new, commands),
+            }
+        })
+    }
+
+    /// Writes the commands that replace or delete some keys, whatever a server has in them.
+    pub fn write_keys<'a>(
+        &self,
+        keys: impl Iterator<Item = (usize, &'a [u8])>,
+        out: Output,
+    ) -> io::Result<()> {
+        let mut selection = Selection { out, database: None };
+        for (database, key) in keys {
+            let commands = &mut selection.of_key(database, key)?;
+            match self.databases[database].stored(key) {
+                Some(record) => self.replace(record, commands),
+                None => commands.delete(),
+            }?;
+        }
+        Ok(())
+    }
+
+    /// Writes `database key payload [expiry]` for each key that differs from `old`, and
+    /// `database key` for each that is gone.
+    pub fn write_dumps(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
+        let dumper = self.dumper;
+        self.compare(old, &mut |database, difference| {
+            let Difference::Written { new, .. } = difference else {
+                return out(&[&word(database), difference.key()]);
+            };
+            let payload = offload_if(new.bytes() >= LONG_VALUE_BYTES, || {
+                dumper.dump(new, BEFORE_EXPIRIES_MS).map(|mut value| value.take_payload())
+            });
+            let payload = payload.map_err(|_| io::ErrorKind::InvalidData)?;
+            let database = word(database);
+            let expiry = new.expires_at_ms().map(|at_ms| word(dumper.to_unix_ms(at_ms)));
+            let words = [&database[..], new.key(), &payload].into_iter().chain(expiry.as_deref());
+            out(&Vec::from_iter(words))
+        })
+    }
+
+    fn compare(
+        &self,
+        old: Option<&Self>,
+        visit: &mut dyn FnMut(usize, Difference) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut compared = 0_usize;
+        for (index, database) in self.databases.iter().enumerate() {
+            let old_buckets = old.map_or(&[][..], |old| &old.databases[index].buckets);
+            if old_buckets.is_empty() && database.buckets.is_empty() {
+                continue;
+            }
+            for slot in 0..SLOTS {
+                let [old, new] = [old_buckets, &database.buckets]
+                    .map(|buckets| buckets.get(slot).unwrap_or(&Bucket::Empty));
+                old.for_each_unshared(new, HASH_BITS, &mut |old, new| {
+                    merge(old, new, |difference| {
+                        compared += 1;
+                        if compared.is_multiple_of(RECORDS_PER_YIELD) {
+                            thread::yield_now();
+                        }
+                        difference.map_or(Ok(()), |difference| visit(index, difference))
+                    })
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Visits each key of two sorted sequences; with `None` if both have the same record.
+fn merge<'a>(
+    old: impl Iterator<Item = &'a Record>,
+    new: impl Iterator<Item = &'a Record>,
+    mut visit: impl FnMut(Option<Difference<'a>>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut old = old.peekable();
+    for new in new {
+        if old.next_if(|old| old.is_shared_with(new)).is_some() {
+            visit(None)?;
+            continue;
+        }
+        while let Some(removed) = old.next_if(|old| old.order(new) == Ordering::Less) {
+            visit(Some(Difference::Removed(removed)))?;
+        }
+        let old = old.next_if(|old| old.order(new) == Ordering::Equal);
+        let is_same = old.is_some_and(|old| old.is_shared_with(new));
+        visit((!is_same).then_some(Difference::Written { old, new }))?;
+    }
+    old.try_for_each(|removed| visit(Some(Difference::Removed(removed))))
+}

@@ -1,0 +1,88 @@
+//! The keys and functions of one moment, in the forms that Redis takes. `SYNC` and `EXPORT` use it.
+//!
+//! A view shares its memory with the store. So does the next one, and a comparison of pointers
+//! finds what has changed between them: whatever caused it, and without a log of the changes.
+//! Nothing here runs in the applier or changes the store.
+//!
+//! | file | job |
+//! |---|---|
+//! | `file.rs` | Writes a view as an RDB file. |
+//! | `keys.rs` | Finds the keys in which two views differ, and writes commands or dumps for them. |
+//! | `values.rs`, `lists.rs`, `streams.rs` | The commands that turn one value into another. |
+//! | `commands.rs` | Forms those commands. |
+
+mod commands;
+mod file;
+mod keys;
+mod lists;
+mod streams;
+mod values;
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use squall_resp::Frame;
+use squall_script::Catalog;
+
+pub use self::commands::Output;
+pub use self::file::Content;
+use super::database::DatabaseView;
+use super::rdb::Dumper;
+use super::{Database, Store};
+use crate::host::offload_if;
+
+/// Encoding a value of this size takes too long for a fiber.
+const LONG_VALUE_BYTES: u64 = 64 << 10;
+
+/// The keys and functions of one moment; see [`Store::export_view`].
+#[derive(Clone, Debug)]
+pub struct ExportView {
+    /// All of them. They include the expired records that await a purge.
+    databases: Vec<DatabaseView>,
+    scripts: Catalog,
+    dumper: Dumper,
+    revision: u64,
+    /// In log time.
+    now_ms: u64,
+}
+
+impl Store {
+    /// Returns a view for another task, at a log time. Copies one pointer per bucket.
+    pub fn export_view(&self, now_ms: u64) -> ExportView {
+        ExportView {
+            databases: self.databases.iter().map(Database::view).collect(),
+            scripts: self.scripts.clone(),
+            dumper: self.dumper(),
+            revision: self.revision,
+            now_ms,
+        }
+    }
+}
+
+impl ExportView {
+    /// Returns the revision of the last change.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Counts the records of each database, expired ones included.
+    pub fn lens(&self) -> impl Iterator<Item = usize> {
+        self.databases.iter().map(|database| database.len)
+    }
+
+    /// Returns the reply of `FUNCTION DUMP`.
+    pub fn function_dump(&self) -> Bytes {
+        match self.scripts.query(&["FUNCTION".into(), "DUMP".into()]) {
+            Frame::Bulk(payload) => payload,
+            _ => Bytes::new(),
+        }
+    }
+}
+
+impl Drop for ExportView {
+    fn drop(&mut self) {
+        // It may be the last owner of all records.
+        let databases = core::mem::take(&mut self.databases);
+        offload_if(true, || drop(databases));
+    }
+}
