@@ -13,6 +13,10 @@ impl Catalog {
             [_, name, shas @ ..] if is_keyword(name, "exists") => {
                 Frame::array(shas.iter().map(|sha| self.scripts.get(sha).is_some()))
             }
+            [_, name, sha] if is_keyword(name, "show") => match self.scripts.get(sha) {
+                Some(script) => script.source.text.clone().into(),
+                None => Frame::error("NOSCRIPT No matching script."),
+            },
             [_, name, options @ ..] if is_keyword(name, "list") => self.list(options),
             [_, name] if is_keyword(name, "dump") => {
                 let sources = self.libraries.iter().map(|library| &library.source.text[..]);

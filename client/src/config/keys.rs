@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Password;
 use super::address::is_host_name;
+use super::logging::{set_log_format, set_log_level};
 use super::raw::{Format, Malformed, RawSetting};
 use super::settings::{NUMBERS, Number, ServerSettings, Settings};
 
@@ -28,7 +29,11 @@ const TEXT_KEYS: [(&str, Setter); 6] = [
     ("otlp_endpoint", set_otlp_endpoint),
 ];
 
-const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[("sentinel_name", set_sentinel_name)];
+const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
+    ("sentinel_name", set_sentinel_name),
+    ("log_format", set_log_format),
+    ("log_level", set_log_level),
+];
 
 /// These name files, which can only be loaded together.
 pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];

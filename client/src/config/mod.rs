@@ -8,6 +8,7 @@
 
 mod address;
 mod keys;
+mod logging;
 mod nodes;
 mod password;
 mod raw;
@@ -30,6 +31,9 @@ use squall_rpc::Endpoint;
 #[doc(hidden)]
 pub use address::MemberAddress;
 use address::UNRESOLVED;
+pub use logging::LogFormat;
+#[doc(hidden)]
+pub use logging::parse_log_filter;
 pub use password::Password;
 use raw::{Format, Malformed};
 #[doc(hidden)]

@@ -35,6 +35,8 @@ const ROWS: &[(&str, Equivalent)] = &[
     ("tls-cert-file", Key("tls_certificate")),
     ("tls-key-file", Key("tls_key")),
     ("tls-ca-cert-file", Key("tls_ca_certificate")),
+    ("loglevel", Key("log_level")),
+    ("log-format", Instead("set log_format to text or json")),
     ("port tls-port", NodeKey("redis_port")),
     (
         "maxmemory-policy notify-keyspace-events stream-node-max-entries hll-sparse-max-bytes \
@@ -45,7 +47,7 @@ const ROWS: &[(&str, Equivalent)] = &[
     ),
     (
         "acllog-max-len tracking-table-max-keys latency-monitor-threshold busy-reply-threshold \
-         lua-time-limit maxmemory-clients",
+         lua-time-limit maxmemory-clients lfu-* latency-tracking* commandlog-* slowlog-entry-*",
         NodeSet,
     ),
     ("user aclfile", Instead("create the users with `ACL SETUSER`; the cluster stores them")),
@@ -98,15 +100,14 @@ const ROWS: &[(&str, Equivalent)] = &[
         Needless("a node logs to standard error"),
     ),
     (
-        "active* lazyfree-* jemalloc-* disable-thp hz dynamic-hz lfu-* maxmemory-samples \
+        "active* lazyfree-* jemalloc-* disable-thp hz dynamic-hz maxmemory-samples \
          maxmemory-eviction-tenacity list-* set-max-listpack-* stream-* array-* hash-seed \
          lookahead prefetch-* sanitize-dump-payload tcp-backlog max-new-*",
         Needless("it tunes a mechanism that only Redis has"),
     ),
     (
-        "enable-* latency-tracking* commandlog-* slowlog-entry-* key-memory-histograms \
-         locale-collate bind-source-addr socket-mark-id mptcp rdma-* vset-* availability-zone \
-         extended-redis-compatibility",
+        "enable-* key-memory-histograms locale-collate bind-source-addr socket-mark-id mptcp \
+         rdma-* vset-* availability-zone extended-redis-compatibility",
         Needless("nodes lack this feature"),
     ),
 ];

@@ -13,7 +13,8 @@ use std::ops::RangeInclusive;
 use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
-use super::{NodeSettings, Password};
+use super::logging::LOG_LEVEL_DEFAULT;
+use super::{LogFormat, NodeSettings, Password};
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
 
@@ -96,6 +97,10 @@ macro_rules! settings {
         pub struct ServerSettings {
             /// The name by which Sentinel clients request the cluster.
             pub sentinel_name: String,
+            /// The form of the log's lines.
+            pub log_format: LogFormat,
+            /// The levels of the log at the start, such as `info,squall_raft=debug`.
+            pub log_level: String,
             /// The settings of each node of the file, by id.
             pub nodes: BTreeMap<u64, NodeSettings>,
             $($(#[doc = $server_doc])+ pub $server_field: u64,)+
@@ -105,6 +110,8 @@ macro_rules! settings {
             fn default() -> Self {
                 Self {
                     sentinel_name: SENTINEL_NAME_DEFAULT.to_owned(),
+                    log_format: LogFormat::default(),
+                    log_level: LOG_LEVEL_DEFAULT.to_owned(),
                     nodes: BTreeMap::new(),
                     $($server_field: $server_default,)+
                 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::admin::{compact, export, members, snapshot, wal};
+use super::admin::{compact, export, log_level, members, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::{bench, import};
@@ -90,6 +90,7 @@ pub enum Action {
     /// Write all data as an RDB file that Redis loads.
     Export(export::Export),
     Compact(compact::Compact),
+    LogLevel(log_level::LogLevel),
     /// Inspect a stopped node's files.
     #[command(subcommand)]
     Wal(wal::Wal),

@@ -119,6 +119,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Import(import) => import.run(&running_cluster()?),
         Action::Export(export) => export.run(&running_cluster()?),
         Action::Compact(compact) => compact.run(&running_cluster()?),
+        Action::LogLevel(log_level) => log_level.run(&running_cluster()?),
         Action::Wal(wal) => wal.run(format),
         Action::Completions { shell } => print_completions(shell),
     }

@@ -12,6 +12,7 @@ use squall_resp::{Frame, error};
 
 use super::{ServerInfo, StoreStats};
 use crate::change_feed::{Compacted, Filter, Page};
+use crate::config::MemberAddress;
 use crate::latency::StageTimes;
 use crate::trace_parent::TraceParent;
 
@@ -98,6 +99,14 @@ pub(crate) enum LeaderLoss {
     Lasting,
 }
 
+/// The members that have an entry of the log on their disks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SyncedCopies {
+    /// This node is among them.
+    pub is_local: bool,
+    pub others: usize,
+}
+
 /// Tells a request that finds no leader whether to try again.
 pub(crate) type IsWanted<'a> = &'a dyn Fn() -> bool;
 
@@ -169,6 +178,25 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Returns the last committed index, or `None` without a leader.
     fn committed_index(&self) -> Option<u64>;
+
+    /// Counts the members that have synced the entry at `index`, as far as the leader knows.
+    fn synced_copies(&self, _index: u64) -> SyncedCopies {
+        SyncedCopies::default()
+    }
+
+    /// Whether this node lacks the space to write its log.
+    fn is_disk_full(&self) -> bool {
+        false
+    }
+
+    fn member_addresses(&self) -> Vec<MemberAddress> {
+        Vec::new()
+    }
+
+    /// Makes the leader hand over to node `to`, or to the most up-to-date voter, and waits for it.
+    fn transfer_leadership(&self, _to: Option<u64>) -> Result<(), BackendError> {
+        Err(BackendError::NoLeader)
+    }
 
     /// Returns the leader's encoded users, if they are newer than `version`.
     fn users_after(&self, version: u64, is_wanted: IsWanted)

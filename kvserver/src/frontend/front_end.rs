@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::Mutex;
 use squall_resp::Frame;
 
 use super::settings::{Config, FrontEndOptions, NodeLimits, Tunable};
-use super::shared::{LongScripts, ScriptHistory, SlowLog};
+use super::shared::{CommandLogs, HotKeys, LongScripts, ScriptHistory};
 use super::{BroadcastRequest, Clients, Cluster, Completed, SharedState};
 use crate::sync::StdMutex;
 
@@ -23,7 +22,8 @@ pub struct FrontEnd {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) shared: Arc<SharedState>,
     pub(super) config: Config,
-    pub(super) slow_log: Mutex<SlowLog>,
+    pub(super) command_logs: CommandLogs,
+    pub(super) hot_keys: HotKeys,
     pub(super) long_scripts: LongScripts,
     pub(super) script_history: ScriptHistory,
     /// For `min-replicas-to-write`. Held during the broadcast, so that one connection counts.
@@ -43,7 +43,8 @@ impl FrontEnd {
             options,
             cluster,
             shared,
-            slow_log: Mutex::default(),
+            command_logs: CommandLogs::default(),
+            hot_keys: HotKeys::default(),
             long_scripts: LongScripts::default(),
             script_history: ScriptHistory::default(),
             replicas: StdMutex::default(),

@@ -32,7 +32,7 @@ mod tests;
 pub(crate) use self::clients::Addresses;
 pub use self::clients::{Clients, OutputBuffer};
 pub use self::cluster::{BackendError, ClientSession};
-pub(crate) use self::cluster::{BatchKind, Cluster, IsWanted, LeaderLoss};
+pub(crate) use self::cluster::{BatchKind, Cluster, IsWanted, LeaderLoss, SyncedCopies};
 use self::connection::Connection;
 pub(crate) use self::console::{ConsoleRequest, Permission};
 pub use self::front_end::FrontEnd;

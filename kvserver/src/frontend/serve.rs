@@ -62,6 +62,7 @@ fn dispatch(connection: &mut Connection, args: Vec<Bytes>) {
         Ok(call) => call,
         Err(error) => return connection.refuse(Some(spec), error),
     };
+    connection.log_if_large(&call);
     if connection.transaction.is_queueing() && !spec.has(flag::IMMEDIATE) {
         return match multi::queue(connection, call) {
             Ok(()) => connection.send(Frame::status("QUEUED")),
@@ -130,7 +131,7 @@ fn dispatch_local(connection: &mut Connection, command: Local, call: &Call) {
         return;
     }
     let reply = local::dispatch::run(connection, command, call);
-    connection.send(reply);
+    connection.send_reply_to(call, reply);
     connection.send_trailing();
 }
 

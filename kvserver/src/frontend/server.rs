@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use socket2::{SockRef, TcpKeepalive};
 use squall_rpc::tls::{Admission, Stream};
 
+use super::clients::Dismissal;
 use super::serve::serve;
 use super::settings::Tunable;
 use super::{Addresses, Connection, FrontEnd};
@@ -202,6 +203,9 @@ fn spawn_connection(
     let connections = state.connections.len();
     drop(state);
     let refusal = refusal(front, peer, connections);
+    if refusal.is_some() {
+        front.clients().dismissals().count(Dismissal::Rejected);
+    }
     let front = Arc::clone(front);
     let tasks = Arc::clone(tasks);
     squall_hook::spawn_named(format!("redis-{peer}"), move || {
@@ -252,7 +256,7 @@ fn serve_socket(stream: &Arc<Stream>, peer: SocketAddr, front: &FrontEnd) -> io:
     let addresses = Addresses { peer, local: socket.local_addr()? };
     let bytes_max = front.options().output_bytes_max;
     let clients = front.clients();
-    let client = clients.register(addresses, Some(Arc::clone(stream)), bytes_max);
+    let client = clients.register(addresses, Some(Arc::clone(stream)));
     let mut writer = clients
         .output_buffer(Arc::clone(stream), &client, bytes_max, idle_timeout)
         .inspect_err(|_| clients.unregister(&client))?;

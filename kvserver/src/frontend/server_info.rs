@@ -1,7 +1,7 @@
 //! What a node reports to its front end about itself and its store, mainly for `INFO`.
 
 use squall_kvserver_core::state_machine::{MachineStats, RemovalCounts};
-use squall_kvserver_core::store::{DATABASES, Settings, Store};
+use squall_kvserver_core::store::{DATABASES, DatabaseStats, Settings, Store};
 use squall_script::CatalogStats;
 
 /// The state of a node, for `INFO`.
@@ -45,13 +45,8 @@ pub(crate) struct StoreStats {
     pub has_cleared: bool,
     pub settings: Settings,
     pub scripts: CatalogStats,
-}
-
-/// Keys that have expired count until they are removed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct DatabaseStats {
-    pub keys: usize,
-    pub expiring_keys: usize,
+    /// Log time minus Unix time.
+    pub skew_ms: i64,
 }
 
 impl StoreStats {
@@ -63,17 +58,20 @@ impl StoreStats {
         self.bytes + Self::OVERHEAD_BYTES + self.scripts.bytes
     }
 
+    /// Estimates the log time by this node's wall clock.
+    pub fn log_time_ms(&self) -> u64 {
+        (super::unix_time().as_millis() as u64).saturating_add_signed(self.skew_ms)
+    }
+
     /// Follows an entry, which has `removed` keys.
     pub fn update(&mut self, store: &Store, removed: RemovalCounts) {
         self.databases = Default::default();
         for (stats, database) in self.databases.iter_mut().zip(store.used_databases()) {
-            *stats = DatabaseStats {
-                keys: database.stored_len(),
-                expiring_keys: database.expiring_len(),
-            };
+            *stats = DatabaseStats::of(database);
         }
         self.bytes = store.bytes();
         self.revision = store.revision();
+        self.skew_ms = store.skew_ms();
         self.has_users = store.has_users();
         self.has_cleared = store.has_cleared();
         self.settings = *store.settings();

@@ -10,12 +10,17 @@ use parking_lot::Mutex;
 use squall_api::limits::Limits;
 use squall_rpc::tls::Tls;
 
-use crate::config::{Password, Settings};
+use super::shared::{LFU_DECAY_MINUTES_DEFAULT, LFU_LOG_FACTOR_DEFAULT};
+use crate::config::{LogFormat, Password, Settings};
 
 /// Redis's defaults for settings that the configuration file does not have.
 const BUSY_THRESHOLD_MS_DEFAULT: u64 = 5000;
 const DENIALS_MAX_DEFAULT: u64 = 128;
 const TRACKED_KEYS_MAX_DEFAULT: u64 = 1_000_000;
+const LOGGED_ARGUMENTS_MAX_DEFAULT: u64 = 32;
+const LOGGED_ARGUMENT_BYTES_MAX_DEFAULT: u64 = 128;
+const LARGE_BYTES_MIN_DEFAULT: u64 = 1 << 20;
+const LARGE_ENTRIES_MAX_DEFAULT: u64 = 128;
 
 /// The settings of a front end.
 #[derive(Clone, Debug)]
@@ -64,6 +69,7 @@ pub(crate) struct NodeLimits {
     pub idle_timeout_seconds: u64,
     pub keepalive_seconds: u64,
     pub memory_bytes_max: u64,
+    pub log_format: LogFormat,
 }
 
 /// A setting of the node that takes effect while it runs. The values are Redis's, so 0 or -1 may
@@ -72,6 +78,14 @@ pub(crate) struct NodeLimits {
 pub(crate) enum Tunable {
     SlowLogThresholdUs,
     SlowLogEntriesMax,
+    LargeRequestBytesMin,
+    LargeRequestsMax,
+    LargeReplyBytesMin,
+    LargeRepliesMax,
+    LoggedArgumentsMax,
+    LoggedArgumentBytesMax,
+    LfuLogFactor,
+    LfuDecayMinutes,
     LatencyThresholdMs,
     BusyThresholdMs,
     ConnectionsMax,
@@ -89,8 +103,8 @@ const TUNABLE_COUNT: usize = Tunable::TrackedKeysMax as usize + 1;
 pub(crate) struct Config {
     /// By [`Tunable`].
     tunables: [AtomicI64; TUNABLE_COUNT],
-    /// The values of settings that only Redis has, by name, as far as a client has set them.
-    pub inert: Mutex<BTreeMap<String, String>>,
+    /// The values of the settings that are texts, by name, as far as a client has set them.
+    texts: Mutex<BTreeMap<String, String>>,
     /// The slow log shows values only after an operator has set its threshold as on Redis.
     pub shows_values: AtomicBool,
     pub node: NodeLimits,
@@ -100,13 +114,21 @@ impl Config {
     pub fn new(options: &FrontEndOptions, node: NodeLimits) -> Self {
         let config = Self {
             tunables: Default::default(),
-            inert: Mutex::default(),
+            texts: Mutex::default(),
             shows_values: AtomicBool::new(false),
             node,
         };
         for (tunable, value) in [
             (Tunable::SlowLogThresholdUs, options.slowlog_threshold.as_micros() as u64),
             (Tunable::SlowLogEntriesMax, options.slowlog_entries_max as u64),
+            (Tunable::LargeRequestBytesMin, LARGE_BYTES_MIN_DEFAULT),
+            (Tunable::LargeRequestsMax, LARGE_ENTRIES_MAX_DEFAULT),
+            (Tunable::LargeReplyBytesMin, LARGE_BYTES_MIN_DEFAULT),
+            (Tunable::LargeRepliesMax, LARGE_ENTRIES_MAX_DEFAULT),
+            (Tunable::LoggedArgumentsMax, LOGGED_ARGUMENTS_MAX_DEFAULT),
+            (Tunable::LoggedArgumentBytesMax, LOGGED_ARGUMENT_BYTES_MAX_DEFAULT),
+            (Tunable::LfuLogFactor, LFU_LOG_FACTOR_DEFAULT.into()),
+            (Tunable::LfuDecayMinutes, LFU_DECAY_MINUTES_DEFAULT.into()),
             (Tunable::BusyThresholdMs, BUSY_THRESHOLD_MS_DEFAULT),
             (Tunable::DenialsMax, DENIALS_MAX_DEFAULT),
             (Tunable::TrackedKeysMax, TRACKED_KEYS_MAX_DEFAULT),
@@ -125,6 +147,15 @@ impl Config {
 
     pub fn set(&self, tunable: Tunable, value: i64) {
         self.tunables[tunable as usize].store(value, Relaxed);
+    }
+
+    /// Returns the text that a client has set, or the default.
+    pub fn remembered(&self, (name, default): (&str, &str)) -> String {
+        self.texts.lock().get(name).map_or(default, String::as_str).to_owned()
+    }
+
+    pub fn remember(&self, name: &str, text: &str) {
+        self.texts.lock().insert(name.into(), text.into());
     }
 
     /// Returns the lower of `maxmemory` and the limit of the configuration file; 0 for none.

@@ -1,17 +1,22 @@
 //! Connects the Redis front end to the cluster: implements [`Cluster`] with the request path.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_api::features;
+use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::Frame;
+use squall_rpc::proto::kv::members_request::Action;
+use squall_rpc::proto::kv::{Member, MembersRequest, MembersResponse};
+use squall_rpc::{Method, UNTRACED, proto};
 
-use super::cluster::Broadcast;
+use super::cluster::{Broadcast, MajorityCheck};
 use super::oneshot;
 use super::replica::Query;
 use super::request::{Router, SessionPool, SpanQueue};
@@ -19,8 +24,12 @@ use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::frontend::{
     BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, ServerInfo, StoreStats,
+    SyncedCopies,
 };
 use crate::trace_parent::TraceParent;
+
+/// Longer than a leadership transfer takes with usual election timeouts.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Gateway {
     pub shared: Arc<Shared>,
@@ -36,6 +45,28 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
+    /// Has the leader serve a request of `kvctl member`. Returns the members as it sees them.
+    fn call_leader(&self, action: Action, node_id: u64) -> Result<Vec<Member>, BackendError> {
+        let request = MembersRequest { action: action.into(), node_id, ..Default::default() };
+        let leader = self.shared.leader().ok_or(BackendError::NoLeader)?;
+        let response: MembersResponse = if leader == self.shared.id {
+            self.shared.new_member_changes().serve(&request, MajorityCheck::Required)
+        } else {
+            let client = self.shared.peers.client(leader).ok_or(BackendError::NoLeader)?;
+            let body = proto::encode(&request);
+            let is_leader = || action == Action::Transfer || self.shared.leader() == Some(leader);
+            let uncertain = |cause: &dyn Display| BackendError::Uncertain(cause.to_string());
+            let body = client
+                .call_while(Method::KV_MEMBERS, body, MEMBERS_TIMEOUT, UNTRACED, &is_leader)
+                .map_err(|error| uncertain(&error))?;
+            proto::decode(body).map_err(|error| uncertain(&error))?
+        };
+        match response.error {
+            Some(error) => Err(BackendError::Refused(error.message)),
+            None => Ok(response.members),
+        }
+    }
+
     /// Routes a read as it is, and a write within a session.
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     fn route(
@@ -159,6 +190,25 @@ impl Cluster for Gateway {
             self.shared.group.unquiesce();
         }
         index
+    }
+
+    fn synced_copies(&self, index: u64) -> SyncedCopies {
+        let members = self.call_leader(Action::List, 0).unwrap_or_default();
+        let synced = || members.iter().filter(|member| member.matched >= index);
+        let is_local = synced().any(|member| member.node_id == self.shared.id);
+        SyncedCopies { is_local, others: synced().count() - usize::from(is_local) }
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.shared.group.status().is_some_and(|status| status.disk_full)
+    }
+
+    fn member_addresses(&self) -> Vec<MemberAddress> {
+        self.shared.members.get().ids().filter_map(|id| self.shared.peers.address(id)).collect()
+    }
+
+    fn transfer_leadership(&self, to: Option<u64>) -> Result<(), BackendError> {
+        self.call_leader(Action::Transfer, to.unwrap_or(0)).map(drop)
     }
 
     fn store_stats(&self) -> StoreStats {

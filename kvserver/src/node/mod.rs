@@ -99,6 +99,12 @@ impl Node {
         Ok(Self { parts: start::start(config, id, data_dir, options)? })
     }
 
+    /// Lets operators change the program's logger, whose filter is now `filter`: `apply` receives
+    /// each new one, in the syntax of `RUST_LOG`. It must not wait.
+    pub fn control_log(&self, filter: String, apply: impl Fn(&str) + Send + 'static) {
+        self.parts.shared.front_state.log_filter.connect(filter, Box::new(apply));
+    }
+
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use squall_api::limits::APPEND_BYTES_MAX;
-use squall_client::config::{ClusterConfig, Settings};
+use squall_client::config::{ClusterConfig, ServerSettings, Settings};
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupConfig, Observer, ReadMode};
@@ -115,11 +115,12 @@ pub(super) fn rpc_server(settings: &Settings, metrics: Arc<RpcMetrics>) -> Serve
     }
 }
 
-pub(super) fn node_limits(settings: &Settings, dir: &Path) -> NodeLimits {
+pub(super) fn node_limits(settings: &Settings, server: &ServerSettings, dir: &Path) -> NodeLimits {
     NodeLimits {
         data_dir: dir.display().to_string(),
         idle_timeout_seconds: settings.timeout_seconds,
         keepalive_seconds: settings.tcp_keepalive_seconds,
         memory_bytes_max: settings.memory_bytes_max,
+        log_format: server.log_format,
     }
 }

@@ -10,7 +10,8 @@ use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
 
 use super::cluster::{
-    Broadcast, Clock, DiskAdmission, FeatureLevels, Members, Origins, Peers, RaftTransport,
+    Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
+    Peers, RaftTransport,
 };
 use super::replica::{Gauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
@@ -99,6 +100,17 @@ impl Shared {
             return None;
         }
         self.levels.usable(&self.members.get()).filter(|usable| *usable > level)
+    }
+
+    /// Creates what serves requests about the members. Only one may add or remove members, because
+    /// it must not overlap with another.
+    pub fn new_member_changes(&self) -> MemberChanges {
+        MemberChanges::new(MemberChecks {
+            group: self.group.clone(),
+            gauges: self.gauges.clone(),
+            peers: self.peers.clone(),
+            clock: self.clock.clone(),
+        })
     }
 
     /// Creates a sender with its own record of the members that do not respond.

@@ -55,7 +55,7 @@ pub(super) fn start(
     let redis_listener = startup.listen(startup.node.redis_port, "Redis clients")?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let shared = Arc::new(startup.start_group(options)?);
-    let admin = Arc::new(startup.build_upper_parts(&shared));
+    let admin = Arc::new(startup.build_upper_parts(&shared, &config.server));
     let rpc =
         startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
     start_background_tasks(&admin, &config.server);
@@ -210,7 +210,7 @@ impl<'a> Startup<'a> {
     }
 
     /// Builds the request path, the front end and the history. [`Admin`] holds all of them.
-    fn build_upper_parts(&self, shared: &Arc<Shared>) -> Admin {
+    fn build_upper_parts(&self, shared: &Arc<Shared>, server: &ServerSettings) -> Admin {
         let settings = &self.config.settings;
         let router = Arc::new(Router::start(shared.clone(), settings));
         let spans = SpanQueue::new(settings).map(Arc::new);
@@ -229,7 +229,7 @@ impl<'a> Startup<'a> {
             Arc::new(gateway),
             shared.front_state.clone(),
             FrontEndOptions::of_settings(settings),
-            options::node_limits(settings, &self.dir),
+            options::node_limits(settings, server, &self.dir),
         );
         Admin {
             config: self.config.clone(),

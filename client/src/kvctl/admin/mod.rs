@@ -2,6 +2,7 @@
 
 pub mod compact;
 pub mod export;
+pub mod log_level;
 pub mod members;
 pub mod snapshot;
 mod staging;

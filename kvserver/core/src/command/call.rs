@@ -165,7 +165,8 @@ impl Call {
 
     /// Returns the lowest feature level at which an entry may have this call.
     pub fn level(&self) -> u32 {
-        self.all().map(|call| call.spec.level).fold(self.level_of_options(), u32::max)
+        let levels = self.all().map(|call| call.spec.level.max(call.level_of_options()));
+        levels.fold(LEVEL_FIRST, u32::max)
     }
 
     /// Returns the level of the options that are newer than their command.

@@ -1,8 +1,10 @@
 //! The commands about the server that need the replicated state, or that scripts may call.
 
+use squall_api::features::SAFEGUARDS;
+
 use super::keyspace::version;
 use super::prelude::*;
-use crate::store::{ID_RANGE_MAX, Message};
+use crate::store::{DatabaseStats, ID_RANGE_MAX, Message};
 
 /// `PING [message]` and `ECHO message` within the log
 pub fn ping(args: &[Bytes]) -> Parsed<impl Query> {
@@ -25,9 +27,16 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
         let used = db.store.bytes();
         let limit = db.setting(Setting::MemoryBytesMax);
+        let mut keyspace = String::new();
+        if db.store.level() >= SAFEGUARDS {
+            let databases = db.store.used_databases().iter().map(DatabaseStats::of);
+            keyspace += "\r\n# Keyspace\r\n";
+            keyspace += &DatabaseStats::describe_all(databases, db.now_ms);
+        }
         Ok(Frame::text(&format!(
             "# Server\r\nredis_version:7.0.15\r\nredis_mode:standalone\r\n\r\n# Memory\r\n\
-             used_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n"
+             used_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n\
+             {keyspace}"
         )))
     })
 }

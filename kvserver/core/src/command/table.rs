@@ -192,7 +192,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Bgrewriteaof)
         => "" "Starts a snapshot on this node.";
     71 @4 "bgsave" -1 "server" [ADMIN NOSCRIPT CATCH_UP] [] local(Bgsave)
-        => "[SCHEDULE]" "Starts a snapshot on this node.";
+        => "[SCHEDULE|CANCEL]" "Starts a snapshot on this node.";
     72 @4 "bitcount" -2 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitcount)
         => "key [start end [BYTE|BIT]]" "Counts the bits that are 1.";
     73 @4 "bitfield" -2 "bitmap" [WRITE DENYOOM] [one(1, "RW update access")]
@@ -244,6 +244,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Manages the connections of this node." {
         387 @5 "client|caching" 3 "connection" [NOSCRIPT] [] local(ClientCaching)
             => "<YES|NO>" "Chooses whether the next command's reads are tracked.";
+        466 @6 "client|capa" -3 "connection" [NOSCRIPT ALLOW_BUSY] [] local(ClientCapa)
+            => "capability ..." "Notes what the client can handle.";
         87 @4 "client|getname" 2 "connection" [NOSCRIPT] [] local(ClientGetname)
             => "" "Reads the name of the connection.";
         388 @5 "client|getredir" 2 "connection" [NOSCRIPT] [] local(ClientGetredir)
@@ -252,15 +254,28 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Lists the subcommands.";
         89 @4 "client|id" 2 "connection" [NOSCRIPT] [] local(ClientId)
             => "" "Gives the number of the connection.";
+        467 @6 "client|import-source" 3 "connection" [NOSCRIPT] [] local(ClientImportSource)
+            => "<ON|OFF>" "Accepts only OFF.";
         90 @4 "client|info" 2 "connection" [NOSCRIPT] [] local(ClientInfo)
             => "" "Describes the connection.";
         91 @4 "client|kill" -3 "connection" [ADMIN NOSCRIPT] [] local(ClientKill)
-            => "[address] [ID id] [TYPE type] [USER name] [ADDR address] [LADDR address] [SKIPME \
-                yes-no]" "Ends connections.";
+            => "[address] [ID id ...] [TYPE type] [USER name] [ADDR address] \
+                [LADDR address] [SKIPME <YES|NO>] [MAXAGE seconds] [IDLE seconds] [NAME name] \
+                [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB db] [CAPA capa] [IP ip] \
+                [NOT-ID id ...] [NOT-TYPE type] [NOT-USER name] [NOT-ADDR address] \
+                [NOT-LADDR address] [NOT-NAME name] [NOT-FLAGS flags] [NOT-LIB-NAME name] \
+                [NOT-LIB-VER version] [NOT-DB db] [NOT-CAPA capa] [NOT-IP ip]"
+                "Ends connections.";
         92 @4 "client|list" -2 "connection" [ADMIN NOSCRIPT CATCH_UP] [] local(ClientList)
-            => "[TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [ID client-id ...]" "Describes connections.";
+            => "[ID id ...] [TYPE type] [USER name] [ADDR address] \
+                [LADDR address] [SKIPME <YES|NO>] [MAXAGE seconds] [IDLE seconds] [NAME name] \
+                [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB db] [CAPA capa] [IP ip] \
+                [NOT-ID id ...] [NOT-TYPE type] [NOT-USER name] [NOT-ADDR address] \
+                [NOT-LADDR address] [NOT-NAME name] [NOT-FLAGS flags] [NOT-LIB-NAME name] \
+                [NOT-LIB-VER version] [NOT-DB db] [NOT-CAPA capa] [NOT-IP ip]"
+                "Describes connections.";
         93 @4 "client|no-evict" 3 "connection" [ADMIN NOSCRIPT] [] local(ClientNoEvict)
-            => "<ON|OFF>" "Has no effect: memory pressure ends no connection.";
+            => "<ON|OFF>" "Exempts the connection from maxmemory-clients.";
         94 @4 "client|no-touch" 3 "connection" [NOSCRIPT] [] local(ClientNoTouch)
             => "<ON|OFF>" "Keeps the connection from resetting idle times.";
         95 @4 "client|pause" -3 "connection" [ADMIN NOSCRIPT] [] local(ClientPause)
@@ -312,6 +327,15 @@ pub(super) static COMMANDS: &[Spec] = table! {
         116 @4 "command|list" -2 "server" [] [] local(CommandList)
             => "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]"
             "Lists the names of commands.";
+    };
+    468 @6 "commandlog" -2 "server" [] [] => "" "Shows slow and large requests." {
+        469 @6 "commandlog|get" 4 "server" [ADMIN REVEALS] [] local(SlowlogGet)
+            => "count <SLOW|LARGE-REQUEST|LARGE-REPLY>" "Gives this node's latest ones.";
+        470 @6 "commandlog|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
+        471 @6 "commandlog|len" 3 "server" [ADMIN REVEALS] [] local(SlowlogLen)
+            => "<SLOW|LARGE-REQUEST|LARGE-REPLY>" "Counts them.";
+        472 @6 "commandlog|reset" 3 "server" [ADMIN REVEALS] [] local(SlowlogReset)
+            => "<SLOW|LARGE-REQUEST|LARGE-REPLY>" "Forgets them.";
     };
     117 @4 "config" -2 "server" [] [] => "" "Manages settings." {
         118 @4 "config|get" -3 "server" [ADMIN NOSCRIPT] [] local(ConfigGet)
@@ -412,6 +436,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     17 @1 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";
+    473 @6 "failover" -1 "server" [ADMIN NOSCRIPT] [] local(Failover)
+        => "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]" "Transfers the leadership.";
     146 @4 "fcall" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE CALLS_FUNCTION] [counted(2, SWAP)]
         write(script::execute) => "function numkeys [key ...] [arg ...]" "Runs a function.";
     147 @4 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA CALLS_FUNCTION] [counted(2, GET)]
@@ -521,6 +547,18 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key field ..." "Reads several fields.";
     184 @4 "hmset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hmset)
         => "key <field value> ..." "Sets fields.";
+    474 @6 "hotkeys" -2 "server" [] [] => "" "Finds the keys that this node's clients use most." {
+        475 @6 "hotkeys|get" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(HotkeysGet)
+            => "" "Gives the result so far.";
+        476 @6 "hotkeys|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
+        477 @6 "hotkeys|reset" 2 "server" [ADMIN NOSCRIPT] [] local(HotkeysReset)
+            => "" "Forgets the result.";
+        478 @6 "hotkeys|start" -2 "server" [ADMIN NOSCRIPT] [] local(HotkeysStart)
+            => "METRICS count [CPU] [NET] [COUNT keys] [DURATION seconds] [SAMPLE ratio]"
+                "Starts to measure.";
+        479 @6 "hotkeys|stop" 2 "server" [ADMIN NOSCRIPT] [] local(HotkeysStop)
+            => "" "Stops measuring.";
+    };
     185 @4 "hpersist" -5 "hash" [WRITE FAST] [one(1, DEL)] write(hash::hpersist)
         => "key FIELDS count field ..." "Removes the expiry of fields.";
     186 @4 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hexpire, PX)
@@ -643,6 +681,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
         231 @4 "module|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
         232 @4 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(ModuleList)
             => "" "Lists nothing: a node loads no modules.";
+        480 @6 "module|load" -3 "server" [ADMIN NOSCRIPT] [] local(NoModules)
+            => "path [arg ...]" "Fails: a node loads no modules.";
+        481 @6 "module|loadex" -3 "server" [ADMIN NOSCRIPT] [] local(NoModules)
+            => "path [CONFIG name value ...] [ARGS arg ...]" "Fails: a node loads no modules.";
+        482 @6 "module|unload" 3 "server" [ADMIN NOSCRIPT] [] local(NoModules)
+            => "name" "Fails: a node loads no modules.";
     };
     233 @4 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP REVEALS] [] local(Monitor)
         => "" "Streams the commands of all nodes.";
@@ -754,6 +798,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
         cost(PerByte { argument: 3, factor: 8 })
         => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
         "Creates a key from a reply of `DUMP`.";
+    483 @6 "restore-asking" -4 "generic" [WRITE DENYOOM DANGEROUS] [one(1, PUT)]
+        write(dump::restore) cost(PerByte { argument: 3, factor: 8 })
+        => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
+            "As RESTORE. A Redis in cluster mode sends it for MIGRATE.";
     38 @1 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
         => "" "Reads the number of the last change.";
     265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP] [] local(Role)
@@ -777,6 +825,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     272 @4 "scard" 2 "set" [READONLY FAST] [one(1, PEEK)] read(collection::len::<Set>)
         => "key" "Counts the members.";
     273 @4 "script" -2 "scripting" [] [] => "" "Manages scripts." {
+        484 @6 "script|debug" 3 "scripting" [NOSCRIPT] [] local(ScriptDebug)
+            => "<YES|SYNC|NO>" "Accepts only NO.";
         274 @4 "script|exists" -3 "scripting" [NOSCRIPT] [] read(script::query)
             => "sha1 ..." "Tests which scripts are loaded.";
         275 @4 "script|flush" -2 "scripting" [NOSCRIPT] [] write(script::execute)
@@ -787,6 +837,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Stops the oldest long script of this node's clients.";
         278 @4 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::load)
             => "script" "Loads a script on all nodes.";
+        485 @6 "script|show" 3 "scripting" [NOSCRIPT] [] read(script::query)
+            => "sha1" "Gives the text of a loaded script.";
         279 @4 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
             => "<EVAL|EVALSHA|FCALL> script" "Tests whether a script or function may write.";
     };
@@ -809,7 +861,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     284 @4 "setrange" 4 "string" [WRITE DENYOOM] [one(1, EDIT)] write(string::setrange)
         => "key offset value" "Overwrites a part of a string.";
     285 @4 "shutdown" -1 "server" [ADMIN NOSCRIPT NO_MULTI ALLOW_BUSY] [] local(Shutdown)
-        => "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]" "Fails: a signal stops a node.";
+        => "[NOSAVE|SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]"
+            "Fails: a signal stops a node.";
     286 @4 "sinter" -2 "set" [READONLY LINEAR] [many(1, -1, 1, GET)] read(set::combine, Inter)
         => "key ..." "Computes an intersection.";
     287 @4 "sintercard" -3 "set" [READONLY LINEAR] [counted(1, GET)] read(set::sintercard)
@@ -895,6 +948,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key ..." "Reads the versions of keys.";
     317 @4 "wait" 3 "generic" [NOSCRIPT] [] local(Wait)
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
+    486 @6 "waitaof" 4 "generic" [NOSCRIPT] [] local(WaitAof)
+        => "numlocal numreplicas timeout" "Counts the nodes that have synced all writes.";
     318 @4 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, PEEK)]
         local(Watch) => "key ..." "Makes EXEC depend on keys.";
     319 @4 "xack" -4 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xack)

@@ -6,40 +6,50 @@ use core::ops::Range;
 
 /// Keys, ordered by a log time.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Deadlines(BTreeSet<(u64, Arc<[u8]>)>);
+pub(super) struct Deadlines {
+    keys: BTreeSet<(u64, Arc<[u8]>)>,
+    /// Invariant while the index is used: the sum of the times.
+    sum_ms: u128,
+}
 
 impl FromIterator<(u64, Arc<[u8]>)> for Deadlines {
     fn from_iter<I: IntoIterator<Item = (u64, Arc<[u8]>)>>(deadlines: I) -> Self {
-        Self(deadlines.into_iter().collect())
+        let keys: BTreeSet<_> = deadlines.into_iter().collect();
+        Self { sum_ms: keys.iter().map(|(at_ms, _)| u128::from(*at_ms)).sum(), keys }
     }
 }
 
 impl Deadlines {
     #[inline]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.keys.len()
+    }
+
+    #[inline]
+    pub fn sum_ms(&self) -> u128 {
+        self.sum_ms
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.0.iter().map(|(_, key)| key)
+        self.keys.iter().map(|(_, key)| key)
     }
 
     pub fn first_ms(&self) -> Option<u64> {
-        self.0.first().map(|(at_ms, _)| *at_ms)
+        self.keys.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Returns the keys whose time has come at `now_ms`.
     pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.0.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, key)| key)
+        self.keys.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, key)| key)
     }
 
     /// Returns the first time from `from_ms` on, with its key.
     pub fn first_from(&self, from_ms: u64) -> Option<&(u64, Arc<[u8]>)> {
-        self.0.range((from_ms, Arc::default())..).next()
+        self.keys.range((from_ms, Arc::default())..).next()
     }
 
     /// Returns the first time within a range, with its key.
@@ -54,11 +64,13 @@ impl Deadlines {
             return;
         }
         if let Some(at_ms) = old_ms {
-            let was_indexed = self.0.remove(&(at_ms, key.into()));
+            let was_indexed = self.keys.remove(&(at_ms, key.into()));
             debug_assert!(was_indexed);
+            self.sum_ms -= u128::from(at_ms);
         }
         if let Some(at_ms) = new_ms {
-            self.0.insert((at_ms, key.into()));
+            self.keys.insert((at_ms, key.into()));
+            self.sum_ms += u128::from(at_ms);
         }
     }
 
@@ -66,7 +78,7 @@ impl Deadlines {
     pub fn free_some(&mut self, count: usize) -> usize {
         let count = count.min(self.len());
         for _ in 0..count {
-            self.0.pop_first();
+            self.keys.pop_first();
         }
         count
     }

@@ -24,6 +24,7 @@ mod change_log;
 mod clear;
 mod counter;
 mod database;
+mod database_stats;
 mod deadlines;
 mod error;
 mod event_classes;
@@ -64,6 +65,8 @@ pub(crate) use self::change_log::Mark;
 pub use self::change_log::{ChangeLog, ChangeRef};
 pub(crate) use self::counter::Counter;
 pub use self::database::{Database, ScanPage};
+#[doc(hidden)]
+pub use self::database_stats::DatabaseStats;
 pub use self::error::{SnapshotError, WrongType};
 pub(crate) use self::events::Event;
 pub use self::events::Message;
@@ -267,7 +270,8 @@ impl Store {
     }
 
     /// Returns log time minus Unix time, in milliseconds.
-    pub(crate) fn skew_ms(&self) -> i64 {
+    #[doc(hidden)]
+    pub fn skew_ms(&self) -> i64 {
         self.skew_ms
     }
 

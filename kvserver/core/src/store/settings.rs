@@ -161,7 +161,8 @@ impl Settings {
         self.0[setting as usize]
     }
 
-    pub(crate) fn set(&mut self, setting: Setting, value: u64) {
+    #[doc(hidden)]
+    pub fn set(&mut self, setting: Setting, value: u64) {
         self.0[setting as usize] = value;
     }
 

@@ -21,8 +21,8 @@ Examples:
   kvctl status                               each node's role and progress
   curl http://127.0.0.1:7479/metrics         for Prometheus
 
-Log lines go to standard error; RUST_LOG=debug shows more. Ctrl-C stops cleanly. SIGUSR1 lists a
-node's fibers on its standard error, with what each waits for and where.
+Log lines go to standard error; `kvctl log-level debug` shows more. Ctrl-C stops cleanly. SIGUSR1
+lists a node's fibers on its standard error, with what each waits for and where.
 Exit codes: 0 stopped on request, 1 failed while running, 2 cannot run as configured, 3 not a
 member of the cluster (removed, or its data were lost).";
 

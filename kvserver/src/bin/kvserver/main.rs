@@ -20,7 +20,7 @@ use std::sync::mpsc;
 
 use anyhow::Context;
 use clap::CommandFactory;
-use squall_kvserver::config::{ClusterConfig, ConfigError};
+use squall_kvserver::config::{ClusterConfig, ConfigError, ConfigFile, LogFormat, ServerSettings};
 use squall_kvserver::explain;
 use squall_kvserver::node::{self, NodeError};
 use squall_kvserver::supervisor::{self, EXIT_PERMANENT, EXIT_REMOVED, SupervisorError};
@@ -95,19 +95,25 @@ fn run(arguments: Arguments, logger: &Logger) -> anyhow::Result<()> {
     // A mistyped name must not create a second cluster, so only -n writes a named file.
     let may_write = n.is_some() || !(has_file || node.join);
     let missing = if may_write { IfMissing::Write } else { IfMissing::Fail };
+    let load = |nodes, missing| {
+        files.load(nodes, missing).inspect(|config| logger.configure(&config.server))
+    };
+    if !matches!(command, None | Some(Action::Cluster { .. } | Action::Node(_))) {
+        logger.configure(&ServerSettings::default());
+    }
     match command {
-        None if node.selects_node() => one_node::run(files.load(n, missing)?, &node, files, logger),
+        None if node.selects_node() => one_node::run(load(n, missing)?, &node, files, logger),
         None if has_file => {
-            let config = files.load(n, missing)?;
+            let config = load(n, missing)?;
             match own_id::local_ids(&config.cluster).as_slice() {
                 [] | [_] => one_node::run(config, &node, files, logger),
-                ids => supervise(&config.cluster, ids, files),
+                ids => supervise(&config, ids, files),
             }
         }
-        None => supervise_all(n, files),
-        Some(Action::Cluster { n }) => supervise_all(n, files),
+        None => supervise_all(&load(n, IfMissing::Write)?, files),
+        Some(Action::Cluster { n }) => supervise_all(&load(n, IfMissing::Write)?, files),
         Some(Action::Node(node)) => {
-            one_node::run(files.load(None, IfMissing::Fail)?, &node, files, logger)
+            one_node::run(load(None, IfMissing::Fail)?, &node, files, logger)
         }
         Some(Action::Recover(recover)) => {
             recover.run(has_file.then_some(&files.config), has_data_dir.then_some(&files.data))
@@ -126,11 +132,10 @@ fn run(arguments: Arguments, logger: &Logger) -> anyhow::Result<()> {
     }
 }
 
-/// Runs every node of the configuration on this machine. `nodes` is the option `-n`.
-fn supervise_all(nodes: Option<usize>, files: &Files) -> anyhow::Result<()> {
-    let config = files.load(nodes, IfMissing::Write)?.cluster;
-    let ids: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
-    supervise(&config, &ids, files)
+/// Runs every node of the configuration on this machine.
+fn supervise_all(config: &ConfigFile, files: &Files) -> anyhow::Result<()> {
+    let ids: Vec<u64> = config.cluster.nodes.iter().map(|node| node.id).collect();
+    supervise(config, &ids, files)
 }
 
 /// The supervisor, as signals reach it.
@@ -161,7 +166,8 @@ impl signals::Target for Signalled {
 }
 
 /// Runs the nodes `ids`, each in its own process.
-fn supervise(config: &ClusterConfig, ids: &[u64], files: &Files) -> anyhow::Result<()> {
+fn supervise(config: &ConfigFile, ids: &[u64], files: &Files) -> anyhow::Result<()> {
+    let ConfigFile { cluster: config, server, .. } = config;
     let data = files.data.display();
     files::create_private_dir(&files.data).with_context(|| format!("cannot create {data}"))?;
     let (sender, events) = mpsc::channel();
@@ -171,10 +177,15 @@ fn supervise(config: &ClusterConfig, ids: &[u64], files: &Files) -> anyhow::Resu
         processes: processes.clone(),
         events: sender.clone(),
     })?;
+    // Collectors read both streams, and expect only objects.
+    let show = |line: String| match server.log_format {
+        LogFormat::Json => log::info!("{line}"),
+        _ => println!("{line}"),
+    };
     for node in &config.nodes {
         let remark = if ids.contains(&node.id) { "" } else { " (start it on its own host)" };
-        println!("{}{remark}", node::describe(config, node));
+        show(node::describe(config, node) + remark);
     }
-    println!("data in {data}, configuration in {}; Ctrl-C stops", files.config.display());
+    show(format!("data in {data}, configuration in {}; Ctrl-C stops", files.config.display()));
     Ok(processes.supervise(ids, &files.config, &files.data, &sender, &events)?)
 }

@@ -87,6 +87,8 @@ pub fn run(
     };
     let starting = squall_hook::spawn_named(format!("node-{id}"), start);
     let node = starting.join().expect("starting a node does not panic")?;
+    let (filter, set_filter) = logger.filter_control();
+    node.control_log(filter, set_filter);
     // Not after an election: the first node of a cluster must be able to start alone.
     if !arguments.supervised
         && let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready])

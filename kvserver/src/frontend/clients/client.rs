@@ -4,6 +4,7 @@
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use squall_kvserver_core::store::users::{DEFAULT_USER, PasswordHash};
 use squall_resp::{Frame, Protocol};
 use squall_rpc::tls::Stream;
 
+use super::counters::{Dismissal, Traffic};
 use super::mailbox::{Mailbox, Overflow};
 use super::memory::{Account, Chunks, ClientMemory};
 use crate::sync::StdMutex;
@@ -36,9 +38,7 @@ pub(crate) struct Client {
     /// Input that precedes what the socket still has. The lock is held across the reads of the
     /// socket, which keeps the bytes in order.
     pub(super) read_ahead: StdMutex<Chunks>,
-    /// The client is disconnected when its unread messages exceed this size.
-    message_bytes_max: usize,
-    connected_at: Instant,
+    pub connected_at: Instant,
     state: Mutex<ClientState>,
 }
 
@@ -67,6 +67,18 @@ pub(crate) struct ClientState {
     pub redirect: Option<u64>,
     /// It speaks RESP3, but waits only for its socket.
     pub ignores_pushes: bool,
+    /// It tracks prefixes instead of the keys that it reads.
+    pub tracks_prefixes: bool,
+    /// `CLIENT NO-EVICT` is on.
+    pub is_unevictable: bool,
+    /// `CLIENT NO-TOUCH` is on.
+    pub is_untouching: bool,
+    /// It has sent `CLIENT CAPA redirect`.
+    pub follows_redirects: bool,
+    pub watched_keys: usize,
+    pub traffic: Traffic,
+    /// The commands that have ended.
+    pub commands: u64,
 }
 
 /// The size of an open transaction.
@@ -114,17 +126,25 @@ impl ClientState {
     }
 
     /// Returns the letters of `CLIENT LIST`.
-    fn flags(&self) -> String {
+    pub fn flags(&self) -> String {
         let flags = [
             (self.is_monitor, 'O'),
             (!self.subscriptions.is_empty(), 'P'),
             (self.queued.is_some(), 'x'),
             (self.is_blocked, 'b'),
             (self.redirect.is_some(), 't'),
+            (self.tracks_prefixes, 'B'),
+            (self.is_unevictable, 'e'),
+            (self.is_untouching, 'T'),
         ];
         let letters: String =
             flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
         if letters.is_empty() { "N".to_owned() } else { letters }
+    }
+
+    /// Returns the letters of `CLIENT CAPA`.
+    pub fn capabilities(&self) -> &'static str {
+        if self.follows_redirects { "r" } else { "" }
     }
 }
 
@@ -134,7 +154,6 @@ impl Client {
         Addresses { peer, local }: Addresses,
         stream: Option<Arc<Stream>>,
         memory: &Arc<ClientMemory>,
-        message_bytes_max: usize,
     ) -> Self {
         Self {
             id,
@@ -145,7 +164,6 @@ impl Client {
             mailbox: Mailbox::default(),
             account: Account::new(Arc::clone(memory)),
             read_ahead: StdMutex::default(),
-            message_bytes_max,
             state: Mutex::default(),
         }
     }
@@ -189,15 +207,26 @@ impl Client {
 
     /// Queues a message. A client that falls too far behind is disconnected, as in Redis.
     pub fn push(&self, message: &Arc<Frame>) {
-        if let Err(Overflow) = self.mailbox.push(message, self.message_bytes_max) {
+        let bytes_max = self.account.node.message_bytes_max.load(Relaxed);
+        if let Err(Overflow) = self.mailbox.push(message, bytes_max) {
+            self.account.node.dismissals.count(Dismissal::Overflowed);
             log::warn!(
-                "{} is disconnected: as a subscriber it has over {} unread bytes \
+                "{} is disconnected: as a subscriber it has over {bytes_max} unread bytes \
                  (output_bytes_max)",
-                self.identity(),
-                self.message_bytes_max
+                self.identity()
             );
             self.shut_down(Shutdown::Both);
         }
+    }
+
+    /// Returns the size of the replies and messages that the client has not read.
+    pub fn output_bytes(&self) -> usize {
+        self.mailbox.lock().message_bytes() + self.account.bytes()
+    }
+
+    /// Returns the time since the last request.
+    pub fn idle_time(&self) -> Duration {
+        self.state().active_at.unwrap_or(self.connected_at).elapsed()
     }
 
     /// Returns a name that the connections of one application share.
@@ -218,10 +247,13 @@ impl Client {
         let Self { id, peer, local, .. } = self;
         let state = self.state().clone();
         let ClientState { name, library_name, library_version, .. } = &state;
-        let ClientState { database, last_read_bytes, buffer_bytes, .. } = state;
+        let ClientState { database, last_read_bytes, buffer_bytes, watched_keys, commands, .. } =
+            state;
+        let Traffic { input_bytes: received, output_bytes: sent, reads, .. } = state.traffic;
+        let capabilities = state.capabilities();
         let SubscriptionCounts { channels, patterns, shards } = state.subscriptions;
         let age = self.connected_at.elapsed().as_secs();
-        let idle = state.active_at.unwrap_or(self.connected_at).elapsed().as_secs();
+        let idle = self.idle_time().as_secs();
         let fd = self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd());
         let flags = state.flags();
         let last_command = state.last_command.unwrap_or("NULL");
@@ -229,7 +261,8 @@ impl Client {
         let queued_bytes = state.queued.map_or(0, |queued| queued.bytes);
         let mail = self.mailbox.lock();
         let messages = mail.message_count();
-        let output_bytes = mail.message_bytes() + self.account.bytes();
+        let (message_bytes, buffered_bytes) = (mail.message_bytes(), self.account.bytes());
+        let output_bytes = message_bytes + buffered_bytes;
         let total_bytes = buffer_bytes + queued_bytes + output_bytes;
         let user = String::from_utf8_lossy(state.user());
         let redirect = state.redirect.map_or(-1, |id| id as i64);
@@ -240,10 +273,13 @@ impl Client {
         format!(
             "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} \
              flags={flags} db={database} sub={channels} psub={patterns} ssub={shards} \
-             multi={queued} qbuf={last_read_bytes} qbuf-free={buffer_bytes} argv-mem=0 \
-             multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll={messages} omem={output_bytes} \
+             multi={queued} watch={watched_keys} qbuf={last_read_bytes} qbuf-free={buffer_bytes} \
+             argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll={messages} \
+             omem={output_bytes} omem-shared={message_bytes} omem-unshared={buffered_bytes} \
              tot-mem={total_bytes} events=r cmd={last_command} user={user} redir={redirect} \
-             resp={resp} lib-name={library_name} lib-ver={library_version}\n"
+             resp={resp} lib-name={library_name} lib-ver={library_version} io-thread=0 \
+             tot-net-in={received} tot-net-out={sent} tot-cmds={commands} read-events={reads} \
+             avg-pipeline-len-sum={commands} avg-pipeline-len-cnt={reads} capa={capabilities}\n"
         )
     }
 }

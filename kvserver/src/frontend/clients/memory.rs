@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 
+use super::counters::Dismissals;
+
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
 /// The default limit holds this many full output buffers, and at least `DEFAULT_BYTES_MIN`.
 const DEFAULT_BUFFERS: usize = 16;
@@ -23,6 +25,9 @@ const DEFAULT_BYTES_MIN: usize = 256 << 20;
 pub(crate) struct ClientMemory {
     /// As in `CONFIG SET`, 0 means no limit.
     pub bytes_max: AtomicUsize,
+    /// A client is disconnected when its unread messages exceed this size.
+    pub message_bytes_max: AtomicUsize,
+    pub(super) dismissals: Dismissals,
     /// Invariant: the sum of the accounts.
     bytes: AtomicUsize,
 }
@@ -59,6 +64,7 @@ impl ClientMemory {
     pub fn set_default_limit(&self, output_bytes_max: usize) {
         let bytes_max = output_bytes_max.saturating_mul(DEFAULT_BUFFERS).max(DEFAULT_BYTES_MIN);
         self.bytes_max.store(bytes_max, Relaxed);
+        self.message_bytes_max.store(output_bytes_max, Relaxed);
     }
 
     pub(super) fn limit(&self) -> Option<usize> {

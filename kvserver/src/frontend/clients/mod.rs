@@ -2,6 +2,7 @@
 //! mailboxes. Nothing here executes a command.
 
 mod client;
+mod counters;
 mod input;
 mod mailbox;
 mod memory;
@@ -20,7 +21,11 @@ use parking_lot::Mutex;
 use squall_kvserver_core::host::paced;
 use squall_rpc::tls::Stream;
 
-pub(crate) use self::client::{Addresses, Client, Login, QueuedCommands, SubscriptionCounts};
+pub(crate) use self::client::{
+    Addresses, Client, ClientState, Login, QueuedCommands, SubscriptionCounts,
+};
+use self::counters::Dismissals;
+pub(crate) use self::counters::{Dismissal, Traffic};
 pub(crate) use self::mailbox::{BlockedMail, Input, Mail};
 use self::memory::ClientMemory;
 pub use self::output_buffer::OutputBuffer;
@@ -37,6 +42,8 @@ pub struct Clients {
     /// By id.
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     total: AtomicU64,
+    /// The traffic of the clients that have left. Changes only while `connected` is locked.
+    departed: Mutex<Traffic>,
     /// Differs by node, so that an id from another node names no client here.
     id_base: u64,
     pub(crate) memory: Arc<ClientMemory>,
@@ -59,6 +66,17 @@ impl Clients {
         self.total.load(Relaxed)
     }
 
+    /// Returns the traffic of all connections since the start. It never decreases.
+    pub(crate) fn traffic(&self) -> Traffic {
+        let connected = self.connected.lock();
+        let departed = *self.departed.lock();
+        connected.values().map(|client| client.state().traffic).fold(departed, Traffic::plus)
+    }
+
+    pub(crate) fn dismissals(&self) -> &Dismissals {
+        &self.memory.dismissals
+    }
+
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.connected.lock().get(&id).cloned()
     }
@@ -72,11 +90,10 @@ impl Clients {
         &self,
         addresses: Addresses,
         stream: Option<Arc<Stream>>,
-        message_bytes_max: usize,
     ) -> Arc<Client> {
         let serial = self.total.fetch_add(1, Relaxed) + 1;
         let id = self.id_base + serial;
-        let client = Arc::new(Client::new(id, addresses, stream, &self.memory, message_bytes_max));
+        let client = Arc::new(Client::new(id, addresses, stream, &self.memory));
         self.connected.lock().insert(id, Arc::clone(&client));
         client
     }
@@ -94,7 +111,12 @@ impl Clients {
 
     /// Removes a client, and ends the waits of its connection. May be called repeatedly.
     pub(crate) fn unregister(&self, client: &Client) {
-        self.connected.lock().remove(&client.id);
+        let mut connected = self.connected.lock();
+        if connected.remove(&client.id).is_some() {
+            let mut departed = self.departed.lock();
+            *departed = departed.plus(client.state().traffic);
+        }
+        drop(connected);
         let is_reading = client.mailbox.close();
         if is_reading {
             client.shut_down(Shutdown::Read);

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use squall_hook::Rounded;
 
 use super::client::Client;
+use super::counters::Dismissal;
 use super::memory::{Account, ClientMemory};
 
 /// A client has stalled when it has read nothing for this long.
@@ -37,7 +38,9 @@ impl BufferedClients {
         let mut clients = self.0.lock();
         // Without the clients that are disconnected already: they are about to free their memory.
         let bytes: usize = clients.values().map(|client| client.account.bytes()).sum();
-        let stalled = clients.values().filter(|client| has_stalled(&client.account));
+        let stalled = clients
+            .values()
+            .filter(|client| has_stalled(&client.account) && !client.state().is_unevictable);
         let Some(client) = stalled.max_by_key(|client| client.account.bytes()).cloned() else {
             return;
         };
@@ -46,6 +49,7 @@ impl BufferedClients {
         };
         clients.remove(&client.id);
         drop(clients);
+        memory.dismissals.count(Dismissal::Evicted);
         log::warn!(
             "{} is disconnected: it holds {} bytes and has read no reply for {}; all clients hold \
              {bytes} bytes, the limit is {bytes_max} (maxmemory-clients)",

@@ -46,7 +46,7 @@ impl Connection<'_> {
         let reply = self.recorded(&batch.calls[0], reply);
         match undo {
             Some(undo) => self.hand_over(reply, undo, served),
-            None => self.send(reply),
+            None => self.send_reply_to(&batch.calls[0], reply),
         }
     }
 

@@ -112,6 +112,15 @@ impl Connection<'_> {
         if reply.is_error() { Err(reply) } else { Ok(reply) }
     }
 
+    /// As [`Self::execute_call`], unless the call has run as a stand-in within a transaction.
+    pub fn execute_at_position(&mut self, call: Call) -> Result<Frame, Frame> {
+        match self.transaction.position.as_mut().and_then(|position| position.reply.take()) {
+            Some(reply) if reply.is_error() => Err(reply),
+            Some(reply) => Ok(reply),
+            None => self.execute_call(call),
+        }
+    }
+
     #[inline]
     fn read_or_write(&mut self, batch: &Arc<Batch>) -> Result<BatchOutcome, BatchError> {
         let (kind, outcome) = if batch.has(flag::LUA)

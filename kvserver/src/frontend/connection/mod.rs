@@ -48,8 +48,8 @@ pub(super) use self::replies::Replies;
 use self::reply_writer::ReplyWriter;
 pub(super) use self::subscriptions::LEADER_RETRY;
 use self::subscriptions::Subscriptions;
-pub(super) use self::transaction::{Observation, Queue, Transaction, Watched, aborted};
-use super::clients::{Addresses, Client};
+pub(super) use self::transaction::{Observation, Position, Queue, Transaction, Watched, aborted};
+use super::clients::{Addresses, Client, Traffic};
 use super::shared::Identity;
 use super::{ClientSession, FrontEnd, ProtocolError, Request, RequestParser};
 use crate::trace_parent::TraceParent;
@@ -89,6 +89,8 @@ pub(crate) struct Connection<'a> {
     is_read_delegated: bool,
     last_read_bytes: usize,
     pub last_command: Option<&'static Spec>,
+    /// Its input only: `out` counts the output.
+    traffic: Traffic,
 
     // Execution.
     /// Invariant: it is empty before any other reply is written, which keeps the replies in order,
@@ -98,6 +100,7 @@ pub(crate) struct Connection<'a> {
     has_logged_messages: bool,
     /// A limit of the user has refused a call of this burst.
     is_throttled: bool,
+    ended_commands: u64,
 
     // Output.
     out: ReplyWriter<&'a mut dyn Write>,
@@ -142,9 +145,11 @@ impl<'a> Connection<'a> {
             is_read_delegated: false,
             last_read_bytes: 0,
             last_command: None,
+            traffic: Traffic::default(),
             pipeline: Pipeline::default(),
             has_logged_messages: false,
             is_throttled: false,
+            ended_commands: 0,
             out: ReplyWriter::new(writer),
             trailing: Vec::new(),
             anonymous_reply_bytes: 0,
@@ -164,7 +169,7 @@ impl<'a> Connection<'a> {
         writer: &'a mut dyn Write,
         addresses: Addresses,
     ) -> Box<Self> {
-        let client = front.clients().register(addresses, None, front.options().output_bytes_max);
+        let client = front.clients().register(addresses, None);
         Self::new(front, writer, client)
     }
 
@@ -188,6 +193,7 @@ impl<'a> Connection<'a> {
                     Err(error) => return Err(error),
                 }
             };
+            self.traffic.count_read(self.last_read_bytes);
         }
         self.session.received = Instant::now();
         if self.last_read_bytes >= YIELD_AFTER_BYTES {
@@ -296,6 +302,12 @@ impl<'a> Connection<'a> {
         state.ignores_pushes = self.protocol == Protocol::Resp3 && !self.receives_pushes();
         state.active_at = Some(self.session.received);
         state.buffer_bytes = self.parser.buffer_capacity();
+        state.tracks_prefixes = self.caching.mode == Some(TrackingMode::Broadcast);
+        state.is_untouching = !self.touches_keys;
+        state.watched_keys = self.transaction.watched.keys.len();
+        state.commands = self.ended_commands;
+        let (output_bytes, writes) = (self.out.total_bytes(), self.out.total_writes());
+        state.traffic = Traffic { output_bytes, writes, ..self.traffic };
     }
 }
 

@@ -107,8 +107,8 @@ impl Connection<'_> {
     fn reply_to(&mut self, calls: &[Call], replies: Vec<Frame>) {
         debug_assert_eq!(calls.len(), replies.len());
         self.record(calls, &replies);
-        for reply in replies {
-            self.send(reply);
+        for (call, reply) in calls.iter().zip(replies) {
+            self.send_reply_to(call, reply);
         }
     }
 }

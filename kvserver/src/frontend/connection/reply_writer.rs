@@ -18,11 +18,33 @@ pub(super) struct ReplyWriter<W> {
     collected: Vec<u8>,
     /// Counts only what has overflowed `collected`. Invariant: below [`YIELD_AFTER_BYTES`].
     bytes_since_yield: usize,
+    /// The bytes that `writer` has received.
+    passed_bytes: u64,
+    /// The writes with which it has received them.
+    passes: u64,
 }
 
 impl<W: Write> ReplyWriter<W> {
     pub fn new(writer: W) -> Self {
-        Self { writer, collected: Vec::new(), bytes_since_yield: 0 }
+        Self { writer, collected: Vec::new(), bytes_since_yield: 0, passed_bytes: 0, passes: 0 }
+    }
+
+    /// Counts the bytes so far, as if they were flushed.
+    #[inline]
+    pub fn total_bytes(&self) -> u64 {
+        self.passed_bytes + self.collected.len() as u64
+    }
+
+    /// Counts the writes so far, as if they were flushed.
+    pub fn total_writes(&self) -> u64 {
+        self.passes + u64::from(!self.collected.is_empty())
+    }
+
+    fn pass_collected(&mut self) -> io::Result<()> {
+        self.writer.write_all(&self.collected)?;
+        (self.passed_bytes, self.passes) = (self.total_bytes(), self.total_writes());
+        self.collected.clear();
+        Ok(())
     }
 
     /// Drops what was not written yet.
@@ -33,15 +55,17 @@ impl<W: Write> ReplyWriter<W> {
     /// Handles `bytes` that do not fit: writes what was collected, and then them if they are many.
     #[cold]
     fn overflow(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.writer.write_all(&self.collected)?;
-        self.yield_if_due(self.collected.len());
-        self.collected.clear();
+        let collected_bytes = self.collected.len();
+        self.pass_collected()?;
+        self.yield_if_due(collected_bytes);
         if bytes.len() < COLLECTED_BYTES_MAX {
             self.collected.extend_from_slice(bytes);
             return Ok(());
         }
         for part in bytes.chunks(YIELD_AFTER_BYTES) {
             self.writer.write_all(part)?;
+            self.passed_bytes += part.len() as u64;
+            self.passes += 1;
             self.yield_if_due(part.len());
         }
         Ok(())
@@ -75,8 +99,7 @@ impl<W: Write> Write for ReplyWriter<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.writer.write_all(&self.collected)?;
-        self.collected.clear();
+        self.pass_collected()?;
         if self.collected.capacity() > IDLE_BYTES_MAX {
             self.collected = Vec::new();
         }

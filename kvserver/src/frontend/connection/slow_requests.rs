@@ -1,20 +1,19 @@
-//! Describes a slow request for `SLOWLOG`, with the duration of each stage.
+//! Describes slow and large requests for `SLOWLOG` and `COMMANDLOG`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use squall_kvserver_core::command::{Call, Local};
-use squall_resp::{Frame, array};
+use squall_resp::Frame;
 
 use super::Connection;
 use crate::frontend::settings::Tunable;
-use crate::frontend::shared::redacted;
+use crate::frontend::shared::{CommandLogKind, redacted, request_bytes};
 use crate::frontend::{FrontEnd, unix_time};
 use crate::latency::StageTimes;
 
-/// How much of a command is kept, as in Redis.
-const ARGUMENTS_MAX: usize = 32;
-const ARGUMENT_BYTES_MAX: usize = 128;
+/// The protocol adds less than this to an argument, even with the start of the request.
+const FRAMING_BYTES_MAX: usize = 32;
 /// The name of a command, and its key.
 const ARGUMENTS_WITHOUT_VALUES: usize = 2;
 /// The time that a write took to reach a leader is shown from this length on.
@@ -33,31 +32,71 @@ impl Connection<'_> {
         let mut command = shortened_arguments(front, first);
         command.extend(omission(others.len(), "commands"));
         let stages = describe_stages(self.session.times.as_ref(), took);
-        let peer = self.session.peer.to_string();
-        let name = self.client.state().name.clone();
+        let entries_max = Tunable::SlowLogEntriesMax;
+        self.add_entry(CommandLogKind::Slow, entries_max, micros(took), command, Some(stages));
+        front.shared.stats.lock().counters.count_slow(took);
+    }
 
-        let mut log = front.slow_log.lock();
-        let now = unix_time().as_secs();
-        let entry =
-            array![log.next_id, now, micros(took), Frame::bulks(command), peer, name, stages];
-        log.next_id += 1;
-        log.entries.push_front(entry);
-        log.entries.truncate(front.config.get(Tunable::SlowLogEntriesMax) as usize);
+    /// Adds a call that has just arrived, if it reaches `commandlog-request-larger-than`.
+    #[inline]
+    pub fn log_if_large(&self, call: &Call) {
+        // -1 becomes the highest size.
+        let bytes_min = self.front.config.get(Tunable::LargeRequestBytesMin) as usize;
+        let bound: usize = call.args.iter().map(|word| word.len() + FRAMING_BYTES_MAX).sum();
+        if (bound >= bytes_min || !call.inner.is_empty()) && request_bytes(call) >= bytes_min {
+            let bytes = request_bytes(call) as u64;
+            self.add_large(CommandLogKind::LargeRequest, Tunable::LargeRequestsMax, call, bytes);
+        }
+    }
+
+    /// Writes a reply, and adds its call if it reaches `commandlog-reply-larger-than`.
+    #[inline]
+    pub fn send_reply_to(&mut self, call: &Call, reply: Frame) {
+        let bytes_before = self.out.total_bytes();
+        self.send(reply);
+        let bytes = self.out.total_bytes() - bytes_before;
+        if bytes >= self.front.config.get(Tunable::LargeReplyBytesMin) as u64 {
+            self.add_large(CommandLogKind::LargeReply, Tunable::LargeRepliesMax, call, bytes);
+        }
+    }
+
+    #[cold]
+    fn add_large(&self, kind: CommandLogKind, entries_max: Tunable, call: &Call, bytes: u64) {
+        let command = shortened_arguments(self.front, call);
+        self.add_entry(kind, entries_max, bytes.into(), command, None);
+    }
+
+    fn add_entry(
+        &self,
+        kind: CommandLogKind,
+        entries_max: Tunable,
+        amount: Frame,
+        command: Vec<Vec<u8>>,
+        stages: Option<Frame>,
+    ) {
+        let now = unix_time().as_secs().into();
+        let peer = self.client.peer.to_string().into();
+        let name = self.client.state().name.clone().into();
+        let fields = [now, amount, Frame::bulks(command), peer, name].into_iter().chain(stages);
+        let entries_max = self.front.config.get(entries_max) as usize;
+        self.front.command_logs.lock(kind).add(fields, entries_max);
     }
 }
 
 fn shortened_arguments(front: &FrontEnd, call: &Call) -> Vec<Vec<u8>> {
+    let arguments_max = front.config.get(Tunable::LoggedArgumentsMax) as usize;
+    let argument_bytes_max = front.config.get(Tunable::LoggedArgumentBytesMax) as usize;
     let shown = if !front.config.shows_values.load(Relaxed) {
         ARGUMENTS_WITHOUT_VALUES
-    } else if call.args.len() > ARGUMENTS_MAX {
+    } else if call.args.len() > arguments_max {
         // The note about the rest takes the last place.
-        ARGUMENTS_MAX - 1
+        arguments_max - 1
     } else {
-        ARGUMENTS_MAX
+        arguments_max
     };
     let mut arguments = Vec::new();
     for argument in redacted(call).take(shown) {
-        let (kept, rest) = argument.split_at(argument.len().min(ARGUMENT_BYTES_MAX));
+        let (kept, rest) = argument.split_at(argument.len().min(argument_bytes_max));
         arguments.push([kept, &omission(rest.len(), "bytes").unwrap_or_default()].concat());
     }
     arguments.extend(omission(call.args.len().saturating_sub(shown), "arguments"));

@@ -19,6 +19,10 @@ impl Connection<'_> {
         let took = now.saturating_duration_since(self.session.received);
         let took_us = took.as_micros() as u64;
         self.session.received = now;
+        self.ended_commands += calls.len() as u64;
+        if front.hot_keys.is_tracking() {
+            front.hot_keys.count(calls, replies, took_us);
+        }
         let mut state = front.shared.stats.lock();
         state.count_calls(calls, replies, now, took_us);
         let spike_ms_min = front.config.get(Tunable::LatencyThresholdMs) as u64;

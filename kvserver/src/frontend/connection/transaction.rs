@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::{Call, Local, Spec};
+use squall_kvserver_core::store::Settings;
 use squall_resp::{Frame, error};
 
 use crate::frontend::clients::QueuedCommands;
@@ -16,9 +17,21 @@ pub(crate) struct Transaction {
     pub watched: Watched,
     /// Is open from `MULTI` on.
     pub queue: Option<Queue>,
-    /// `EXEC` runs the queued local commands, which must not wait. Invariant: the rest of the state
-    /// is empty meanwhile.
+    /// `EXEC` runs the queued local commands, which must not wait. Invariant: nothing is watched or
+    /// queued meanwhile.
     pub is_running: bool,
+    /// Set while a queued local command runs that depends on the store.
+    pub position: Option<Box<Position>>,
+}
+
+/// The state at the place of a local command in its transaction; see `local/position.rs`.
+#[derive(Default)]
+pub(crate) struct Position {
+    /// The store's reply to the call that stood in for the command.
+    pub reply: Option<Frame>,
+    /// The idle time or the frequency of its key.
+    pub key_use: Option<i64>,
+    pub settings: Option<Settings>,
 }
 
 #[derive(Default)]
@@ -49,6 +62,10 @@ pub(crate) struct Queue {
 impl Transaction {
     pub fn is_queueing(&self) -> bool {
         self.queue.is_some()
+    }
+
+    pub fn position(&self) -> Option<&Position> {
+        self.position.as_deref()
     }
 
     /// Returns the number and the size of the queued commands.

@@ -62,7 +62,10 @@ impl Connection<'_> {
         let Some(input) = input else { return };
         self.is_read_delegated = false;
         match input {
-            Input::Received(bytes) => self.parser.feed(&bytes),
+            Input::Received(bytes) => {
+                self.traffic.count_read(bytes.len());
+                self.parser.feed(&bytes);
+            }
             // A client that waits is not idle.
             Input::Nothing => {}
             Input::Closed => self.is_closing = true,

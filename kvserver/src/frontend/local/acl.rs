@@ -43,6 +43,9 @@ pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             ("username", denied.username.as_str().into()),
             ("age-seconds", (entry.at.elapsed().as_millis() as f64 / 1000.0).into()),
             ("client-info", entry.client_info.trim_end().into()),
+            ("entry-id", entry.id.into()),
+            ("timestamp-created", entry.created_ms.into()),
+            ("timestamp-last-updated", entry.updated_ms.into()),
         ])
     })))
 }

@@ -2,17 +2,17 @@
 //!
 //! `pause.rs` and `tracking.rs` have the others.
 
-use std::collections::BTreeSet;
 use std::net::Shutdown;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{
-    Options, Outcome, Parsed, SYNTAX_ERROR, at_least, ensure, integer, is, keyword, text,
+    Options, Outcome, Parsed, SYNTAX_ERROR, ensure, integer, is, keyword, text,
 };
 use squall_kvserver_core::host::paced;
-use squall_resp::{Frame, error, parse_integer};
+use squall_resp::{Frame, error};
 
+use super::client_filter::{self, Purpose};
 use crate::frontend::Connection;
 use crate::frontend::clients::Client;
 use crate::frontend::connection::Replies;
@@ -59,13 +59,13 @@ pub fn setname(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 /// `CLIENT SETINFO LIB-NAME name | LIB-VER version | TRACEPARENT header`
 pub fn setinfo(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let value = printable("lib-name and lib-ver", &args[3])?;
+    let value = printable(&text(&args[2]), &args[3]);
     match &*keyword(&args[2]) {
-        "LIB-NAME" => connection.client.state().library_name = value,
-        "LIB-VER" => connection.client.state().library_version = value,
+        "LIB-NAME" => connection.client.state().library_name = value?,
+        "LIB-VER" => connection.client.state().library_version = value?,
         "TRACEPARENT" => {
             let malformed = Frame::error("ERR a traceparent is 00-TRACEID-PARENTID-FLAGS, in hex");
-            let (parent, is_sampled) = TraceParent::parse(&value).ok_or(malformed)?;
+            let (parent, is_sampled) = TraceParent::parse(&value?).ok_or(malformed)?;
             connection.trace_parent = is_sampled.then_some(parent);
         }
         _ => return Err(error!("ERR Unrecognized option '{}'", text(&args[2]))),
@@ -73,9 +73,26 @@ pub fn setinfo(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::OK)
 }
 
-/// `CLIENT NO-EVICT ON | OFF`. It is accepted, and has no effect.
-pub fn no_evict(args: &[Bytes]) -> Outcome {
-    is_on(&args[2])?;
+/// `CLIENT CAPA capability...`. As in Valkey, unknown ones are ignored.
+pub fn capa(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    if args[2..].iter().any(|capability| is(capability, "REDIRECT")) {
+        connection.client.state().follows_redirects = true;
+    }
+    Ok(Frame::OK)
+}
+
+/// `CLIENT IMPORT-SOURCE ON | OFF`
+pub fn import_source(args: &[Bytes]) -> Outcome {
+    ensure!(
+        is(&args[2], "OFF"),
+        "ERR Server is not in import mode; `kvctl import` keeps keys from expiring by itself"
+    );
+    Ok(Frame::OK)
+}
+
+/// `CLIENT NO-EVICT ON | OFF`
+pub fn no_evict(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    connection.client.state().is_unevictable = is_on(&args[2])?;
     Ok(Frame::OK)
 }
 
@@ -99,56 +116,14 @@ pub fn info(connection: &mut Connection) -> Outcome {
     Ok(Frame::text(&connection.client.describe()))
 }
 
-/// The argument of the filter `TYPE`.
-#[derive(Clone, Copy)]
-enum ClientType {
-    Normal,
-    Pubsub,
-    /// No client has it, since nodes do not replicate through the Redis port.
-    Replication,
-}
-
-impl ClientType {
-    fn parse(name: &[u8]) -> Parsed<Self> {
-        match &*keyword(name) {
-            "NORMAL" => Ok(Self::Normal),
-            "PUBSUB" => Ok(Self::Pubsub),
-            "MASTER" | "REPLICA" | "SLAVE" => Ok(Self::Replication),
-            _ => Err(error!("ERR Unknown client type '{}'", text(name))),
-        }
-    }
-
-    fn includes(self, client: &Client) -> bool {
-        match self {
-            Self::Normal => client.state().subscriptions.is_empty(),
-            Self::Pubsub => !client.state().subscriptions.is_empty(),
-            Self::Replication => false,
-        }
-    }
-}
-
-/// `CLIENT LIST [TYPE type | ID id...]`
+/// `CLIENT LIST [filter value]...`
 pub fn list(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let mut clients = connection.front.clients().all();
-    match &args[2..] {
-        [] => {}
-        [option, name] if is(option, "TYPE") => {
-            let client_type = ClientType::parse(name)?;
-            clients.retain(|client| client_type.includes(client));
-        }
-        [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => {
-            let ids: Option<BTreeSet<i64>> = ids.iter().map(|id| parse_integer(id)).collect();
-            let ids = ids.ok_or(Frame::error("ERR Invalid client ID"))?;
-            clients.retain(|client| ids.contains(&(client.id as i64)));
-        }
-        _ => return Err(SYNTAX_ERROR),
-    }
+    let clients = client_filter::select(connection, Options(&args[2..]), Purpose::List)?;
     let lines: String = paced(clients).map(|client| client.describe()).collect();
     Ok(Frame::text(&lines))
 }
 
-/// `CLIENT KILL address`, or
-/// `CLIENT KILL [ID id] [TYPE type] [USER name] [ADDR address] [LADDR address] [SKIPME YES | NO]`
+/// `CLIENT KILL address`, or `CLIENT KILL filter value [filter value]...`
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     if let [address] = &args[2..] {
         let mut clients = connection.front.clients().all();
@@ -157,42 +132,9 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         disconnect(connection, &clients);
         return Ok(Frame::OK);
     }
-    let clients = matching_clients(connection, Options(&args[2..]))?;
+    let clients = client_filter::select(connection, Options(&args[2..]), Purpose::Kill)?;
     disconnect(connection, &clients);
     Ok(clients.len().into())
-}
-
-/// Returns the clients that pass all filters of `CLIENT KILL`.
-fn matching_clients(connection: &Connection, mut filters: Options) -> Parsed<Vec<Arc<Client>>> {
-    let mut clients = connection.front.clients().all();
-    let mut skips_me = true;
-    while let Some(filter) = filters.keyword() {
-        let value = filters.value()?;
-        match &*filter {
-            "ID" => {
-                let id = at_least(1, value, "ERR client-id should be greater than 0")?;
-                clients.retain(|client| client.id == id as u64);
-            }
-            "TYPE" => {
-                let client_type = ClientType::parse(value)?;
-                clients.retain(|client| client_type.includes(client));
-            }
-            "ADDR" => clients.retain(|client| client.peer.to_string() == *value),
-            "LADDR" => clients.retain(|client| client.local.to_string() == *value),
-            "USER" => {
-                let is_known = connection.front.shared.access.users().get(value).is_some();
-                ensure!(is_known, error!("ERR No such user '{}'", text(value)));
-                clients.retain(|client| client.state().user() == value);
-            }
-            "SKIPME" if is(value, "YES") => skips_me = true,
-            "SKIPME" if is(value, "NO") => skips_me = false,
-            _ => return Err(SYNTAX_ERROR),
-        }
-    }
-    if skips_me {
-        clients.retain(|client| client.id != connection.client.id);
-    }
-    Ok(clients)
 }
 
 fn disconnect(connection: &mut Connection, clients: &[Arc<Client>]) {

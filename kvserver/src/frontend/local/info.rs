@@ -1,24 +1,28 @@
-//! The text of `INFO`. A field that has no meaning here has the value at which Redis's tools see
-//! nothing to report.
+//! The text of `INFO`. A field that counts what a node never does, such as forks, is 0. One that
+//! the node does not measure is missing.
 
 use std::fmt::{Display, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use squall_kvserver_core::command::Topic;
 use squall_kvserver_core::command::prelude::{Outcome, is};
-use squall_kvserver_core::store::Setting;
+use squall_kvserver_core::store::{DatabaseStats, Setting};
 use squall_resp::Frame;
 
 use super::REDIS_VERSION;
-use super::memory::ResidentMemory;
-use crate::frontend::server_info::{DatabaseStats, ServerInfo, StoreStats};
+use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
+use super::memory::{ResidentMemory, store_stats, system_bytes};
+use crate::frontend::clients::{ClientState, Dismissal};
+use crate::frontend::server_info::{ServerInfo, StoreStats};
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::CommandCounters;
 use crate::frontend::{Connection, FrontEnd, unix_time};
 
 const SECONDS_PER_DAY: u64 = 86_400;
+const LRU_CLOCK_BITS: u32 = 24;
 
 /// The text so far, and the state that its sections show.
 struct Report<'a> {
@@ -35,6 +39,13 @@ impl Report<'_> {
             let _ = write!(self.text, "{name}:{value}\r\n");
         }
     }
+
+    /// Adds fields that have the same value, separated by spaces.
+    fn add_each(&mut self, names: &str, value: &dyn Display) {
+        for name in names.split(' ') {
+            self.add(&[(name, value)]);
+        }
+    }
 }
 
 struct Section {
@@ -48,7 +59,7 @@ const fn section(title: &'static str, add_fields: fn(&mut Report)) -> Section {
     Section { title, add_fields, is_default: true }
 }
 
-const SECTIONS: [Section; 13] = [
+const SECTIONS: &[Section] = &[
     section("Server", server),
     section("Clients", clients),
     section("Memory", memory),
@@ -56,9 +67,11 @@ const SECTIONS: [Section; 13] = [
     section("Stats", stats),
     section("Replication", replication),
     section("CPU", cpu),
+    section("Hotkeys", hot_keys),
     section("Modules", |_| {}),
     Section { is_default: false, ..section("Commandstats", commands) },
     section("Errorstats", errors),
+    Section { is_default: false, ..section("Latencystats", latencies) },
     section("Cluster", |report| report.add(&[("cluster_enabled", &0)])),
     section("Raft", raft),
     section("Keyspace", keyspace),
@@ -74,10 +87,10 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut report = Report {
         front,
         info: &front.cluster.info(),
-        store: &front.cluster.store_stats(),
+        store: &store_stats(connection),
         text: String::new(),
     };
-    for Section { title, add_fields, is_default } in SECTIONS {
+    for &Section { title, add_fields, is_default } in SECTIONS {
         if wants_all || is_named(title) || (wants_default && is_default) {
             report.text += &format!("\r\n# {title}\r\n");
             add_fields(&mut report);
@@ -88,31 +101,58 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 fn server(report: &mut Report) {
     let info = report.info;
+    let hz = report.front.config.remembered(("hz", "10"));
     report.add(&[
         ("redis_version", &REDIS_VERSION),
         ("squall_version", &env!("CARGO_PKG_VERSION")),
         ("redis_git_sha1", &"00000000"),
+        ("redis_git_dirty", &0),
+        ("redis_build_id", &env!("CARGO_PKG_VERSION")),
         ("redis_mode", &"standalone"),
         ("os", &format_args!("Linux {}", std::env::consts::ARCH)),
         ("arch_bits", &usize::BITS),
+        ("multiplexing_api", &"epoll"),
         ("process_id", &std::process::id()),
         ("run_id", &info.cluster_id),
         ("tcp_port", &info.redis_port),
         ("server_time_usec", &unix_time().as_micros()),
         ("uptime_in_seconds", &info.uptime_seconds),
         ("uptime_in_days", &(info.uptime_seconds / SECONDS_PER_DAY)),
+        ("hz", &hz),
+        ("configured_hz", &hz),
+        ("lru_clock", &(unix_time().as_secs() % (1 << LRU_CLOCK_BITS))),
+        ("executable", &std::env::current_exe().unwrap_or_default().display()),
+        ("config_file", &""),
+        ("io_threads_active", &0),
     ]);
 }
 
 fn clients(report: &mut Report) {
     let clients = report.front.clients().all();
-    let blocked = clients.iter().filter(|client| client.state().is_blocked).count();
-    let tracking = clients.iter().filter(|client| client.state().redirect.is_some()).count();
+    let each =
+        |field: fn(&ClientState) -> usize| clients.iter().map(move |client| field(&client.state()));
+    let sum = |field| each(field).sum::<usize>();
+    let output_bytes_max = clients.iter().map(|client| client.output_bytes()).max();
+    let pauses = &report.front.shared.pauses;
+    let (reason, actions, paused_ms) = match (pauses.all.left_ms(), pauses.write.left_ms()) {
+        (0, 0) => ("none", "none", 0),
+        (0, left_ms) => ("client_pause", "write", left_ms),
+        (left_ms, _) => ("client_pause", "all", left_ms),
+    };
     report.add(&[
         ("connected_clients", &clients.len()),
+        ("cluster_connections", &0),
         ("maxclients", &report.front.config.get(Tunable::ConnectionsMax)),
-        ("blocked_clients", &blocked),
-        ("tracking_clients", &tracking),
+        ("client_recent_max_input_buffer", &each(|state| state.buffer_bytes).max().unwrap_or(0)),
+        ("client_recent_max_output_buffer", &output_bytes_max.unwrap_or(0)),
+        ("blocked_clients", &sum(|state| state.is_blocked.into())),
+        ("tracking_clients", &sum(|state| state.redirect.is_some().into())),
+        ("pubsub_clients", &sum(|state| (!state.subscriptions.is_empty()).into())),
+        ("watching_clients", &sum(|state| (state.watched_keys > 0).into())),
+        ("total_watched_keys", &sum(|state| state.watched_keys)),
+        ("paused_reason", &reason),
+        ("paused_actions", &actions),
+        ("paused_timeout_milliseconds", &paused_ms),
     ]);
 }
 
@@ -120,18 +160,28 @@ fn memory(report: &mut Report) {
     let store = report.store;
     let resident = ResidentMemory::read().bytes;
     let limit = store.settings.get(Setting::MemoryBytesMax);
+    let peak = store.peak_bytes.max(store.used_bytes());
+    let percent =
+        |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
     let fragmentation = resident as f64 / store.used_bytes() as f64;
     for (name, bytes) in [
         ("used_memory", store.used_bytes()),
         ("used_memory_rss", resident),
-        ("used_memory_peak", store.peak_bytes.max(store.used_bytes())),
+        ("used_memory_peak", peak),
+        ("total_system_memory", system_bytes()),
         ("used_memory_scripts", store.scripts.bytes),
         ("maxmemory", report.front.config.memory_bytes_max(limit)),
     ] {
         report.add(&[(name, &bytes), (&format!("{name}_human"), &human_size(bytes))]);
     }
     report.add(&[
+        ("used_memory_peak_perc", &percent(store.used_bytes(), peak)),
+        ("used_memory_overhead", &(store.used_bytes() - store.bytes)),
+        ("used_memory_startup", &StoreStats::OVERHEAD_BYTES),
         ("used_memory_dataset", &store.bytes),
+        ("used_memory_dataset_perc", &percent(store.bytes, store.bytes + store.scripts.bytes)),
+        ("used_memory_lua", &store.scripts.bytes),
+        ("used_memory_lua_human", &human_size(store.scripts.bytes)),
         ("number_of_cached_scripts", &store.scripts.scripts),
         ("number_of_functions", &store.scripts.functions),
         ("number_of_libraries", &store.scripts.libraries),
@@ -139,10 +189,16 @@ fn memory(report: &mut Report) {
         ("mem_not_counted_for_evict", &0),
         ("mem_clients_normal", &report.front.clients().memory.bytes()),
         ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
+        ("mem_fragmentation_bytes", &(resident as i64 - store.used_bytes() as i64)),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(store.has_cleared)),
         ("lazyfreed_objects", &0),
     ]);
+    report.add_each(
+        "mem_replication_backlog mem_total_replication_buffers mem_clients_slaves \
+         mem_cluster_links mem_aof_buffer active_defrag_running",
+        &0,
+    );
 }
 
 /// Formats a size as Redis does, such as `512B` or `1.50K`.
@@ -159,9 +215,12 @@ fn human_size(bytes: u64) -> String {
 
 /// Reports the Raft log as the append-only file, and snapshots as RDB saves.
 fn persistence(report: &mut Report) {
+    let write_status = if report.front.cluster.is_disk_full() { "err" } else { "ok" };
     let state = report.front.shared.stats.lock();
     let is_saving = u8::from(state.saves_in_progress > 0);
-    let status = if state.has_save_failed { "err" } else { "ok" };
+    let status = if state.failed_saves > 0 { "err" } else { "ok" };
+    let took_seconds = state.last_save_took.map_or(-1, |took| took.as_secs() as i64);
+    let running_seconds = state.saving_since.map_or(-1, |start| start.elapsed().as_secs() as i64);
     let unsaved = report.store.revision.saturating_sub(state.saved_revision);
     report.add(&[
         ("loading", &0),
@@ -176,6 +235,20 @@ fn persistence(report: &mut Report) {
         ("aof_last_bgrewrite_status", &status),
         ("aof_current_size", &report.info.raft_log_bytes),
     ]);
+    report.add(&[("aof_last_write_status", &write_status)]);
+    report.add_each("rdb_saves aof_rewrites", &state.counters.saves);
+    report.add_each("rdb_last_bgsave_time_sec aof_last_rewrite_time_sec", &took_seconds);
+    report.add_each("rdb_current_bgsave_time_sec aof_current_rewrite_time_sec", &running_seconds);
+    report.add_each(
+        "rdb_saves_consecutive_failures aof_rewrites_consecutive_failures",
+        &state.failed_saves,
+    );
+    report.add_each(
+        "aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync \
+         rdb_last_cow_size aof_last_cow_size current_cow_size current_cow_peak \
+         module_fork_in_progress module_fork_last_cow_size",
+        &0,
+    );
 }
 
 fn stats(report: &mut Report) {
@@ -185,18 +258,23 @@ fn stats(report: &mut Report) {
     let patterns = subscribed(Topic::Pattern);
     let shards = subscribed(Topic::Shard);
     let state = shared.stats.lock();
+    let baseline = state.counters.baseline;
+    let milliseconds = |time: Duration| format!("{:.2}", time.as_secs_f64() * 1e3);
     report.add(&[
-        ("total_connections_received", &shared.clients.total()),
+        ("total_connections_received", &(shared.clients.total() - baseline.connections)),
         ("total_commands_processed", &state.counters.processed),
         ("instantaneous_ops_per_sec", &state.commands_per_second()),
-        ("expired_keys", &report.store.expired_keys.saturating_sub(state.counters.expired_keys)),
-        ("evicted_keys", &report.store.evicted_keys.saturating_sub(state.counters.evicted_keys)),
+        ("expired_keys", &report.store.expired_keys.saturating_sub(baseline.expired_keys)),
+        ("evicted_keys", &report.store.evicted_keys.saturating_sub(baseline.evicted_keys)),
         ("keyspace_hits", &state.counters.hits),
         ("keyspace_misses", &state.counters.misses),
         ("pubsub_channels", &channels),
         ("pubsub_patterns", &patterns),
         ("pubsubshard_channels", &shards),
         ("total_error_replies", &state.counters.errors.values().sum::<u64>()),
+        ("slowlog_commands_count", &state.counters.slow_requests),
+        ("slowlog_commands_time_ms_max", &milliseconds(state.counters.slow_max)),
+        ("slowlog_commands_time_ms_sum", &milliseconds(state.counters.slow_total)),
     ]);
     drop(state);
     let table = shared.tracking.lock();
@@ -205,6 +283,48 @@ fn stats(report: &mut Report) {
         ("tracking_total_keys", &table.key_count()),
         ("tracking_total_items", &table.item_count()),
         ("tracking_total_prefixes", &prefixes),
+    ]);
+    drop(table);
+    traffic(report);
+    refusals(report);
+    report.add_each(
+        "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys \
+         sync_partial_ok active_defrag_hits active_defrag_misses active_defrag_key_hits \
+         active_defrag_key_misses total_active_defrag_time current_active_defrag_time \
+         unexpected_error_replies io_threaded_reads_processed io_threaded_writes_processed \
+         client_query_buffer_limit_disconnections",
+        &0,
+    );
+}
+
+fn traffic(report: &mut Report) {
+    let total = report.front.clients().traffic();
+    let mut state = report.front.shared.stats.lock();
+    let counted = total.since(state.counters.baseline.traffic);
+    let uptime = Duration::from_secs(report.info.uptime_seconds);
+    let (recent, time) = state.recent_traffic(total, uptime);
+    let rate = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0 / time.as_secs_f64());
+    report.add(&[
+        ("total_net_input_bytes", &counted.input_bytes),
+        ("total_net_output_bytes", &counted.output_bytes),
+        ("instantaneous_input_kbps", &rate(recent.input_bytes)),
+        ("instantaneous_output_kbps", &rate(recent.output_bytes)),
+        ("total_reads_processed", &counted.reads),
+        ("total_writes_processed", &counted.writes),
+    ]);
+}
+
+fn refusals(report: &mut Report) {
+    let dismissals = report.front.clients().dismissals();
+    let denials = report.front.shared.access.denials.lock();
+    report.add(&[
+        ("rejected_connections", &dismissals.get(Dismissal::Rejected)),
+        ("evicted_clients", &dismissals.get(Dismissal::Evicted)),
+        ("client_output_buffer_limit_disconnections", &dismissals.get(Dismissal::Overflowed)),
+        ("acl_access_denied_auth", &denials.count("auth")),
+        ("acl_access_denied_cmd", &denials.count("command")),
+        ("acl_access_denied_key", &denials.count("key")),
+        ("acl_access_denied_channel", &denials.count("channel")),
     ]);
 }
 
@@ -248,6 +368,28 @@ fn commands(report: &mut Report) {
     }
 }
 
+fn latencies(report: &mut Report) {
+    let front = report.front;
+    if front.config.remembered(LATENCY_TRACKING) != "yes" {
+        return;
+    }
+    let percents = front.config.remembered(LATENCY_PERCENTILES);
+    let percents: Vec<f64> = percents.split(' ').filter_map(|word| word.parse().ok()).collect();
+    let stats = front.shared.stats.lock();
+    let called = stats.counters.used().filter(|(_, counters)| counters.calls > 0);
+    for (spec, counters) in called.filter(|_| !percents.is_empty()) {
+        let describe = |&percent| format!("p{percent}={}.000", counters.percentile_us(percent));
+        let values: Vec<_> = percents.iter().map(describe).collect();
+        report.add(&[(&format!("latency_percentiles_usec_{}", spec.name), &values.join(","))]);
+    }
+}
+
+fn hot_keys(report: &mut Report) {
+    if let Some(session) = &*report.front.hot_keys.lock() {
+        report.add(&[("hotkeys-tracking-active", &u8::from(session.is_running()))]);
+    }
+}
+
 fn errors(report: &mut Report) {
     for (code, count) in &report.front.shared.stats.lock().counters.errors {
         report.add(&[(&format!("errorstat_{code}"), &format_args!("count={count}"))]);
@@ -276,13 +418,8 @@ fn raft(report: &mut Report) {
 }
 
 fn keyspace(report: &mut Report) {
-    for (index, database) in report.store.databases.iter().enumerate() {
-        let DatabaseStats { keys, expiring_keys } = *database;
-        if keys > 0 {
-            let counts = format!("keys={keys},expires={expiring_keys},avg_ttl=0");
-            report.add(&[(&format!("db{index}"), &counts)]);
-        }
-    }
+    let store = report.store;
+    report.text += &DatabaseStats::describe_all(store.databases.into_iter(), store.log_time_ms());
 }
 
 #[cfg(test)]

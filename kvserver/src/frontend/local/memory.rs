@@ -3,42 +3,70 @@
 //! Each node knows only the reads of its own clients, so the use is combined from all nodes.
 
 use bytes::Bytes;
-use squall_kvserver_core::command::Call;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure};
-use squall_kvserver_core::store::EvictionOrder;
+use squall_kvserver_core::command::{Call, Local};
+use squall_kvserver_core::store::{DatabaseStats, EvictionOrder};
 use squall_resp::Frame;
 
 use crate::frontend::shared::integers;
-use crate::frontend::{BroadcastRequest, Connection, StoreStats};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, StoreStats};
 
 fn exists(connection: &mut Connection, key: &Bytes) -> Parsed<bool> {
-    let count = connection.execute_call(Call::of("exists", std::slice::from_ref(key)))?;
+    let count = connection.execute_at_position(Call::of("exists", std::slice::from_ref(key)))?;
     Ok(count == Frame::Integer(1))
 }
 
-/// `OBJECT IDLETIME key`
-pub fn idletime(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let key = &args[2];
-    if !exists(connection, key)? {
-        return Ok(Frame::Nil);
+/// Returns the number that `OBJECT IDLETIME` or `OBJECT FREQ` shows for a key that exists.
+pub fn key_use(front: &FrontEnd, command: Local, key: &Bytes) -> Option<i64> {
+    if command == Local::ObjectFreq {
+        integers(&front.broadcast([BroadcastRequest::KeyFrequency(key)]).remove(0)).max()
+    } else {
+        integers(&front.broadcast([BroadcastRequest::KeyIdleSeconds(key)]).remove(0)).min()
     }
-    let of_nodes = connection.front.broadcast([BroadcastRequest::KeyIdleSeconds(key)]).remove(0);
-    Ok(integers(&of_nodes).min().into())
 }
 
-/// `OBJECT FREQ key`
-pub fn freq(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+/// `OBJECT IDLETIME key` and `OBJECT FREQ key`
+pub fn object(connection: &mut Connection, args: &[Bytes], command: Local) -> Outcome {
     let key = &args[2];
     if !exists(connection, key)? {
         return Ok(Frame::Nil);
     }
-    let policy = connection.front.cluster.store_stats().settings.eviction();
-    ensure!(
-        policy.is_some_and(|policy| policy.order == EvictionOrder::Lfu),
-        "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
-    );
-    let of_nodes = connection.front.broadcast([BroadcastRequest::KeyFrequency(key)]).remove(0);
-    Ok(integers(&of_nodes).max().into())
+    let front = connection.front;
+    let position = connection.transaction.position();
+    if command == Local::ObjectFreq {
+        let settings = position.and_then(|position| position.settings);
+        let policy = settings.unwrap_or_else(|| front.cluster.store_stats().settings).eviction();
+        ensure!(
+            policy.is_some_and(|policy| policy.order == EvictionOrder::Lfu),
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
+        );
+    }
+    let earlier = position.and_then(|position| position.key_use);
+    Ok(earlier.or_else(|| key_use(front, command, key)).into())
+}
+
+/// Returns the statistics of the store. Within a transaction, its size and its keys are those that
+/// the store's own `INFO` has shown at the command's position.
+pub fn store_stats(connection: &Connection) -> StoreStats {
+    let mut stats = connection.front.cluster.store_stats();
+    let reply = connection.transaction.position().and_then(|position| position.reply.as_ref());
+    let Some(Frame::Verbatim(text) | Frame::Bulk(text)) = reply else { return stats };
+    let text = String::from_utf8_lossy(text);
+    // Below feature level 6 it lacks this section.
+    if text.contains("# Keyspace") {
+        stats.databases = Default::default();
+    }
+    let now_ms = stats.log_time_ms();
+    for (name, value) in text.lines().filter_map(|line| line.split_once(':')) {
+        if name == "used_memory" {
+            stats.bytes = value.parse().unwrap_or(stats.bytes);
+        } else if let Some(index) = name.strip_prefix("db").and_then(|index| index.parse().ok())
+            && let Some(database) = stats.databases.get_mut::<usize>(index)
+        {
+            *database = DatabaseStats::parse(value, now_ms).unwrap_or_default();
+        }
+    }
+    stats
 }
 
 /// The resident memory of this process. A size that the kernel does not report is 0.
@@ -50,19 +78,28 @@ pub struct ResidentMemory {
 impl ResidentMemory {
     pub fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        // A line is like `VmRSS:   1234 kB`.
-        let bytes_of = |label: &str| -> Option<u64> {
-            let (_, rest) = status.split_once(label)?;
-            let kib: u64 = rest.split_whitespace().next()?.parse().ok()?;
-            Some(kib * 1024)
-        };
-        Self { bytes: bytes_of("VmRSS:").unwrap_or(0), peak_bytes: bytes_of("VmHWM:").unwrap_or(0) }
+        Self {
+            bytes: size_in(&status, "VmRSS:").unwrap_or(0),
+            peak_bytes: size_in(&status, "VmHWM:").unwrap_or(0),
+        }
     }
+}
+
+/// Returns the memory of the host; 0 if the kernel does not report it.
+pub fn system_bytes() -> u64 {
+    size_in(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:").unwrap_or(0)
+}
+
+/// Returns the bytes in a line like `VmRSS:   1234 kB`.
+fn size_in(report: &str, label: &str) -> Option<u64> {
+    let (_, rest) = report.split_once(label)?;
+    let kib: u64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
 }
 
 /// `MEMORY STATS`
 pub fn stats(connection: &mut Connection) -> Outcome {
-    let store = connection.front.cluster.store_stats();
+    let store = store_stats(connection);
     let resident = ResidentMemory::read().bytes;
     let keys = store.databases.iter().map(|database| database.keys as u64).sum::<u64>();
     let used = store.used_bytes();
@@ -71,6 +108,10 @@ pub fn stats(connection: &mut Connection) -> Outcome {
         ("peak.allocated", peak.into()),
         ("total.allocated", used.into()),
         ("startup.allocated", StoreStats::OVERHEAD_BYTES.into()),
+        ("replication.backlog", 0_u64.into()),
+        ("clients.slaves", 0_u64.into()),
+        ("clients.normal", connection.front.clients().memory.bytes().into()),
+        ("aof.buffer", 0_u64.into()),
         ("lua.caches", store.scripts.bytes.into()),
         ("overhead.total", (used - store.bytes).into()),
         ("keys.count", keys.into()),
@@ -80,6 +121,7 @@ pub fn stats(connection: &mut Connection) -> Outcome {
         ("peak.percentage", (100.0 * used as f64 / peak as f64).into()),
         ("allocator.resident", resident.into()),
         ("fragmentation", (resident as f64 / used as f64).into()),
+        ("fragmentation.bytes", (resident as i64 - used as i64).into()),
     ]))
 }
 

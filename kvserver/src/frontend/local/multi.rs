@@ -2,6 +2,7 @@
 //! The versions of watched keys are checked where it runs, so a failover in between does no harm.
 
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,9 +14,10 @@ use squall_kvserver_core::command::{
 use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::Frame;
 
+use super::position::{self, Preparation};
 use super::{replication, tracking};
 use crate::frontend::connection::{
-    Observation, Queue, Transaction, Watched, aborted, count_receivers,
+    Observation, Position, Queue, Transaction, Watched, aborted, count_receivers,
 };
 use crate::frontend::shared::{DenialContext, integers};
 use crate::frontend::{BackendError, Connection, FrontEnd};
@@ -32,10 +34,10 @@ type RunLocal = fn(&mut Connection, Local, &Call) -> Frame;
 struct Plan {
     /// One for each queued call, in their order.
     steps: Vec<Step>,
-    /// One for each [`Step::Stored`], in their order.
+    /// The calls for the store, in their order.
     stored: Vec<Call>,
-    /// The connection's database after the transaction.
-    database: u8,
+    /// The indexes of the stand-ins among them.
+    stand_ins: BTreeSet<usize>,
 }
 
 /// Where the reply to a queued command comes from.
@@ -46,6 +48,10 @@ enum Step {
     Invalid(Frame),
     /// The connection runs it after those of the store, if the transaction takes place.
     Local(Local, Call),
+    /// As `Stored`, and the later local commands use this database.
+    Select(u8),
+    /// As `Local`, for a command that depends on the store; see `position.rs`.
+    Positioned { local: Local, call: Call, position: Box<Position>, has_stand_in: bool },
 }
 
 /// Refuses calls that may add data while the store is full.
@@ -136,6 +142,7 @@ pub fn exec(connection: &mut Connection, args: &[Bytes], run_local: RunLocal) ->
     let queue = connection.transaction.queue.take();
     let queue = queue.ok_or(Frame::error("ERR EXEC without MULTI"))?;
     let watched = std::mem::take(&mut connection.transaction).watched;
+    let preparations = position::prepare(connection, &queue.calls);
     for call in paced(&queue.calls) {
         connection.observe(call);
     }
@@ -146,11 +153,11 @@ pub fn exec(connection: &mut Connection, args: &[Bytes], run_local: RunLocal) ->
     check_memory(connection.front, &queue.calls).map_err(aborted)?;
     replication::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
 
-    let Plan { steps, stored, database } = Plan::new(connection, queue.calls);
+    let Plan { steps, stored, stand_ins } = Plan::new(connection, queue.calls, preparations);
     let stored_replies = if watched.keys.is_empty() && stored.iter().all(Call::is_query) {
-        run_reads(connection, stored)?
+        run_reads(connection, stored, &stand_ins)?
     } else {
-        let Some(replies) = run_guarded(connection, watched, stored)? else {
+        let Some(replies) = run_guarded(connection, watched, stored, &stand_ins)? else {
             return Ok(Frame::NilArray);
         };
         replies
@@ -158,14 +165,14 @@ pub fn exec(connection: &mut Connection, args: &[Bytes], run_local: RunLocal) ->
     connection.transaction.is_running = true;
     let replies = run_steps(connection, steps, stored_replies, run_local);
     connection.transaction.is_running = false;
-    connection.database = database;
     Ok(Frame::Array(replies))
 }
 
 /// The permissions may have changed since the commands were queued.
 fn check_permissions(connection: &mut Connection, calls: &[Call]) -> Parsed<()> {
-    let uses_store = calls.iter().any(|call| call.spec.action.local.is_none());
-    if uses_store {
+    let uses_store =
+        |call: &Call| call.spec.action.local.is_none() || call.spec.is(Local::ConfigSet);
+    if calls.iter().any(uses_store) {
         connection.confirm_access(&[])?;
     }
     for call in paced(calls) {
@@ -175,25 +182,58 @@ fn check_permissions(connection: &mut Connection, calls: &[Call]) -> Parsed<()> 
 }
 
 impl Plan {
-    fn new(connection: &mut Connection, calls: Vec<Call>) -> Self {
-        let mut plan =
-            Plan { steps: Vec::new(), stored: Vec::new(), database: connection.database };
-        for call in paced(calls) {
+    fn new(
+        connection: &mut Connection,
+        calls: Vec<Call>,
+        mut preparations: BTreeMap<usize, Preparation>,
+    ) -> Self {
+        let mut plan = Plan { steps: Vec::new(), stored: Vec::new(), stand_ins: BTreeSet::new() };
+        let mut database = connection.database;
+        for (index, call) in paced(calls).enumerate() {
             // The store must see a change of the database, which applies to its later calls.
-            let new_database = selected_database(&call).filter(|index| *index != plan.database);
-            plan.database = new_database.unwrap_or(plan.database);
-            if let Err(error) = call.check() {
-                plan.steps.push(Step::Invalid(connection.recorded(&call, error)));
+            let new_database = selected_database(&call).filter(|index| *index != database);
+            database = new_database.unwrap_or(database);
+            let step = if let Err(error) = call.check() {
+                Step::Invalid(connection.recorded(&call, error))
             } else if let Some(local) = call.spec.action.local
                 && new_database.is_none()
             {
-                plan.steps.push(Step::Local(local, call));
+                plan.local_step(local, call, preparations.remove(&index))
             } else {
-                plan.steps.push(Step::Stored);
                 plan.stored.push(call);
-            }
+                new_database.map_or(Step::Stored, Step::Select)
+            };
+            plan.steps.push(step);
         }
         plan
+    }
+
+    fn local_step(&mut self, local: Local, call: Call, preparation: Option<Preparation>) -> Step {
+        let Some(Preparation { stand_in, position }) = preparation else {
+            return Step::Local(local, call);
+        };
+        let has_stand_in = stand_in.is_some();
+        if let Some(stand_in) = stand_in {
+            self.stand_ins.insert(self.stored.len());
+            self.stored.push(stand_in);
+        }
+        Step::Positioned { local, call, position, has_stand_in }
+    }
+}
+
+/// Counts the calls that the store has run, except the stand-ins.
+fn record(
+    connection: &mut Connection,
+    calls: &[Call],
+    replies: &[Frame],
+    stand_ins: &BTreeSet<usize>,
+) {
+    let mut start = 0;
+    // A cluster that returns too few replies must not cause a panic.
+    let count = calls.len().min(replies.len());
+    for end in paced(stand_ins.range(..count)).copied().chain([count]) {
+        connection.record(&calls[start..end], &replies[start..end]);
+        start = end + 1;
     }
 }
 
@@ -206,11 +246,15 @@ fn selected_database(call: &Call) -> Option<u8> {
 }
 
 /// Executes reads as an ordinary batch, which sees one state.
-fn run_reads(connection: &mut Connection, calls: Vec<Call>) -> Parsed<Vec<Frame>> {
+fn run_reads(
+    connection: &mut Connection,
+    calls: Vec<Call>,
+    stand_ins: &BTreeSet<usize>,
+) -> Parsed<Vec<Frame>> {
     let batch = Arc::new(connection.batch(calls));
     let replies =
         if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
-    connection.record(&batch.calls, &replies);
+    record(connection, &batch.calls, &replies, stand_ins);
     Ok(replies)
 }
 
@@ -219,6 +263,7 @@ fn run_guarded(
     connection: &mut Connection,
     watched: Watched,
     calls: Vec<Call>,
+    stand_ins: &BTreeSet<usize>,
 ) -> Parsed<Option<Vec<Frame>>> {
     // Subscribers are not replicated, so the store cannot count the receivers of a message.
     let publishes = |call: &Call| call.spec.has(flag::PUBSUB);
@@ -247,7 +292,7 @@ fn run_guarded(
             *reply = count;
         }
     }
-    connection.record(calls, &replies);
+    record(connection, calls, &replies, stand_ins);
     offload_if(calls.len() >= LONG_COST, || drop(batch));
     Ok(Some(replies))
 }
@@ -262,17 +307,28 @@ fn run_steps(
     let mut stored = stored.into_iter();
     let mut replies = Vec::with_capacity(steps.len());
     let mut local_reply_bytes = 0;
+    let mut run = |connection: &mut Connection, local, call: Call| {
+        if local_reply_bytes > REPEATED_BYTES_MAX {
+            return REPLIES_TOO_LARGE;
+        }
+        let reply = run_local(connection, local, &call);
+        local_reply_bytes += reply_bytes(&reply);
+        reply
+    };
     for step in paced(steps) {
         match step {
             Step::Stored => replies.extend(stored.next()),
-            Step::Invalid(error) => replies.push(error),
-            Step::Local(..) if local_reply_bytes > REPEATED_BYTES_MAX => {
-                replies.push(REPLIES_TOO_LARGE);
+            Step::Select(database) => {
+                connection.database = database;
+                replies.extend(stored.next());
             }
-            Step::Local(local, call) => {
-                let reply = run_local(connection, local, &call);
-                local_reply_bytes += reply_bytes(&reply);
-                replies.push(reply);
+            Step::Invalid(error) => replies.push(error),
+            Step::Local(local, call) => replies.push(run(connection, local, call)),
+            Step::Positioned { local, call, mut position, has_stand_in } => {
+                position.reply = if has_stand_in { stored.next() } else { None };
+                connection.transaction.position = Some(position);
+                replies.push(run(connection, local, call));
+                connection.transaction.position = None;
             }
         }
     }

@@ -2,6 +2,7 @@
 //! snapshot, and keep the state that `INFO` shows.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Options, Outcome, Parsed, ensure};
@@ -16,14 +17,21 @@ const BACKGROUND_SAVES_MAX: usize = 2;
 fn begin_save(front: &FrontEnd) -> impl FnOnce() -> Outcome + use<> {
     let cluster = Arc::clone(&front.cluster);
     let shared = Arc::clone(&front.shared);
-    shared.stats.lock().saves_in_progress += 1;
+    let mut stats = shared.stats.lock();
+    stats.saves_in_progress += 1;
+    stats.saving_since.get_or_insert_with(Instant::now);
+    drop(stats);
     move || {
         // Read first: the snapshot has at least this revision.
         let revision = cluster.store_stats().revision;
+        let started = Instant::now();
         let result = cluster.save();
         let mut stats = shared.stats.lock();
         stats.saves_in_progress -= 1;
-        stats.has_save_failed = result.is_err();
+        stats.saving_since = (stats.saves_in_progress > 0).then(Instant::now);
+        stats.failed_saves = if result.is_err() { stats.failed_saves + 1 } else { 0 };
+        stats.last_save_took = Some(started.elapsed());
+        stats.counters.saves += 1;
         result.map_err(|cause| error!("ERR {cause}"))?;
         stats.saved_revision = revision;
         Ok(Frame::OK)
@@ -36,11 +44,16 @@ pub fn save(connection: &mut Connection) -> Outcome {
     save()
 }
 
-/// `BGSAVE [SCHEDULE]`
+/// `BGSAVE [SCHEDULE | CANCEL]`
 pub fn bgsave(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut options = Options(&args[1..]);
-    options.flag("SCHEDULE");
+    let cancels = !options.flag("SCHEDULE") && options.flag("CANCEL");
     options.end()?;
+    if cancels {
+        let is_saving = connection.front.shared.stats.lock().saves_in_progress > 0;
+        ensure!(is_saving, "ERR Background saving is currently not in progress or scheduled");
+        return Err(Frame::error("ERR a snapshot cannot be cancelled; it delays no command"));
+    }
     save_in_background(connection.front)?;
     Ok(Frame::status("Background saving started"))
 }

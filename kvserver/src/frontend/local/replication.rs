@@ -6,14 +6,17 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, integer, is, timeout_ms};
+use squall_kvserver_core::command::prelude::{
+    Options, Outcome, Parsed, SYNTAX_ERROR, at_least, ensure, integer, is, timeout_ms,
+};
 use squall_kvserver_core::command::{Call, flag};
 use squall_resp::{Frame, array};
 
+use crate::config::MemberAddress;
 use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::integers;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, SyncedCopies};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -24,23 +27,92 @@ const REPLICA_COUNT_LIFETIME: Duration = Duration::from_secs(1);
 /// Counts the nodes, except one, that have applied what the furthest had when the wait began.
 pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let wanted = integer(&args[1])?;
-    let timeout = Duration::from_millis(timeout_ms(&args[2])?);
-    let started = Instant::now();
     let mut goal = None;
-    loop {
-        let applied = connection.front.broadcast([BroadcastRequest::AppliedIndex]).remove(0);
+    poll(connection, &args[2], |front| {
+        let applied = front.broadcast([BroadcastRequest::AppliedIndex]).remove(0);
         let goal = *goal.get_or_insert_with(|| integers(&applied).max().unwrap_or(0));
         let nodes = integers(&applied).filter(|index| *index >= goal).count();
         let replicas = nodes.saturating_sub(1) as i64;
+        (replicas.into(), replicas >= wanted)
+    })
+}
+
+/// `WAITAOF local replicas milliseconds`
+///
+/// Counts this node and the others, as far as they have synced what was committed when the wait
+/// began. A majority has, but this node need not be part of it.
+pub fn wait_aof(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    let local = integer(&args[1])?;
+    ensure!((0..=1).contains(&local), "ERR value is out of range, value must between 0 and 1");
+    let replicas = at_least(0, &args[2], "ERR value is out of range, must be positive")?;
+    let mut goal = None;
+    poll(connection, &args[3], |front| {
+        goal = goal.or_else(|| front.cluster.committed_index());
+        let SyncedCopies { is_local, others } =
+            goal.map(|index| front.cluster.synced_copies(index)).unwrap_or_default();
+        let own = i64::from(is_local);
+        (array![own, others], own >= local && others >= replicas)
+    })
+}
+
+/// Repeats `count` until it reports that its reply is enough, or until the timeout.
+fn poll(
+    connection: &mut Connection,
+    timeout: &[u8],
+    mut count: impl FnMut(&FrontEnd) -> (Frame, bool),
+) -> Outcome {
+    let timeout = Duration::from_millis(timeout_ms(timeout)?);
+    let started = Instant::now();
+    loop {
+        let (reply, is_enough) = count(connection.front);
         let is_late = !timeout.is_zero() && started.elapsed() >= timeout;
-        let may_wait = !is_late && !connection.is_closing && !connection.transaction.is_running;
-        if replicas >= wanted || !may_wait {
-            return Ok(replicas.into());
+        if is_enough || is_late || connection.is_closing || connection.transaction.is_running {
+            return Ok(reply);
         }
         // The first pauses are shorter, since followers usually catch up within a round trip.
         let next_poll = Instant::now() + POLL_INTERVAL_MAX.min(started.elapsed());
         connection.wait_until(next_poll, |_| false);
     }
+}
+
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
+///
+/// Transfers the leadership, and replies when that has ended. So there is never one to abort. Raft
+/// limits its time, and never elects a node that lacks writes, so the options have no effect.
+pub fn failover(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    if let [_, word] = args {
+        ensure!(!is(word, "ABORT"), "ERR No failover in progress.");
+    }
+    let mut options = Options(&args[1..]);
+    let (mut target, mut has_timeout, mut is_forced) = (None, false, false);
+    while let Some(option) = options.keyword() {
+        match &*option {
+            "TO" if target.is_none() => target = Some((options.value()?, options.integer()?)),
+            "TIMEOUT" if !has_timeout => {
+                ensure!(options.integer()? > 0, "ERR FAILOVER timeout must be greater than 0");
+                has_timeout = true;
+            }
+            "FORCE" if !is_forced => is_forced = true,
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let cluster = &connection.front.cluster;
+    let members = cluster.member_addresses();
+    ensure!(members.len() > 1, "ERR FAILOVER requires connected replicas.");
+    ensure!(
+        !is_forced || (has_timeout && target.is_some()),
+        "ERR FAILOVER with force option requires both a timeout and target HOST and IP."
+    );
+    let find = |(host, port): (&Bytes, i64)| {
+        let found = members.iter().find(|MemberAddress { node, name }| {
+            let is_named = name.as_ref().is_some_and(|name| is(host, name));
+            (is_named || node.ip.to_string() == *host) && i64::from(node.redis_port) == port
+        });
+        let unknown = Frame::error("ERR FAILOVER target HOST and PORT is not a replica.");
+        found.map(|member| member.node.id).ok_or(unknown)
+    };
+    cluster.transfer_leadership(target.map(find).transpose()?)?;
+    Ok(Frame::OK)
 }
 
 /// Refuses writes while fewer other nodes respond than `min-replicas-to-write` demands.

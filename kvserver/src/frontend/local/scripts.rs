@@ -42,7 +42,7 @@ pub fn stats(connection: &mut Connection) -> Outcome {
     if let Some(script) = &running {
         ensure!(script.call.spec.has(flag::CALLS_FUNCTION), script.busy());
     }
-    let mut reply = connection.execute_call(Call::of("function|stats", &[]))?;
+    let mut reply = connection.execute_at_position(Call::of("function|stats", &[]))?;
     // The store does not know what runs, and leaves the first field empty.
     if let Some(function) = running
         && let Frame::Map(fields) = &mut reply

@@ -58,6 +58,7 @@ pub fn reset(connection: &mut Connection) -> Outcome {
     connection.log_out();
     connection.trace_parent = None;
     connection.client.state().name.clear();
+    connection.client.state().is_unevictable = false;
     Ok(Frame::status("RESET"))
 }
 

@@ -4,12 +4,20 @@ use squall_kvserver_core::command::prelude::Outcome;
 use squall_resp::Frame;
 
 use crate::frontend::Connection;
-use crate::frontend::shared::Counters;
+use crate::frontend::shared::{Baseline, Counters};
 
 /// `CONFIG RESETSTAT`
 pub fn reset(connection: &mut Connection) -> Outcome {
+    let shared = &connection.front.shared;
     let store = connection.front.cluster.store_stats();
-    connection.front.shared.stats.lock().counters =
-        Counters::reset(store.expired_keys, store.evicted_keys);
+    let baseline = Baseline {
+        expired_keys: store.expired_keys,
+        evicted_keys: store.evicted_keys,
+        connections: shared.clients.total(),
+        traffic: shared.clients.traffic(),
+    };
+    shared.stats.lock().counters = Counters::starting_at(baseline);
+    shared.clients.dismissals().reset();
+    shared.access.denials.lock().reset_counts();
     Ok(Frame::OK)
 }

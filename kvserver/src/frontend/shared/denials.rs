@@ -1,7 +1,9 @@
 //! The entries of `ACL LOG`: the latest requests that this node has denied.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
+
+use crate::frontend::unix_time;
 
 /// Equal denials within this time are one entry.
 const GROUPING_TIME: Duration = Duration::from_secs(60);
@@ -43,12 +45,19 @@ pub(crate) struct DenialEntry {
     /// The time and the line of `CLIENT LIST` of the latest denial.
     pub at: Instant,
     pub client_info: String,
+    pub id: u64,
+    /// The Unix times of the first and the latest denial.
+    pub created_ms: u64,
+    pub updated_ms: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct DenialLog {
     /// The newest is first.
     entries: VecDeque<DenialEntry>,
+    next_id: u64,
+    /// By reason. Not cleared with the entries.
+    counts: BTreeMap<&'static str, u64>,
 }
 
 impl DenialLog {
@@ -56,14 +65,31 @@ impl DenialLog {
         let is_equal = |old: &DenialEntry| old.denied == denied && old.at.elapsed() < GROUPING_TIME;
         let position = self.entries.iter().take(GROUPING_ENTRIES).position(is_equal);
         let earlier = position.and_then(|position| self.entries.remove(position));
-        let count = earlier.map_or(0, |earlier| earlier.count) + 1;
-        self.entries.push_front(DenialEntry { denied, count, at: Instant::now(), client_info });
+        let updated_ms = unix_time().as_millis() as u64;
+        let (id, count, created_ms) = match earlier {
+            Some(earlier) => (earlier.id, earlier.count + 1, earlier.created_ms),
+            None => (self.next_id, 1, updated_ms),
+        };
+        self.next_id = self.next_id.max(id + 1);
+        *self.counts.entry(denied.reason).or_default() += 1;
+        let at = Instant::now();
+        let entry = DenialEntry { denied, count, at, client_info, id, created_ms, updated_ms };
+        self.entries.push_front(entry);
         self.entries.truncate(ENTRIES_MAX);
     }
 
     /// Returns the entries, the newest first.
     pub fn iter(&self) -> impl Iterator<Item = &DenialEntry> {
         self.entries.iter()
+    }
+
+    /// Counts all denials for a reason.
+    pub fn count(&self, reason: &str) -> u64 {
+        self.counts.get(reason).copied().unwrap_or(0)
+    }
+
+    pub fn reset_counts(&mut self) {
+        self.counts.clear();
     }
 
     pub fn clear(&mut self) {

@@ -24,10 +24,9 @@ const COUNTER_BITS: u32 = u8::BITS;
 const TIME_BITS: u32 = u32::BITS - COUNTER_BITS;
 const TICK_MS: u64 = 125;
 const WRAP_MS: u64 = TICK_MS << TIME_BITS;
-/// The counter falls by one for each idle minute.
-const DECAY_MS: u64 = 60_000;
-/// The counter rises with a probability of 1 / (counter × this + 1).
-const LOG_FACTOR: usize = 10;
+const MINUTE_MS: u64 = 60_000;
+pub(crate) const LFU_DECAY_MINUTES_DEFAULT: u32 = 1;
+pub(crate) const LFU_LOG_FACTOR_DEFAULT: u32 = 10;
 
 pub(crate) struct KeyUse {
     /// Outgrown tables stay, so that readers need no lock.
@@ -38,6 +37,10 @@ pub(crate) struct KeyUse {
     decides_eviction: AtomicBool,
     /// The eviction policy is LFU. Otherwise a use resets the counter.
     counts_frequency: AtomicBool,
+    /// The counter falls by one after each idle time of this length; with 0 never.
+    pub decay_minutes: AtomicU32,
+    /// The counter rises with a probability of 1 / (counter × this + 1).
+    pub log_factor: AtomicU32,
     /// The seed of the next random decision about a counter.
     draws: AtomicU64,
     started: Instant,
@@ -55,14 +58,15 @@ pub(crate) struct KeyUsage {
 struct Stamp(u32);
 
 impl KeyUsage {
-    fn of_cell(cell: u32, now: Stamp) -> Self {
+    fn of_cell(cell: u32, now: Stamp, decay_minutes: u32) -> Self {
         let counter = cell as u8;
         let used_at = cell - u32::from(counter);
         let idle_ms = u64::from(now.0.wrapping_sub(used_at) >> COUNTER_BITS) * TICK_MS;
         // A connection's time may be behind that of the last writer.
-        let is_in_future = idle_ms > WRAP_MS - DECAY_MS;
+        let is_in_future = idle_ms > WRAP_MS - MINUTE_MS;
         let idle_ms = if is_in_future { 0 } else { idle_ms };
-        let frequency = u64::from(counter).saturating_sub(idle_ms / DECAY_MS) as u8;
+        let decay = idle_ms.checked_div(u64::from(decay_minutes) * MINUTE_MS).unwrap_or(0);
+        let frequency = u64::from(counter).saturating_sub(decay) as u8;
         Self { idle_ms, frequency }
     }
 }
@@ -74,13 +78,19 @@ impl KeyUse {
             current: AtomicUsize::new(0),
             decides_eviction: AtomicBool::new(false),
             counts_frequency: AtomicBool::new(false),
+            decay_minutes: AtomicU32::new(LFU_DECAY_MINUTES_DEFAULT),
+            log_factor: AtomicU32::new(LFU_LOG_FACTOR_DEFAULT),
             draws: AtomicU64::new(0),
             started: Instant::now(),
         }
     }
 
     pub fn usage(&self, key: &[u8]) -> KeyUsage {
-        KeyUsage::of_cell(self.cell(key).load(Relaxed), self.stamp(Instant::now()))
+        self.read(self.cell(key), self.stamp(Instant::now()))
+    }
+
+    fn read(&self, cell: &AtomicU32, now: Stamp) -> KeyUsage {
+        KeyUsage::of_cell(cell.load(Relaxed), now, self.decay_minutes.load(Relaxed))
     }
 
     /// Records a call that a client has sent, unless the applier will.
@@ -166,7 +176,7 @@ impl KeyUse {
     fn touch(&self, key: &[u8], now: Stamp) {
         let cell = self.cell(key);
         let counter = if self.counts_frequency.load(Relaxed) {
-            self.count_use(KeyUsage::of_cell(cell.load(Relaxed), now).frequency)
+            self.count_use(self.read(cell, now).frequency)
         } else {
             0
         };
@@ -176,7 +186,8 @@ impl KeyUse {
     /// Returns the logarithmic counter after one more use.
     fn count_use(&self, counter: u8) -> u8 {
         let mut random = Random(self.draws.fetch_add(1, Relaxed));
-        let rises = random.below(usize::from(counter) * LOG_FACTOR + 1) == 0;
+        let log_factor = self.log_factor.load(Relaxed) as usize;
+        let rises = random.below(usize::from(counter) * log_factor + 1) == 0;
         if rises { counter.saturating_add(1) } else { counter }
     }
 }

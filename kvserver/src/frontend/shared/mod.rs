@@ -3,21 +3,23 @@
 //! Nothing here is replicated. Each part has one job, and its own lock or atomics. [`SharedState`]
 //! holds those that the node uses, too: the applier through [`ApplyObserver`], and other nodes by
 //! [`BroadcastRequest`]s. Neither ever waits for a client. `FrontEnd` holds those that only
-//! connections use: [`LongScripts`], [`ScriptHistory`] and [`SlowLog`].
+//! connections use: [`LongScripts`], [`ScriptHistory`], [`CommandLogs`] and [`HotKeys`].
 
 mod access;
 mod activity;
 mod applier;
 mod blocked;
 mod broadcast;
+mod command_log;
 mod denials;
+mod hot_keys;
 mod key_use;
 mod lease;
+mod log_filter;
 mod long_scripts;
 mod meter;
 mod monitor_line;
 mod script_history;
-mod slow_log;
 mod stats;
 mod subscribers;
 mod tracking;
@@ -36,17 +38,20 @@ pub(crate) use self::activity::{Completed, Outcomes};
 pub(crate) use self::applier::ApplyObserver;
 use self::blocked::BlockedClients;
 pub(crate) use self::broadcast::{BroadcastRequest, integers, sums};
+pub(crate) use self::command_log::{CommandLogKind, CommandLogs, request_bytes};
 pub(crate) use self::denials::DenialContext;
+pub(crate) use self::hot_keys::{HotKeyOptions, HotKeySession, HotKeys, Ranking};
 use self::key_use::KeyUse;
+pub(crate) use self::key_use::{LFU_DECAY_MINUTES_DEFAULT, LFU_LOG_FACTOR_DEFAULT};
 pub(crate) use self::lease::PauseMode;
 use self::lease::{Lease, Pauses};
+use self::log_filter::LogFilter;
 pub(crate) use self::long_scripts::LongScripts;
 pub(crate) use self::meter::Usage;
 pub(crate) use self::monitor_line::{monitor_line, redacted};
 pub(crate) use self::script_history::ScriptHistory;
-pub(crate) use self::slow_log::SlowLog;
 use self::stats::Stats;
-pub(crate) use self::stats::{CommandCounters, Counters, Spike};
+pub(crate) use self::stats::{Baseline, CommandCounters, Counters, Spike};
 use self::subscribers::Subscribers;
 use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
@@ -70,6 +75,7 @@ pub(crate) struct SharedState {
     pub tracking: Arc<Tracking>,
     pub key_use: KeyUse,
     pub stats: Stats,
+    pub log_filter: LogFilter,
     /// The last entry whose messages and wakeups are delivered, or being delivered.
     applied_index: AtomicU64,
     is_stopping: AtomicBool,
@@ -90,6 +96,7 @@ impl SharedState {
             key_use: KeyUse::new(),
             access: Access::new(password),
             stats: Stats::default(),
+            log_filter: LogFilter::default(),
             applied_index: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
         }

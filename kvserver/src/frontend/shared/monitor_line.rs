@@ -13,6 +13,8 @@ use crate::frontend::unix_time;
 const SHOWN_BYTES_MAX: usize = 64 * 1024;
 const BELL: u8 = 0x07;
 const BACKSPACE: u8 = 0x08;
+const SECRET_PARAMETERS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
 /// Returns the line of `MONITOR`. `source` is the client's address, or `lua`.
 pub(crate) fn monitor_line(database: usize, source: &dyn Display, call: &Call) -> Frame {
@@ -50,7 +52,7 @@ fn is_secret(call: &Call, at: usize) -> bool {
         Some(Local::AclSetuser) => at > 1,
         Some(Local::Migrate) => migrate::is_secret(&call.args, at),
         Some(Local::Hello) => follows(1, "AUTH") || follows(2, "AUTH"),
-        Some(Local::ConfigSet) => follows(1, "requirepass") || follows(1, "masterauth"),
+        Some(Local::ConfigSet) => SECRET_PARAMETERS.iter().any(|name| follows(1, name)),
         _ => false,
     }
 }

@@ -9,6 +9,7 @@ use squall_kvserver_core::command::{Call, NUMBERS, Spec, flag};
 use squall_resp::Frame;
 
 use super::activity::{Activity, Completed};
+use crate::frontend::clients::Traffic;
 use crate::frontend::unix_time;
 use crate::sync::{StdMutex, StdMutexGuard};
 
@@ -37,8 +38,14 @@ pub(crate) struct StatsState {
     /// Includes the spikes that are no longer kept.
     pub spike_ms_max: u64,
     pub saves_in_progress: usize,
+    /// Invariant: set exactly while a save is in progress.
+    pub saving_since: Option<Instant>,
     pub saved_revision: u64,
-    pub has_save_failed: bool,
+    /// The saves that have failed since the last one that succeeded.
+    pub failed_saves: u64,
+    pub last_save_took: Option<Duration>,
+    /// The traffic at two earlier calls of `INFO`, the older first.
+    traffic_samples: Option<[(Instant, Traffic); 2]>,
 }
 
 /// What `CONFIG RESETSTAT` resets.
@@ -53,9 +60,20 @@ pub(crate) struct Counters {
     pub processed: u64,
     pub hits: u64,
     pub misses: u64,
-    /// The counts of the store at the reset.
+    pub saves: u64,
+    pub slow_requests: u64,
+    pub slow_total: Duration,
+    pub slow_max: Duration,
+    pub baseline: Baseline,
+}
+
+/// The counts at the reset, of what other parts count since the node's start.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Baseline {
     pub expired_keys: u64,
     pub evicted_keys: u64,
+    pub connections: u64,
+    pub traffic: Traffic,
 }
 
 #[derive(Default)]
@@ -139,6 +157,18 @@ impl StatsState {
         (commands as f64 / previous.at.elapsed().max(RATE_INTERVAL).as_secs_f64()) as u64
     }
 
+    /// Returns how much of `total` is recent, and its time: since an earlier call that is at least
+    /// a second ago, or the node's start.
+    pub fn recent_traffic(&mut self, total: Traffic, uptime: Duration) -> (Traffic, Duration) {
+        let now = Instant::now();
+        let start = (now.checked_sub(uptime).unwrap_or(now), Traffic::default());
+        let [older, newer] = self.traffic_samples.get_or_insert([start; 2]);
+        if now >= newer.0 + RATE_INTERVAL {
+            *older = std::mem::replace(newer, (now, total));
+        }
+        (total.since(older.1), (now - older.0).max(RATE_INTERVAL))
+    }
+
     #[cold]
     pub fn add_spike(&mut self, took_ms: u64) {
         let unix_seconds = unix_time().as_secs();
@@ -156,9 +186,14 @@ impl StatsState {
 }
 
 impl Counters {
-    /// Returns counters that start at these counts of the store.
-    pub fn reset(expired_keys: u64, evicted_keys: u64) -> Self {
-        Self { expired_keys, evicted_keys, ..Self::default() }
+    pub fn starting_at(baseline: Baseline) -> Self {
+        Self { baseline, ..Self::default() }
+    }
+
+    pub fn count_slow(&mut self, took: Duration) {
+        self.slow_requests += 1;
+        self.slow_total += took;
+        self.slow_max = self.slow_max.max(took);
     }
 
     /// Returns the commands that were called or refused.
@@ -215,6 +250,19 @@ impl Counters {
             _ => "ERR",
         };
         *self.errors.entry(code.to_owned()).or_default() += 1;
+    }
+}
+
+impl CommandCounters {
+    /// Returns the power of two that bounds the microseconds of this share of the calls.
+    pub fn percentile_us(&self, percent: f64) -> u64 {
+        let rank = ((self.calls as f64 * percent / 100.0).ceil() as u64).max(1);
+        let mut calls = 0;
+        let is_reached = |count: &u64| {
+            calls += count;
+            calls >= rank
+        };
+        1 << self.histogram.iter().position(is_reached).unwrap_or(HISTOGRAM_BUCKETS - 1)
     }
 }
 

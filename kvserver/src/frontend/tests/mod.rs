@@ -348,7 +348,7 @@ fn info_and_its_sections() {
     {
         assert!(all.contains(part), "{part:?} in {all}");
     }
-    assert!(all.contains("# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n"));
+    assert!(all.contains("# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n"));
     assert!(all.contains("role:master\r\n"));
     let raft = fixture.talk("INFO raft\n");
     assert!(raft.contains("# Raft") && !raft.contains("# Server"));

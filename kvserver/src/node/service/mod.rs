@@ -16,8 +16,7 @@ use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{
-    Carrier, Inbox, MajorityCheck, MemberChanges, MemberChecks, encode_broadcast,
-    receive_snapshot_chunk,
+    Carrier, Inbox, MajorityCheck, MemberChanges, encode_broadcast, receive_snapshot_chunk,
 };
 use super::request::serve_read_index;
 use super::shared::Shared;
@@ -43,12 +42,7 @@ impl Service {
         Self {
             execute: ExecuteService::new(&admin),
             backups: Backups::default(),
-            members: MemberChanges::new(MemberChecks {
-                group: shared.group.clone(),
-                gauges: shared.gauges.clone(),
-                peers: shared.peers.clone(),
-                clock: shared.clock.clone(),
-            }),
+            members: shared.new_member_changes(),
             inbox: Inbox::default(),
             shared,
             admin,
