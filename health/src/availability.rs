@@ -1,5 +1,7 @@
 //! Combines the nodes' records into the cluster's availability. `docs/monitoring.md` defines it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize, Serializer};
 
 /// What a node's clients experienced.
@@ -152,6 +154,33 @@ impl Availability {
     /// Returns the available share of the recorded time, from 0 to 1.
     pub fn share(&self) -> f64 {
         1.0 - self.unavailable_ms as f64 / self.recorded_ms.max(1) as f64
+    }
+}
+
+/// What `kvctl status --since` and the console show of a period.
+#[derive(Clone, Debug, Serialize)]
+pub struct Summary {
+    pub end_ms: u64,
+    pub availability: Availability,
+    pub nodes: BTreeMap<u64, Totals>,
+}
+
+impl Summary {
+    /// Evaluates the last `period_ms` of each node's spans; `None` if no node has any.
+    pub fn of(records: &BTreeMap<u64, &[Span]>, period_ms: u64) -> Option<Self> {
+        // A later end would count a node as down only because its record is not written yet.
+        let end_ms = records.values().filter_map(|spans| Some(spans.last()?.end_ms)).min()?;
+        let start_ms = end_ms.saturating_sub(period_ms);
+        let totals = |spans: &[Span]| {
+            let within = spans.iter().filter_map(|span| span.since(start_ms));
+            within.fold(Totals::default(), |sum, span| sum.plus(&span))
+        };
+        let all_spans: Vec<Span> = records.values().copied().flatten().copied().collect();
+        Some(Self {
+            end_ms,
+            availability: Availability::of(&all_spans, start_ms, end_ms),
+            nodes: records.iter().map(|(id, spans)| (*id, totals(spans))).collect(),
+        })
     }
 }
 

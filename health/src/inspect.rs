@@ -21,6 +21,8 @@ pub enum InspectRequest {
     Report(Window),
     /// Returns the [`Span`](crate::Span)s that reach into this many last milliseconds.
     Availability(u64),
+    /// Returns the load and the elections of this many last milliseconds, up to a week.
+    History(u64),
     /// Returns the text of a page of the admin port.
     Page(String),
     /// Returns what `/trace` does, for each id.

@@ -19,7 +19,7 @@ mod report;
 mod workload;
 
 pub use advice::{examine, examine_own_certificates};
-pub use availability::{Availability, Outage, Record, Service, Span, Totals};
+pub use availability::{Availability, Outage, Record, Service, Span, Summary, Totals};
 pub use finding::{Finding, Kind, Language, Severity};
 pub use inspect::{InspectError, InspectRequest};
 pub use report::{HISTORY_MS, Report, Reports, Sample, Window};

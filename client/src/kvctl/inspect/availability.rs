@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use squall_health::{Availability, InspectRequest, Span, Totals};
+use squall_health::{Availability, InspectRequest, Span, Summary, Totals};
 
 use crate::kvctl::Cluster;
 use crate::kvctl::output::{Column, OutputFormat, Table, say, utc};
@@ -25,14 +25,9 @@ const NODES: Table<5> = Table([
 pub fn run(cluster: &Cluster, period: Duration) -> anyhow::Result<ExitCode> {
     let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
     let records = fetch_records(cluster, period_ms);
-    // A later end would count a node as down only because its record is not written yet.
-    let record_ends = records.values().filter_map(|spans| Some(spans.last()?.end_ms));
-    let end_ms = record_ends.min().context("no node that responds has a record yet")?;
-    let start_ms = end_ms.saturating_sub(period_ms);
-
-    let all_spans: Vec<Span> = records.values().flatten().copied().collect();
-    let availability = Availability::of(&all_spans, start_ms, end_ms);
-    let nodes = records.iter().map(|(id, spans)| (*id, totals_since(spans, start_ms))).collect();
+    let records = records.iter().map(|(id, spans)| (*id, &spans[..])).collect();
+    let Summary { availability, nodes, .. } =
+        Summary::of(&records, period_ms).context("no node that responds has a record yet")?;
     match cluster.format {
         OutputFormat::Text => {
             print_summary(&availability);
@@ -56,11 +51,6 @@ fn fetch_records(cluster: &Cluster, period_ms: u64) -> BTreeMap<u64, Vec<Span>> 
         }
     }
     records
-}
-
-fn totals_since(spans: &[Span], start_ms: u64) -> Totals {
-    let within = spans.iter().filter_map(|span| span.since(start_ms));
-    within.fold(Totals::default(), |sum, span| sum.plus(&span))
 }
 
 fn to_json(availability: &Availability, nodes: &BTreeMap<u64, Totals>) -> Value {

@@ -24,6 +24,7 @@ pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>
         InspectRequest::Availability(period_ms) => {
             to_vec(&admin.history.spans_since(now_ms.saturating_sub(*period_ms)))
         }
+        InspectRequest::History(period_ms) => to_vec(&admin.history.last(*period_ms, now_ms)),
         InspectRequest::Page(path) => {
             let page = pages::get(admin, path, MetricsFormat::Text);
             if page.status != Status::Ok {

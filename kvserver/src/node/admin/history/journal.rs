@@ -3,11 +3,9 @@
 //! A request is known to be unanswered only when it ends, so recent ticks stay open to correction.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use squall_health::{Service, Span, Totals};
 use squall_kvserver_core::host::paced;
@@ -128,19 +126,14 @@ fn append(spans: &mut VecDeque<Span>, tick: Span) {
     }
 }
 
-/// Replaces the file atomically.
-pub(super) fn save(file: &Path, spans: &[Span]) -> io::Result<()> {
+/// Returns the content of the file.
+pub(super) fn to_file(spans: &[Span]) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for span in paced(spans) {
         serde_json::to_writer(&mut text, span)?;
         text.push(b'\n');
     }
-    let temporary = file.with_extension("tmp");
-    let mut out =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    out.write_all(&text)?;
-    out.sync_all()?;
-    fs::rename(temporary, file)
+    Ok(text)
 }
 
 #[cfg(test)]

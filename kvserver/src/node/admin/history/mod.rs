@@ -1,11 +1,16 @@
-//! A node's record of itself: the last hour in memory, and its availability on disk.
+//! A node's record of itself: the last hour in detail in memory; a week of its load, and its
+//! availability, on disk.
 //!
-//! One task writes both, and reminds of certificates that expire. Reports and metrics read them.
+//! One task writes them, and reminds of certificates that expire. Reports and metrics read them.
 
 mod journal;
 mod reminder;
 mod samples;
+mod week;
 
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -20,10 +25,13 @@ use self::journal::Journal;
 use self::reminder::Reminder;
 pub(super) use self::samples::resident_bytes;
 use self::samples::{Sampler, Samples};
+pub(super) use self::week::{Week, step_ms};
 use crate::frontend::FrontEnd;
 use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 
+const JOURNAL_FILE: &str = "availability.jsonl";
+const WEEK_FILE: &str = "history.bin";
 const TICK: Duration = Duration::from_millis(250);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// How soon the saving task notices that the group has stopped.
@@ -32,18 +40,19 @@ const SAVE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct History {
     samples: Samples,
     journal: Mutex<Journal>,
-    /// Locked while the file is written.
-    file: StdMutex<PathBuf>,
+    week: Mutex<Week>,
+    /// The node's directory. Locked while the files are written.
+    dir: StdMutex<PathBuf>,
 }
 
 impl History {
-    /// Loads the availability record in a node's directory.
+    /// Loads the records in a node's directory. One that cannot be read begins again.
     pub fn open(dir: &Path) -> Self {
-        let file = dir.join("availability.jsonl");
         Self {
             samples: Samples::default(),
-            journal: Mutex::new(Journal::load(&file)),
-            file: StdMutex::new(file),
+            journal: Mutex::new(Journal::load(&dir.join(JOURNAL_FILE))),
+            week: Mutex::new(load_week(&dir.join(WEEK_FILE))),
+            dir: StdMutex::new(dir.to_owned()),
         }
     }
 
@@ -66,7 +75,8 @@ impl History {
             }
             let now_ms = shared.cluster_time_ms();
             let leader = status.raft.leader;
-            if leader.is_some() {
+            if let Some(id) = leader {
+                self.week.lock().note_leader(now_ms, status.raft.term, id);
                 if last_leader.is_some() && last_leader != leader {
                     shared.front_state.stats.lock().activity.workload.leader_changes += 1;
                 }
@@ -79,7 +89,8 @@ impl History {
             self.journal.lock().tick(now_ms, length, service, &outcomes);
 
             if sampler.is_due(now_ms) {
-                sampler.add_to(&self.samples, status.log_disk_bytes);
+                let sample = sampler.add_to(&self.samples, status.log_disk_bytes);
+                self.week.lock().add(&sample);
             }
             std::thread::sleep(TICK);
         }
@@ -88,6 +99,11 @@ impl History {
     /// Returns the workload of a window, and the samples that it requests.
     pub(super) fn report(&self, shared: &Shared, window: &Window) -> (Workload, Vec<Sample>) {
         self.samples.report(shared, window)
+    }
+
+    /// See [`Week::last`].
+    pub(super) fn last(&self, period_ms: u64, now_ms: u64) -> Week {
+        self.week.lock().last(period_ms, now_ms)
     }
 
     /// See [`Journal::spans`].
@@ -100,12 +116,13 @@ impl History {
         self.journal.lock().totals()
     }
 
-    /// Saves the journal periodically until the group stops. It has a task of its own, because a
+    /// Saves the records periodically until the group stops. It has a task of its own, because a
     /// slow disk must not delay [`Self::record`].
     pub fn keep_saved(&self, shared: &Shared) {
         let mut saved_at = Instant::now();
         while shared.is_running() {
             if saved_at.elapsed() >= SAVE_INTERVAL {
+                self.week.lock().thin_out(shared.cluster_time_ms());
                 self.save();
                 saved_at = Instant::now();
             }
@@ -114,9 +131,36 @@ impl History {
     }
 
     pub fn save(&self) {
-        let file = self.file.lock();
-        if let Err(error) = journal::save(&file, &self.spans_since(0)) {
-            log::warn!("cannot save the availability record {}: {error}", file.display());
+        let dir = self.dir.lock();
+        let week = self.week.lock().to_file();
+        let journal = journal::to_file(&self.spans_since(0));
+        for (name, content) in [(JOURNAL_FILE, journal), (WEEK_FILE, Ok(week))] {
+            let file = dir.join(name);
+            if let Err(error) = content.and_then(|content| replace(&file, &content)) {
+                log::warn!("cannot save the record {}: {error}", file.display());
+            }
         }
     }
+}
+
+fn load_week(file: &Path) -> Week {
+    let problem = match fs::read(file).map(|bytes| Week::from_file(&bytes)) {
+        Ok(Some(week)) => return week,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Week::default(),
+        Ok(None) => "it is damaged".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    log::warn!("the console's charts begin again: cannot read {}: {problem}", file.display());
+    Week::default()
+}
+
+/// Replaces a file atomically.
+fn replace(file: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = file.with_extension("tmp");
+    let mut out =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let written = out.write_all(content).and_then(|()| out.sync_all());
+    let replaced = written.and_then(|()| fs::rename(&temporary, file));
+    // On a full disk, the log needs the space.
+    replaced.inspect_err(|_| _ = fs::remove_file(&temporary))
 }

@@ -11,7 +11,7 @@ use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 
 /// Samples end at multiples of this, so those of different nodes can be added.
-const SAMPLE_MS: u64 = 5000;
+pub(super) const SAMPLE_MS: u64 = 5000;
 /// A rate is computed over at least this time, even if the cluster's time has jumped.
 const RATE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The clients, commands, keys and kinds of slow requests that a sample or a report names.
@@ -89,8 +89,8 @@ impl<'a> Sampler<'a> {
         now_ms.abs_diff(self.last.end_ms) >= SAMPLE_MS
     }
 
-    /// Adds the sample that ends now, and drops those that are not of the last hour.
-    pub fn add_to(&mut self, samples: &Samples, log_bytes: u64) {
+    /// Adds and returns the sample that ends now, and drops those that are not of the last hour.
+    pub fn add_to(&mut self, samples: &Samples, log_bytes: u64) -> Sample {
         let now = Counters::read(self.shared, self.latencies);
         let resident_bytes = resident_bytes();
         // Locked first, so that a report finds each request in exactly one place.
@@ -113,8 +113,9 @@ impl<'a> Sampler<'a> {
         };
         let last_hour = now.end_ms.saturating_sub(HISTORY_MS)..now.end_ms;
         samples.retain(|(sample, _)| last_hour.contains(&sample.end_ms));
-        samples.push_back((sample, workload));
+        samples.push_back((sample.clone(), workload));
         self.last = now;
+        sample
     }
 }
 
