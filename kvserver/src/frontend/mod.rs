@@ -34,7 +34,7 @@ pub use self::clients::{Clients, OutputBuffer};
 pub use self::cluster::{BackendError, ClientSession};
 pub(crate) use self::cluster::{BatchKind, Cluster, IsWanted, LeaderLoss, SyncedCopies};
 use self::connection::Connection;
-pub(crate) use self::console::{ConsoleRequest, Permission};
+pub(crate) use self::console::{Consent, ConsoleRequest, LineOutcome, Permission};
 pub use self::front_end::FrontEnd;
 pub use self::parser::{ProtocolError, Request, RequestParser};
 pub use self::server::{RedisServer, protected_mode_refusal};

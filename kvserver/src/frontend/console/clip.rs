@@ -1,29 +1,33 @@
 //! Shortens the strings of RESP2 replies while they are written, for the console's key browser.
 
 use std::io::{self, Write};
+use std::ops::Range;
 
-/// Passes RESP2 to `out`. Invariant: `line` is empty while a string has bytes to pass or to drop.
+/// Passes RESP2 to `out`. Invariant: `line` is empty while a string has bytes left.
 pub(super) struct Clip<W> {
     out: W,
-    string_bytes_max: usize,
+    /// The bytes of each string that pass.
+    part: Range<usize>,
     /// The part of a line that has arrived.
     line: Vec<u8>,
-    /// The bytes of the current string that are still to pass, and those to drop after them.
+    /// What is left of the current string: before the part, in it, and after it.
+    bytes_to_skip: usize,
     bytes_to_pass: usize,
     bytes_to_drop: usize,
 }
 
 impl<W: Write> Clip<W> {
-    pub fn new(out: W, string_bytes_max: usize) -> Self {
-        Self { out, string_bytes_max, line: Vec::new(), bytes_to_pass: 0, bytes_to_drop: 0 }
+    pub fn new(out: W, part: Range<usize>) -> Self {
+        Self { out, part, line: Vec::new(), bytes_to_skip: 0, bytes_to_pass: 0, bytes_to_drop: 0 }
     }
 
     /// Passes a whole line. The line end after a string counts as an empty line.
     fn end_line(&mut self) -> io::Result<()> {
         let line = std::mem::take(&mut self.line);
         let Some(bytes) = string_length(&line) else { return self.out.write_all(&line) };
-        self.bytes_to_pass = bytes.min(self.string_bytes_max);
-        self.bytes_to_drop = bytes - self.bytes_to_pass;
+        self.bytes_to_skip = bytes.min(self.part.start);
+        self.bytes_to_pass = (bytes - self.bytes_to_skip).min(self.part.len());
+        self.bytes_to_drop = bytes - self.bytes_to_skip - self.bytes_to_pass;
         write!(self.out, "${}\r\n", self.bytes_to_pass)
     }
 }
@@ -36,6 +40,11 @@ fn string_length(line: &[u8]) -> Option<usize> {
 
 impl<W: Write> Write for Clip<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes_to_skip > 0 {
+            let taken = self.bytes_to_skip.min(bytes.len());
+            self.bytes_to_skip -= taken;
+            return Ok(taken);
+        }
         if self.bytes_to_pass > 0 {
             let taken = self.bytes_to_pass.min(bytes.len());
             self.out.write_all(&bytes[..taken])?;
@@ -68,12 +77,15 @@ mod tests {
     fn only_long_strings_change_however_the_bytes_arrive() {
         let reply = b"*5\r\n$8\r\n$9\r\nabcd\r\n$0\r\n\r\n$-1\r\n:12345\r\n$4\r\nabcd\r\n";
         let clipped = b"*5\r\n$4\r\n$9\r\n\r\n$0\r\n\r\n$-1\r\n:12345\r\n$4\r\nabcd\r\n";
-        for step in 1..reply.len() {
-            let mut clip = Clip::new(Vec::new(), 4);
-            for part in reply.chunks(step) {
-                clip.write_all(part).unwrap();
+        let later = b"*5\r\n$3\r\nbcd\r\n$0\r\n\r\n$-1\r\n:12345\r\n$0\r\n\r\n";
+        for (part, expected) in [(0..4, &clipped[..]), (5..9, &later[..])] {
+            for step in 1..reply.len() {
+                let mut clip = Clip::new(Vec::new(), part.clone());
+                for piece in reply.chunks(step) {
+                    clip.write_all(piece).unwrap();
+                }
+                assert_eq!(clip.out, expected);
             }
-            assert_eq!(clip.out, clipped);
         }
     }
 }

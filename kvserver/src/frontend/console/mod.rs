@@ -2,7 +2,12 @@
 //! apply to it.
 
 mod clip;
+mod facts;
+mod shell;
 
+use std::io::Write;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -12,6 +17,7 @@ use squall_kvserver_core::store::users::User;
 use squall_resp::{Frame, Protocol, error};
 
 use self::clip::Clip;
+pub(crate) use self::shell::{Consent, LineOutcome};
 use super::local::session;
 use super::serve::serve;
 use super::shared::DenialContext;
@@ -75,18 +81,47 @@ impl ConsoleRequest<'_> {
         self.front.shared.access.may_be_revoked(self.user.as_bytes(), Instant::now())
     }
 
-    /// Runs one command, which must not block. Longer strings in the reply are cut to the limit.
-    pub fn run(
+    /// Runs a command of the key browser, which must not block. A read does not count as a use of
+    /// its key. Of each string in the reply, only `string_part` is returned.
+    pub fn browse(
         &self,
         database: u8,
-        command: &[Vec<u8>],
-        string_bytes_max: Option<usize>,
+        command: &[Bytes],
+        string_part: Option<Range<usize>>,
     ) -> Result<Frame, Frame> {
+        let output = self.exchange(database, [command], string_part, |connection| {
+            connection.touches_keys = false;
+        })?;
+        let reply = first_reply(output)?;
+        if reply.is_error() { Err(reply) } else { Ok(reply) }
+    }
+
+    /// Signs in, and returns the user.
+    fn authenticate(&self) -> Result<Arc<User>, Frame> {
+        let mut replies = std::io::sink();
+        let mut connection = Connection::without_socket(self.front, &mut replies, self.addresses);
+        self.sign_in(&mut connection)?;
+        Ok(Arc::clone(&connection.identity.user))
+    }
+
+    /// Runs commands on one connection, after `prepare`, and returns their encoded replies.
+    fn exchange<'c>(
+        &self,
+        database: u8,
+        commands: impl IntoIterator<Item = &'c [Bytes]>,
+        string_part: Option<Range<usize>>,
+        prepare: impl FnOnce(&mut Connection),
+    ) -> Result<Bytes, Frame> {
         let mut request = Vec::new();
-        Frame::bulks(command).encode(Protocol::Resp2, &mut request);
+        for command in commands {
+            Frame::bulks(command).encode(Protocol::Resp2, &mut request);
+        }
         // A write beyond the end fails, which ends the connection.
-        let mut reply = vec![0; REPLY_BYTES_MAX];
-        let mut output = Clip::new(&mut reply[..], string_bytes_max.unwrap_or(usize::MAX));
+        let mut replies = vec![0; REPLY_BYTES_MAX];
+        let mut output: Box<dyn Write> = match string_part {
+            Some(part) => Box::new(Clip::new(&mut replies[..], part)),
+            None => Box::new(&mut replies[..]),
+        };
         let mut connection = Connection::without_socket(self.front, &mut output, self.addresses);
         self.sign_in(&mut connection)?;
         if database != 0 {
@@ -95,11 +130,15 @@ impl ConsoleRequest<'_> {
             session::select(&mut connection, &select.args)?;
         }
         connection.client.state().name = "console".into();
+        prepare(&mut connection);
         let is_whole = serve(&mut connection, &mut &request[..]).is_ok();
         drop(connection);
-        ensure!(is_whole, "ERR the reply exceeds the console's 4 MiB; use a Redis client");
-        let reply = Frame::decode(&mut reply.into()).map_err(|error| error!("ERR {error}"))?;
-        if reply.is_error() { Err(reply) } else { Ok(reply) }
+        drop(output);
+        ensure!(
+            is_whole,
+            "ERR the command has run, but its reply exceeds the console's 4 MiB; use a Redis client"
+        );
+        Ok(replies.into())
     }
 
     fn sign_in(&self, connection: &mut Connection) -> Result<(), Frame> {
@@ -118,4 +157,8 @@ impl ConsoleRequest<'_> {
         );
         Ok(())
     }
+}
+
+fn first_reply(mut output: Bytes) -> Result<Frame, Frame> {
+    Frame::decode(&mut output).map_err(|_| error!("ERR the connection has ended without a reply"))
 }

@@ -1,4 +1,4 @@
-//! The console's page, which `page/` has in parts. `console_api.rs` serves its requests.
+//! The console's page, which `page/` has in parts. `console_api/` serves its requests.
 
 use super::http::{Response, Status};
 
