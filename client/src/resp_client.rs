@@ -4,6 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use squall_resp::Frame;
 use squall_resp::stream::{ReadError, StreamReader};
 use squall_rpc::tls::{Stream, Tls};
 
@@ -99,8 +100,12 @@ pub(crate) fn encode_command(command: &[&[u8]], out: &mut Vec<u8>) {
 
 /// Reads one reply. A push becomes an array.
 pub(crate) fn receive_reply(input: &mut impl BufRead) -> io::Result<Reply> {
+    receive_frame(input).map(Reply::from)
+}
+
+pub(crate) fn receive_frame(input: &mut impl BufRead) -> io::Result<Frame> {
     match StreamReader::new(input).read_reply(REPLY_BYTES_MAX) {
-        Ok(frame) => Ok(frame.into()),
+        Ok(frame) => Ok(frame),
         Err(ReadError::Ended) => Err(io::ErrorKind::UnexpectedEof.into()),
         Err(ReadError::Malformed(error)) => Err(io::Error::new(io::ErrorKind::InvalidData, error)),
         Err(ReadError::Io(error)) => Err(error),

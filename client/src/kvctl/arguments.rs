@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 use super::admin::{compact, export, log_level, members, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
+use super::session::TargetOptions;
 use super::{bench, import};
 
 const AFTER_HELP: &str = "\
@@ -23,9 +24,11 @@ Examples:
   kvctl slowlog --count 20               kvctl status --wait
   kvctl doctor                           kvctl status --since 30d
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
+  kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
-Writes are applied exactly once, even across failovers. Values go to standard output unchanged,
-messages to standard error.
+With the nodes' file, writes are applied exactly once, even across failovers. With --url, --user or
+--db, a write is sent once, and kvctl reports it if the outcome is unknown.
+Values go to standard output unchanged, messages to standard error.
 Exit codes: 0 done; 1 no such key, condition not met, nodes differ, or file damaged; 2 failed.";
 
 /// Reads and writes keys of a Squall cluster, watches them, shows its status, and measures it.
@@ -41,6 +44,8 @@ pub struct Arguments {
     /// Print JSON, for scripts.
     #[arg(long, global = true)]
     pub json: bool,
+    #[command(flatten)]
+    pub target: TargetOptions,
     #[command(subcommand)]
     pub action: Action,
 }
@@ -48,6 +53,7 @@ pub struct Arguments {
 #[derive(Subcommand)]
 pub enum Action {
     /// Set a key, always or under a condition.
+    #[command(visible_alias = "set")]
     Put(keys::Put),
     /// Print the value of a key.
     Get(keys::Get),

@@ -51,7 +51,7 @@ impl Cluster {
     pub fn execute(&self, command: Command) -> Result<Reply> {
         let read_only = match self.server.find_command(&command) {
             Ok((name, CommandKind::Connection)) => {
-                bail!("'{name}' concerns a connection; use redis-cli for it")
+                bail!("'{name}' concerns a connection; `kvctl exec` runs it")
             }
             Ok((_, kind)) => kind == CommandKind::Read,
             Err(reply) => return Ok(reply),

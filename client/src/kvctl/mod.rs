@@ -3,7 +3,8 @@
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 //!
 //! `arguments.rs` lists the subcommands, whose files are in `data/`, `inspect/`, `admin/`, `bench/`
-//! and `import/`. They reach the nodes through `cluster.rs`, and print through `output/`.
+//! and `import/`. They reach the nodes through `cluster.rs`, and print through `output/`. Those in
+//! `data/` use a `session/`, which also works with the URL of a server (`remote/`).
 
 /// Builds a [`Command`] from strings and bytes.
 macro_rules! command {
@@ -19,14 +20,17 @@ mod import;
 mod inspect;
 mod output;
 mod refusal;
+mod remote;
 mod replies;
 mod server;
+mod session;
 
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::ensure;
 use clap::{CommandFactory, Parser};
 
 use crate::config::{ClusterConfig, ConfigError};
@@ -37,6 +41,7 @@ use cluster::Cluster;
 use output::OutputFormat;
 use refusal::is_refusal;
 pub use server::{Backup, CommandKind, ScratchStore, Server};
+use session::Session;
 
 #[cfg(fuzzing)]
 pub use import::fuzzing::follow_stream;
@@ -52,10 +57,13 @@ const FAILED: u8 = 2;
 const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes; if it is lost for good, see \
     `kvserver recover --help`";
 
+const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it needs the nodes' \
+    file: name that with -f, in place of --url";
+
 /// Runs `kvctl` with the arguments of this process.
 pub fn main(server: &'static dyn Server) -> ExitCode {
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error")).init();
-    match run(Arguments::parse(), server) {
+    match run(parse_arguments(), server) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
@@ -66,6 +74,17 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
             ExitCode::from(if server.is_damage(&error) { NOT_DONE } else { FAILED })
         }
     }
+}
+
+/// As `Arguments::parse`, but its errors do not repeat a misplaced URL, which may have a password.
+fn parse_arguments() -> Arguments {
+    Arguments::try_parse().unwrap_or_else(|error| {
+        if !error.use_stderr() || !error.to_string().contains("://") {
+            error.exit();
+        }
+        let text = format!("{}; a server's URL belongs after --url\n", error.kind());
+        clap::Error::raw(error.kind(), text).exit()
+    })
 }
 
 /// A reader such as `head` may close the pipe early.
@@ -81,24 +100,41 @@ fn may_lack_majority(error: &anyhow::Error) -> bool {
 }
 
 fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<ExitCode> {
-    let Arguments { file, timeout, json, action } = arguments;
+    let Arguments { file, timeout, json, target, action } = arguments;
     let format = if json { OutputFormat::Json } else { OutputFormat::Text };
+    let timeout = Duration::from_secs(timeout);
+    ensure!(file.is_none() || target.url.is_none(), "--url takes the place of --config");
     let file = file.unwrap_or_else(crate::config::default_file);
     // Only the subcommands that call this need a configuration file.
-    let running_cluster = || -> anyhow::Result<Cluster> {
-        let mut config = load_config(&file)?;
+    let config = || {
+        ensure!(target.url.is_none(), NEEDS_FILE);
+        load_config(&file)
+    };
+    let cluster_of_file = || -> anyhow::Result<Cluster> {
+        let mut config = config()?;
         config.adopt_running_id();
-        Ok(Cluster::new(server, config, Duration::from_secs(timeout), format))
+        Ok(Cluster::new(server, config, timeout, format))
+    };
+    // Of `import` and `export`, `--user` is that of the other server.
+    let has_own_user = matches!(action, Action::Import(_) | Action::Export(_));
+    let running_cluster = || {
+        let has_login = target.db.is_some() || (target.user.is_some() && !has_own_user);
+        ensure!(!has_login, "this subcommand takes neither --user nor --db");
+        cluster_of_file()
+    };
+    let session = || match target.remote()? {
+        Some(remote) => Ok(Session::with_server(server, remote, timeout, format)),
+        None => Session::with_cluster(cluster_of_file()?, &target),
     };
     match action {
-        Action::Put(put) => put.run(&running_cluster()?),
-        Action::Get(get) => get.run(&running_cluster()?),
-        Action::Append(append) => append.run(&running_cluster()?),
-        Action::Del(del) => del.run(&running_cluster()?),
-        Action::List(list) => list.run(&running_cluster()?),
-        Action::Exec(exec) => exec.run(&running_cluster()?),
-        Action::Watch(watch) => watch.run(&running_cluster()?),
-        Action::Shell => data::shell::run(&running_cluster()?),
+        Action::Put(put) => put.run(&mut session()?),
+        Action::Get(get) => get.run(&mut session()?),
+        Action::Append(append) => append.run(&mut session()?),
+        Action::Del(del) => del.run(&mut session()?),
+        Action::List(list) => list.run(&mut session()?),
+        Action::Exec(exec) => exec.run(&mut session()?),
+        Action::Watch(watch) => watch.run(&mut session()?),
+        Action::Shell => data::shell::run(&mut session()?),
         Action::Bench(bench) => bench.run(&running_cluster()?),
         Action::Status(status) => status.run(&running_cluster()?),
         Action::Doctor(doctor) => doctor.run(&running_cluster()?),
@@ -114,7 +150,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Snapshot(Snapshot::Status { input }) => snapshot::status(server, &input, format),
         // A restore makes a new cluster, which must not adopt the id of a running one.
         Action::Snapshot(Snapshot::Restore { input, data_dir, id }) => {
-            snapshot::restore(server, &load_config(&file)?, &input, &data_dir, id, format)
+            snapshot::restore(server, &config()?, &input, &data_dir, id, format)
         }
         Action::Import(import) => import.run(&running_cluster()?),
         Action::Export(export) => export.run(&running_cluster()?),
@@ -126,6 +162,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
 }
 
 fn load_config(file: &Path) -> anyhow::Result<ClusterConfig> {
+    ensure!(!file.to_string_lossy().contains("://"), "-f takes a file; a URL belongs after --url");
     ClusterConfig::load(file).map_err(|error| match &error {
         ConfigError::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => {
             anyhow::anyhow!("{error}; name the cluster's file with -f")

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::Collection;
-use crate::kvctl::Cluster;
 use crate::kvctl::output::{OutputFormat, bytes_json, plain, quoted, reply_text};
+use crate::kvctl::session::Session;
 use crate::{Reply, prefix_end};
 
 const PAGE_KEYS_MAX: usize = 1000;
@@ -36,7 +36,7 @@ pub struct List {
 }
 
 impl List {
-    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
+    pub fn run(self, session: &mut Session) -> Result<ExitCode> {
         let mut out = std::io::BufWriter::new(std::io::stdout().lock());
         let mut start = self.start_bound();
         let end = self.end_bound();
@@ -47,15 +47,18 @@ impl List {
             if !self.values {
                 command.push("KEYSONLY".into());
             }
-            let reply = cluster.read(vec![command])?.pop();
+            let reply = session.read(vec![command])?.pop();
+            if let Some(Reply::Error(text)) = &reply {
+                bail!("cannot list the keys: {text}");
+            }
             let Some(Reply::Array(page)) = reply else {
                 bail!("unexpected reply: {}", reply.as_ref().map(reply_text).unwrap_or_default());
             };
             let [next, Reply::Array(found)] = &page[..] else { bail!("the reply is not a range") };
             let lines = if self.values {
-                lines_with_values(cluster, found)?
+                lines_with_values(session, found)?
             } else {
-                found.iter().map(|key| key_line(key_bytes(key), cluster.format)).collect()
+                found.iter().map(|key| key_line(key_bytes(key), session.format)).collect()
             };
             for line in &lines {
                 writeln!(out, "{line}")?;
@@ -89,32 +92,32 @@ fn key_bytes(key: &Reply) -> &[u8] {
 }
 
 /// Formats a page in which keys and values alternate. The value of a collection is nil.
-fn lines_with_values(cluster: &Cluster, found: &[Reply]) -> Result<Vec<String>> {
+fn lines_with_values(session: &mut Session, found: &[Reply]) -> Result<Vec<String>> {
     let (pairs, _) = found.as_chunks();
-    let mut types = collection_types(cluster, pairs)?.into_iter();
+    let mut types = collection_types(session, pairs)?.into_iter();
     let mut lines = Vec::new();
     for [key, value] in pairs {
         let key = key_bytes(key);
         if let Reply::Bulk(value) = value {
-            lines.push(string_line(key, value, cluster.format));
+            lines.push(string_line(key, value, session.format));
             continue;
         }
         let Some(Reply::Status(type_name)) = types.next() else { bail!("the reply is not a type") };
         let has_changed_since_page = type_name == "none" || type_name == "string";
         if !has_changed_since_page {
-            lines.push(collection_line(key, &type_name, cluster.format));
-        } else if let Some(value) = cluster.kv_client()?.get(key)? {
-            lines.push(string_line(key, &value, cluster.format));
+            lines.push(collection_line(key, &type_name, session.format));
+        } else if let Reply::Bulk(value) = session.execute(command!["GET", key])? {
+            lines.push(string_line(key, &value, session.format));
         }
     }
     Ok(lines)
 }
 
 /// Returns the reply to `TYPE` for each key whose value is nil.
-fn collection_types(cluster: &Cluster, pairs: &[[Reply; 2]]) -> Result<Vec<Reply>> {
+fn collection_types(session: &mut Session, pairs: &[[Reply; 2]]) -> Result<Vec<Reply>> {
     let collections = pairs.iter().filter(|[_, value]| *value == Reply::Nil);
     let commands: Vec<_> = collections.map(|[key, _]| command!["TYPE", key_bytes(key)]).collect();
-    if commands.is_empty() { Ok(Vec::new()) } else { cluster.read(commands) }
+    if commands.is_empty() { Ok(Vec::new()) } else { session.read(commands) }
 }
 
 fn key_line(key: &[u8], format: OutputFormat) -> String {

@@ -4,6 +4,7 @@ pub mod exec;
 pub mod keys;
 pub mod list;
 pub mod shell;
+mod value;
 pub mod watch;
 
 /// A type other than string.

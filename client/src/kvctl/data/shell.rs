@@ -1,4 +1,4 @@
-//! `kvctl shell`: executes commands from a prompt or a pipe. Each command runs exactly once.
+//! `kvctl shell`: executes commands from a prompt or a pipe.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -6,13 +6,14 @@ use std::process::ExitCode;
 
 use rustyline::error::ReadlineError;
 
-use crate::kvctl::output::{print_reply, say};
-use crate::kvctl::{Cluster, Command, FAILED, Server};
+use crate::kvctl::output::say;
+use crate::kvctl::session::{Ending, Session, may_have_password};
+use crate::kvctl::{Command, FAILED, Server};
 
 const HELP: &str = "\
 Type a Redis command: SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
 COMMANDS lists all commands; EXIT or Ctrl-D quits.
-To run several atomically: TRANSACTION 0 3 SET a 1 2 INCR b";
+MULTI and EXEC run several atomically. Ctrl-C ends SUBSCRIBE, MONITOR and blocking commands.";
 
 /// The result of a command, which decides whether the next one runs.
 #[derive(PartialEq)]
@@ -22,12 +23,12 @@ enum Outcome {
     Exit,
 }
 
-pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
-    if std::io::stdin().is_terminal() { run_prompt(cluster) } else { run_script(cluster) }
+pub fn run(session: &mut Session) -> anyhow::Result<ExitCode> {
+    if std::io::stdin().is_terminal() { run_prompt(session) } else { run_script(session) }
 }
 
-fn run_prompt(cluster: &Cluster) -> anyhow::Result<ExitCode> {
-    say!("Connected to a cluster of {} nodes. Type HELP for examples.", cluster.config.nodes.len());
+fn run_prompt(session: &mut Session) -> anyhow::Result<ExitCode> {
+    say!("{} Type HELP for examples.", session.greeting()?);
     let mut editor = rustyline::DefaultEditor::new()?;
     let history = history_file();
     if let Some(file) = &history {
@@ -35,11 +36,13 @@ fn run_prompt(cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let _ = editor.load_history(file);
     }
     loop {
-        match editor.readline("squall> ") {
+        match editor.readline(&prompt(session)) {
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                editor.add_history_entry(&line)?;
-                if execute(cluster, &line) == Outcome::Exit {
+                if !may_have_password(&line) {
+                    editor.add_history_entry(&line)?;
+                }
+                if execute(session, &line) == Outcome::Exit {
                     break;
                 }
             }
@@ -56,10 +59,19 @@ fn run_prompt(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Shows the database and an open transaction, as redis-cli does.
+fn prompt(session: &Session) -> String {
+    let transaction = if session.is_queueing() { "(TX)" } else { "" };
+    match session.database() {
+        0 => format!("squall{transaction}> "),
+        index => format!("squall[{index}]{transaction}> "),
+    }
+}
+
 /// Executes standard input line by line, up to the first error.
-fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
+fn run_script(session: &mut Session) -> anyhow::Result<ExitCode> {
     for line in std::io::stdin().lines() {
-        match execute(cluster, &line?) {
+        match execute(session, &line?) {
             Outcome::Done => {}
             Outcome::Failed => return Ok(ExitCode::from(FAILED)),
             Outcome::Exit => break,
@@ -69,14 +81,15 @@ fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
 }
 
 /// Executes the commands of `input`, which has several lines after a paste, up to the first error.
-fn execute(cluster: &Cluster, input: &str) -> Outcome {
-    let Some(commands) = split_commands(cluster.server, input) else {
-        eprintln!("kvctl: a quotation mark is missing in: {input}");
+fn execute(session: &mut Session, input: &str) -> Outcome {
+    let Some(commands) = split_commands(session.server, input) else {
+        let shown = if may_have_password(input) { "a command with a password" } else { input };
+        eprintln!("kvctl: a quotation mark is missing in: {shown}");
         return Outcome::Failed;
     };
     let mut commands = commands.into_iter();
     while let Some(command) = commands.next() {
-        let outcome = execute_one(cluster, command);
+        let outcome = execute_one(session, command);
         if outcome == Outcome::Failed && commands.len() > 0 {
             eprintln!("kvctl: commands after it that were not run: {}", commands.len());
         }
@@ -104,22 +117,24 @@ fn split_commands(server: &dyn Server, input: &str) -> Option<Vec<Command>> {
 }
 
 /// Executes one of the shell's own commands, which have no arguments, or a Redis command.
-fn execute_one(cluster: &Cluster, command: Command) -> Outcome {
-    let [word] = &command[..] else { return execute_in_cluster(cluster, command) };
+fn execute_one(session: &mut Session, command: Command) -> Outcome {
+    let [word] = &command[..] else { return execute_in_session(session, command) };
     match &word.to_ascii_lowercase()[..] {
         b"exit" | b"quit" => return Outcome::Exit,
         b"help" => say!("{HELP}"),
-        b"commands" => say!("{}", cluster.server.command_names().join(" ").to_uppercase()),
-        _ => return execute_in_cluster(cluster, command),
+        b"commands" => say!("{}", session.server.command_names().join(" ").to_uppercase()),
+        _ => return execute_in_session(session, command),
     }
     Outcome::Done
 }
 
-fn execute_in_cluster(cluster: &Cluster, command: Command) -> Outcome {
-    match cluster.execute(command) {
-        Ok(reply) => {
-            print_reply(&reply, cluster.format);
-            if reply.is_error() { Outcome::Failed } else { Outcome::Done }
+fn execute_in_session(session: &mut Session, command: Command) -> Outcome {
+    match session.execute_and_print(command) {
+        Ok(Ending::Done | Ending::Closed) => Outcome::Done,
+        Ok(Ending::ErrorReply) => Outcome::Failed,
+        Ok(Ending::Interrupted) => {
+            eprintln!("kvctl: interrupted");
+            Outcome::Failed
         }
         Err(error) => {
             eprintln!("kvctl: {}", crate::explain(error.as_ref()));

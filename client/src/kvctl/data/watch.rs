@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use crate::kvctl::Cluster;
-use crate::kvctl::cluster::RoundRobin;
+use crate::Reply;
 use crate::kvctl::output::{OutputFormat, plain, quoted, reply_json, reply_text};
+use crate::kvctl::remote::Connection;
 use crate::kvctl::replies::{self, error_code};
-use crate::{Reply, RespClient};
+use crate::kvctl::session::Session;
 
 /// How long a node holds a request while there is no change.
 const LONG_POLL: Duration = Duration::from_secs(10);
@@ -51,36 +51,35 @@ enum Ending {
 }
 
 impl Watch {
-    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
-        let revision = self.first_revision(cluster)?;
+    pub fn run(self, session: &mut Session) -> Result<ExitCode> {
+        let revision = self.first_revision(session)?;
         eprintln!("kvctl: watching from revision {revision} on; Ctrl-C ends");
         let mut position = Position { revision, changes_left: self.count.unwrap_or(u64::MAX) };
-        let mut nodes = RoundRobin::default();
         while position.changes_left > 0 {
-            let mut client = nodes.connect(cluster, cluster.timeout + LONG_POLL)?;
-            let ending = self.follow(&mut client, &mut position, cluster.format)?;
+            let mut client = session.connect(session.timeout + LONG_POLL)?;
+            let ending = self.follow(&mut client, &mut position, session.format)?;
             if let Ending::Unavailable { cause } = ending {
                 log::info!("trying the next node: {cause}");
-                nodes.advance();
+                session.avoid_node();
                 std::thread::sleep(RETRY_PAUSE);
             }
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    fn first_revision(&self, cluster: &Cluster) -> Result<i64> {
+    fn first_revision(&self, session: &mut Session) -> Result<i64> {
         if let Some(revision) = self.from {
             return i64::try_from(revision).context("no cluster has that revision");
         }
         // Read the leader's revision, so that every write acknowledged from now on appears.
-        let reply = cluster.execute(command!["REVISION"])?;
+        let reply = session.execute(command!["REVISION"])?;
         replies::integer(&reply).with_context(|| reply_text(&reply))
     }
 
     /// Prints the changes that one node sends.
     fn follow(
         &self,
-        client: &mut RespClient,
+        client: &mut Connection,
         position: &mut Position,
         format: OutputFormat,
     ) -> Result<Ending> {
@@ -105,7 +104,7 @@ impl Watch {
         Ok(Ending::Complete)
     }
 
-    fn request_page(&self, client: &mut RespClient, position: &Position) -> io::Result<Reply> {
+    fn request_page(&self, client: &mut Connection, position: &Position) -> io::Result<Reply> {
         let revision = position.revision.to_string();
         let block_ms = LONG_POLL.as_millis().to_string();
         let count = position.changes_left.min(PAGE_CHANGES_MAX).to_string();
@@ -115,7 +114,6 @@ impl Watch {
         } else if let Some(prefix) = &self.prefix {
             words.extend(["PREFIX", prefix]);
         }
-        let words: Vec<&[u8]> = words.into_iter().map(str::as_bytes).collect();
         client.call(&words)
     }
 }
