@@ -1,7 +1,10 @@
 //! Moves data between a cluster and a real redis-server, whose `DEBUG DIGEST` compares the results.
 
 mod append_only;
+mod moving_out;
 mod refusals;
+mod sources;
+mod sync;
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -52,6 +55,11 @@ call('SELECT', 15) call('SET', 'last', 'database')";
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('f', function() return 42 end)";
 const SMALL_LIMITS: &[&str] = &["value_bytes_max=65536"];
 
+fn fill(server: &mut Redis) {
+    assert_eq!(server.call(&["EVAL", FILL, "0"]), Reply::Nil);
+    assert_eq!(server.call(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");
+}
+
 struct Process(Child);
 
 impl Drop for Process {
@@ -84,8 +92,7 @@ impl RedisServer {
     fn filled() -> Self {
         let mut server = Self::start();
         assert_eq!(server.client.run("DEBUG QUICKLIST-PACKED-THRESHOLD 19000"), "OK");
-        assert_eq!(server.client.call(&["EVAL", FILL, "0"]), Reply::Nil);
-        assert_eq!(server.client.call(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");
+        fill(&mut server.client);
         server
     }
 
@@ -108,33 +115,49 @@ impl RedisServer {
     }
 }
 
-/// A running `kvctl import --from`.
-struct Import {
+/// A running `kvctl import --from` or `kvctl export --to`.
+struct Migration {
     process: Process,
     events: Lines<BufReader<ChildStdout>>,
 }
 
-impl Import {
-    fn start(cluster: &Cluster, source: &mut RedisServer, rules: &str, options: &[&str]) -> Self {
-        let user = format!("ACL SETUSER mover on >secret +info +psync +replconf +client {rules}");
-        assert_eq!(source.client.run(&user), "OK");
+impl Migration {
+    fn spawn(cluster: &Cluster, arguments: &str, password: Option<&str>) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kvctl"));
-        command.arg("-f").arg(cluster.config_file()).env("REDISCLI_AUTH", "secret");
-        command.args(["import", "--json", "--user", "mover", "--from"]);
-        command.arg(source.address.to_string()).args(options);
+        command.arg("-f").arg(cluster.config_file()).arg("--json");
+        command.args(arguments.split_whitespace());
+        command.envs(password.map(|password| ("REDISCLI_AUTH", password)));
         let mut process =
             Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let events = BufReader::new(process.0.stdout.take().unwrap()).lines();
-        let mut import = Self { process, events };
+        Self { process, events }
+    }
+
+    fn import(cluster: &Cluster, source: &mut RedisServer, rules: &str, options: &[&str]) -> Self {
+        let user = format!("ACL SETUSER mover on >secret +info +psync +replconf +client {rules}");
+        assert_eq!(source.client.run(&user), "OK");
+        let (address, options) = (source.address, options.join(" "));
+        let arguments = format!("import --user mover --from {address} {options}");
+        let mut import = Self::spawn(cluster, &arguments, Some("secret"));
         import.expect("imported");
         import.expect("following");
         import
     }
 
+    fn next_event(&mut self) -> Value {
+        self.events.next().expect("kvctl ended").unwrap().parse().unwrap()
+    }
+
     fn expect(&mut self, name: &str) -> Value {
-        let event: Value = self.events.next().expect("kvctl ended").unwrap().parse().unwrap();
+        let event = self.next_event();
         assert_eq!(event["event"], name);
         event
+    }
+
+    /// Skips the event of each reconnection.
+    fn expect_after_following(&mut self, name: &str) {
+        let mut events = std::iter::repeat_with(|| self.next_event());
+        assert_eq!(events.find(|event| event["event"] != "following").unwrap()["event"], name);
     }
 
     fn signal(&self, signal: Signal) {
@@ -205,7 +228,7 @@ fn live_import_loses_nothing_through_failover_and_reconnection() {
     let (address, rounds) = (source.address, Arc::new(AtomicU64::new(0)));
     let counter = rounds.clone();
     let writer = thread::spawn(move || write_until_refused(address, &counter));
-    let mut import = Import::start(&cluster, &mut source, "+config", &[]);
+    let mut import = Migration::import(&cluster, &mut source, "+config", &[]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader % 3 + 1);
     let mut wait_for_rounds = || {
@@ -239,7 +262,7 @@ fn lagging_import_keeps_extended_keys_and_survives_interruption() {
     let mut redis = cluster.redis(1);
     // Without the expiry cycle, the source sends no DEL for `gone`.
     source.client.run("CONFIG SET repl-diskless-sync no;DEBUG SET-ACTIVE-EXPIRE 0");
-    let mut import = Import::start(&cluster, &mut source, "+config", &[]);
+    let mut import = Migration::import(&cluster, &mut source, "+config", &[]);
     import.signal(Signal::SIGSTOP);
     source.client.run("MULTI;SET lease v PX 500;EXPIRE lease 9000 GT;SET gone v PX 500;EXEC");
     thread::sleep(Duration::from_millis(600));
@@ -257,11 +280,11 @@ fn lagging_import_keeps_extended_keys_and_survives_interruption() {
     let probe = "PEXPIRETIME lease;EXISTS gone;STRLEN filler;SET writable 1";
     assert_eq!(redis.run(probe), source.client.run(probe));
 
-    drop(Import::start(&cluster, &mut source, "", &["--flush"]));
+    drop(Migration::import(&cluster, &mut source, "", &["--flush"]));
     cluster.kvctl_ok(&["import", "--release-expiries"]);
     assert_eq!(redis.run(probe), source.client.run(probe));
 
-    let mut import = Import::start(&cluster, &mut source, "-config", &["--flush"]);
+    let mut import = Migration::import(&cluster, &mut source, "-config", &["--flush"]);
     import.signal(Signal::SIGUSR1);
     assert_eq!(import.expect("switched")["undo"][0], "CLIENT UNPAUSE");
     assert_eq!(import.exit_code(), Some(0));
@@ -272,7 +295,7 @@ fn live_import_keeps_the_lag_of_groups_and_replaces_libraries() {
     let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
     let (mut redis, load) = (cluster.redis(1), ["FUNCTION", "LOAD", LIBRARY]);
     redis.call(&load);
-    let import = Import::start(&cluster, &mut source, "+config", &[]);
+    let import = Migration::import(&cluster, &mut source, "+config", &[]);
     source.client.call(&load);
     source.client.run(&["XADD s 1-* a 1"; 9].join(";"));
     source.client.run(

@@ -55,7 +55,7 @@ fn eviction_fails_an_import() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("maxmemory"));
 
     // Earlier evictions do not count.
-    let import = Import::start(&cluster, &mut source, "+config", &["--flush"]);
+    let import = Migration::import(&cluster, &mut source, "+config", &["--flush"]);
     source.client.run("SETRANGE more 400000 x");
     import.signal(Signal::SIGUSR1);
     assert_eq!(import.exit_code(), Some(2));
