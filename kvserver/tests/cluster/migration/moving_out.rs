@@ -170,7 +170,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
 
 #[test]
 fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
-    let cluster = Cluster::start(&["change_feed_bytes=65536"]);
+    let cluster = Cluster::start(&["watch_history_bytes=65536"]);
     cluster.wait_for_all_features();
     let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());
     fill(&mut redis);
