@@ -4,7 +4,10 @@ use std::io::{self, Write};
 
 use crate::code::*;
 use crate::encoder::{put_length, put_string};
-use crate::{CRC, Digest, Encoder};
+use crate::{CRC, Digest, Element, Encoder, Key, Kind};
+
+/// [`Writer::write_collection`] collects this much for one write.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// The oldest server that loads a file. The vendors encode the expiry of hash fields differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +44,7 @@ impl Format {
 /// Methods return the errors of the destination.
 ///
 /// # Blocking
-/// Methods block as the destination does. Each record is one write.
+/// Methods block as the destination does. Each record or piece is one write.
 pub struct Writer<W> {
     out: W,
     digest: Digest,
@@ -90,6 +93,52 @@ impl<W: Write> Writer<W> {
             let text = "fields cannot expire in the format of Redis 7.0";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
+        let (mut record, code_at) = self.begin_record(database, name, expiry_ms);
+        record[code_at] = value.move_to(&mut record, self.format);
+        self.write(&record)
+    }
+
+    /// Writes a list, set, sorted set or hash in pieces, so that it need not fit in memory. No
+    /// field may expire. `written` receives the destination after each piece.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidInput`] for another value, or if `elements` does not have `len`.
+    pub fn write_collection<'a>(
+        &mut self,
+        key: &Key,
+        len: u64,
+        elements: impl Iterator<Item = Element<'a>>,
+        mut written: impl FnMut(&mut W) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (mut record, code_at) = self.begin_record(key.database, &key.name, key.expiry_ms);
+        record[code_at] = match key.kind {
+            Kind::List => LIST,
+            Kind::Set => SET,
+            Kind::SortedSet => ZSET,
+            Kind::Hash => HASH,
+            _ => return Err(io::ErrorKind::InvalidInput.into()),
+        };
+        put_length(&mut record, len);
+        let mut count = 0;
+        for element in elements {
+            put_plain(&mut record, element).ok_or(io::ErrorKind::InvalidInput)?;
+            count += 1;
+            if record.len() >= PIECE_BYTES {
+                self.write(&record)?;
+                record.clear();
+                written(&mut self.out)?;
+            }
+        }
+        if count == len { self.write(&record) } else { Err(io::ErrorKind::InvalidInput.into()) }
+    }
+
+    /// Returns what precedes a value, and the place for the number of its encoding.
+    fn begin_record(
+        &mut self,
+        database: u64,
+        name: &[u8],
+        expiry_ms: Option<u64>,
+    ) -> (Vec<u8>, usize) {
         let mut record = Vec::new();
         if self.database.replace(database) != Some(database) {
             record.push(SELECT);
@@ -102,8 +151,7 @@ impl<W: Write> Writer<W> {
         let code_at = record.len();
         record.push(0);
         put_string(&mut record, name);
-        record[code_at] = value.move_to(&mut record, self.format);
-        self.write(&record)
+        (record, code_at)
     }
 
     /// Writes the checksum, flushes, and returns the destination.
@@ -112,4 +160,21 @@ impl<W: Write> Writer<W> {
         self.out.write_all(&self.digest.finalize().to_le_bytes())?;
         self.out.flush().map(|()| self.out)
     }
+}
+
+/// Appends an element that does not depend on the others; `None` for any other.
+fn put_plain(out: &mut Vec<u8>, element: Element) -> Option<()> {
+    match element {
+        Element::Bytes(bytes) => put_string(out, bytes),
+        Element::Scored { member, score } => {
+            put_string(out, member);
+            out.extend(score.to_le_bytes());
+        }
+        Element::Field { name, value, expiry_ms: None } => {
+            put_string(out, name);
+            put_string(out, value);
+        }
+        _ => return None,
+    }
+    Some(())
 }

@@ -42,14 +42,17 @@ fn start_export(cluster: &Cluster, target: SocketAddr, options: &[&str]) -> Migr
 fn wait_for_round(redis: &mut Redis, target: &mut RedisServer) {
     for _ in 0..2 {
         let count = redis.run("INCR rounds");
-        eventually("the target follows", || (target.client.run("GET rounds") == count).then_some(()));
+        eventually("the target follows", || {
+            (target.client.run("GET rounds") == count).then_some(())
+        });
     }
 }
 
 /// Adds the state of the groups to the digest, without the times of consumers.
 fn content(server: &mut RedisServer) -> String {
     let mut content = server.client.run("DEBUG DIGEST;PEXPIRETIME large:set;FUNCTION LIST");
-    for (key, group) in [("large:stream", "first"), ("large:stream", "second"), ("empty", "group")] {
+    for (key, group) in [("large:stream", "first"), ("large:stream", "second"), ("empty", "group")]
+    {
         content += &server.client.run(&format!("XINFO GROUPS {key};XPENDING {key} {group}"));
     }
     content
@@ -161,7 +164,8 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
     export.expect("switched");
     assert_eq!(export.exit_code(), Some(0));
     let log = target.client.run("LRANGE log 0 -1");
-    let mut moved = log.trim_matches(['[', ']']).split(' ').map(|text| text.parse::<u64>().unwrap());
+    let mut moved =
+        log.trim_matches(['[', ']']).split(' ').map(|text| text.parse::<u64>().unwrap());
     for number in writer.join().unwrap() {
         assert!(moved.any(|moved| moved == number), "{number} is lost");
     }
@@ -198,7 +202,8 @@ fn difference_at_the_target_prevents_the_switch_over() {
     let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.run("RPUSH list a b;SET text a EX 9000;XADD s 1 a b;XGROUP CREATE s g 0");
-    for damage in ["LSET list 1 c", "DEL list", "PERSIST text", "XGROUP SETID s g 1", "SET more 1"] {
+    for damage in ["LSET list 1 c", "DEL list", "PERSIST text", "XGROUP SETID s g 1", "SET more 1"]
+    {
         let export = start_export(&cluster, target.address, &["--flush"]);
         target.client.run(damage);
         export.signal(Signal::SIGUSR1);

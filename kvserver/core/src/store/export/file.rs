@@ -1,12 +1,14 @@
-//! Writes a view as an RDB file, of which only one value is in memory at a time.
+//! Writes a view as an RDB file, piece by piece.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use squall_rdb::{Format, Payload, Writer};
+use squall_rdb::{Element, Format, Key, Kind, Payload, Writer};
 
 use super::{ExportView, LONG_VALUE_BYTES};
 use crate::host::{io, offload_if, paced};
 use crate::store::hash::HASH_BITS;
+use crate::store::types::Collection;
 use crate::store::{Record, bucket};
 
 /// The output receives pieces of at least this size.
@@ -42,17 +44,25 @@ impl ExportView {
             writer.write_function(&source)?;
         }
         let (dumper, now_ms) = (self.dumper, self.now_ms);
+        let mut pass_on = |buffer: &mut Vec<u8>| {
+            let is_full = buffer.len() >= PIECE_BYTES_MIN;
+            if is_full { out.write_all(&core::mem::take(buffer)) } else { Ok(()) }
+        };
         let mut keys = 0;
         for (index, record) in records() {
             let expiry_ms = record.expires_at_ms().map(|at_ms| dumper.to_unix_ms(at_ms));
-            offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
-                let value = dumper.dump(record, now_ms).map_err(|_| io::ErrorKind::InvalidData)?;
-                writer.write_key(index, record.key(), expiry_ms, value)
-            })?;
-            keys += 1;
-            if writer.get_mut().len() >= PIECE_BYTES_MIN {
-                out.write_all(&core::mem::take(writer.get_mut()))?;
+            if let Some((kind, len, elements)) = record.large().and_then(plain_elements) {
+                let key = Key { database: index, name: record.key().to_vec(), kind, expiry_ms };
+                writer.write_collection(&key, len as u64, elements, &mut pass_on)?;
+            } else {
+                offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
+                    let value =
+                        dumper.dump(record, now_ms).map_err(|_| io::ErrorKind::InvalidData)?;
+                    writer.write_key(index, record.key(), expiry_ms, value)
+                })?;
             }
+            keys += 1;
+            pass_on(writer.get_mut())?;
         }
         out.write_all(&writer.finish()?)?;
         out.flush()?;
@@ -66,4 +76,22 @@ impl ExportView {
         });
         paced(records).filter(|(_, record)| record.is_live(self.now_ms))
     }
+}
+
+type Elements<'a> = Box<dyn Iterator<Item = Element<'a>> + 'a>;
+
+/// Returns the elements and their number, if the format allows writing them one by one.
+fn plain_elements(collection: &Collection) -> Option<(Kind, usize, Elements<'_>)> {
+    let scored = |(member, score)| Element::Scored { member, score };
+    let field = |(name, value)| Element::Field { name, value, expiry_ms: None };
+    let (kind, elements): (_, Elements) = match collection {
+        Collection::List(list) => (Kind::List, Box::new(list.iter().map(Element::Bytes))),
+        Collection::Set(set) => (Kind::Set, Box::new(set.members().map(Element::Bytes))),
+        Collection::SortedSet(set) => (Kind::SortedSet, Box::new(set.iter().map(scored))),
+        Collection::Hash(hash) if hash.next_expiry_ms().is_none() => {
+            (Kind::Hash, Box::new(hash.iter().map(field)))
+        }
+        _ => return None,
+    };
+    Some((kind, collection.len(), elements))
 }
