@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::admin::{compact, export, log_level, members, snapshot, wal};
+use super::admin::{compact, log_level, members, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
-use super::{bench, import};
+use super::{bench, export, import};
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -16,6 +16,8 @@ mod arguments;
 mod bench;
 mod cluster;
 mod data;
+mod export;
+mod fingerprint;
 mod import;
 mod inspect;
 mod output;
@@ -24,6 +26,8 @@ mod remote;
 mod replies;
 mod server;
 mod session;
+mod switch;
+mod words;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -152,8 +156,8 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Snapshot(Snapshot::Restore { input, data_dir, id }) => {
             snapshot::restore(server, &config()?, &input, &data_dir, id, format)
         }
-        Action::Import(import) => import.run(&running_cluster()?),
-        Action::Export(export) => export.run(&running_cluster()?),
+        Action::Import(import) => import.run(&running_cluster()?, &target),
+        Action::Export(export) => export.run(&running_cluster()?, &target),
         Action::Compact(compact) => compact.run(&running_cluster()?),
         Action::LogLevel(log_level) => log_level.run(&running_cluster()?),
         Action::Wal(wal) => wal.run(format),

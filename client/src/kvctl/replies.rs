@@ -34,6 +34,14 @@ impl Info {
     pub fn number(&self, name: &str) -> Option<u64> {
         self.field(name)?.parse().ok()
     }
+
+    /// Returns the index of each database that has keys, and their number.
+    pub fn keys_by_database(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.lines().filter_map(|line| {
+            let (index, counts) = line.strip_prefix("db")?.split_once(":keys=")?;
+            Some((index.parse().ok()?, counts.split(',').next()?.parse().ok()?))
+        })
+    }
 }
 
 #[cfg(test)]

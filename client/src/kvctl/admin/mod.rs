@@ -1,15 +1,14 @@
 //! The subcommands for members, backups and the nodes' files.
 
 pub mod compact;
-pub mod export;
 pub mod log_level;
 pub mod members;
 pub mod snapshot;
-mod staging;
+pub mod staging;
 pub mod wal;
 
 use crate::admin_client::BackupProgress;
 
-fn percent_received(progress: &BackupProgress) -> u64 {
+pub fn percent_received(progress: &BackupProgress) -> u64 {
     100 * progress.bytes / progress.total_bytes.max(1)
 }

@@ -4,24 +4,25 @@
 //! write. As on a replica, only the primary's `DEL` expires a key: a command that extends its life
 //! may be in transit. The cluster's expiries are held back until the switch-over.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
 use super::input::Input;
 use super::load::Loader;
 use super::rehearsal::Rehearsal;
-use super::source::{Control, Endpoint, Fence, Position, Replica, Resync, is_disconnection};
+use super::source::{
+    Control, Endpoint, Fence, NoReplicas, Position, Replica, Resync, is_disconnection,
+};
 use super::target::{Delivery, ExistingKeys, Target};
 use super::translate::translate;
 use super::{Cluster, DatabaseCommand, Progress, Unusable};
+use crate::kvctl::switch::SwitchRequest;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The import fails if the source is unusable for this long.
-const OUTAGE_MAX: Duration = Duration::from_secs(120);
+pub const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// The limit on full copies in a row that do not catch up. Each makes the source fork.
 const COPIES_MAX: u32 = 3;
 /// A switch-over begins below this lag, plus a hundredth of the time since it was requested.
@@ -34,24 +35,16 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 const RELEASE_TIME: Duration = Duration::from_millis(300);
 const RELEASE_HORIZON: Duration = Duration::from_secs(10);
 
-/// When to switch over, once the cluster has caught up.
-#[derive(Clone, Copy, PartialEq)]
-pub enum SwitchOver {
-    AtOnce,
-    /// After SIGUSR1, or the line `switch` on standard input.
-    OnRequest,
-}
-
 /// The state that outlasts a connection to the source.
 struct Follower<'a> {
-    endpoint: &'a Endpoint<'a>,
+    endpoint: &'a Endpoint,
     cluster: &'a Cluster,
     loader: &'a Loader<'a>,
     progress: &'a Progress,
-    target: Target,
+    target: &'a mut Target,
     /// Every write before it is in the cluster, or in the target's batch.
     position: Position,
-    is_switch_requested: Arc<AtomicBool>,
+    switch: &'a SwitchRequest,
     /// When the source last worked; `None` before it has begun a snapshot.
     worked_at: Option<Instant>,
     /// Whether the import has changed the cluster.
@@ -68,8 +61,8 @@ pub fn run(
     endpoint: &Endpoint,
     cluster: &Cluster,
     loader: &Loader,
-    target: Target,
-    when: SwitchOver,
+    target: &mut Target,
+    switch: &SwitchRequest,
 ) -> Result<()> {
     let mut follower = Follower {
         endpoint,
@@ -78,7 +71,7 @@ pub fn run(
         progress: loader.progress,
         target,
         position: Position::default(),
-        is_switch_requested: listen_for_switch(when)?,
+        switch,
         worked_at: None,
         has_written: false,
         copies: 0,
@@ -90,40 +83,21 @@ pub fn run(
         Err(error) => error,
     };
     if !follower.has_written {
-        return Err(error.context(format!("cannot import from {}", endpoint.address)));
+        return Err(error.context(format!("cannot import from {}", endpoint.remote.url)));
     }
     if let Err(error) = follower.target.release_all_expiries() {
         loader.progress.warn(format_args!("{error:#}"));
     }
-    Err(error.context("not switched over (to start again, add --flush)"))
-}
-
-/// Returns a flag that is set once a switch-over is requested.
-fn listen_for_switch(when: SwitchOver) -> Result<Arc<AtomicBool>> {
-    let is_requested = Arc::new(AtomicBool::new(when == SwitchOver::AtOnce));
-    // In either case, because the signal would otherwise end the process.
-    signal_hook::flag::register(signal_hook::consts::SIGUSR1, Arc::clone(&is_requested))?;
-    if when == SwitchOver::OnRequest {
-        let is_requested = Arc::clone(&is_requested);
-        std::thread::Builder::new().spawn(move || {
-            let mut lines = std::io::stdin().lines().map_while(Result::ok);
-            if lines.any(|line| line.trim() == "switch") {
-                is_requested.store(true, Relaxed);
-            }
-        })?;
-    }
-    Ok(is_requested)
+    // The text hides the type `NoReplicas`, which would start another import.
+    bail!("not switched over (to start again, add --flush): {error:#}")
 }
 
 /// Fails before the copy if the switch-over would.
 fn check_source(control: &mut Control) -> Result<()> {
-    ensure!(
-        !control.is_shard()?,
-        "it is one shard of a Redis Cluster; import each shard's RDB file with --merge"
-    );
+    control.offset()?;
     ensure!(
         Fence::is_possible(control)?,
-        "it allows neither CONFIG nor CLIENT PAUSE WRITE, so kvctl could not stop its writes"
+        NoReplicas("the source cannot stop its writes for a replica".into())
     );
     Ok(())
 }
@@ -155,21 +129,21 @@ impl Follower<'_> {
     /// Connects, and follows up to the switch-over or an error.
     fn follow(&mut self) -> Result<Instant> {
         let control = &mut Control::connect(self.endpoint)?;
-        // This refuses a source that is not a primary.
-        control.offset()?;
+        control.check_is_primary()?;
         if self.worked_at.is_none() {
             check_source(control)?;
         }
-        let replica = &mut Replica::connect(self.endpoint, control, self.progress)?;
+        let replica = &mut Replica::connect(self.endpoint, self.progress)?;
         if let Resync::Full { start } = replica.resume(&mut self.position)? {
             self.copy(replica, start)?;
         }
+        control.check_replicates(&self.position)?;
         self.catch_up(control, replica)?;
         self.copies = 0;
         let pid = std::process::id();
         self.progress.report(
             json!({ "event": "following", "offset": self.position.cursor.offset, "pid": pid }),
-            format_args!("following; to switch over, type `switch` or run `kill -USR1 {pid}`"),
+            format_args!("{}", SwitchRequest::invitation()),
         );
         self.apply_until_switch(control, replica)?;
         self.switch_over(control, replica)
@@ -185,7 +159,7 @@ impl Follower<'_> {
                 evictions_checked_at = Instant::now();
             }
             let lag = self.catch_up(control, replica)?;
-            if self.is_switch_requested.load(Relaxed) {
+            if self.switch.is_made() {
                 let waited = requested_at.get_or_insert_with(Instant::now).elapsed();
                 if lag < LAG_MAX + waited / 100 {
                     return Ok(());
@@ -229,13 +203,13 @@ impl Follower<'_> {
     }
 
     fn replace_keys(&mut self, snapshot: &Input, started: Instant) -> Result<()> {
-        let rehearsal = Rehearsal::new(self.cluster, &self.target)?;
+        let rehearsal = Rehearsal::new(self.cluster, self.target)?;
         if let Err(error) = self.verify(&rehearsal, snapshot).context("the source's snapshot") {
             return Err(if self.has_written { error } else { error.context(Unusable) });
         }
         self.has_written = true;
         self.target.begin(ExistingKeys::Delete)?;
-        let totals = self.loader.import(snapshot, &mut self.target)?;
+        let totals = self.loader.import(snapshot, self.target)?;
         self.loader.report(totals, started);
         Ok(())
     }
@@ -323,10 +297,7 @@ impl Follower<'_> {
     fn report_switch(&self, paused_at: Instant) {
         let pause_ms = paused_at.elapsed().as_millis() as u64;
         let undo = self.fence.undo_commands();
-        let or_undo = match undo {
-            [] => String::new(),
-            commands => format!(" or receives `{}`", commands.join("; ")),
-        };
+        let state = self.fence.describe();
         self.progress.report(
             json!({
                 "event": "switched", "pause_ms": pause_ms, "writes": self.writes,
@@ -334,7 +305,7 @@ impl Follower<'_> {
             }),
             format_args!(
                 "switched over with a pause of {pause_ms} ms: point the applications at the \
-                 cluster\nthe source accepts no writes until it restarts{or_undo}"
+                 cluster\n{state}"
             ),
         );
     }

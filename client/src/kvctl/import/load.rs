@@ -20,7 +20,7 @@ const COLLECTION_PIECE_BYTES: usize = 256 << 10;
 const STRING_PIECE_BYTES_MAX: usize = 4 << 20;
 
 /// Receives each command, after the index of its database.
-type Emit<'a> = &'a mut dyn FnMut(u64, Command) -> Result<()>;
+pub type Emit<'a> = &'a mut dyn FnMut(u64, Command) -> Result<()>;
 /// Receives each element of one key's value.
 type ElementSink<'a> = &'a mut dyn FnMut(Element<'_>) -> Result<()>;
 
@@ -30,11 +30,11 @@ pub type Skipped = BTreeMap<String, u64>;
 /// What RDB data has contained.
 #[derive(Default)]
 pub struct Totals {
-    keys: u64,
+    pub keys: u64,
     /// Keys that were omitted because their time has passed.
     expired: u64,
     /// Function libraries.
-    functions: u64,
+    pub functions: u64,
     scripts: u64,
     pub skipped: Skipped,
     /// The size of the RDB data.

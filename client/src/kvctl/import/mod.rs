@@ -3,7 +3,8 @@
 //! `file.rs` directs the import of files, and `follow.rs` that of a running server, whose
 //! replication protocol `source/` speaks. Both obtain RDB data, and try it in `rehearsal.rs` before
 //! they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
-//! `commands.rs` reads the commands that follow RDB data, and `translate/` adapts them.
+//! `scan.rs` follows a server that allows no replicas. `commands.rs` reads the commands that follow
+//! RDB data, and `translate/` adapts them.
 
 mod append_only;
 mod commands;
@@ -18,10 +19,10 @@ mod manifest;
 mod memory;
 mod metrics;
 mod rehearsal;
+mod scan;
 mod source;
 mod target;
 mod translate;
-mod words;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,9 +31,11 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use super::output::Progress;
-use super::{Cluster, Command, NOT_DONE};
-use follow::SwitchOver;
+use super::session::TargetOptions;
+use super::switch::{SwitchOver, SwitchRequest};
+use super::{Cluster, Command, NOT_DONE, words};
 use load::{LoadOptions, Loader};
+use source::{Endpoint, NoReplicas};
 use target::{ExistingKeys, Target};
 
 /// The database in which a connection starts. Commands that concern no database run there.
@@ -58,11 +61,17 @@ With --from, kvctl copies the data as a replica does, and then applies each writ
 type `switch` and Enter, or send SIGUSR1. kvctl pauses the source's writes, applies the last ones,
 and makes the source refuse all further writes. Then point the applications at the cluster; they
 must not write to it earlier. Ctrl-C before the switch-over leaves the source as it was.
+--user, --password-file, --cacert, --cert and --sni apply to the source.
+
+A source that allows no replicas, such as a managed service, is read by SCAN and DUMP, again and
+again. Its switch-over takes one such pass. If kvctl cannot stop the source's writes, it says so:
+stop the applications before you switch over.
 
 Examples:
   kvctl import dump.rdb
   kvctl import /var/lib/redis/appendonlydir
   kvctl import --from redis.example:6379 --user mover --password-file secret.txt
+  kvctl import --from rediss://redis.example:6380 --cacert ca.pem
   kvctl import --from redis.example:6379 --switch-over && ./repoint-applications
 
 Exit codes: 0 done; 1 nothing was written, because the cluster has keys or the data is unusable;
@@ -74,15 +83,12 @@ pub struct Import {
     /// The file or directory to read.
     #[arg(value_name = "FILE", group = "source")]
     input: Option<PathBuf>,
-    /// Follow this running Redis or Valkey primary.
+    /// Follow this running Redis or Valkey primary; also a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", group = "source")]
     from: Option<String>,
-    /// The source's ACL user.
-    #[arg(long, value_name = "NAME", conflicts_with = "input")]
-    user: Option<String>,
-    /// A file with the source's password; by default the variable REDISCLI_AUTH has it.
-    #[arg(long, value_name = "FILE", conflicts_with = "input")]
-    password_file: Option<PathBuf>,
+    /// Read the source by SCAN and DUMP, even if it allows replicas.
+    #[arg(long, requires = "from")]
+    scan: bool,
     /// Switch over as soon as the cluster has caught up.
     #[arg(long, conflicts_with = "input")]
     switch_over: bool,
@@ -101,7 +107,7 @@ pub struct Import {
 }
 
 impl Import {
-    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
+    pub fn run(self, cluster: &Cluster, login: &TargetOptions) -> Result<ExitCode> {
         let target = Target::new(cluster)?;
         let keys = Target::count_keys(cluster)?;
         let progress = &Progress::interruptible(cluster.format)?;
@@ -113,7 +119,7 @@ impl Import {
             ));
             return Ok(NOT_DONE.into());
         }
-        match self.import(cluster, target, progress) {
+        match self.import(cluster, login, target, progress) {
             Err(error) if error.is::<Unusable>() => {
                 // An interruption is no fault of the input, and has another exit code.
                 progress.check_interrupted().context(Unusable)?;
@@ -124,7 +130,13 @@ impl Import {
         }
     }
 
-    fn import(&self, cluster: &Cluster, mut target: Target, progress: &Progress) -> Result<()> {
+    fn import(
+        &self,
+        cluster: &Cluster,
+        login: &TargetOptions,
+        mut target: Target,
+        progress: &Progress,
+    ) -> Result<()> {
         let options = LoadOptions {
             limits: cluster.config.settings.limits(),
             holds_expiries: self.from.is_some(),
@@ -135,15 +147,9 @@ impl Import {
             let existing = if self.flush { ExistingKeys::Delete } else { ExistingKeys::Keep };
             return file::run(path, cluster, loader, target, existing);
         }
-        if let Some(address) = &self.from {
-            let endpoint = source::Endpoint {
-                address,
-                user: self.user.as_deref(),
-                password: self.password()?,
-                timeout: cluster.timeout,
-            };
-            let when = if self.switch_over { SwitchOver::AtOnce } else { SwitchOver::OnRequest };
-            return follow::run(&endpoint, cluster, loader, target, when);
+        if let Some(url) = &self.from {
+            let endpoint = Endpoint { remote: login.other_server(url)?, timeout: cluster.timeout };
+            return self.follow(&endpoint, cluster, loader, &mut target);
         }
         debug_assert!(self.release_expiries, "clap requires one option of the group `source`");
         target.release_all_expiries()?;
@@ -151,12 +157,28 @@ impl Import {
         Ok(())
     }
 
-    fn password(&self) -> Result<Option<String>> {
-        let Some(path) = &self.password_file else {
-            return Ok(std::env::var("REDISCLI_AUTH").ok());
-        };
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read the password from {}", path.display()))?;
-        Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
+    /// Follows the source as a replica if that is possible, and by scans otherwise.
+    fn follow(
+        &self,
+        endpoint: &Endpoint,
+        cluster: &Cluster,
+        loader: &Loader,
+        target: &mut Target,
+    ) -> Result<()> {
+        let when = if self.switch_over { SwitchOver::AtOnce } else { SwitchOver::OnRequest };
+        let switch = &SwitchRequest::listen(when)?;
+        if !self.scan {
+            match follow::run(endpoint, cluster, loader, target, switch) {
+                Err(error) if error.is::<NoReplicas>() => {
+                    let reason = error.root_cause();
+                    loader.progress.warn(format_args!("{reason}; reading by SCAN and DUMP"));
+                }
+                result => return result,
+            }
+        }
+        // A key that changes is written as a whole, so it may expire in the cluster meanwhile.
+        let options = LoadOptions { holds_expiries: false, ..loader.options };
+        scan::run(endpoint, cluster, &Loader::new(options, loader.progress), target, switch)
+            .with_context(|| format!("cannot import from {}", endpoint.remote.url))
     }
 }

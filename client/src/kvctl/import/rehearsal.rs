@@ -7,7 +7,7 @@ use squall_rdb::Payload;
 
 use super::expiry::unix_ms;
 use super::input::Content;
-use super::load::{Loader, Totals};
+use super::load::{Emit, Loader, Totals};
 use super::memory::Memory;
 use super::target::Target;
 use super::words::describe;
@@ -54,6 +54,17 @@ impl<'a> Rehearsal<'a> {
 
     /// Reads RDB data to its end, and fails at the first command that the store refuses.
     pub fn run(&self, loader: &Loader, content: &mut Content) -> Result<Rehearsed> {
+        let load = |emit: Emit| loader.load(content, "verifying", emit);
+        let (totals, store_bytes) = self.try_commands(loader, load)?;
+        Ok(Rehearsed { totals, store_bytes })
+    }
+
+    /// Runs the commands that `load` emits. Returns its result, and the memory that the keys need.
+    pub fn try_commands<T>(
+        &self,
+        loader: &Loader,
+        load: impl FnOnce(Emit) -> Result<T>,
+    ) -> Result<(T, u64)> {
         let limits = loader.options.limits;
         let store =
             &mut *self.cluster.server.scratch_store(self.feature_level, limits, unix_ms())?;
@@ -61,7 +72,7 @@ impl<'a> Rehearsal<'a> {
             execute(store, DEFAULT_DATABASE, command!["FUNCTION", "LOAD", source])?;
         }
         let mut dropped_bytes = 0;
-        let totals = loader.load(content, "verifying", &mut |database, command| {
+        let loaded = load(&mut |database, command| {
             // Only before a command that can create its key: an expiry needs memory too.
             if store.bytes() > KEPT_BYTES_MAX && command[0] != "PEXPIREAT" {
                 dropped_bytes += store.bytes();
@@ -69,6 +80,6 @@ impl<'a> Rehearsal<'a> {
             }
             execute(store, database, command)
         })?;
-        Ok(Rehearsed { totals, store_bytes: dropped_bytes + store.bytes() })
+        Ok((loaded, dropped_bytes + store.bytes()))
     }
 }

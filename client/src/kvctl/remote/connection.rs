@@ -99,7 +99,6 @@ impl Connection {
     }
 
     /// Returns the socket, for another protocol such as replication. Unread input is lost.
-    #[allow(dead_code, reason = "for the replication protocol")]
     pub fn into_socket(self) -> Socket {
         self.input.into_inner()
     }

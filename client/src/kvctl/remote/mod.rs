@@ -36,7 +36,10 @@ impl Remote {
     pub fn connect_as(&self, login: &Login, timeout: Duration) -> Result<Connection> {
         let socket = match &self.url.address {
             Address::Tcp(address) => Socket::tcp(address, timeout),
-            Address::Tls(address) => Socket::tls(address, self.tls.client_config()?, timeout),
+            Address::Tls(address) => {
+                let name = self.tls.sni.as_ref().unwrap_or(&address.host);
+                Socket::tls(address, name, self.tls.client_config()?, timeout)
+            }
             Address::Unix(path) => Socket::unix(path),
         };
         let socket = socket.with_context(|| format!("cannot connect to {}", self.url))?;

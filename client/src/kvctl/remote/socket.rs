@@ -28,10 +28,11 @@ impl Socket {
 
     pub(super) fn tls(
         address: &HostPort,
+        name: &str,
         config: Arc<ClientConfig>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
         let mut stream = connect(address, timeout)?;
         stream.set_read_timeout(Some(timeout))?;

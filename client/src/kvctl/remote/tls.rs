@@ -19,11 +19,14 @@ pub struct TlsOptions {
     /// The private key of --cert.
     #[arg(long = "key", value_name = "FILE", global = true, requires = "cert")]
     pub private_key: Option<PathBuf>,
+    /// The name in the certificate of a rediss:// server; by default the URL's host.
+    #[arg(long, value_name = "NAME", global = true)]
+    pub sni: Option<String>,
 }
 
 impl TlsOptions {
     pub fn is_empty(&self) -> bool {
-        self.cacert.is_none() && self.cert.is_none()
+        self.cacert.is_none() && self.cert.is_none() && self.sni.is_none()
     }
 
     /// Reads the files.

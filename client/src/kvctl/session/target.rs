@@ -49,6 +49,23 @@ impl TargetOptions {
         Ok(Some(Remote { url, tls: self.tls.clone() }))
     }
 
+    /// Returns the server of `import --from` or `export --to`, to which the options then apply.
+    pub fn other_server(&self, url: &str) -> Result<Remote> {
+        let mut url = RedisUrl::parse(url)?;
+        let is_encrypted = matches!(url.address, Address::Tls(_));
+        ensure!(is_encrypted || self.tls.is_empty(), "--cacert and --cert need a rediss:// URL");
+        ensure!(url.login.database.unwrap_or(0) == 0, "all databases move, so the URL takes none");
+        // `KVCTL_PASSWORD` is the cluster's, which the other server must not receive.
+        let from_environment = || Some(env::var_os("REDISCLI_AUTH")?.into_vec().into());
+        let Login { user, password, .. } = url.login;
+        url.login = Login {
+            user: self.user.clone().map(Bytes::from).or(user),
+            password: self.password_in_file()?.or(password).or_else(from_environment),
+            database: None,
+        };
+        Ok(Remote { url, tls: self.tls.clone() })
+    }
+
     /// Returns the login at the nodes of the file, whose password is that of the default user.
     pub fn login_at(&self, cluster: &Cluster) -> Result<Login> {
         ensure!(self.tls.is_empty(), "--cacert and --cert need --url; the file has its own");

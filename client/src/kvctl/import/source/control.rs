@@ -1,47 +1,48 @@
 //! The connection on which an import sends commands to its source.
 
-use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
-
 use anyhow::{Context, Result, ensure};
 
-use super::{Disconnected, Endpoint, is_disconnection, refusal};
+use super::{Disconnected, Endpoint, NoReplicas, Position, is_disconnection, refusal};
+use crate::Reply;
+use crate::kvctl::Command;
+use crate::kvctl::remote::Connection;
 use crate::kvctl::replies::{self, Info};
-use crate::{Reply, RespClient};
 
 pub struct Control {
-    client: RespClient,
-    /// The one of the endpoint's addresses that has accepted the connection.
-    pub(super) address: SocketAddr,
+    connection: Connection,
+    database: u64,
 }
 
 impl Control {
     pub fn connect(endpoint: &Endpoint) -> Result<Self> {
-        let mut control = Self::connect_to_first_reachable(endpoint).map_err(Disconnected)?;
-        if let Some(auth) = endpoint.auth_command() {
-            control.call(&auth)?;
-        }
-        Ok(control)
-    }
-
-    fn connect_to_first_reachable(endpoint: &Endpoint) -> io::Result<Self> {
-        let mut last_error = ErrorKind::NotFound.into();
-        for address in endpoint.address.to_socket_addrs()? {
-            match RespClient::connect(address, None, None, endpoint.timeout) {
-                Ok(client) => return Ok(Self { client, address }),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+        Ok(Self { connection: endpoint.connect()?, database: 0 })
     }
 
     /// Sends a command and waits for its reply. An error reply is a failure.
     pub fn call(&mut self, command: &[&str]) -> Result<Reply> {
-        let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
-        match self.client.call(&words).map_err(Disconnected)? {
+        match self.connection.call(command).map_err(Disconnected)? {
             Reply::Error(text) => Err(refusal(command[0], &text)),
             reply => Ok(reply),
         }
+    }
+
+    /// As [`Self::call`], for several commands in one round trip.
+    pub fn pipeline(&mut self, commands: &[Command]) -> Result<Vec<Reply>> {
+        commands.iter().for_each(|command| self.connection.push(command));
+        self.connection.flush().map_err(Disconnected)?;
+        let receive = |command: &Command| match self.connection.receive().map_err(Disconnected)? {
+            Reply::Error(text) => Err(refusal(&String::from_utf8_lossy(&command[0]), &text)),
+            reply => Ok(reply),
+        };
+        commands.iter().map(receive).collect()
+    }
+
+    /// A source with only database 0 may lack `SELECT`.
+    pub fn select(&mut self, database: u64) -> Result<()> {
+        if std::mem::replace(&mut self.database, database) != database {
+            self.call(&["SELECT", &database.to_string()])?;
+        }
+        Ok(())
     }
 
     /// Returns `None` if the source lacks or forbids the command.
@@ -70,19 +71,51 @@ impl Control {
         Info::from_reply(&self.call(&["INFO", section])?).context("it is not Redis")
     }
 
-    /// Returns whether the source is part of a Redis Cluster.
-    pub fn is_shard(&mut self) -> Result<bool> {
-        Ok(self.info("cluster")?.number("cluster_enabled") == Some(1))
+    /// Returns the name of the source's process, which changes when it restarts.
+    pub fn run_id(&mut self) -> Result<Option<String>> {
+        Ok(self.info("server")?.field("run_id").map(str::to_owned))
+    }
+
+    /// Returns the databases that have keys.
+    pub fn used_databases(&mut self) -> Result<Vec<u64>> {
+        Ok(self.info("keyspace")?.keys_by_database().map(|(index, _)| index).collect())
+    }
+
+    /// Fails unless the source has all keys, and takes their writes.
+    pub fn check_is_primary(&mut self) -> Result<()> {
+        self.replication()?;
+        // A Squall cluster keeps all slots in one shard.
+        ensure!(
+            self.info("cluster")?.number("cluster_enabled") != Some(1)
+                || self.info("server")?.field("squall_version").is_some(),
+            "it is one shard of a Redis Cluster; import each shard's RDB file with --merge"
+        );
+        Ok(())
+    }
+
+    /// Fails if the replica's connection has reached another server of the same name.
+    pub fn check_replicates(&mut self, position: &Position) -> Result<()> {
+        let info = self.replication()?;
+        ensure!(
+            info.field("master_replid")
+                .is_none_or(|id| position.replication_id.as_deref() == Some(id)),
+            "two connections have reached different servers; name the primary itself"
+        );
+        Ok(())
     }
 
     /// Returns the replication offset after the source's latest write. Fails for a replica.
     pub fn offset(&mut self) -> Result<u64> {
+        let offset = self.replication()?.number("master_repl_offset");
+        offset.context(NoReplicas("the source reports no replication offset".into()))
+    }
+
+    fn replication(&mut self) -> Result<Info> {
         let info = self.info("replication")?;
         ensure!(
-            info.field("role") == Some("master"),
+            info.field("role").is_none_or(|role| role == "master"),
             "the source is a replica, so it cannot stop the writes; import from its primary"
         );
-        info.number("master_repl_offset")
-            .context("the source reports no replication offset; it must be Redis 2.8 or later")
+        Ok(info)
     }
 }

@@ -16,6 +16,8 @@ const REPLICAS_SETTING: &str = "min-slaves-to-write";
 /// Makes a primary refuse writes, since it never has that many replicas. A lag of 0 would turn
 /// the check off.
 const SETTINGS: [(&str, &str); 2] = [(LAG_SETTING, "10"), (REPLICAS_SETTING, "1000000")];
+/// Does the same in a Squall cluster, on all nodes at once and beyond a restart.
+const SQUALL_SETTING: (&str, &str) = ("read-only", "yes");
 /// Ten years, for a source that forbids `CONFIG`.
 const ENDLESS_PAUSE_MS: &str = "315360000000";
 const UNPAUSE: &str = "CLIENT UNPAUSE";
@@ -37,7 +39,12 @@ fn pause_command(duration_ms: &str) -> [&str; 4] {
 impl Fence {
     /// Returns whether the source allows one of the two ways to stop its writes.
     pub fn is_possible(control: &mut Control) -> Result<bool> {
-        Ok(control.setting(LAG_SETTING)?.is_some() || control.accepts(&pause_command("0"))?)
+        if control.accepts(&pause_command("0"))? {
+            return Ok(true);
+        }
+        // A service may show its settings, and forbid changes.
+        let Some(value) = control.setting(LAG_SETTING)? else { return Ok(false) };
+        control.accepts(&["CONFIG", "SET", LAG_SETTING, &value])
     }
 
     /// Delays the source's writes for up to `duration`, if the source can do that.
@@ -84,9 +91,20 @@ impl Fence {
         &self.undo
     }
 
+    /// Says until when a closed fence holds.
+    pub fn describe(&self) -> String {
+        let is_lasting = self.undo.iter().any(|command| command.contains(SQUALL_SETTING.0));
+        let restart = (!is_lasting).then(|| "restarts".to_owned());
+        let undo = (!self.undo.is_empty()).then(|| format!("receives `{}`", self.undo.join("; ")));
+        let ends = Vec::from_iter(restart.into_iter().chain(undo)).join(" or ");
+        format!("the source accepts no writes until it {ends}")
+    }
+
     /// Returns whether the source now refuses writes.
     fn apply_settings(&mut self, control: &mut Control) -> Result<bool> {
-        for (name, value) in SETTINGS {
+        let is_squall = control.setting(SQUALL_SETTING.0)?.is_some();
+        let settings: &[_] = if is_squall { &[SQUALL_SETTING] } else { &SETTINGS };
+        for &(name, value) in settings {
             let Some(old) = control.setting(name)? else { return Ok(false) };
             let undo = format!("CONFIG SET {name} {old}");
             if old != value && !self.change(control, &["CONFIG", "SET", name, value], undo)? {

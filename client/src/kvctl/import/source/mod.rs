@@ -1,11 +1,12 @@
 //! The Redis primary that an import follows: its address, and the errors of its connections.
 //!
 //! `control.rs` is the connection for commands, and `replica.rs` the one that receives the data.
-//! `fence.rs` stops the source's writes.
+//! `scanner.rs` reads a source that allows no replicas. `fence.rs` stops the source's writes.
 
 mod control;
 mod fence;
 mod replica;
+mod scanner;
 
 use std::io;
 use std::time::Duration;
@@ -13,6 +14,9 @@ use std::time::Duration;
 pub use control::Control;
 pub use fence::Fence;
 pub use replica::{Position, Replica, Resync};
+pub use scanner::{Dump, Expiry, Scanner};
+
+use crate::kvctl::remote::{Connection, LoginRefused, Remote};
 
 /// A failure that a new connection may overcome.
 #[derive(Debug, thiserror::Error)]
@@ -25,37 +29,52 @@ impl Disconnected {
     }
 }
 
+/// Why the source cannot be followed as a replica.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoReplicas(pub String);
+
 pub fn is_disconnection(error: &anyhow::Error) -> bool {
     error.is::<Disconnected>()
 }
 
+const LOGIN_ADVICE: &str = "; check --user, and --password-file or REDISCLI_AUTH";
+
 /// Turns the error reply to the command `name` into an error with advice.
 fn refusal(name: &str, text: &str) -> anyhow::Error {
-    let code = text.split(' ').next().unwrap_or_default();
-    let advice = match code {
-        "LOADING" | "BUSY" => return Disconnected(io::Error::other(text.to_owned())).into(),
-        "NOAUTH" | "WRONGPASS" => "; check --user, and --password-file or REDISCLI_AUTH",
-        "NOPERM" => "; the user needs +info +psync +replconf +client +config",
-        _ if name == "PSYNC" => "; if it allows no replicas, import an RDB file",
+    // The error for an unknown command quotes its arguments.
+    let text = text.split(", with args").next().unwrap_or_default().trim_end_matches(['.', ' ']);
+    let refused = format!("the source refuses {name}: {text}");
+    let advice = match text.split(' ').next().unwrap_or_default() {
+        "LOADING" | "BUSY" | "CLUSTERDOWN" | "TRYAGAIN" => {
+            return Disconnected(io::Error::other(text.to_owned())).into();
+        }
+        "NOAUTH" => LOGIN_ADVICE,
+        _ if matches!(name, "PSYNC" | "REPLCONF") => return NoReplicas(refused).into(),
+        "NOPERM" => {
+            "; the user needs +info +client +config, and +psync +replconf or ~* +@read +select"
+        }
         _ => "",
     };
-    anyhow::anyhow!("the source refuses {name}: {}{advice}", text.trim_end_matches(['.', ' ']))
+    anyhow::anyhow!("{refused}{advice}")
 }
 
-pub struct Endpoint<'a> {
-    pub address: &'a str,
-    pub user: Option<&'a str>,
-    pub password: Option<String>,
+pub struct Endpoint {
+    pub remote: Remote,
     pub timeout: Duration,
 }
 
-impl Endpoint<'_> {
-    fn auth_command(&self) -> Option<Vec<&str>> {
-        match (self.user, self.password.as_deref()) {
-            (None, None) => None,
-            (None, Some(password)) => Some(vec!["AUTH", password]),
-            // A user with `nopass` accepts any password.
-            (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
-        }
+impl Endpoint {
+    fn connect(&self) -> anyhow::Result<Connection> {
+        self.remote.connect(self.timeout).map_err(|error| {
+            let cause = error.root_cause().to_string();
+            if error.is::<io::Error>() {
+                Disconnected(io::Error::other(cause)).into()
+            } else if error.is::<LoginRefused>() {
+                anyhow::anyhow!("{}{LOGIN_ADVICE}", cause.trim_end_matches('.'))
+            } else {
+                error
+            }
+        })
     }
 }

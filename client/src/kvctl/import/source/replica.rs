@@ -4,17 +4,17 @@
 //! and the snapshot has no line end and may have no length. So this file reads replies as lines.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use squall_resp::{Frame, Protocol};
 
-use super::{Control, Disconnected, Endpoint, refusal};
+use super::{Disconnected, Endpoint, refusal};
 use crate::kvctl::import::commands::{Cursor, ReadError, read_transaction};
 use crate::kvctl::import::{DEFAULT_DATABASE, DatabaseCommand};
 use crate::kvctl::output::{Progress, quoted};
+use crate::kvctl::remote;
 
 /// How long a read waits before it checks for an interruption.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,49 +43,43 @@ pub enum Resync {
 
 /// A socket whose reads end after an interruption or [`SILENCE_MAX`].
 struct Socket<'a> {
-    stream: TcpStream,
+    stream: remote::Socket,
     progress: &'a Progress,
     /// The time spent waiting since the last byte.
     silence: Duration,
-}
-
-impl Socket<'_> {
-    /// Returns `None` if nothing arrives within [`POLL_INTERVAL`].
-    fn poll(
-        &mut self,
-        read: impl FnOnce(&TcpStream) -> io::Result<usize>,
-    ) -> io::Result<Option<usize>> {
-        self.progress.check_interrupted()?;
-        let started = Instant::now();
-        match read(&self.stream) {
-            Err(error)
-                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
-            {
-                self.silence += started.elapsed();
-                if self.silence < SILENCE_MAX { Ok(None) } else { Err(ErrorKind::TimedOut.into()) }
-            }
-            result => {
-                self.silence = Duration::ZERO;
-                result.map(Some)
-            }
-        }
-    }
+    /// A read fails with `WouldBlock` if nothing arrives within [`POLL_INTERVAL`].
+    is_polling: bool,
 }
 
 impl Read for Socket<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            if let Some(count) = self.poll(|mut stream| stream.read(buffer))? {
-                return Ok(count);
+            self.progress.check_interrupted()?;
+            let started = Instant::now();
+            match self.stream.read(buffer) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+                {
+                    self.silence += started.elapsed();
+                }
+                result => {
+                    self.silence = Duration::ZERO;
+                    return result;
+                }
+            }
+            if self.silence >= SILENCE_MAX {
+                return Err(ErrorKind::TimedOut.into());
+            } else if self.is_polling {
+                return Err(ErrorKind::WouldBlock.into());
             }
         }
     }
 }
 
-fn send(mut stream: &TcpStream, command: &[&str]) -> io::Result<()> {
+fn send(stream: &mut remote::Socket, command: &[&str]) -> io::Result<()> {
     let mut request = Vec::new();
     Frame::bulks(command).encode(Protocol::Resp2, &mut request);
-    stream.write_all(&request)
+    stream.write_all(&request).and_then(|()| stream.flush())
 }
 
 pub struct Replica<'a> {
@@ -93,18 +87,13 @@ pub struct Replica<'a> {
 }
 
 impl<'a> Replica<'a> {
-    /// Connects to the server of `control`. It announces no port, so Sentinel never promotes it.
-    pub fn connect(endpoint: &Endpoint, control: &Control, progress: &'a Progress) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&control.address, endpoint.timeout);
-        let stream = stream.map_err(Disconnected)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(POLL_INTERVAL))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
-        let socket = Socket { stream, progress, silence: Duration::ZERO };
+    /// Announces no port, so Sentinel never promotes it.
+    pub fn connect(endpoint: &Endpoint, progress: &'a Progress) -> Result<Self> {
+        let stream = endpoint.connect()?.into_socket();
+        stream.options().set_read_timeout(Some(POLL_INTERVAL))?;
+        stream.options().set_write_timeout(Some(SILENCE_MAX))?;
+        let socket = Socket { stream, progress, silence: Duration::ZERO, is_polling: false };
         let mut replica = Self { input: BufReader::with_capacity(BUFFER_BYTES, socket) };
-        if let Some(auth) = endpoint.auth_command() {
-            replica.call(&auth)?;
-        }
         replica.announce_capabilities()?;
         Ok(replica)
     }
@@ -128,7 +117,7 @@ impl<'a> Replica<'a> {
     }
 
     fn send(&mut self, command: &[&str]) -> Result<()> {
-        Ok(send(&self.input.get_ref().stream, command).map_err(Disconnected)?)
+        Ok(send(&mut self.input.get_mut().stream, command).map_err(Disconnected)?)
     }
 
     fn read_line(&mut self) -> Result<Vec<u8>> {
@@ -238,8 +227,8 @@ impl<'a> Replica<'a> {
     }
 
     /// Runs `work`. The source would drop a replica that is silent for `repl-timeout`.
-    pub fn keep_alive<T>(&self, work: impl FnOnce() -> T) -> T {
-        let stream = &self.input.get_ref().stream;
+    pub fn keep_alive<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let stream = &mut self.input.get_mut().stream;
         let (working, done) = mpsc::channel::<()>();
         std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -260,13 +249,13 @@ impl<'a> Replica<'a> {
 
     /// Waits briefly for input, and returns how many bytes have arrived.
     pub fn wait_for_input(&mut self) -> Result<u64> {
-        let peek = |stream: &TcpStream| stream.peek(&mut [0]);
-        if self.input.buffer().is_empty()
-            && self.input.get_mut().poll(peek).map_err(Disconnected)?.is_none()
-        {
-            return Ok(0);
-        }
-        let bytes = self.input.fill_buf().map_err(Disconnected)?.len();
+        self.input.get_mut().is_polling = true;
+        let arrived = self.input.fill_buf().map(<[u8]>::len);
+        self.input.get_mut().is_polling = false;
+        let bytes = match arrived {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
+            arrived => arrived.map_err(Disconnected)?,
+        };
         ensure!(bytes > 0, Disconnected::closed());
         Ok(bytes as u64)
     }

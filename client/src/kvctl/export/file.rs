@@ -1,4 +1,4 @@
-//! `kvctl export`: writes the cluster's data as an RDB file, by way of a backup.
+//! Writes the cluster's data as an RDB file, by way of a backup.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -10,33 +10,18 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use squall_rdb::Format;
 
-use super::percent_received;
-use super::staging::StagingDir;
 use crate::kvctl::Cluster;
+use crate::kvctl::admin::percent_received;
+use crate::kvctl::admin::staging::StagingDir;
 use crate::kvctl::output::Progress;
 
-const HELP: &str = "\
-The file has the keys and functions of one moment, with every write that was acknowledged before.
-It replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load
-it; if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9.
-
-kvctl needs as much memory as a node, and disk space for a temporary backup next to the file.
-
-Example:
-  kvctl export dump.rdb && redis-server --dbfilename dump.rdb --appendonly no";
-
-#[derive(clap::Args)]
-#[command(after_help = HELP)]
-pub struct Export {
-    /// The RDB file to write.
-    #[arg(value_name = "FILE")]
-    output: PathBuf,
-    /// Write the expiries of hash fields for Valkey instead of Redis.
-    #[arg(long)]
-    valkey: bool,
+pub struct ExportFile {
+    pub output: PathBuf,
+    /// Whether the expiries of hash fields are written for Valkey instead of Redis.
+    pub valkey: bool,
 }
 
-impl Export {
+impl ExportFile {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         let name = self.output.display();
         self.write(cluster).with_context(|| format!("cannot export to {name}"))?;

@@ -1,4 +1,4 @@
-//! Reads the words of the source's commands, and names a command in a message.
+//! Reads the words of another server's commands, and names a command in a message.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;

@@ -1,0 +1,118 @@
+//! `kvctl export`: its options and exit codes.
+//!
+//! `file.rs` writes an RDB file. `follow.rs` directs the export to a running server: `node.rs`
+//! receives commands from the cluster, and `target.rs` sends them on. `verify.rs` compares both
+//! sides, and `fence.rs` stops the cluster's writes.
+
+mod fence;
+mod file;
+mod follow;
+mod node;
+mod target;
+mod verify;
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::output::Progress;
+use super::session::TargetOptions;
+use super::switch::SwitchOver;
+use super::{Cluster, NOT_DONE};
+
+/// Either side may take this long for one large value.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+/// The export fails if it completes no round for this long, and fails again.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A failure after which the export continues on new connections.
+#[derive(Debug, thiserror::Error)]
+enum Setback {
+    #[error("the connection to the cluster failed: {0}")]
+    Cluster(io::Error),
+    #[error("the connection to the target failed: {0}")]
+    Target(io::Error),
+    #[error("key {0} has expired at the target before its change arrived")]
+    Expired(String),
+    /// The cluster does not know what the target lacks.
+    #[error("{0}; copying everything again")]
+    Compacted(String),
+}
+
+/// Why the target is not fit for a copy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unfit(String);
+
+const HELP: &str = "\
+FILE has the keys and functions of one moment, with every write that was acknowledged before. It
+replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
+if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs as much memory
+as a node, and disk space for a temporary backup next to the file.
+
+With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`
+and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse all further writes,
+and sends the last ones. Then point the applications at the target; they must not use it earlier.
+Ctrl-C before the switch-over leaves the cluster as it was. Users and settings do not move.
+--user, --password-file, --cacert, --cert and --sni apply to the target.
+
+Examples:
+  kvctl export dump.rdb && redis-server --dbfilename dump.rdb --appendonly no
+  kvctl export --to redis.example:6379 --user mover --password-file secret.txt
+  kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
+
+Exit codes: 0 done; 1 nothing was written, because the target has keys or is unfit; 2 failed or
+interrupted.";
+
+#[derive(clap::Args)]
+#[command(after_help = HELP, group = clap::ArgGroup::new("destination").required(true))]
+pub struct Export {
+    /// The RDB file to write.
+    #[arg(value_name = "FILE", group = "destination")]
+    output: Option<PathBuf>,
+    /// Write the expiries of hash fields for Valkey instead of Redis.
+    #[arg(long, conflicts_with = "to")]
+    valkey: bool,
+    /// Fill this running Redis or Valkey primary; also a redis:// or rediss:// URL.
+    #[arg(long, value_name = "HOST:PORT", group = "destination")]
+    to: Option<String>,
+    /// Switch over as soon as the target has caught up.
+    #[arg(long, conflicts_with = "output")]
+    switch_over: bool,
+    /// Delete all keys and functions of the target first.
+    #[arg(long, conflicts_with = "output")]
+    flush: bool,
+    /// Switch over without comparing both sides.
+    #[arg(long, conflicts_with = "output")]
+    no_verify: bool,
+}
+
+impl Export {
+    pub fn run(self, cluster: &Cluster, login: &TargetOptions) -> Result<ExitCode> {
+        if let Some(output) = self.output {
+            return file::ExportFile { output, valkey: self.valkey }.run(cluster);
+        }
+        let url = self.to.expect("clap requires one option of the group `destination`");
+        let remote = &login.other_server(&url)?;
+        let progress = &Progress::interruptible(cluster.format)?;
+        let options = follow::Options {
+            when: if self.switch_over { SwitchOver::AtOnce } else { SwitchOver::OnRequest },
+            may_flush: self.flush,
+            verifies: !self.no_verify,
+        };
+        match follow::run(cluster, remote, options, progress) {
+            Err(error) if error.is::<Unfit>() => {
+                progress.warn(format_args!("nothing was written: {error:#}"));
+                Ok(NOT_DONE.into())
+            }
+            result => {
+                result.with_context(|| format!("cannot export to {}", remote.url))?;
+                Ok(ExitCode::SUCCESS)
+            }
+        }
+    }
+}
