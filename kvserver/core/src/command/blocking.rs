@@ -23,6 +23,8 @@ pub(crate) struct Wait {
     pub keys: Vec<Bytes>,
     pub value_type: Type,
     pub timeout_ms: Option<NonZeroU64>,
+    /// The log time at which the command runs again, even if no key has changed.
+    pub retry_ms: Option<u64>,
     /// The command to repeat, with `$` resolved.
     pub args: Vec<Bytes>,
 }
@@ -62,8 +64,17 @@ impl Writer<'_> {
         // A slice would keep a whole message between nodes in memory.
         let copy = |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
         let timeout_ms = NonZeroU64::new(timeout_ms);
-        let wait = Wait { keys: copy(keys), value_type, timeout_ms, args: copy(args) };
+        let wait =
+            Wait { keys: copy(keys), value_type, timeout_ms, retry_ms: None, args: copy(args) };
         self.blocking = Blocking::Waits(wait);
+    }
+
+    /// Lets a client that has begun to wait try again at a log time, if there is one.
+    pub(crate) fn retry_wait_at(&mut self, at_ms: impl FnOnce(Reader) -> Option<u64>) {
+        let retry_ms = if self.may_wait() { at_ms(self.read()) } else { None };
+        if let Blocking::Waits(wait) = &mut self.blocking {
+            wait.retry_ms = retry_ms;
+        }
     }
 
     /// Follows a command: returns what it waits for, and keeps later commands from waiting.

@@ -1,6 +1,6 @@
 //! A command after the lookup, as it travels from the receiving node through the log.
 
-use squall_api::features::{LEVEL_FIRST, SAFEGUARDS, TYPES, USERS};
+use squall_api::features::{LEVEL, LEVEL_FIRST, SAFEGUARDS, TYPES, USERS};
 use squall_api::limits::Limits;
 
 use super::data_types::{collection, stream};
@@ -143,14 +143,23 @@ impl Call {
     /// Whether it may wait for a key. A read of streams does so only with the option `BLOCK`.
     #[inline]
     pub fn may_block(&self) -> bool {
+        self.may_block_at(LEVEL)
+    }
+
+    /// As [`Call::may_block`], with the options of a feature level.
+    #[inline]
+    pub(crate) fn may_block_at(&self, level: u32) -> bool {
         self.spec.has(flag::BLOCKING)
-            && (self.spec.group != Group::Stream || stream::ReadOptions::names_timeout(&self.args))
+            && (self.spec.group != Group::Stream
+                || stream::ReadOptions::names_timeout(&self.args, level))
     }
 
     /// Returns the timeout of a call that may block; `None` if it waits forever.
     pub fn timeout_ms(&self) -> Option<u64> {
         let timeout_ms = match self.spec.keys.first().map(|keys| keys.search) {
-            Some(Search::Streams) => stream::ReadOptions::parse(&self.args).ok()?.timeout_ms?,
+            Some(Search::Streams) => {
+                stream::ReadOptions::parse(&self.args, LEVEL).ok()?.timeout_ms?
+            }
             Some(Search::Counted) => collection::timeout(&self.args[1]).ok()?,
             _ => collection::timeout(self.args.last()?).ok()?,
         };
@@ -173,7 +182,8 @@ impl Call {
     fn level_of_options(&self) -> u32 {
         let sets =
             |name| self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| is(arg, name));
-        if sets("read-only") {
+        let has_newer_option = self.spec.action.has_newer_option;
+        if self.has_newer_arity() || has_newer_option(&self.args) || sets("read-only") {
             SAFEGUARDS
         } else if sets("maxmemory-policy") {
             USERS
@@ -182,6 +192,12 @@ impl Call {
         } else {
             LEVEL_FIRST
         }
+    }
+
+    /// Whether it has more arguments than its command takes below feature level 6.
+    pub(super) fn has_newer_arity(&self) -> bool {
+        self.spec.has(flag::ARITY_WAS_EXACT)
+            && self.args.len() > self.spec.arity.unsigned_abs() as usize
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].

@@ -97,6 +97,8 @@ flags! {
     LINEAR;
     /// Reads its key only if it has the option `GET`.
     GET_OPTION;
+    /// Below feature level 6 its arity is exact, and not a minimum.
+    ARITY_WAS_EXACT;
 
     // Kinds of commands.
 

@@ -21,6 +21,8 @@ pub enum Search {
     Range { last: i64, step: usize },
     /// After their number.
     Counted,
+    /// After their number, each with a value.
+    CountedPairs,
     /// One, after this keyword.
     After(&'static str),
     /// The first half of what follows `STREAMS`.
@@ -34,7 +36,8 @@ impl KeySpec {
     pub fn positions(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
         let (span, step) = match self.search {
             Search::Range { last, step } => (ranks(self.start as i64, last, args.len()), step),
-            Search::Counted => (counted_keys(args, self.start), 1),
+            Search::Counted => (counted_keys(args, self.start, 1), 1),
+            Search::CountedPairs => (counted_keys(args, self.start, 2), 2),
             Search::After(keyword) => (key_after(args, self.start, keyword), 1),
             Search::Streams => (stream_keys(args), 1),
             Search::Migrate => (super::migrate::key_positions(args), 1),
@@ -45,10 +48,10 @@ impl KeySpec {
 
 const NO_KEYS: Range<usize> = 0..0;
 
-fn counted_keys(args: &[Bytes], count_at: usize) -> Range<usize> {
+fn counted_keys(args: &[Bytes], count_at: usize, step: usize) -> Range<usize> {
     let first = count_at + 1;
     match args.get(count_at).map(count) {
-        Some(Ok(keys)) if keys <= args.len() - first => first..first + keys,
+        Some(Ok(keys)) if keys <= (args.len() - first).div_ceil(step) => first..first + keys * step,
         // A call that counts more keys than it has is invalid, and uses none.
         _ => NO_KEYS,
     }

@@ -21,6 +21,7 @@ pub(crate) use alloc::string::{String, ToString};
 pub(crate) use alloc::vec::Vec;
 
 pub use bytes::Bytes;
+pub(crate) use squall_api::features::SAFEGUARDS;
 pub(crate) use squall_resp::{Aggregate, parse_double};
 pub use squall_resp::{Frame, Protocol, array, error, glob, parse_integer};
 

@@ -123,6 +123,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     ) -> Parsed<Call> {
         let spec = spec.ok_or(UNKNOWN_COMMAND)?;
         let call = Call::new(spec, args).map_err(|_| WRONG_ARITY)?;
+        ensure!(!call.has_newer_arity() || self.db.store.has_safeguards(), WRONG_ARITY);
         ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
         self.check_permissions(&call)?;
         ensure!(
@@ -132,7 +133,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         if spec.has(flag::DENYOOM) {
             self.check_growth()?;
         }
-        if spec.group == Group::Stream && call.may_block() {
+        if spec.group == Group::Stream && call.may_block_at(self.db.store.level()) {
             let name = text(&call.args[0]);
             return Err(error!("ERR {name} command is not allowed with BLOCK option from scripts"));
         }

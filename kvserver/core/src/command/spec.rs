@@ -5,6 +5,7 @@ use super::prelude::*;
 use super::{Flags, Group, KeySpec, Local, ScriptCost, Search};
 
 type CheckFn = fn(&[Bytes]) -> Parsed<()>;
+type TestFn = fn(&[Bytes]) -> bool;
 type QueryFn = fn(Reader, &[Bytes]) -> Outcome;
 type UpdateFn = fn(&mut Writer, &[Bytes]) -> Outcome;
 
@@ -17,6 +18,8 @@ pub struct Action {
     pub(crate) query: Option<QueryFn>,
     /// Runs it in an entry of the log.
     pub(crate) update: Option<UpdateFn>,
+    /// Whether a call has an option that came with feature level 6, after its command.
+    pub(crate) has_newer_option: TestFn,
     /// Names the front end's function.
     pub local: Option<Local>,
     /// The permissions that a call needs.
@@ -29,6 +32,7 @@ impl Action {
         check: |_| Ok(()),
         query: None,
         update: None,
+        has_newer_option: |_| false,
         local: None,
         acl: Needs::Keys,
         script_cost: ScriptCost::Counted,

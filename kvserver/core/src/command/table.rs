@@ -27,12 +27,16 @@
 //! |---|---|
 //! | `read(f, c)` | `f(args, c)` returns a `Query`, which runs outside the log if it can. |
 //! | `write(f, c)` | `f(args, c)` returns an `Update`, which runs in the log. |
+//! | `leveled_read(f)`, `leveled_write(f)` | `f(args, level)` parses as that feature level does. |
+//! | `newer(g)` | `g(args)` finds the options of level 6 that `f` parses only when it runs. |
 //! | `local(Name)` | The connection runs [`Local`]`::Name`; scripts use `read` or `write`. |
 //! | `acl(Kind)` | It needs more than access to its keys; see `Needs` in `acl/needs.rs`. |
 //! | `cost(Kind)` | Scripts are charged by [`ScriptCost`]`::Kind` for work that nothing counts. |
 //!
 //! `f` is in the file for its type, in the shape that `prelude.rs` describes. The optional
 //! constants `c` let several rows share one function.
+
+use squall_api::features::{LEVEL, USERS};
 
 use super::data_types::geo::Form;
 use super::data_types::list::IfAbsent;
@@ -90,6 +94,11 @@ const fn counted(start: usize, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::Counted, access }
 }
 
+/// The number of keys at `start`, and then each key with its value.
+const fn counted_pairs(start: usize, access: &'static str) -> KeySpec {
+    KeySpec { start, search: Search::CountedPairs, access }
+}
+
 /// The key after `keyword`, which is at `start` or later.
 const fn after(start: usize, keyword: &'static str, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::After(keyword), access }
@@ -108,6 +117,21 @@ macro_rules! action {
     };
     (read $call:tt $($rest:tt)*) => { action!(query $call $($rest)*) };
     (write $call:tt $($rest:tt)*) => { action!(update $call $($rest)*) };
+    (leveled_read $call:tt $($rest:tt)*) => { action!(leveled query $call $($rest)*) };
+    (leveled_write $call:tt $($rest:tt)*) => { action!(leveled update $call $($rest)*) };
+    (leveled $field:ident($parse:path $(, $with:expr)*) $($rest:tt)*) => {
+        Action {
+            check: |args| $parse(args, LEVEL $(, $with)*).map(drop),
+            has_newer_option: |args| {
+                $parse(args, USERS $(, $with)*).is_err() && $parse(args, LEVEL $(, $with)*).is_ok()
+            },
+            $field: Some(|db, args| $parse(args, db.store.level() $(, $with)*)?(db)),
+            ..action!($($rest)*)
+        }
+    };
+    (newer($test:path) $($rest:tt)*) => {
+        Action { has_newer_option: $test, ..action!($($rest)*) }
+    };
     (cost($($variant:tt)*) $($rest:tt)*) => {
         Action { script_cost: ScriptCost::$($variant)*, ..action!($($rest)*) }
     };
@@ -193,8 +217,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Starts a snapshot on this node.";
     71 @4 "bgsave" -1 "server" [ADMIN NOSCRIPT CATCH_UP] [] local(Bgsave)
         => "[SCHEDULE|CANCEL]" "Starts a snapshot on this node.";
-    72 @4 "bitcount" -2 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitcount)
-        => "key [start end [BYTE|BIT]]" "Counts the bits that are 1.";
+    72 @4 "bitcount" -2 "bitmap" [READONLY LINEAR] [one(1, GET)]
+        newer(bitmap::lacks_end) read(bitmap::bitcount)
+        => "key [start [end [BYTE|BIT]]]" "Counts the bits that are 1.";
     73 @4 "bitfield" -2 "bitmap" [WRITE DENYOOM] [one(1, "RW update access")]
         acl(WriteIfChange) write(bitmap::bitfield)
         => "key [GET type offset|SET type offset value|INCRBY type offset step|OVERFLOW mode ...]"
@@ -202,8 +227,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
     74 @4 "bitfield_ro" -2 "bitmap" [READONLY FAST] [one(1, GET)] read(bitmap::bitfield_ro)
         => "key [GET encoding offset ...]" "Reads integers within a string.";
     75 @4 "bitop" -4 "bitmap" [WRITE DENYOOM LINEAR] [one(2, PUT), many(3, -1, 1, GET)]
-        write(bitmap::bitop)
-        => "<AND|OR|XOR|NOT> destination key ..." "Combines strings bit by bit.";
+        leveled_write(bitmap::bitop)
+        => "<AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE> destination key ..."
+        "Combines strings bit by bit.";
     76 @4 "bitpos" -3 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitpos)
         => "key bit [start [end [BYTE|BIT]]]" "Finds the first 0 or 1.";
     77 @4 "blmove" 6 "list" [WRITE DENYOOM NOSCRIPT BLOCKING] [one(1, POP), one(2, ADD)]
@@ -396,8 +422,13 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key decrement" "Subtracts from an integer.";
     8 @1 "del" -2 "generic" [WRITE] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
+    432 @6 "delex" -2 "string" [WRITE FAST] [one(1, DEL)] write(string::delex)
+        => "key [IFEQ old|IFNE old|IFDEQ digest|IFDNE digest]"
+        "Deletes a key, or a string that meets a condition.";
     9 @1 "delifeq" 3 "string" [WRITE FAST] [one(1, POP)] write(version::delifeq)
         => "key old" "Deletes a string if it has this value.";
+    433 @6 "digest" 2 "string" [READONLY FAST] [one(1, GET)] read(string::digest)
+        => "key" "Computes the XXH3 hash of a string.";
     139 @4 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(Discard)
         => "" "Drops the queued commands.";
     420 @5 "dump" 2 "generic" [READONLY LINEAR] [one(1, GET)] read(dump::dump) cost(Sum)
@@ -497,15 +528,18 @@ pub(super) static COMMANDS: &[Spec] = table! {
         read(geo::search, Form::RadiusByMember)
         => "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
             [ASC|DESC]" "Finds the points around a member.";
-    166 @4 "geosearch" -7 "geo" [READONLY LINEAR] [one(1, GET)] read(geo::search, Form::Search)
-        => "key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius \
-            <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] \
-            [WITHCOORD] [WITHDIST] [WITHHASH]" "Finds the points in a circle or a box.";
+    166 @4 "geosearch" -7 "geo" [READONLY LINEAR] [one(1, GET)]
+        newer(geo::names_polygon) read(geo::search, Form::Search)
+        => "key [FROMMEMBER member|FROMLONLAT longitude latitude] <BYRADIUS radius \
+            <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>|BYPOLYGON count <longitude latitude> ...> \
+            [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"
+        "Finds the points in a circle or a box.";
     167 @4 "geosearchstore" -8 "geo" [WRITE DENYOOM LINEAR] [one(1, PUT), one(2, GET)]
-        write(geo::store, Form::Search)
-        => "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius \
-            <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] \
-            [STOREDIST]" "Stores the points in a circle or a box.";
+        newer(geo::names_polygon) write(geo::store, Form::Search)
+        => "destination source [FROMMEMBER member|FROMLONLAT longitude latitude] <BYRADIUS radius \
+            <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>|BYPOLYGON count <longitude latitude> ...> \
+            [ASC|DESC] [COUNT count [ANY]] [STOREDIST]"
+        "Stores the points in a circle or a box.";
     20 @1 "get" 2 "string" [READONLY FAST] [one(1, GET)] read(string::get)
         => "key" "Reads a string.";
     168 @4 "getbit" 3 "bitmap" [READONLY FAST] [one(1, GET)] read(bitmap::getbit)
@@ -526,9 +560,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Chooses the protocol, and describes the server.";
     173 @4 "hexists" 3 "hash" [READONLY FAST] [one(1, PEEK)] read(hash::hexists)
         => "key field" "Tests for a field.";
-    174 @4 "hexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hexpire, EX)
+    174 @4 "hexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)]
+        newer(hash::has_trailing_condition) write(hash::hexpire, EX)
         => "key seconds [NX|XX|GT|LT] FIELDS count field ..." "Sets the lifetime of fields.";
-    175 @4 "hexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hexpire, EXAT)
+    175 @4 "hexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)]
+        newer(hash::has_trailing_condition) write(hash::hexpire, EXAT)
         => "key time [NX|XX|GT|LT] FIELDS count field ..." "Sets when fields expire.";
     176 @4 "hexpiretime" -5 "hash" [READONLY FAST] [one(1, GET)] read(hash::httl, EXAT)
         => "key FIELDS count field ..." "Reads when fields expire, in seconds.";
@@ -536,6 +572,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key field" "Reads a field.";
     178 @4 "hgetall" 2 "hash" [READONLY] [one(1, GET)] read(hash::hgetall)
         => "key" "Reads all fields with their values.";
+    436 @6 "hgetdel" -5 "hash" [WRITE FAST] [one(1, POP)] write(hash::hgetdel)
+        => "key FIELDS count field ..." "Reads and deletes fields.";
+    437 @6 "hgetex" -5 "hash" [WRITE FAST] [one(1, SWAP)] write(hash::hgetex)
+        => "key [EX seconds|PX ms|EXAT time|PXAT time-ms|PERSIST] FIELDS count field ..."
+        "Reads fields and changes their expiry.";
     179 @4 "hincrby" 4 "hash" [WRITE DENYOOM FAST] [one(1, SWAP)] write(hash::hincrby)
         => "key field increment" "Adds to an integer field.";
     180 @4 "hincrbyfloat" 4 "hash" [WRITE DENYOOM FAST] [one(1, SWAP)] write(hash::hincrbyfloat)
@@ -561,9 +602,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     185 @4 "hpersist" -5 "hash" [WRITE FAST] [one(1, DEL)] write(hash::hpersist)
         => "key FIELDS count field ..." "Removes the expiry of fields.";
-    186 @4 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hexpire, PX)
+    186 @4 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)]
+        newer(hash::has_trailing_condition) write(hash::hexpire, PX)
         => "key ms [NX|XX|GT|LT] FIELDS count field ..." "Sets the lifetime of fields.";
-    187 @4 "hpexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hexpire, PXAT)
+    187 @4 "hpexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)]
+        newer(hash::has_trailing_condition) write(hash::hexpire, PXAT)
         => "key time-ms [NX|XX|GT|LT] FIELDS count field ..." "Sets when fields expire.";
     188 @4 "hpexpiretime" -5 "hash" [READONLY FAST] [one(1, GET)] read(hash::httl, PXAT)
         => "key FIELDS count field ..." "Reads when fields expire, in milliseconds.";
@@ -575,6 +618,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key cursor [MATCH pattern] [COUNT count] [NOVALUES]" "Lists fields page by page.";
     192 @4 "hset" -4 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hset)
         => "key <field value> ..." "Sets fields, and counts the new ones.";
+    438 @6 "hsetex" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)] write(hash::hsetex)
+        => "key [NX|XX] [FNX|FXX] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL] FIELDS count \
+            <field value> ..." "Sets fields with their expiry.";
     193 @4 "hsetnx" 4 "hash" [WRITE DENYOOM FAST] [one(1, ADD)] write(hash::hsetnx)
         => "key field value" "Sets a field that is absent.";
     194 @4 "hstrlen" 3 "hash" [READONLY FAST] [one(1, PEEK)] read(hash::hstrlen)
@@ -601,6 +647,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key increment" "Adds to an integer.";
     197 @4 "incrbyfloat" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::incrbyfloat)
         => "key increment" "Adds to a decimal number.";
+    435 @6 "increx" -2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increx)
+        => "key [BYINT increment|BYFLOAT increment] [LBOUND min] [UBOUND max] [SATURATE] [EX \
+            seconds|PX ms|EXAT time|PXAT time-ms|PERSIST] [ENX]"
+        "Adds to a number within bounds, and sets its expiry.";
     198 @4 "info" -1 "server" [DANGEROUS CATCH_UP] [] read(server::info) local(Info)
         => "[section ...]" "Describes the node.";
     25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(database::keys)
@@ -694,6 +744,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key db" "Moves a key to another database.";
     27 @1 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, PUT)] write(string::mset)
         => "<key value> ..." "Sets several strings.";
+    434 @6 "msetex" -4 "string" [WRITE DENYOOM] [counted_pairs(1, PUT)] write(string::msetex)
+        => "numkeys <key value> ... [NX|XX] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
+        "Sets several strings with one expiry.";
     28 @1 "msetnx" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, "OW insert")]
         write(string::msetnx)
         => "<key value> ..." "Sets several strings if none of the keys exists.";
@@ -849,8 +902,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
     282 @4 "select" 2 "connection" [FAST] [] write(database::select) local(Select)
         => "index" "Chooses one of 16 databases.";
     40 @1 "set" -3 "string" [WRITE DENYOOM GET_OPTION] [one(1, SWAP)]
-        acl(ReadIfGet) write(string::set)
-        => "key value [NX|XX|IFEQ old] [GET] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
+        acl(ReadIfGet) leveled_write(string::set)
+        => "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX \
+            ms|EXAT time|PXAT time-ms|KEEPTTL]"
         "Sets a string.";
     283 @4 "setbit" 4 "bitmap" [WRITE DENYOOM] [one(1, SWAP)] write(bitmap::setbit)
         => "key offset value" "Sets a bit.";
@@ -954,17 +1008,25 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Watch) => "key ..." "Makes EXEC depend on keys.";
     319 @4 "xack" -4 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xack)
         => "key group id ..." "Acknowledges pending entries.";
-    320 @4 "xadd" -5 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xadd)
-        => "key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field value> \
-            ..." "Appends an entry.";
+    439 @6 "xackdel" -6 "stream" [WRITE FAST] [one(1, "RW update delete")] write(stream::xackdel)
+        => "key group [KEEPREF|DELREF|ACKED] IDS count id ..." "Acknowledges and deletes entries.";
+    320 @4 "xadd" -5 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] leveled_write(stream::xadd)
+        => "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer|IDMP producer message] \
+            [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field value> ..."
+        "Appends an entry.";
     321 @4 "xautoclaim" -6 "stream" [WRITE FAST] [one(1, DEL)] write(stream::xautoclaim)
         => "key group consumer min-idle-time start [COUNT count] [JUSTID]"
         "Takes over idle entries page by page.";
+    442 @6 "xcfgset" -2 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xcfgset)
+        => "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]"
+        "Sets how long a stream detects repeated messages.";
     322 @4 "xclaim" -6 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xclaim)
         => "key group consumer min-idle-time id ... [IDLE ms] [TIME time-ms] [RETRYCOUNT count] \
             [FORCE] [JUSTID] [LASTID id]" "Takes over pending entries.";
     323 @4 "xdel" -3 "stream" [WRITE FAST] [one(1, DEL)] write(stream::xdel)
         => "key id ..." "Deletes entries.";
+    440 @6 "xdelex" -5 "stream" [WRITE FAST] [one(1, DEL)] write(stream::xdelex)
+        => "key [KEEPREF|DELREF|ACKED] IDS count id ..." "Deletes entries with regard to groups.";
     324 @4 "xgroup" -2 "stream" [] [] => "" "Manages consumer groups." {
         325 @4 "xgroup|create" -5 "stream" [WRITE DENYOOM] [one(2, ADD)]
             write(stream::xgroup_create)
@@ -982,6 +1044,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
             write(stream::xgroup_setid)
             => "key groupname <id|$> [ENTRIESREAD entries-read]" "Sets where a group continues.";
     };
+    443 @6 "xidmprecord" 5 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xidmprecord)
+        => "key producer message id" "Records which message an entry is.";
     331 @4 "xinfo" -2 "stream" [] [] => "" "Describes streams." {
         332 @4 "xinfo|consumers" 4 "stream" [READONLY] [one(2, GET)]
             read(stream::xinfo_consumers)
@@ -994,24 +1058,29 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     336 @4 "xlen" 2 "stream" [READONLY FAST] [one(1, PEEK)] read(collection::len::<Stream>)
         => "key" "Counts the entries.";
+    441 @6 "xnack" -7 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xnack)
+        => "key group <SILENT|FAIL|FATAL> IDS count id ... [RETRYCOUNT count] [FORCE]"
+        "Releases pending entries for other consumers.";
     337 @4 "xpending" -3 "stream" [READONLY] [one(1, GET)] read(stream::xpending)
         => "key group [[IDLE min-idle-time] start end count [consumer]]" "Lists pending entries.";
     338 @4 "xrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, Forward)
         => "key start end [COUNT count]" "Reads a range of ids.";
     339 @4 "xread" -4 "stream" [READONLY BLOCKING] [streams(1, GET)]
-        read(stream::xread) write(stream::xread_blocking)
+        newer(stream::reads_last) leveled_read(stream::xread) leveled_write(stream::xread_blocking)
         => "[COUNT count] [BLOCK ms] STREAMS key ... id ..." "Reads or awaits newer entries.";
     340 @4 "xreadgroup" -7 "stream" [WRITE BLOCKING] [streams(4, GET)]
-        write(stream::xreadgroup)
-        => "GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ..."
+        leveled_write(stream::xreadgroup)
+        => "GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS \
+            key ... id ..."
         "Reads or awaits entries as a consumer.";
     341 @4 "xrevrange" -4 "stream" [READONLY] [one(1, GET)] read(stream::xrange, Reverse)
         => "key end start [COUNT count]" "Reads a range of ids, newest first.";
     342 @4 "xsetid" -3 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xsetid)
         => "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]"
         "Sets the counters of a stream.";
-    343 @4 "xtrim" -4 "stream" [WRITE] [one(1, DEL)] write(stream::xtrim)
-        => "key <MAXLEN|MINID> [=|~] threshold [LIMIT count]" "Removes the oldest entries.";
+    343 @4 "xtrim" -4 "stream" [WRITE] [one(1, DEL)] leveled_write(stream::xtrim)
+        => "key <MAXLEN|MINID> [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]"
+        "Removes the oldest entries.";
     344 @4 "zadd" -4 "sorted-set" [WRITE DENYOOM FAST] [one(1, EDIT)]
         write(sorted_set::zadd, Mode::Add)
         => "key [NX|XX] [GT|LT] [CH] [INCR] <score member> ..." "Sets the scores of members.";
@@ -1028,14 +1097,14 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(sorted_set::zadd, Mode::Increment)
         => "key increment member" "Adds to a score.";
     350 @4 "zinter" -3 "sorted-set" [READONLY LINEAR] [counted(1, GET)]
-        read(sorted_set::combine, Inter)
-        => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]"
+        newer(sorted_set::aggregates_count) read(sorted_set::combine, Inter)
+        => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]"
         "Computes an intersection.";
     351 @4 "zintercard" -3 "sorted-set" [READONLY LINEAR] [counted(1, GET)]
         read(sorted_set::zintercard) => "numkeys key ... [LIMIT limit]" "Counts an intersection.";
     352 @4 "zinterstore" -4 "sorted-set" [WRITE DENYOOM LINEAR] [one(1, PUT), counted(2, GET)]
-        write(sorted_set::store, Inter)
-        => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>]"
+        newer(sorted_set::aggregates_count) write(sorted_set::store, Inter)
+        => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]"
         "Stores an intersection.";
     353 @4 "zlexcount" 4 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zcount, Lex)
         => "key min max" "Counts a range of members.";
@@ -1062,8 +1131,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
     362 @4 "zrangestore" -5 "sorted-set" [WRITE DENYOOM LINEAR] [one(1, PUT), one(2, GET)]
         write(sorted_set::zrangestore)
         => "dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]" "Stores a range.";
-    363 @4 "zrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, Forward)
-        => "key member" "Counts the members below one.";
+    363 @4 "zrank" -3 "sorted-set" [READONLY FAST ARITY_WAS_EXACT] [one(1, GET)]
+        read(sorted_set::zrank, Forward)
+        => "key member [WITHSCORE]" "Counts the members below one.";
     364 @4 "zrem" -3 "sorted-set" [WRITE FAST] [one(1, DEL)] write(sorted_set::zrem)
         => "key member ..." "Removes members.";
     365 @4 "zremrangebylex" 4 "sorted-set" [WRITE] [one(1, DEL)] write(sorted_set::zremrange, Lex)
@@ -1083,19 +1153,21 @@ pub(super) static COMMANDS: &[Spec] = table! {
         read(sorted_set::zrange_by, Score, Reverse)
         => "key max min [WITHSCORES] [LIMIT offset count]"
         "Reads a range of scores, highest first.";
-    371 @4 "zrevrank" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zrank, Reverse)
-        => "key member" "Counts the members above one.";
-    372 @4 "zscan" -3 "sorted-set" [READONLY] [one(1, GET)] read(sorted_set::zscan)
-        => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";
+    371 @4 "zrevrank" -3 "sorted-set" [READONLY FAST ARITY_WAS_EXACT] [one(1, GET)]
+        read(sorted_set::zrank, Reverse)
+        => "key member [WITHSCORE]" "Counts the members above one.";
+    372 @4 "zscan" -3 "sorted-set" [READONLY] [one(1, GET)]
+        newer(sorted_set::omits_scores) read(sorted_set::zscan)
+        => "key cursor [MATCH pattern] [COUNT count] [NOSCORES]" "Lists members page by page.";
     373 @4 "zscore" 3 "sorted-set" [READONLY FAST] [one(1, GET)] read(sorted_set::zscore)
         => "key member" "Reads a score.";
     374 @4 "zunion" -3 "sorted-set" [READONLY LINEAR] [counted(1, GET)]
-        read(sorted_set::combine, Union)
-        => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]"
+        newer(sorted_set::aggregates_count) read(sorted_set::combine, Union)
+        => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]"
         "Computes a union.";
     375 @4 "zunionstore" -4 "sorted-set" [WRITE DENYOOM LINEAR] [one(1, PUT), counted(2, GET)]
-        write(sorted_set::store, Union)
-        => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>]"
+        newer(sorted_set::aggregates_count) write(sorted_set::store, Union)
+        => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]"
         "Stores a union.";
 };
 

@@ -203,7 +203,9 @@ impl Execution<'_> {
         match batch.waiting {
             // The request itself was lost or is late. The session now keeps it from running.
             Waiting::Cancel => return Continue(Frame::NilArray),
-            Waiting::Allowed { .. } if batch.calls.len() == 1 && call.may_block() => {
+            Waiting::Allowed { .. }
+                if batch.calls.len() == 1 && call.may_block_at(self.db.store.level()) =>
+            {
                 self.db.blocking = Blocking::Allowed;
             }
             Waiting::Never => {

@@ -7,8 +7,9 @@ use super::event_classes::{KEYEVENT_CLASS, KEYSPACE_CLASS, has_class};
 use super::types::Type;
 use super::{Setting, Store};
 
-/// Redis has no events for these changes of a consumer group.
-const UNPUBLISHED: [&str; 3] = ["xreadgroup", "xack", "xclaim"];
+/// Redis has no events for these changes of a stream.
+const UNPUBLISHED: &[&str] =
+    &["xreadgroup", "xack", "xclaim", "xnack", "xackdel", "xdelex", "xcfgset", "xidmprecord"];
 
 /// A message for the subscribers of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -136,7 +136,7 @@ fn begin_search(keys: &KeySpec) -> Frame {
     match keys.search {
         Search::After(word) => after(word),
         Search::Streams => after("STREAMS"),
-        Search::Range { .. } | Search::Counted | Search::Migrate => {
+        Search::Range { .. } | Search::Counted | Search::CountedPairs | Search::Migrate => {
             search_step("index", [("index", keys.start.into())])
         }
     }
@@ -154,6 +154,9 @@ fn find_keys(keys: &KeySpec) -> Frame {
             numbers("range", [("lastkey", last), ("keystep", step as i64), ("limit", 0)])
         }
         Search::Counted => numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+        Search::CountedPairs => {
+            numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 2)])
+        }
         Search::After(_) | Search::Migrate => {
             numbers("range", [("lastkey", 0), ("keystep", 1), ("limit", 0)])
         }

@@ -20,7 +20,7 @@ const EXPONENT_BIAS: i32 = 16383;
 /// A digit below `SCALE` can be shifted by this much within a `u128`.
 const SHIFT_BITS_MAX: i32 = 32;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
 
 impl LongDouble {
@@ -46,16 +46,38 @@ impl LongDouble {
         self.0.is_finite()
     }
 
-    /// Returns the text of the sum, without an exponent and without trailing zeros.
+    pub fn zero() -> Self {
+        Self(X87DoubleExtended::ZERO)
+    }
+
+    /// Returns the lowest and the highest finite number.
+    pub fn limits() -> (Self, Self) {
+        (Self(-X87DoubleExtended::largest()), Self(X87DoubleExtended::largest()))
+    }
+
+    pub fn plus(self, other: Self) -> Self {
+        Self((self.0 + other.0).value)
+    }
+
+    pub fn minus(self, other: Self) -> Self {
+        Self((self.0 - other.0).value)
+    }
+
+    /// Returns the text of the sum.
     pub fn add(self, other: Self) -> Parsed<String> {
-        let sum = (self.0 + other.0).value;
+        let sum = self.plus(other);
         ensure!(sum.is_finite(), "ERR increment would produce NaN or Infinity");
-        let digits = scaled_digits(sum);
+        Ok(sum.text())
+    }
+
+    /// Formats a finite number, without an exponent and without trailing zeros.
+    pub fn text(self) -> String {
+        let digits = scaled_digits(self.0);
         let is_zero = digits.iter().all(|digit| *digit == 0);
-        let sign = if sum.is_negative() && !is_zero { "-" } else { "" };
+        let sign = if self.0.is_negative() && !is_zero { "-" } else { "" };
         let whole: String = digits[1..].iter().rev().map(|digit| format!("{digit:017}")).collect();
         let text = format!("{sign}{:0>1}.{:017}", whole.trim_start_matches('0'), digits[0]);
-        Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
     }
 }
 

@@ -69,7 +69,11 @@ impl GroupReader<'_> {
         let consumer = self.consumer;
         let Some(group) = stream.group(self.group) else { return };
         let is_untouched = |id: &Id| match group.pending(*id) {
-            Some(pending) => pending.consumer == consumer && pending.deliveries == 1,
+            Some(pending) => {
+                pending.consumer == consumer
+                    && pending.deliveries == 1
+                    && !group.is_released(&pending)
+            }
             None => self.is_unacknowledged,
         };
         let read = stream.after(after).map(|entry| entry.id).take_while(|id| *id <= last);
@@ -86,10 +90,13 @@ impl GroupReader<'_> {
 
 /// Moves a group back over its last entries that were never delivered.
 fn move_back(stream: &mut Stream, name: &[u8]) {
-    let is_undelivered =
-        |pending: Pending| pending.deliveries == UNDELIVERED && pending.delivered_ms == UNDELIVERED;
     for _ in paced(0_usize..) {
         let Some(group @ &Group { last_id, .. }) = stream.group(name) else { return };
+        let is_undelivered = |pending: Pending| {
+            pending.deliveries == UNDELIVERED
+                && pending.delivered_ms == UNDELIVERED
+                && !group.is_released(&pending)
+        };
         if !group.pending(last_id).is_some_and(is_undelivered) {
             return;
         }

@@ -5,7 +5,7 @@
 //! owners         their number, then for each: node id, run
 //! waiters        oldest first, up to the end:
 //!   client id      16 bytes, little-endian
-//!   type           u8
+//!   type           u8; with its highest bit, the time of the retry follows
 //!   seq, deadline, time of the suspension
 //!   keys           their number, then for each: length, bytes
 //!   batch          length, then see command/batch/encoding.rs
@@ -20,6 +20,8 @@ use crate::command::prelude::*;
 use crate::command::{Batch, Owner};
 
 const NO_TIME: u64 = u64::MAX;
+/// In the type, from feature level 6 on.
+const HAS_RETRY: u8 = 0x80;
 
 impl Waiters {
     pub fn encode(&self) -> Vec<u8> {
@@ -56,7 +58,13 @@ impl Waiter {
     fn encode(&self, out: &mut Vec<u8>, batch_buffer: &mut Vec<u8>) {
         let (client_id, seq) = self.request;
         out.extend(client_id.to_le_bytes());
-        out.push(self.type_number);
+        match self.retry_ms {
+            Some(retry_ms) => {
+                out.push(self.type_number | HAS_RETRY);
+                put_varint(out, retry_ms);
+            }
+            None => out.push(self.type_number),
+        }
         put_varint(out, seq);
         put_varint(out, self.deadline_ms.unwrap_or(NO_TIME));
         put_varint(out, self.suspended_at_ms.unwrap_or(NO_TIME));
@@ -72,7 +80,9 @@ impl Waiter {
     fn take(whole: &Bytes, rest: &mut &[u8]) -> Option<Self> {
         let time = |stored: u64| (stored != NO_TIME).then_some(stored);
         let client_id = rest.try_get_u128_le().ok()?;
-        let type_number = rest.try_get_u8().ok()?;
+        let type_byte = rest.try_get_u8().ok()?;
+        let type_number = type_byte & !HAS_RETRY;
+        let retry_ms = if type_byte & HAS_RETRY == 0 { None } else { Some(take_varint(rest)?) };
         let seq = take_varint(rest)?;
         let deadline_ms = time(take_varint(rest)?);
         let suspended_at_ms = time(take_varint(rest)?);
@@ -85,6 +95,6 @@ impl Waiter {
             return None;
         }
         let request = (client_id, seq);
-        Some(Self { request, batch, keys, type_number, deadline_ms, suspended_at_ms })
+        Some(Self { request, batch, keys, type_number, deadline_ms, suspended_at_ms, retry_ms })
     }
 }

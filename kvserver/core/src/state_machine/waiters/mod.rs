@@ -71,6 +71,8 @@ struct Waiter {
     /// In log time, as is `suspended_at_ms`.
     deadline_ms: Option<u64>,
     suspended_at_ms: Option<u64>,
+    /// See [`Wait::retry_ms`].
+    retry_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,6 +138,8 @@ pub(super) struct Waiters {
     by_queue: BTreeSet<(QueueId, Ticket)>,
     /// Invariant: has each waiter that has an [`end_ms`](Waiter::end_ms), by that time.
     by_end: BTreeSet<(u64, Ticket)>,
+    /// Invariant: has each waiter that has a `retry_ms`, by that time.
+    by_retry: BTreeSet<(u64, Ticket)>,
 
     /// The keys whose waiters are to be tried. Invariant: empty between entries.
     ready: VecDeque<DatabaseKey>,
@@ -158,9 +162,9 @@ impl Waiters {
         self.wakeups.push(Wakeup { owner, token, cause: WakeupCause::Reply(reply) });
     }
 
-    /// Returns the log time of the next timeout.
+    /// Returns the log time of the next timeout or retry.
     pub fn next_end_ms(&self) -> Option<u64> {
-        self.by_end.first().map(|&(end_ms, _)| end_ms)
+        [&self.by_end, &self.by_retry].into_iter().filter_map(|times| Some(times.first()?.0)).min()
     }
 
     pub fn ticket(&self, request: RequestId) -> Option<Ticket> {
@@ -184,6 +188,7 @@ impl Waiters {
             // The entry's time was rounded down, and a wait must not end early.
             deadline_ms: wait.timeout_ms.and_then(|timeout| now_ms.checked_add(timeout.get() + 1)),
             suspended_at_ms: None,
+            retry_ms: wait.retry_ms,
         };
         self.push(waiter);
     }
@@ -197,13 +202,27 @@ impl Waiters {
         self.wakeups.push(waiter.wakeup(WakeupCause::Reply(reply)));
     }
 
-    /// Ends the waits whose time is up.
+    /// Ends the waits whose time is up, and marks the keys of those that retry now as ready.
     pub fn expire(&mut self, sessions: &mut Sessions, now_ms: u64) {
         while let Some(&(end_ms, ticket)) = self.by_end.first()
             && end_ms <= now_ms
         {
             self.finish(ticket, Frame::NilArray, sessions, now_ms);
         }
+        while let Some(&(retry_ms, ticket)) = self.by_retry.first()
+            && retry_ms <= now_ms
+        {
+            self.set_retry(ticket, None);
+            self.ready.extend(self.all[&ticket].queues().map(|queue| queue.at));
+        }
+    }
+
+    fn set_retry(&mut self, ticket: Ticket, retry_ms: Option<u64>) {
+        let waiter = self.all.get_mut(&ticket).expect("tickets come from the indexes");
+        if let Some(old_ms) = core::mem::replace(&mut waiter.retry_ms, retry_ms) {
+            self.by_retry.remove(&(old_ms, ticket));
+        }
+        self.by_retry.extend(retry_ms.map(|at_ms| (at_ms, ticket)));
     }
 
     /// Ends a waiter's suspension, if it has one, and marks its keys as ready.
@@ -245,6 +264,7 @@ impl Waiters {
         if let Some(end_ms) = waiter.end_ms() {
             self.by_end.insert((end_ms, ticket));
         }
+        self.by_retry.extend(waiter.retry_ms.map(|at_ms| (at_ms, ticket)));
         let replaced = self.all.insert(ticket, waiter);
         debug_assert!(replaced.is_none(), "ticket {ticket} is in use");
     }
@@ -255,6 +275,9 @@ impl Waiters {
             self.by_queue.remove(&(queue, ticket));
         }
         self.by_request.remove(&waiter.request);
+        if let Some(retry_ms) = waiter.retry_ms {
+            self.by_retry.remove(&(retry_ms, ticket));
+        }
         if let Some(end_ms) = waiter.end_ms() {
             let was_indexed = self.by_end.remove(&(end_ms, ticket));
             debug_assert!(was_indexed, "ticket {ticket} has changed its end");

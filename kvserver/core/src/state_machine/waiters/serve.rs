@@ -68,9 +68,9 @@ impl Waiters {
             // pop takes must never be dropped.
             let reply = if is_stream { db.run_counted(call) } else { call.run(db) };
             let reply = attach_receipt(reply, db.receipt.take());
-            let waits_again = db.take_wait().is_some();
-            if !waits_again {
-                self.finish(ticket, reply, sessions, db.now_ms);
+            match db.take_wait() {
+                Some(wait) => self.set_retry(ticket, wait.retry_ms),
+                None => self.finish(ticket, reply, sessions, db.now_ms),
             }
         }
     }

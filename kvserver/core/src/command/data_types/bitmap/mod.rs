@@ -1,12 +1,13 @@
 //! The commands that treat a string as bits. Bit 0 is the highest of the first byte.
 
 mod bitfield;
+mod bitop;
 mod field;
 
-use core::iter::zip;
 use core::ops::Range;
 
 pub use bitfield::{bitfield, bitfield_ro};
+pub use bitop::bitop;
 use field::{Field, parse_offset};
 
 use super::string::substring;
@@ -85,7 +86,12 @@ impl Aligned {
     }
 }
 
-/// `BITCOUNT key [start end [BYTE|BIT]]`
+/// Whether a `BITCOUNT` has a start and no end, as Valkey allows.
+pub fn lacks_end(args: &[Bytes]) -> bool {
+    args.len() == 3
+}
+
+/// `BITCOUNT key [start [end [BYTE|BIT]]]`
 pub fn bitcount(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let Some(string) = db.string(&args[1])?.map(Record::value_slice) else {
@@ -93,6 +99,7 @@ pub fn bitcount(args: &[Bytes]) -> Parsed<impl Query> {
         };
         let (start, stop) = match &args[2..] {
             [] => (0, -1),
+            [start] if db.store.has_safeguards() => (integer(start)?, -1),
             [start, stop] | [start, stop, _] => (integer(start)?, integer(stop)?),
             _ => return Err(SYNTAX_ERROR),
         };
@@ -146,70 +153,4 @@ fn find_bit(db: Reader, string: &[u8], range: Aligned, wanted: bool) -> Option<u
     db.store.work.add_bytes(found_byte.unwrap_or(bytes.end) - bytes.start);
     let later_bits = found_byte.map_or(trailing_bits, |at| at * 8..at * 8 + 8);
     leading_bits.chain(later_bits).find(|at| bit(string, *at) == wanted)
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Operator {
-    And,
-    Or,
-    Xor,
-    Not,
-}
-
-impl Operator {
-    fn parse(argument: &[u8]) -> Parsed<Self> {
-        one_of(
-            argument,
-            [("AND", Self::And), ("OR", Self::Or), ("XOR", Self::Xor), ("NOT", Self::Not)],
-        )
-    }
-
-    /// Pads the sources with zeros to `length`.
-    fn apply(self, sources: &[&[u8]], length: usize) -> Vec<u8> {
-        // `NOT` is an `XOR` with ones.
-        let initial = if matches!(self, Self::And | Self::Not) { u8::MAX } else { 0 };
-        let mut result = vec![initial; length];
-        for source in sources {
-            match self {
-                Self::And => {
-                    merge(&mut result, source, |left, right| left & right);
-                    result[source.len()..].fill(0);
-                }
-                Self::Or => merge(&mut result, source, |left, right| left | right),
-                Self::Xor | Self::Not => merge(&mut result, source, |left, right| left ^ right),
-            }
-        }
-        result
-    }
-}
-
-fn merge(result: &mut [u8], source: &[u8], operator: impl Fn(u8, u8) -> u8) {
-    for (result, byte) in zip(result, source) {
-        *result = operator(*result, *byte);
-    }
-}
-
-/// `BITOP <AND|OR|XOR|NOT> destination key ...`
-pub fn bitop(args: &[Bytes]) -> Parsed<impl Update> {
-    let operator = Operator::parse(&args[1])?;
-    let destination = &args[2];
-    let keys = &args[3..];
-    ensure!(
-        operator != Operator::Not || keys.len() == 1,
-        "ERR BITOP NOT must be called with a single source key."
-    );
-    Ok(move |db: &mut Writer| {
-        let sources: Vec<&[u8]> =
-            keys.iter().map(|key| db.read().bytes(key)).collect::<Result<_, _>>()?;
-        let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
-        let work_bytes = length * sources.len();
-        db.store.work.add_bytes(work_bytes);
-        let result = offload_if(work_bytes >= LONG_BYTES, || operator.apply(&sources, length));
-        if result.is_empty() {
-            db.delete(destination);
-        } else {
-            offload_if(length >= LONG_BYTES, || db.store.set(destination, &result, None));
-        }
-        Ok(length.into())
-    })
 }

@@ -32,6 +32,7 @@ impl<'a> Scan<'a> {
                 }
                 "TYPE" if scanned.is_none() => scan.type_name = Some(options.value()?),
                 "NOVALUES" if scanned == Some(Type::Hash) => scan.with_values = false,
+                "NOSCORES" if scanned == Some(Type::SortedSet) => scan.with_values = false,
                 _ => return Err(SYNTAX_ERROR),
             }
         }
@@ -63,6 +64,8 @@ pub fn scan<T: Typed>(args: &[Bytes], page: fn(&T, &Scan) -> (u64, Frame)) -> Pa
             return Ok(array!["0", Frame::EMPTY]);
         };
         let scan = Scan::parse(&args[2..], Some(T::TYPE))?;
+        let is_known = scan.with_values || T::TYPE == Type::Hash || db.store.has_safeguards();
+        ensure!(is_known, SYNTAX_ERROR);
         db.store.work.add_elements(scan.count.min(collection.len()));
         let (cursor, items) = page(&collection, &scan);
         Ok(array![cursor.to_string(), items])

@@ -160,41 +160,66 @@ impl Shape {
         )
     }
 
-    /// Returns Redis's first guess of the bits of a cell that is about as large as the shape.
-    fn estimated_bits(self, centre: Point) -> u32 {
+    /// Returns the scores of up to nine cells that cover the shape around `centre`.
+    pub fn cover(self, centre: Point) -> Vec<Range<u64>> {
         let radius = match self {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => libm::hypot(width, height) / 2.0,
         };
-        let doublings =
-            (0..30).take_while(|bits| radius * f64::from(1 << bits) < HALF_EQUATOR_M).count();
-        let polar = POLAR_LATITUDES.iter().filter(|polar| centre.latitude.abs() > **polar).count();
-        BITS.min(doublings.saturating_sub(1 + polar) as u32)
-    }
-
-    /// Returns the scores of up to nine cells that cover the shape around `centre`. Their size and
-    /// order are Redis's, so that unsorted results come in the same order.
-    pub fn cover(self, centre: Point) -> Vec<Range<u64>> {
         let (longitudes, latitudes) = self.spans(centre);
-        let fits = |bits: &u32| longitudes.fits(*bits) && latitudes.fits(*bits);
-        let bits = (1..=self.estimated_bits(centre)).rfind(fits).unwrap_or(1);
-        let finer_bits = 2 * (BITS - bits);
-
-        let columns = longitudes.parts(bits);
-        let rows = latitudes.parts(bits);
-        let mut cells = Vec::new();
-        for (east, north) in NEIGHBOURS {
-            let x = longitudes.centre_part(bits) + east;
-            let y = latitudes.centre_part(bits) + north;
-            // The map wraps around, so two neighbours can be one cell.
-            let hash = interleave(x.rem_euclid(1 << bits), y.rem_euclid(1 << bits));
-            let cell = hash << finer_bits..(hash + 1) << finer_bits;
-            if columns.contains(&x) && rows.contains(&y) && !cells.contains(&cell) {
-                cells.push(cell);
-            }
-        }
-        // Points at the highest longitude or latitude have a 27th bit.
-        cells.push(1 << (2 * BITS)..1 << (2 * BITS + 2));
-        cells
+        cover(longitudes, latitudes, estimated_bits(centre, radius))
     }
+}
+
+/// As [`Shape::cover`], for all points between two corners.
+pub fn cover_box(centre: Point, south_west: Point, north_east: Point) -> Vec<Range<u64>> {
+    let span = |centre: f64, low: f64, high: f64, max| Span {
+        centre,
+        reach: (centre - low).max(high - centre),
+        max,
+    };
+    let corners = [
+        south_west,
+        north_east,
+        Point { latitude: north_east.latitude, ..south_west },
+        Point { latitude: south_west.latitude, ..north_east },
+    ];
+    let radius = corners.into_iter().map(|corner| centre.distance_m(corner)).fold(0.0, f64::max);
+    cover(
+        span(centre.longitude, south_west.longitude, north_east.longitude, LONGITUDE_MAX),
+        span(centre.latitude, south_west.latitude, north_east.latitude, LATITUDE_MAX),
+        estimated_bits(centre, radius),
+    )
+}
+
+/// Returns Redis's first guess of the bits of a cell that is about as large as a circle.
+fn estimated_bits(centre: Point, radius: f64) -> u32 {
+    let doublings =
+        (0..30).take_while(|bits| radius * f64::from(1 << bits) < HALF_EQUATOR_M).count();
+    let polar = POLAR_LATITUDES.iter().filter(|polar| centre.latitude.abs() > **polar).count();
+    BITS.min(doublings.saturating_sub(1 + polar) as u32)
+}
+
+/// The size and the order of the cells are Redis's, so that unsorted results have its order.
+fn cover(longitudes: Span, latitudes: Span, bits_max: u32) -> Vec<Range<u64>> {
+    let fits = |bits: &u32| longitudes.fits(*bits) && latitudes.fits(*bits);
+    let bits = (1..=bits_max).rfind(fits).unwrap_or(1);
+    let finer_bits = 2 * (BITS - bits);
+
+    let columns = longitudes.parts(bits);
+    let rows = latitudes.parts(bits);
+    let mut cells = Vec::new();
+    for (east, north) in NEIGHBOURS {
+        let x = longitudes.centre_part(bits) + east;
+        let y = latitudes.centre_part(bits) + north;
+        // The map wraps around, so two neighbours can be one cell.
+        let hash = interleave(x.rem_euclid(1 << bits), y.rem_euclid(1 << bits));
+        let cell = hash << finer_bits..(hash + 1) << finer_bits;
+        if columns.contains(&x) && rows.contains(&y) && !cells.contains(&cell) {
+            cells.push(cell);
+        }
+    }
+    // Points at the highest longitude or latitude have a 27th bit.
+    cells.push(1 << (2 * BITS)..1 << (2 * BITS + 2));
+    cells
 }

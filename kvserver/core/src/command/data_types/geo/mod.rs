@@ -1,11 +1,12 @@
 //! The commands that treat a sorted set as points on Earth.
 
 mod geohash;
+mod polygon;
 mod search;
 mod values;
 
 use geohash::Point;
-pub use search::{Form, search, store};
+pub use search::{Form, names_polygon, search, store};
 use values::{coordinates_reply, distance_reply, parse_point, parse_unit_m};
 
 use super::sorted_set::AddOptions;

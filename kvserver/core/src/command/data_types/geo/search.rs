@@ -1,12 +1,20 @@
-//! Finds the members within a circle or a box: `GEOSEARCH`, `GEORADIUS` and their relatives.
+//! Finds the members within an area: `GEOSEARCH`, `GEORADIUS` and their relatives.
 //!
 //! A member can be the centre, so parsing needs the set.
 
+use core::ops::Range;
+
 use super::geohash::{Point, Shape};
+use super::polygon::Polygon;
 use super::values::{coordinates_reply, distance_reply, parse_point, parse_unit_m};
 use crate::command::data_types::sorted_set;
 use crate::command::prelude::*;
 use crate::store::types::{Direction, SortedSet};
+
+/// Bounds the time of a search in a polygon, which tests each candidate against each edge.
+const EDGE_TESTS_MAX: usize = 1 << 30;
+/// This many of those tests take as long as one candidate of a circle.
+const EDGE_TESTS_PER_ELEMENT: usize = 64;
 
 /// How a command states its search.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +95,8 @@ enum Order {
 struct Search<'a> {
     centre: Option<Centre>,
     area: Option<Area>,
+    /// It takes the place of both `centre` and `area`.
+    polygon: Option<Polygon>,
     order: Option<Order>,
     count: Option<usize>,
     /// `ANY`: stops at `count` members instead of choosing the nearest.
@@ -106,7 +116,13 @@ struct Found<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn parse(set: &SortedSet, args: &'a [Bytes], form: Form, access: Access) -> Parsed<Self> {
+    fn parse(
+        db: Reader,
+        set: &SortedSet,
+        args: &'a [Bytes],
+        form: Form,
+        access: Access,
+    ) -> Parsed<Self> {
         let mut search = Self::default();
         let mut options = Options(&args[2..]);
         match form {
@@ -148,6 +164,10 @@ impl<'a> Search<'a> {
                     search.stores_distance = name == "STOREDIST";
                 }
                 "STOREDIST" if access == Access::Write => search.stores_distance = true,
+                "BYPOLYGON" if form == Form::Search && db.store.has_safeguards() => {
+                    ensure!(search.centre.is_none() && search.area.is_none(), SYNTAX_ERROR);
+                    search.polygon = Some(Polygon::take(&mut options)?);
+                }
                 name if form == Form::Search => search.take_place(set, name, &mut options)?,
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -159,6 +179,7 @@ impl<'a> Search<'a> {
     /// Takes the centre or the area of `GEOSEARCH`. An option may repeat, but excludes its
     /// alternative.
     fn take_place(&mut self, set: &SortedSet, option: &str, options: &mut Options) -> Parsed<()> {
+        ensure!(self.polygon.is_none(), SYNTAX_ERROR);
         let shape = self.area.map(|area| area.shape);
         match option {
             "FROMMEMBER" if !matches!(self.centre, Some(Centre::Coordinates(_))) => {
@@ -188,11 +209,11 @@ impl<'a> Search<'a> {
             "ERR {store} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
         );
         ensure!(
-            self.centre.is_some(),
+            self.centre.is_some() || self.polygon.is_some(),
             "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
         );
         ensure!(
-            self.area.is_some() || form != Form::Search,
+            self.area.is_some() || self.polygon.is_some() || form != Form::Search,
             "ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"
         );
         ensure!(
@@ -207,33 +228,67 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the members within the area, in the order of the cells that cover it.
-    fn find_unsorted<'s>(&self, db: Reader, set: &'s SortedSet) -> Vec<Found<'s>> {
-        let mut found = Vec::new();
-        let Some(Centre::Member(centre) | Centre::Coordinates(centre)) = self.centre else {
-            return found;
+    fn find_unsorted<'s>(&self, db: Reader, set: &'s SortedSet) -> Parsed<Vec<Found<'s>>> {
+        if let Some(polygon) = &self.polygon {
+            return self.find_in_polygon(db, set, polygon);
+        }
+        let (Some(Centre::Member(centre) | Centre::Coordinates(centre)), Some(area)) =
+            (self.centre, self.area)
+        else {
+            return Ok(Vec::new());
         };
-        let Some(Area { shape, unit_m }) = self.area else { return found };
-        let rank = |score: u64| set.count_below_score(score as f64);
-        let candidates = shape
-            .cover(centre)
-            .into_iter()
-            .flat_map(|cell| set.range(rank(cell.start)..rank(cell.end), Direction::Forward));
+        let distance = |point| Some(area.shape.distance_m(centre, point)? / area.unit_m);
+        let (found, visited) = self.filter(set, ranks_of(set, area.shape.cover(centre)), distance);
+        db.store.work.add_elements(visited);
+        Ok(found)
+    }
+
+    fn find_in_polygon<'s>(
+        &self,
+        db: Reader,
+        set: &'s SortedSet,
+        polygon: &Polygon,
+    ) -> Parsed<Vec<Found<'s>>> {
+        let centre = polygon.centre();
+        let ranks = ranks_of(set, polygon.cover(centre));
+        let candidates: usize = ranks.iter().map(Range::len).sum();
+        let edges = polygon.edges();
+        ensure!(
+            candidates.saturating_mul(edges) <= EDGE_TESTS_MAX,
+            "ERR {edges} vertices are too many for the {candidates} members near the polygon"
+        );
+        let cost = 1 + edges / EDGE_TESTS_PER_ELEMENT;
+        let distance = |point| polygon.contains(point).then(|| centre.distance_m(point));
+        let (found, visited) =
+            offload_if(candidates * cost >= LONG_COST, || self.filter(set, ranks, distance));
+        db.store.work.add_elements(visited * cost);
+        Ok(found)
+    }
+
+    /// Returns the members at `ranks` that have a `distance`, and how many it has inspected.
+    fn filter<'s>(
+        &self,
+        set: &'s SortedSet,
+        ranks: Vec<Range<usize>>,
+        distance: impl Fn(Point) -> Option<f64>,
+    ) -> (Vec<Found<'s>>, usize) {
+        let mut found = Vec::new();
         let mut visited = 0;
+        let candidates = ranks.into_iter().flat_map(|ranks| set.range(ranks, Direction::Forward));
         for (member, score) in candidates {
             visited += 1;
-            if let Some(distance_m) = shape.distance_m(centre, Point::of_score(score)) {
-                found.push(Found { member, score, distance: distance_m / unit_m });
+            if let Some(distance) = distance(Point::of_score(score)) {
+                found.push(Found { member, score, distance });
                 if self.takes_any && self.count == Some(found.len()) {
                     break;
                 }
             }
         }
-        db.store.work.add_elements(visited);
-        found
+        (found, visited)
     }
 
-    fn find<'s>(&self, db: Reader, set: &'s SortedSet) -> Vec<Found<'s>> {
-        let mut found = self.find_unsorted(db, set);
+    fn find<'s>(&self, db: Reader, set: &'s SortedSet) -> Parsed<Vec<Found<'s>>> {
+        let mut found = self.find_unsorted(db, set)?;
         let wants_nearest = self.count.is_some() && !self.takes_any;
         if let Some(order) = self.order.or(wants_nearest.then_some(Order::NearestFirst)) {
             offload_if(found.len() >= LONG_COST, || {
@@ -244,11 +299,11 @@ impl<'a> Search<'a> {
             });
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
-        found
+        Ok(found)
     }
 
-    fn reply(&self, db: Reader, set: &SortedSet) -> Frame {
-        Frame::array(paced(self.find(db, set)).map(|Found { member, score, distance }| {
+    fn reply(&self, db: Reader, set: &SortedSet) -> Outcome {
+        Ok(Frame::array(paced(self.find(db, set)?).map(|Found { member, score, distance }| {
             if !self.has_details() {
                 return member.into();
             }
@@ -263,15 +318,26 @@ impl<'a> Search<'a> {
                 details.push(coordinates_reply(db.protocol, Point::of_score(score)));
             }
             Frame::Array(details)
-        }))
+        })))
     }
+}
+
+/// Returns the ranks of the members in each cell.
+fn ranks_of(set: &SortedSet, cells: Vec<Range<u64>>) -> Vec<Range<usize>> {
+    let rank = |score: u64| set.count_below_score(score as f64);
+    cells.into_iter().map(|cell| rank(cell.start)..rank(cell.end)).collect()
+}
+
+/// Whether a search has the option `BYPOLYGON`. A key or a member of that name has no number next.
+pub fn names_polygon(args: &[Bytes]) -> bool {
+    args[2..].windows(2).any(|pair| is(&pair[0], "BYPOLYGON") && count(&pair[1]).is_ok())
 }
 
 /// `GEOSEARCH`, `GEORADIUS_RO` and `GEORADIUSBYMEMBER_RO`
 pub fn search(args: &[Bytes], form: Form) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let set = db.get::<SortedSet>(&args[1])?;
-        Ok(Search::parse(&set, args, form, Access::Read)?.reply(db, &set))
+        Search::parse(db, &set, args, form, Access::Read)?.reply(db, &set)
     })
 }
 
@@ -283,11 +349,11 @@ pub fn store(args: &[Bytes], form: Form) -> Parsed<impl Update> {
     };
     Ok(move |db: &mut Writer| {
         let set = db.read().get::<SortedSet>(key)?;
-        let search = Search::parse(&set, args, form, Access::Write)?;
+        let search = Search::parse(db.read(), &set, args, form, Access::Write)?;
         let Some(destination) = search.destination else {
-            return Ok(search.reply(db.read(), &set));
+            return search.reply(db.read(), &set);
         };
-        let members = search.find(db.read(), &set).into_iter().map(|found| {
+        let members = search.find(db.read(), &set)?.into_iter().map(|found| {
             (found.member, if search.stores_distance { found.distance } else { found.score })
         });
         let result = sorted_set::collect(db.read(), members);

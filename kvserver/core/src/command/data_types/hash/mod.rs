@@ -1,8 +1,11 @@
 //! The commands of hashes.
 
+mod field_access;
 mod field_expiry;
+mod field_list;
 
-pub use field_expiry::{hexpire, hpersist, httl};
+pub use field_access::{hgetdel, hgetex, hsetex};
+pub use field_expiry::{has_trailing_condition, hexpire, hpersist, httl};
 
 use super::collection::{self, REPEATED_BYTES_MAX, Scan, TOO_LARGE, edit, read};
 use super::long_double::LongDouble;
@@ -59,14 +62,15 @@ pub fn hstrlen(args: &[Bytes]) -> Parsed<impl Query> {
 
 /// `HMGET key field ...`
 pub fn hmget(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        let hash = db.get::<Hash>(&args[1])?;
-        let values: Vec<_> = args[2..].iter().map(|field| hash.get(field)).collect();
-        let bytes: usize = values.iter().flatten().map(|value| value.len()).sum();
-        // Only a repeated field makes it larger than the hash.
-        ensure!(bytes <= hash.bytes().max(REPEATED_BYTES_MAX), TOO_LARGE);
-        Ok(offload_if(bytes >= LONG_BYTES, || Frame::array(values)))
-    })
+    Ok(move |db: Reader| values_of(&*db.get(&args[1])?, &args[2..]))
+}
+
+fn values_of(hash: &Hash, fields: &[Bytes]) -> Outcome {
+    let values: Vec<_> = fields.iter().map(|field| hash.get(field)).collect();
+    let bytes: usize = values.iter().flatten().map(|value| value.len()).sum();
+    // Only a repeated field makes it larger than the hash.
+    ensure!(bytes <= hash.bytes().max(REPEATED_BYTES_MAX), TOO_LARGE);
+    Ok(offload_if(bytes >= LONG_BYTES, || Frame::array(values)))
 }
 
 /// `HKEYS key`

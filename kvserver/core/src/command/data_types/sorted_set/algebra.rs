@@ -53,16 +53,26 @@ enum Aggregation {
     Sum,
     Min,
     Max,
+    /// The sum of the weights.
+    Count,
 }
 
 impl Aggregation {
-    fn parse(argument: &[u8]) -> Parsed<Self> {
+    fn parse(db: Reader, argument: &[u8]) -> Parsed<Self> {
+        if is(argument, "COUNT") && db.store.has_safeguards() {
+            return Ok(Self::Count);
+        }
         one_of(argument, [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max)])
+    }
+
+    /// Returns what a member with `score` contributes.
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if let Self::Count = self { weight } else { score * weight }
     }
 
     fn apply(self, first: f64, second: f64) -> f64 {
         match self {
-            Self::Sum => zero_if_nan(first + second),
+            Self::Sum | Self::Count => zero_if_nan(first + second),
             Self::Min => first.min(second),
             Self::Max => first.max(second),
         }
@@ -117,7 +127,7 @@ impl<'a> Combination<'a> {
                     combination.set_weights(options.values(keys.len())?)?
                 }
                 "AGGREGATE" if merges_scores => {
-                    combination.aggregation = Aggregation::parse(options.value()?)?;
+                    combination.aggregation = Aggregation::parse(db, options.value()?)?;
                 }
                 "WITHSCORES" if output == Output::Reply => combination.with_scores = true,
                 "LIMIT" if output == Output::Count => {
@@ -153,7 +163,7 @@ impl<'a> Combination<'a> {
             for source in sources {
                 for (member, score) in source.members.iter() {
                     visited += 1;
-                    let weighted = zero_if_nan(score * source.weight);
+                    let weighted = zero_if_nan(self.aggregation.weigh(score, source.weight));
                     let Some(score) = self.filter(filters, member, weighted, &mut visited) else {
                         continue;
                     };
@@ -182,7 +192,8 @@ impl<'a> Combination<'a> {
             *visited += 1;
             let other = filter.members.score(member);
             if self.operation != Operation::Diff {
-                score = self.aggregation.apply(score, other? * filter.weight);
+                let weighted = self.aggregation.weigh(other?, filter.weight);
+                score = self.aggregation.apply(score, weighted);
             } else if other.is_some() {
                 return None;
             }
@@ -191,7 +202,15 @@ impl<'a> Combination<'a> {
     }
 }
 
-/// `ZUNION numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]`, and
+/// Whether a union or an intersection has the option `AGGREGATE COUNT`.
+pub fn aggregates_count(args: &[Bytes]) -> bool {
+    let count_at = if keyword(&args[0]).ends_with("STORE") { 2 } else { 1 };
+    let options = count(&args[count_at]).ok().and_then(|keys| args[count_at + 1..].get(keys..));
+    let is_count = |pair: &[Bytes]| is(&pair[0], "AGGREGATE") && is(&pair[1], "COUNT");
+    options.is_some_and(|options| options.windows(2).any(is_count))
+}
+
+/// `ZUNION numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>] [WITHSCORES]`, and
 /// likewise `ZINTER` and `ZDIFF`
 pub fn combine(args: &[Bytes], operation: Operation) -> Parsed<impl Query> {
     Ok(move |db: Reader| {

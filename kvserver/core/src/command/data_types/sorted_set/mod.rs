@@ -5,7 +5,7 @@ mod algebra;
 mod range;
 
 pub use add::{AddOptions, Mode, zadd};
-pub use algebra::{combine, store, zintercard};
+pub use algebra::{aggregates_count, combine, store, zintercard};
 pub use range::{By, zcount, zrange, zrange_by, zrangestore, zremrange};
 use squall_resp::format_double;
 
@@ -51,14 +51,21 @@ pub fn zmscore(args: &[Bytes]) -> Parsed<impl Query> {
     read(&args[1], |set: &SortedSet| Frame::array(args[2..].iter().map(|member| set.score(member))))
 }
 
-/// `ZRANK key member` and `ZREVRANK key member`
+/// `ZRANK key member [WITHSCORE]` and `ZREVRANK key member [WITHSCORE]`
 pub fn zrank(args: &[Bytes], direction: Direction) -> Parsed<impl Query> {
+    ensure!(args.len() <= 4, wrong_arity(&name(args)));
+    let mut options = Options(&args[3..]);
+    let with_score = options.flag("WITHSCORE");
+    options.end()?;
     read(&args[1], move |set: &SortedSet| {
-        let Some(rank) = set.rank(&args[2]) else { return Frame::Nil };
-        match direction {
-            Direction::Forward => rank.into(),
-            Direction::Reverse => set.len().saturating_sub(rank + 1).into(),
-        }
+        let Some(rank) = set.rank(&args[2]) else {
+            return if with_score { Frame::NilArray } else { Frame::Nil };
+        };
+        let rank = match direction {
+            Direction::Forward => rank,
+            Direction::Reverse => set.len().saturating_sub(rank + 1),
+        };
+        if with_score { array![rank, set.score(&args[2])] } else { rank.into() }
     })
 }
 
@@ -70,15 +77,23 @@ pub fn zrandmember(args: &[Bytes]) -> Parsed<impl Query> {
     })
 }
 
-/// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 pub fn zscan(args: &[Bytes]) -> Parsed<impl Query> {
     collection::scan(args, |set: &SortedSet, scan: &Scan| {
         let (cursor, members) = set.scan(scan.cursor, scan.count);
         let found = paced(members).filter(|(member, _)| scan.matches(member));
+        if !scan.with_values {
+            return (cursor, Frame::bulks(found.map(|(member, _)| member)));
+        }
         // A page is a flat list of strings in RESP3, too.
         let pairs = found.map(|(member, score)| (member, format_double(score)));
         (cursor, collection::pairs(Protocol::Resp2, pairs))
     })
+}
+
+/// Whether a `ZSCAN` has the option `NOSCORES`.
+pub fn omits_scores(args: &[Bytes]) -> bool {
+    Scan::parse(&args[2..], Some(Type::SortedSet)).is_ok_and(|scan| !scan.with_values)
 }
 
 impl Queue for SortedSet {

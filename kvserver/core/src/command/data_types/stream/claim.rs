@@ -115,9 +115,11 @@ impl<'a> Claim<'a> {
             }
             return;
         };
-        let is_idle = |since_ms| now_ms.saturating_sub(since_ms) >= self.idle_ms_min;
-        let delivered = match stream.group(self.group).and_then(|group| group.pending(id)) {
-            Some(pending) if is_idle(pending.delivered_ms) => pending.deliveries,
+        let Some(group) = stream.group(self.group) else { return };
+        let delivered = match group.pending(id) {
+            Some(pending) if group.is_idle(&pending, self.idle_ms_min, now_ms) => {
+                pending.deliveries
+            }
             None if self.is_forced => 1,
             _ => return,
         };

@@ -1,8 +1,9 @@
-//! Adds, deletes and lists the entries of a stream.
+//! Adds and lists the entries of a stream.
 
 use core::ops::RangeInclusive;
 
-use super::id::{parse_id, parse_ids, parse_part, parse_range};
+use super::id::{parse_id, parse_part, parse_range};
+use super::idempotence::Idempotence;
 use super::trim::Trim;
 use crate::command::prelude::*;
 use crate::store::types::stream::Id;
@@ -43,21 +44,33 @@ impl NewId {
     }
 }
 
-/// `XADD key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field value> ...`
-pub fn xadd(args: &[Bytes]) -> Parsed<impl Update> {
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer|IDMP producer message]
+/// [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field value> ...`
+pub fn xadd(args: &[Bytes], level: u32) -> Parsed<impl Update> {
     let key = &args[1];
     let mut trim = Trim::default();
     let mut must_exist = false;
+    let mut idempotence = None;
     let mut options = Options(&args[2..]);
     loop {
         if options.flag("NOMKSTREAM") {
             must_exist = true;
-        } else if !trim.take_option(&mut options)? {
+        } else if level >= SAFEGUARDS && Idempotence::is_next(&options) {
+            ensure!(
+                idempotence.is_none(),
+                "ERR syntax error, IDMP/IDMPAUTO specified multiple times"
+            );
+            idempotence = Some(Idempotence::take(&mut options)?);
+        } else if !trim.take_option(&mut options, level)? {
             break;
         }
     }
     // Without an id there are no fields either, which is the error to report.
     let new_id = options.value().map_or(Ok(NewId::Automatic), |id| NewId::parse(id))?;
+    ensure!(
+        idempotence.is_none() || new_id == NewId::Automatic,
+        "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
+    );
     trim.check()?;
     let fields = options.rest();
     ensure!(!fields.is_empty() && fields.len().is_multiple_of(2), wrong_arity("xadd"));
@@ -69,29 +82,27 @@ pub fn xadd(args: &[Bytes]) -> Parsed<impl Update> {
         if must_exist && db.read().record(key).is_none() {
             return Ok(Frame::Nil);
         }
-        let accepted = new_id.accepted(db.store.to_unix_ms(db.now_ms));
+        let unix_ms = db.store.to_unix_ms(db.now_ms);
+        let identity = idempotence.map(|idempotence| idempotence.identify(fields));
+        if let Some(identity) = &identity
+            && let Some(id) = identity.count_repeat(db, key)?
+        {
+            return Ok(id.into());
+        }
+        let accepted = new_id.accepted(unix_ms);
         let id = db.edit(key, "xadd", |stream: &mut Stream| {
             let first_free = stream.counters().last_id.next().ok_or(IDS_EXHAUSTED)?;
             let id = first_free.max(*accepted.start());
             ensure!(id <= *accepted.end(), ID_TOO_SMALL);
             stream.add(id, fields);
+            match &identity {
+                Some(identity) => identity.remember(stream, id, unix_ms),
+                None => stream.purge_producers(unix_ms),
+            }
             Ok(id)
         })??;
         trim.run(db, key)?;
         Ok(id.into())
-    })
-}
-
-/// `XDEL key id ...`
-pub fn xdel(args: &[Bytes]) -> Parsed<impl Update> {
-    Ok(move |db: &mut Writer| {
-        if db.read().find::<Stream>(&args[1])?.is_none() {
-            return Ok(Frame::Integer(0));
-        }
-        let ids = parse_ids(&args[2..])?;
-        db.edit(&args[1], "xdel", |stream: &mut Stream| {
-            count_changes(ids, |id| stream.delete(id)).into()
-        })
     })
 }
 

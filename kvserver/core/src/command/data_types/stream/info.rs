@@ -1,6 +1,7 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
 
 use super::group::{group_of_subcommand, subcommand_syntax_error};
+use super::idempotence::describe_producers;
 use crate::command::prelude::*;
 use crate::store::types::Stream;
 use crate::store::types::stream::{Group, Id, Pending};
@@ -78,6 +79,9 @@ pub fn xinfo_stream(args: &[Bytes]) -> Parsed<impl Query> {
             ("entries-added", counters.entries_added.into()),
             ("recorded-first-entry-id", stream.first().map_or(Id::MIN, |first| first.id).into()),
         ];
+        if db.store.has_safeguards() {
+            fields.extend(describe_producers(db, &stream));
+        }
         match detail {
             Detail::Summary => fields.extend([
                 ("groups", stream.groups().len().into()),
@@ -95,7 +99,9 @@ pub fn xinfo_stream(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 fn describe_group(db: Reader, stream: &Stream, name: &[u8], group: &Group, count: usize) -> Frame {
-    let unix_ms = |pending: &Pending| db.store.to_unix_ms(pending.delivered_ms);
+    let unix_ms = |pending: &Pending| {
+        if group.is_released(pending) { 0 } else { db.store.to_unix_ms(pending.delivered_ms) }
+    };
     let pending = group
         .pending_in(Id::MIN..=Id::MAX, None)
         .take(count)
@@ -112,13 +118,16 @@ fn describe_group(db: Reader, stream: &Stream, name: &[u8], group: &Group, count
             ("pending", Frame::array(pending)),
         ])
     });
-    Frame::fields([
+    let mut fields = vec![
         ("name", name.into()),
         ("last-delivered-id", group.last_id.into()),
         ("entries-read", group.entries_read.into()),
         ("lag", stream.lag(group).into()),
         ("pel-count", group.pending_len().into()),
-        ("pending", Frame::array(pending)),
-        ("consumers", Frame::array(consumers)),
-    ])
+    ];
+    if db.store.has_safeguards() {
+        fields.push(("nacked-count", group.released_len().into()));
+    }
+    fields.extend([("pending", Frame::array(pending)), ("consumers", Frame::array(consumers))]);
+    Frame::fields(fields)
 }

@@ -9,6 +9,8 @@ use crate::command::prelude::*;
 use crate::store::types::Stream;
 use crate::store::types::stream::{Group, Id, Pending};
 
+const RELEASED_IDLE: Frame = Frame::Integer(-1);
+
 /// `XACK key group id ...`
 pub fn xack(args: &[Bytes]) -> Parsed<impl Update> {
     let name = &args[2];
@@ -42,10 +44,13 @@ impl<'a> PendingFilter<'a> {
     }
 
     fn list(self, group: &Group, now_ms: u64) -> Frame {
-        let idle_ms = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms);
+        let idle_ms = |pending: &Pending| {
+            let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
+            if group.is_released(pending) { RELEASED_IDLE } else { idle_ms.into() }
+        };
         let found = group
             .pending_in(self.ids, self.consumer)
-            .filter(|pending| idle_ms(pending) >= self.idle_ms_min)
+            .filter(|pending| group.is_idle(pending, self.idle_ms_min, now_ms))
             .take(self.count);
         Frame::array(found.map(|pending| {
             array![pending.id, pending.consumer, idle_ms(&pending), pending.deliveries]

@@ -18,6 +18,8 @@ pub struct ReadOptions<'a> {
     pub count: usize,
     /// `BLOCK`, where 0 waits forever.
     pub timeout_ms: Option<u64>,
+    /// `CLAIM`
+    pub claim_idle_ms: Option<u64>,
     /// `NOACK`
     pub is_unacknowledged: bool,
     pub keys: &'a [Bytes],
@@ -26,21 +28,21 @@ pub struct ReadOptions<'a> {
 }
 
 impl<'a> ReadOptions<'a> {
-    pub fn parse(args: &'a [Bytes]) -> Parsed<Self> {
+    pub fn parse(args: &'a [Bytes], level: u32) -> Parsed<Self> {
         let mut read = Self::default();
-        read.fill(args)?;
+        read.fill(args, level)?;
         Ok(read)
     }
 
     /// Whether `BLOCK` comes before the first error, if there is any.
-    pub fn names_timeout(args: &'a [Bytes]) -> bool {
+    pub fn names_timeout(args: &'a [Bytes], level: u32) -> bool {
         let mut read = Self::default();
-        _ = read.fill(args);
+        _ = read.fill(args, level);
         read.timeout_ms.is_some()
     }
 
     /// After an error, the options before it are set.
-    fn fill(&mut self, args: &'a [Bytes]) -> Parsed<()> {
+    fn fill(&mut self, args: &'a [Bytes], level: u32) -> Parsed<()> {
         let is_xreadgroup = is(&args[0], "XREADGROUP");
         let mut names_group = false;
         let mut options = Options(&args[1..]);
@@ -61,6 +63,12 @@ impl<'a> ReadOptions<'a> {
                     self.consumer = consumer;
                     names_group = true;
                 }
+                "CLAIM" if level >= SAFEGUARDS => {
+                    let idle_ms = options.value()?;
+                    if is_xreadgroup {
+                        self.claim_idle_ms = Some(parse_idle_ms(idle_ms)?);
+                    }
+                }
                 "NOACK" => self.is_unacknowledged = true,
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -71,9 +79,14 @@ impl<'a> ReadOptions<'a> {
         }
         let streams = options.rest();
         ensure!(!streams.is_empty(), SYNTAX_ERROR);
+        let (name, ids) = match (level >= SAFEGUARDS, is_xreadgroup) {
+            (false, _) => ("XREAD", " or '$'"),
+            (true, false) => ("'xread'", ", '+', or '$'"),
+            (true, true) => ("'xreadgroup'", " or '>'"),
+        };
         ensure!(
             streams.len().is_multiple_of(2),
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
+            "ERR Unbalanced {name} list of streams: for each stream key an ID{ids} must be \
              specified."
         );
         ensure!(names_group || !is_xreadgroup, "ERR Missing GROUP option for XREADGROUP");
@@ -85,6 +98,12 @@ impl<'a> ReadOptions<'a> {
     pub fn streams(&self) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
         self.keys.iter().zip(self.ids)
     }
+}
+
+fn parse_idle_ms(argument: &[u8]) -> Parsed<u64> {
+    let idle_ms = parse_integer(argument)
+        .ok_or(Frame::error("ERR min-idle-time is not an integer or out of range"))?;
+    idle_ms.try_into().map_err(|_| Frame::error("ERR min-idle-time must be a positive integer"))
 }
 
 /// The reply of a read while it grows. The read can name one stream many times.
@@ -129,7 +148,15 @@ impl ReadReply {
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
              <consumer> option."
         );
-        let after = if after == b"$" { stream.counters().last_id } else { parse_id(after)? };
+        let last_id = stream.counters().last_id;
+        let after = match after {
+            b"$" => last_id,
+            // The last entry, or else the next.
+            b"+" if db.store.has_safeguards() => {
+                stream.last().map_or(last_id, |last| Id(last.id.0.saturating_sub(1)))
+            }
+            id => parse_id(id)?,
+        };
         let entries = Frame::array(stream.after(after).take(count));
         if entries != Frame::EMPTY {
             self.add(key, entries);
@@ -138,9 +165,14 @@ impl ReadReply {
     }
 }
 
+/// Whether an `XREAD` has the id `+`.
+pub fn reads_last(args: &[Bytes]) -> bool {
+    ReadOptions::parse(args, SAFEGUARDS).is_ok_and(|read| read.ids.iter().any(|id| id == "+"))
+}
+
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key ... id ...`
-pub fn xread(args: &[Bytes]) -> Parsed<impl Query> {
-    let read = ReadOptions::parse(args)?;
+pub fn xread(args: &[Bytes], level: u32) -> Parsed<impl Query> {
+    let read = ReadOptions::parse(args, level)?;
     Ok(move |db: Reader| {
         let mut reply = ReadReply::default();
         for (key, after) in read.streams() {
@@ -152,8 +184,8 @@ pub fn xread(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 /// `XREAD` within an entry of the log, where it can wait.
-pub fn xread_blocking(args: &[Bytes]) -> Parsed<impl Update> {
-    let read = ReadOptions::parse(args)?;
+pub fn xread_blocking(args: &[Bytes], level: u32) -> Parsed<impl Update> {
+    let read = ReadOptions::parse(args, level)?;
     Ok(move |db: &mut Writer| {
         let mut reply = ReadReply::default();
         // The command to repeat when the client is woken. `$` would then skip the new entry.

@@ -4,19 +4,22 @@
 
 use squall_raft_core::bugs::{Bug, planted};
 
+use super::claim_idle::{self, claim_idle, entry_with_history, next_idle_ms};
 use super::group::edit_as_consumer;
 use super::id::parse_id;
 use super::read::{ReadOptions, ReadReply};
 use crate::command::prelude::*;
 use crate::command::{Blocking, put_back};
 use crate::store::types::Stream;
-use crate::store::types::stream::{Group, Id, Pending};
+use crate::store::types::stream::{Entry, Group, Id, Pending};
 
-const DOLLAR_IN_GROUP: Frame = Frame::error(
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
-     this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
-     just return an empty result set.",
-);
+fn meaningless_id(id: &str) -> Frame {
+    error!(
+        "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history \
+         of this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} \
+         ID would just return an empty result set."
+    )
+}
 
 /// What a consumer wants from one stream.
 #[derive(Clone, Copy)]
@@ -28,18 +31,20 @@ enum Wanted {
 }
 
 impl Wanted {
-    fn parse(argument: &[u8]) -> Parsed<Self> {
+    fn parse(db: Reader, argument: &[u8]) -> Parsed<Self> {
         match argument {
             b">" => Ok(Wanted::New),
-            b"$" => Err(DOLLAR_IN_GROUP),
+            b"$" => Err(meaningless_id("$")),
+            b"+" if db.store.has_safeguards() => Err(meaningless_id("+")),
             id => parse_id(id).map(Wanted::PendingAfter),
         }
     }
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`
-pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
-    let read = ReadOptions::parse(args)?;
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle-time] [NOACK]
+/// STREAMS key ... id ...`
+pub fn xreadgroup(args: &[Bytes], level: u32) -> Parsed<impl Update> {
+    let read = ReadOptions::parse(args, level)?;
     Ok(move |db: &mut Writer| {
         let mut reply = ReadReply::default();
         for (key, wanted) in check_streams(db, &read)? {
@@ -52,6 +57,7 @@ pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
         }
         if reply.is_empty() {
             db.wait(args, read.keys, Type::Stream, read.timeout_ms);
+            db.retry_wait_at(|db| next_idle_ms(db, &read));
         }
         Ok(reply.into_frame(db.protocol))
     })
@@ -73,8 +79,12 @@ fn check_streams<'a>(db: &Writer, read: &ReadOptions<'a>) -> Parsed<Vec<(&'a Byt
                 text(read.group)
             )
         })?;
-        let wanted = Wanted::parse(id)?;
+        let wanted = Wanted::parse(db.read(), id)?;
         added_bytes = added_bytes.saturating_add(growth_bytes(&stream, group, read, wanted));
+        if let Wanted::New = wanted {
+            added_bytes =
+                added_bytes.saturating_add(claim_idle::growth_bytes(group, read, db.now_ms));
+        }
         streams.push((key, wanted));
     }
     db.check_reserve(added_bytes)?;
@@ -116,15 +126,22 @@ fn deliver(
     let now_ms = db.now_ms;
     let last_id = |stream: &Stream| stream.group(read.group).map(|group| group.last_id);
     let mut moved = None;
+    let mut visited = 0;
     let entries = edit_as_consumer(db, key, read.group, "xreadgroup", |stream| {
         let before = last_id(stream);
         let entries = match wanted {
-            Wanted::New => deliver_new(stream, read, now_ms),
+            Wanted::New => {
+                let mut entries = claim_idle(stream, read, now_ms, &mut visited);
+                let rest = ReadOptions { count: read.count - entries.len(), ..*read };
+                entries.extend(deliver_new(stream, &rest, now_ms).into_iter().flatten());
+                (!entries.is_empty()).then_some(Frame::Array(entries))
+            }
             Wanted::PendingAfter(after) => Some(deliver_pending(stream, read, after, now_ms)),
         };
         moved = before.zip(last_id(stream));
         entries
     })?;
+    db.store.work.add_elements(visited);
     if let Some((before, last)) = moved
         && before < last
     {
@@ -135,10 +152,14 @@ fn deliver(
 
 /// Delivers the entries that the group has not read. Without any it changes nothing, as in Redis
 /// 7.0: a client that keeps waiting would wake itself.
-fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<Frame> {
+fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<Vec<Frame>> {
     let Group { last_id, entries_read, .. } = *stream.group(read.group)?;
+    let reply = |entry: Entry| match read.claim_idle_ms {
+        Some(_) => entry_with_history(entry, 0, 0),
+        None => entry.into(),
+    };
     let (ids, entries): (Vec<Id>, Vec<Frame>) =
-        stream.after(last_id).take(read.count).map(|entry| (entry.id, entry.into())).unzip();
+        stream.after(last_id).take(read.count).map(|entry| (entry.id, reply(entry))).unzip();
     let last_id = *ids.last()?;
     let entries_read = paced(&ids).fold(entries_read, |count, id| stream.count_read(count, *id));
 
@@ -152,7 +173,7 @@ fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<F
             group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });
         }
     }
-    Some(Frame::Array(entries))
+    Some(entries)
 }
 
 /// Delivers the consumer's pending entries again. A deleted one appears with nil for its fields.

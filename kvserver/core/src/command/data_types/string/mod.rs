@@ -1,12 +1,16 @@
 //! The commands of strings and counters.
 
+mod compare;
+mod increx;
 mod lcs;
 mod set;
 
 use core::ops::Range;
 
+pub use compare::{delex, digest};
+pub use increx::increx;
 pub use lcs::lcs;
-pub use set::{SetOptions, exset, getex, getset, set, setex};
+pub use set::{SetOptions, exset, getex, getset, msetex, set, setex};
 
 use super::collection::TOO_LARGE;
 use super::long_double::LongDouble;

@@ -1,21 +1,13 @@
 //! `SET`, and the commands that share its options.
 
+use super::compare::Comparison;
 use crate::command::keyspace::expiry::{self, Deadline, Unit};
 use crate::command::keyspace::version;
 use crate::command::prelude::*;
 
-/// What must hold for the value to be set.
-#[derive(Clone, Copy, Default)]
-enum Condition<'a> {
-    #[default]
-    Always,
-    /// `NX`
-    Absent,
-    /// `XX`
-    Present,
-    /// `IFEQ old`
-    Equal(&'a [u8]),
-}
+const SET_KEYWORDS: [&str; 8] = ["NX", "XX", "GET", "KEEPTTL", "IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+/// How many of them are known below feature level 6.
+const EARLIER_SET_KEYWORDS: usize = 5;
 
 /// What happens to the key's expiry.
 #[derive(Clone, Copy, Default)]
@@ -34,7 +26,12 @@ enum Expiry<'a> {
 /// The options of `SET` and its relatives.
 #[derive(Clone, Copy, Default)]
 pub struct SetOptions<'a> {
-    condition: Condition<'a>,
+    /// `XX` or `NX`: whether the key must exist.
+    exists: Option<bool>,
+    /// Such as `IFEQ old`, with its operand.
+    comparison: Option<(Comparison, &'a [u8])>,
+    /// A comparison is followed by another condition, which Redis allows.
+    adds_to_comparison: bool,
     /// `VER`: the version that the key must have if it exists.
     version: Option<u64>,
     expiry: Expiry<'a>,
@@ -58,21 +55,28 @@ impl<'a> SetOptions<'a> {
             }
             ensure!(known.contains(&&*option), SYNTAX_ERROR);
             let has_time = set.has_time();
-            match (&*option, set.condition) {
-                ("NX", Condition::Always | Condition::Absent) => set.condition = Condition::Absent,
-                ("XX", Condition::Always | Condition::Present) => {
-                    set.condition = Condition::Present;
-                }
-                ("IFEQ", Condition::Always) => set.condition = Condition::Equal(options.value()?),
-                ("KEEPTTL", _) if !has_time => set.expiry = Expiry::Keep,
-                ("PERSIST", _) if !has_time => set.expiry = Expiry::Remove,
-                ("GET", _) => set.replies_old_value = true,
-                ("WITHVERSION", _) => set.replies_version = true,
-                ("VER", _) => set.version = Some(version::parse(options.value()?)?),
-                _ => return Err(SYNTAX_ERROR),
+            set.adds_to_comparison |=
+                set.comparison.is_some() && matches!(&*option, "NX" | "XX" | "IFEQ");
+            match &*option {
+                "NX" if set.exists != Some(true) => set.exists = Some(false),
+                "XX" if set.exists != Some(false) => set.exists = Some(true),
+                "KEEPTTL" if !has_time => set.expiry = Expiry::Keep,
+                "PERSIST" if !has_time => set.expiry = Expiry::Remove,
+                "GET" => set.replies_old_value = true,
+                "WITHVERSION" => set.replies_version = true,
+                "VER" => set.version = Some(version::parse(options.value()?)?),
+                other => set.add_comparison(other, options.value()?)?,
             }
         }
         Ok(set)
+    }
+
+    fn add_comparison(&mut self, option: &str, operand: &'a [u8]) -> Parsed<()> {
+        let comparison = Comparison::named(option).ok_or(SYNTAX_ERROR)?;
+        let is_alone = self.comparison.is_none_or(|(earlier, _)| earlier == comparison);
+        ensure!(is_alone && self.exists.is_none(), SYNTAX_ERROR);
+        self.comparison = Some((comparison, operand));
+        Ok(())
     }
 
     fn add_time(&mut self, unit: Unit, amount: &'a [u8]) -> Parsed<()> {
@@ -107,13 +111,21 @@ impl<'a> SetOptions<'a> {
 
     /// Looks the key up only if an option needs it, and checks its type only if one reads it.
     fn current<'s>(&self, db: Reader<'s>, key: &[u8]) -> Parsed<Option<&'s Record>> {
-        if self.replies_old_value || matches!(self.condition, Condition::Equal(_)) {
+        if self.replies_old_value || (self.comparison.is_some() && self.exists != Some(false)) {
             Ok(db.string(key)?)
-        } else if self.version.is_some() || !matches!(self.condition, Condition::Always) {
+        } else if self.version.is_some() || self.exists.is_some() {
             Ok(db.record(key))
         } else {
             Ok(None)
         }
+    }
+
+    /// Whether the conditions hold for what [`SetOptions::current`] has found.
+    fn holds(&self, db: Reader, current: Option<&Record>) -> Parsed<bool> {
+        if self.exists.is_some_and(|exists| exists != current.is_some()) {
+            return Ok(false);
+        }
+        self.comparison.map_or(Ok(true), |(comparison, with)| comparison.holds(db, current, with))
     }
 
     /// Makes the command that sets the key of `args`.
@@ -129,12 +141,7 @@ impl<'a> SetOptions<'a> {
             {
                 ensure!(record.version() == version, "ERR update version is stale");
             }
-            let holds = match self.condition {
-                Condition::Always => true,
-                Condition::Absent => current.is_none(),
-                Condition::Present => current.is_some(),
-                Condition::Equal(old) => current.map(Record::value_slice) == Some(old),
-            };
+            let holds = self.holds(db.read(), current)?;
             let reply = if self.replies_old_value {
                 current.map(Record::to_value).into()
             } else if !holds {
@@ -156,11 +163,15 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// `SET key value [NX|XX|IFEQ old] [GET] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]`
-pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
+/// `SET key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest] [GET]
+/// [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]`
+pub fn set(args: &[Bytes], level: u32) -> Parsed<impl Update> {
     // A plain `SET` is the most frequent write, so it skips the options.
     let with_options = if args.len() > 3 {
-        let options = SetOptions::parse(&args[3..], &["NX", "XX", "GET", "KEEPTTL", "IFEQ"])?;
+        let is_current = level >= SAFEGUARDS;
+        let known = if is_current { &SET_KEYWORDS } else { &SET_KEYWORDS[..EARLIER_SET_KEYWORDS] };
+        let options = SetOptions::parse(&args[3..], known)?;
+        ensure!(is_current || !options.adds_to_comparison, SYNTAX_ERROR);
         Some(options.command(args, &args[2])?)
     } else {
         None
@@ -171,6 +182,37 @@ pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
         }
         db.store.set(&args[1], &args[2], None);
         Ok(Frame::OK)
+    })
+}
+
+/// `MSETEX numkeys <key value> ... [NX|XX] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]`
+pub fn msetex(args: &[Bytes]) -> Parsed<impl Update> {
+    let keys = parse_integer(&args[1]).filter(|keys| (1..=i32::MAX.into()).contains(keys));
+    let keys = keys.ok_or(Frame::error("ERR invalid numkeys value"))? as usize;
+    let (pairs, options) = args[2..]
+        .split_at_checked(2 * keys)
+        .ok_or(Frame::error("ERR wrong number of key-value pairs"))?;
+    let (pairs, _) = pairs.as_chunks();
+    let options = SetOptions::parse(options, &["NX", "XX", "KEEPTTL"])?;
+    let deadline = options.deadline(args)?;
+    Ok(move |db: &mut Writer| {
+        let at_ms = deadline.map(|deadline| deadline.resolve(db.read())).transpose()?;
+        if let Some(exists) = options.exists
+            && pairs.iter().any(|[key, _]| db.read().record(key).is_some() != exists)
+        {
+            return Ok(false.into());
+        }
+        for [key, value] in pairs {
+            if at_ms.is_some() {
+                // Unlike `SET`, Redis publishes this event first.
+                db.store.notify(key, Event::generic("expire"));
+            }
+            match options.expiry {
+                Expiry::Keep => db.overwrite(key, "set", value),
+                _ => db.store.set(key, value, at_ms),
+            }
+        }
+        Ok(true.into())
     })
 }
 

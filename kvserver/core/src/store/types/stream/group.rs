@@ -2,17 +2,28 @@
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use super::id::{Id, ranks};
 use super::{Contents, Direction, Sink, Tree, decode_named, encode_named};
 use crate::codec::{self, Varint};
-use crate::store::types::split_u64;
+use crate::store::types::{join_u64, split_u64};
 
 /// The memory accounted to a group or a consumer, without its name.
 const NAMED_BYTES: usize = 128;
 /// The id, the time and the count of a pending entry.
 const PENDING_BYTES: usize = 32;
+
+/// Marks the stored time of a released entry. The other bits then give its place among those.
+const RELEASED: u64 = 1 << 63;
+
+/// Returns what stands for a stored pending entry in [`Group::by_delivery`].
+fn delivery_key(mut entry: &[u8]) -> Vec<u8> {
+    let id = Id::take(&mut entry).unwrap_or_default();
+    let (time, _) = split_u64(entry);
+    join_u64(time ^ RELEASED, &id.key())
+}
 
 /// Returns the memory accounted to pending entries of this size: half as much again, for the
 /// consumers' copies of their ids.
@@ -20,7 +31,8 @@ fn with_consumer_copies(pending_bytes: usize) -> usize {
     pending_bytes * 3 / 2
 }
 
-/// An entry that was delivered and not acknowledged.
+/// An entry that was delivered and not acknowledged. One that `XNACK` has *released* has no owner;
+/// its time is 0, and its consumer is empty.
 #[derive(Clone, Copy)]
 pub(crate) struct Pending<'a> {
     pub id: Id,
@@ -33,7 +45,8 @@ pub(crate) struct Pending<'a> {
 impl<'a> Pending<'a> {
     fn decode(mut entry: &'a [u8]) -> Self {
         let id = Id::take(&mut entry).unwrap_or_default();
-        let (delivered_ms, rest) = split_u64(entry);
+        let (time, rest) = split_u64(entry);
+        let delivered_ms = if time & RELEASED == 0 { time } else { 0 };
         let (deliveries, consumer) = split_u64(rest);
         Self { id, delivered_ms, deliveries, consumer }
     }
@@ -61,6 +74,9 @@ pub(crate) struct Group {
     pub entries_read: Option<u64>,
     /// Each entry has the fields of a [`Pending`], in their order. Invariant: sorted.
     pending: Tree,
+    /// The released entries in their order, then the others by the time of their delivery. Most
+    /// groups never need it. Invariant: sorted, and either empty or complete.
+    pub(super) by_delivery: Tree,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     /// Invariant: the size of the names in `consumers`.
     name_bytes: usize,
@@ -97,7 +113,7 @@ impl Group {
         self.name_bytes -= name.len();
         let mut removed = 0;
         for id in consumer.pending.iter() {
-            if self.pending.remove_sorted(id) {
+            if self.acknowledge(Id::of(id)) {
                 removed += 1;
             }
         }
@@ -143,13 +159,62 @@ impl Group {
 
     /// Makes an entry pending for a known consumer, and for no other.
     pub fn assign(&mut self, Pending { id, delivered_ms, deliveries, consumer }: Pending<'_>) {
+        let is_ordered = self.by_delivery.len() > 0;
         self.acknowledge(id);
         if let Some(owner) = self.consumers.get_mut(consumer) {
             owner.pending.insert_sorted(&id.key());
-            let parts =
-                [&id.key()[..], &delivered_ms.to_be_bytes(), &deliveries.to_be_bytes(), consumer];
-            self.pending.insert(self.pending.count_below(&id.key()), &parts);
+            self.insert(id, delivered_ms, deliveries, consumer);
+            if is_ordered {
+                self.by_delivery.insert_sorted(&join_u64(delivered_ms ^ RELEASED, &id.key()));
+            }
         }
+    }
+
+    /// Makes an entry pending without an owner, behind those that were released before.
+    pub fn release(&mut self, id: Id, deliveries: u64) {
+        self.order_by_delivery();
+        self.acknowledge(id);
+        let last = self.released_len().checked_sub(1).and_then(|rank| self.by_delivery.get(rank));
+        let place = last.map_or(0, |last| split_u64(last).0 + 1);
+        self.insert(id, RELEASED | place, deliveries, b"");
+        self.by_delivery.insert_sorted(&join_u64(place, &id.key()));
+    }
+
+    fn insert(&mut self, id: Id, time: u64, deliveries: u64, consumer: &[u8]) {
+        let parts = [&id.key()[..], &time.to_be_bytes(), &deliveries.to_be_bytes(), consumer];
+        self.pending.insert(self.pending.count_below(&id.key()), &parts);
+    }
+
+    pub fn is_released(&self, pending: &Pending) -> bool {
+        let owns = |consumer: &Consumer| consumer.pending.find(&pending.id.key()).is_ok();
+        pending.consumer.is_empty() && !self.consumers.get(pending.consumer).is_some_and(owns)
+    }
+
+    /// Whether an entry was released, or delivered at least `idle_ms` ago.
+    pub fn is_idle(&self, pending: &Pending, idle_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(pending.delivered_ms) >= idle_ms || self.is_released(pending)
+    }
+
+    pub fn released_len(&self) -> usize {
+        self.by_delivery.count_below(&RELEASED.to_be_bytes())
+    }
+
+    /// Whether [`Group::in_delivery_order`] has all pending entries.
+    pub fn is_ordered_by_delivery(&self) -> bool {
+        self.by_delivery.len() == self.pending.len()
+    }
+
+    pub fn order_by_delivery(&mut self) {
+        if !self.is_ordered_by_delivery() {
+            for entry in self.pending.iter() {
+                self.by_delivery.insert_sorted(&delivery_key(entry));
+            }
+        }
+    }
+
+    /// Returns the released entries, then the others from the longest idle on.
+    pub fn in_delivery_order(&self) -> impl Iterator<Item = Pending<'_>> {
+        self.by_delivery.iter().filter_map(|key| self.pending(Id::of(split_u64(key).1)))
     }
 
     /// Returns whether the entry was pending.
@@ -161,13 +226,18 @@ impl Group {
         if let Some(owner) = self.consumers.get_mut(pending.consumer) {
             owner.pending.remove_sorted(&id.key());
         }
+        if let Some(entry) = entry.filter(|_| self.by_delivery.len() > 0) {
+            self.by_delivery.remove_sorted(&delivery_key(entry));
+        }
         self.pending.remove(rank..rank + 1);
         true
     }
 
     /// Returns the memory accounted to it, without any name.
     pub(super) fn bytes(&self) -> usize {
-        with_consumer_copies(self.pending.bytes()) + NAMED_BYTES * (1 + self.consumers.len())
+        with_consumer_copies(self.pending.bytes())
+            + self.by_delivery.bytes()
+            + NAMED_BYTES * (1 + self.consumers.len())
     }
 
     /// Returns the size of the names of its consumers.
@@ -194,6 +264,6 @@ impl Group {
             Some(Consumer { seen_ms, pending: Tree::decode(input)? })
         })?;
         let name_bytes = consumers.keys().map(|name| name.len()).sum();
-        Some(Self { last_id, entries_read, pending, consumers, name_bytes })
+        Some(Self { last_id, entries_read, pending, consumers, name_bytes, ..Self::default() })
     }
 }

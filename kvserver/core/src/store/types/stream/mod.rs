@@ -2,7 +2,9 @@
 
 mod group;
 mod id;
+mod producers;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,8 +15,13 @@ use bytes::Bytes;
 pub(crate) use self::group::{Group, Pending};
 pub(crate) use self::id::Id;
 use self::id::ranks;
+pub(crate) use self::producers::{Message, Producers, Retention};
 use super::{Contents, Direction, Sink, Tree};
 use crate::codec::{self, Varint};
+
+// The tags of the sections that may end an encoding, from feature level 6 on.
+const PRODUCERS_SECTION: u8 = 1;
+const DELIVERY_ORDER_SECTION: u8 = 2;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
@@ -55,6 +62,8 @@ pub(crate) struct Stream {
     entries: Tree,
     counters: Counters,
     groups: BTreeMap<Arc<[u8]>, Arc<Group>>,
+    /// `None` until a client uses them.
+    producers: Option<Box<Producers>>,
     /// Counts the changes outside `entries`.
     edits: u64,
 }
@@ -92,6 +101,46 @@ impl Stream {
     /// Removes the oldest `count` entries.
     pub fn trim(&mut self, count: usize) {
         self.entries.remove(0..count);
+    }
+
+    /// Removes an entry as trimming does, but from any position.
+    pub fn trim_entry(&mut self, id: Id) {
+        self.entries.remove_sorted(&id.key());
+    }
+
+    pub fn producers(&self) -> Option<&Producers> {
+        self.producers.as_deref()
+    }
+
+    /// Returns the producers for a change.
+    pub fn producers_mut(&mut self) -> &mut Producers {
+        self.edits += 1;
+        self.producers.get_or_insert_default()
+    }
+
+    /// Frees some of the messages that have expired at this Unix time.
+    pub fn purge_producers(&mut self, unix_ms: u64) {
+        if self.producers.is_some() {
+            self.producers_mut().purge(unix_ms);
+        }
+    }
+
+    /// Whether a group has yet to read or to acknowledge an entry.
+    pub fn is_referenced(&self, id: Id) -> bool {
+        self.groups.values().any(|group| id > group.last_id || group.pending(id).is_some())
+    }
+
+    /// Removes the pending entries with these ids from all groups.
+    pub fn remove_references(&mut self, ids: RangeInclusive<Id>) {
+        for group in self.groups.values_mut() {
+            let pending = group.pending_in(ids.clone(), None).map(|pending| pending.id);
+            // An entry that was deleted earlier is not among those that a range removes.
+            let is_meant = |id: &Id| ids.start() == id || self.entries.find(&id.key()).is_ok();
+            for id in Vec::from_iter(pending.filter(is_meant)) {
+                Arc::make_mut(group).acknowledge(id);
+                self.edits += 1;
+            }
+        }
     }
 
     pub fn count_below(&self, id: Id) -> usize {
@@ -207,7 +256,8 @@ impl Contents for Stream {
     }
 
     fn bytes(&self) -> usize {
-        self.entries.bytes() + self.groups.values().map(|group| group.bytes()).sum::<usize>()
+        let group_bytes: usize = self.groups.values().map(|group| group.bytes()).sum();
+        self.entries.bytes() + group_bytes + self.producers().map_or(0, Producers::bytes)
     }
 
     fn edits(&self) -> u64 {
@@ -220,6 +270,14 @@ impl Contents for Stream {
         out(&self.counters.max_deleted_id.key());
         out(&Varint::new(self.counters.entries_added));
         encode_named(&self.groups, out, |group, out| group.encode(out));
+        if let Some(producers) = &self.producers {
+            out(&[PRODUCERS_SECTION]);
+            producers.encode(out);
+        }
+        if self.groups.values().any(|group| group.by_delivery.len() > 0) {
+            out(&[DELIVERY_ORDER_SECTION]);
+            self.groups.values().for_each(|group| group.by_delivery.encode(out));
+        }
     }
 
     fn decode(input: &mut &[u8], _seed: u64) -> Option<Self> {
@@ -230,7 +288,19 @@ impl Contents for Stream {
             entries_added: codec::take_varint(input)?,
         };
         let groups = decode_named(input, |input| Group::decode(input).map(Arc::new))?;
-        Some(Self { entries, counters, groups, edits: 0 })
+        let mut stream = Self { entries, counters, groups, ..Self::default() };
+        while let Some(tag) = input.split_off_first() {
+            match *tag {
+                PRODUCERS_SECTION => stream.producers = Some(Box::new(Producers::decode(input)?)),
+                DELIVERY_ORDER_SECTION => {
+                    for group in stream.groups.values_mut() {
+                        Arc::make_mut(group).by_delivery = Tree::decode(input)?;
+                    }
+                }
+                _ => return None,
+            }
+        }
+        Some(stream)
     }
 }
 
