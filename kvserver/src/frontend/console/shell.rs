@@ -16,24 +16,27 @@ const REFUSED: [(&str, &str); 5] = [
         "a transaction needs a lasting connection; use EVAL, or a Redis client",
     ),
     (
-        "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe monitor sync psync",
+        "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe monitor sync psync \
+         export",
         "the console cannot receive a stream of messages; use a Redis client",
     ),
     ("auth hello reset quit", "the console signs in by itself; sign out to change the user"),
     (
         "client|reply client|tracking client|caching client|setname client|setinfo \
-         client|no-touch client|no-evict readonly readwrite asking replconf",
+         client|no-touch client|no-evict client|capa client|import-source script|debug readonly \
+         readwrite asking replconf",
         "it changes the connection, and each line has a new one; use a Redis client",
     ),
     ("wait waitaof debug|sleep", WAITS),
 ];
 const WAITS: &str = "it may wait for long; use a form that does not block, or a Redis client";
 
-/// Of the commands for operators and those that Redis calls dangerous, the ones that only report.
-/// A new command is confirmed until it is listed here.
-const HARMLESS: &str = "acl|dryrun acl|getuser acl|list acl|usage acl|users client|list config|get \
-    debug|help debug|object info lastsave latency|doctor latency|graph latency|histogram \
-    latency|history latency|latest module|list role slowlog|get slowlog|len";
+/// Of the commands for operators and those that Redis calls dangerous, the ones that need no
+/// confirmation. A new command needs one until it is listed here.
+const HARMLESS: &str = "acl|dryrun acl|getuser acl|list acl|usage acl|users client|list \
+    commandlog|get commandlog|len config|get debug|help debug|object hotkeys|get info lastsave \
+    latency|doctor latency|graph latency|histogram latency|history latency|latest module|list role \
+    slowlog|get slowlog|len sort sort_ro";
 /// These lack the flags, and yet break applications.
 const ALSO_DANGEROUS: &str = "function|delete function|flush function|restore script|flush";
 
@@ -121,10 +124,20 @@ fn is_dangerous(call: &Call) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use squall_kvserver_core::command::Spec;
+
     use super::*;
 
     fn call(line: &str) -> Call {
         Call::find(split_inline(line.as_bytes()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn listed_names_are_commands() {
+        let lists = REFUSED.iter().map(|(names, _)| *names).chain([HARMLESS, ALSO_DANGEROUS]);
+        for name in lists.flat_map(|names| names.split(' ')) {
+            assert!(Spec::with_full_name(name.as_bytes()).is_some(), "{name}");
+        }
     }
 
     #[test]
@@ -138,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn dangerous_commands_are_told_from_reports() {
+    fn dangerous_commands_differ_from_reports() {
         for line in ["flushall", "keys *", "config set a b", "acl log reset", "function flush"] {
             assert!(is_dangerous(&call(line)), "{line}");
         }

@@ -120,8 +120,9 @@ impl Week {
                 _ => points.push(point.clone()),
             }
         }
-        let elections = self.elections.iter().filter(|election| election.at_ms >= start_ms);
-        Self { points, elections: elections.copied().collect() }
+        // The one before stays: a node that was down then has noted it at a later time.
+        let earlier = self.elections.iter().take_while(|it| it.at_ms < start_ms).count();
+        Self { points, elections: self.elections[earlier.saturating_sub(1)..].to_vec() }
     }
 }
 
@@ -215,9 +216,10 @@ mod tests {
         let now_ms = WEEK_MS + 2 * HOUR_MS;
         let down = 50 * HOUR_MS + MINUTE_MS..50 * HOUR_MS + 11 * MINUTE_MS;
         let mut week = Week::default();
-        week.note_leader(HOUR_MS, 1, 3);
-        week.note_leader(down.end, 2, 1);
-        week.note_leader(now_ms, 2, 1);
+        week.note_leader(MINUTE_MS, 1, 2);
+        week.note_leader(HOUR_MS, 2, 3);
+        week.note_leader(down.end, 3, 1);
+        week.note_leader(now_ms, 3, 1);
         for end_ms in (SAMPLE_MS..=now_ms).step_by(SAMPLE_MS as usize) {
             if !down.contains(&(end_ms - 1)) {
                 week.add(&sample(end_ms, 10.0, if end_ms == 30 * HOUR_MS { 9000 } else { 100 }));
@@ -232,7 +234,7 @@ mod tests {
         let Week { points, elections } = week.last(WEEK_MS, now_ms);
         assert_eq!((points[0].start_ms, points.len()), (2 * HOUR_MS, 7 * 24 * 4 + 1));
         let between = points.windows(2).map(|pair| pair[0].end_ms..pair[1].start_ms);
-        assert_eq!(elections, [Election { at_ms: down.end, term: 2, leader: 1 }]);
+        assert_eq!(Vec::from_iter(elections.iter().map(|it| it.at_ms)), [HOUR_MS, down.end]);
         assert_eq!(Vec::from_iter(between.filter(|gap| !gap.is_empty())), [down]);
         assert!(points.iter().all(|point| point.commands_per_second == 10.0));
         assert_eq!(points.iter().filter(|point| point.latency_us[2] == 9000.0).count(), 1);
