@@ -46,6 +46,7 @@ export async function startCluster(...settings) {
     execFileSync(program, words, { encoding: "utf8", maxBuffer: 1 << 28 }).trim();
   const cluster = {
     ports,
+    file: (id, name) => `${dir}/node-${id}/${name}`,
     url: (id) => `http://127.0.0.1:${ports(id)[2]}/`,
     start(id, ...options) {
       const words = ["node", "--id", id, "-f", `${dir}/${Math.max(3, id)}.conf`, "--data-dir", dir];
@@ -53,6 +54,12 @@ export async function startCluster(...settings) {
       nodes.get(id).unref();
     },
     kill: (id) => nodes.get(id).kill("SIGKILL"),
+    stop(id) {
+      const node = nodes.get(id);
+      node.ref();
+      node.kill("SIGTERM");
+      return once(node, "exit");
+    },
     kvctl: (...words) => run(`${BIN}/kvctl`, "-f", `${dir}/3.conf`, "--timeout", 60, ...words),
     redis: (...words) =>
       run("redis-cli", "-p", ports(1)[1], "--no-auth-warning", "-a", PASSWORD, ...words),

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync, readFileSync, truncateSync } from "node:fs";
 import { createServer, request } from "node:http";
 import { test } from "node:test";
 import axe from "axe-core";
@@ -21,6 +21,27 @@ let page;
 const see = (text) => page.getByText(text).first().waitFor();
 const press = (name) => page.getByRole("button", { name, exact: true }).first().press("Enter");
 const row = (text) => page.getByRole("row", { name: text }).first().waitFor();
+
+const idle = () => page.locator("[aria-busy=true]").first().waitFor({ state: "detached" });
+const texts = (selector) => page.locator(selector).allTextContents();
+const heading = (name) => page.getByRole("heading", { name, exact: true }).waitFor();
+
+/** Opens a key by its URL. */
+async function visit(database, key) {
+  await page.locator("nav a").first().waitFor();
+  await page.evaluate((hash) => (location.hash = hash), `keys/${database}/${key}`);
+  await page.locator(".key-panel h2", { hasText: new RegExp(`^${key}$`) }).waitFor();
+  await idle();
+}
+
+/** Runs a line in the command line, and returns its reply. */
+async function enter(line, answer) {
+  await page.getByLabel("Command", { exact: true }).fill(line);
+  await page.keyboard.press("Enter");
+  if (answer) await press(answer);
+  await idle();
+  return (await texts(".transcript pre")).at(-1);
+}
 
 async function open(view) {
   await page.locator(`nav [href="#${view}"]`).press("Enter");
@@ -112,6 +133,13 @@ await scenario(
     await see("Use SCAN");
     await page.locator("dd", { hasText: "<b>店铺</b>" }).waitFor();
     const chart = page.getByRole("img", { name: /Commands per second: the peak is [1-9]/ });
+    await chart.hover();
+    await page.locator(".tooltip", { hasText: "Node 3" }).waitFor();
+    await page.mouse.move(0, 0);
+    await page.getByRole("group", { name: "Memory" }).press("End");
+    assert.match((await texts(".tooltip")).join(), /^\d\d:\d\d:\d[05]Node 1.*\d MiB/);
+    for (const tick of await texts("[aria-label=Memory] [text-anchor=end]"))
+      assert.match(tick, /^0$|^\d+[05] MiB$/);
     await chart.click({ position: { x: (await chart.boundingBox()).width - 2, y: 50 } });
     await page.getByLabel("The minute around").selectOption({ index: 30 });
     await see("None.");
@@ -154,10 +182,10 @@ await scenario("collections of every type are created, changed and paged", {}, a
   for (const [type, [read, ...range]] of Object.entries(reads)) {
     const values = (value) => (["list", "set"].includes(type) ? [value] : [value, value]);
     await press("New key");
-    await page.getByLabel("Type").selectOption(type);
+    await page.locator("dialog select").selectOption(type);
     await confirm(null, type);
     await confirm(null, ...values(1));
-    await page.getByRole("heading", { name: type, exact: true }).waitFor();
+    await heading(type);
     await change("Add", ...values(2));
     await change("Remove");
     if (!["set", "stream"].includes(type)) await change("Edit", 7);
@@ -175,6 +203,14 @@ await scenario("collections of every type are created, changed and paged", {}, a
   await press("list");
   await press("Next page");
   await row("121 last");
+  await press("Previous page");
+  await row("99 x");
+  redis("-n", 3, "HSET", "hash", ...Array.from({ length: 600 }, (_, at) => `f${at}`));
+  await press("hash");
+  await page.getByLabel("Find elements").fill("f598");
+  await page.keyboard.press("Enter");
+  await idle();
+  assert.deepEqual(await texts("td bdi"), ["f598", "f599"]);
 });
 
 await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {
@@ -195,7 +231,15 @@ await scenario("a search finds a name or a rare pattern among many keys", {}, as
   redis("-n", 4, "MSET", "rare", 1, "a[1]", 1);
   await open("keys");
   await page.getByLabel("Database").selectOption("4");
-  await see("Next page");
+  await see("The search is not finished.");
+  await press("Scan all");
+  await see("Keys: 20,002");
+  assert.deepEqual((await texts(".folder")).slice(0, 3), ["0:", "1:", "2:"]);
+  await press("7:");
+  await press("Show more (900 left)");
+  await page.locator(".entry", { hasText: /^string7:200∞\d+ B$/ }).waitFor();
+  await press("Search in 7:");
+  await see("Keys: 1,000 of 20,002");
   for (const [pattern, key] of [
     ["rare", "rare"],
     ["a[1]", "a[1]"],
@@ -204,7 +248,7 @@ await scenario("a search finds a name or a rare pattern among many keys", {}, as
     await page.getByLabel("Pattern").fill(pattern);
     await press("Search");
     await page.getByRole("button", { name: key, exact: true }).waitFor();
-    assert.deepEqual(await page.locator("button.link").allInnerTexts(), [key]);
+    assert.deepEqual(await texts("button.key"), [key]);
   }
   redis("-n", 4, "FLUSHDB");
 });
@@ -227,19 +271,103 @@ await scenario("collections beyond the size of a reply are shown in part", {}, a
     await press(type);
     await see("Only the start of long elements is shown.");
     const buttons = await page.locator("td button").allInnerTexts();
-    assert.deepEqual(buttons, ["hash", "stream"].includes(type) ? ["Remove"] : []);
+    assert.deepEqual(buttons, ["hash", "stream"].includes(type) ? ["View", "Remove"] : ["View"]);
+    await press("View");
+    await page.locator("dialog [aria-label='Next page']").click();
+    await see("Page 2");
+    assert.equal((await texts("dialog pre"))[0], "y".repeat(65_536));
+    await press("Close");
     await change("Delete");
   }
   assert.equal(redis("-n", 4, "DBSIZE"), "0");
+});
+
+await scenario("JSON is laid out as it is stored, and long text is paged whole", {}, async () => {
+  const json = `{"id":12345678901234567890,"id":[1.10,1e400,{ }],"a\\"}":"<b>,\\u0041"}`;
+  const long = "a键🔑".repeat(9000) + "!";
+  redis("-n", 4, "MSET", "json", json, "long", `_${"_".repeat(5)}${long}`);
+  await visit(4, "json");
+  const lines = [
+    ...["{", '  "id": 12345678901234567890,', '  "id": [', "    1.10,", "    1e400,", "    {}"],
+    ...["  ],", '  "a\\"}": "<b>,\\u0041"', "}", ""],
+  ];
+  assert.deepEqual(await texts(".viewer pre"), [lines.join("\n")]);
+  await change("Edit");
+  assert.equal(redis("-n", 4, "GET", "json"), json);
+  await press("Hex");
+  await see("00000000 7b 22 69 64");
+  await visit(4, "long");
+  const [first] = await texts(".viewer pre");
+  await press("Last page");
+  await idle();
+  assert.equal(first + (await texts(".viewer pre")), redis("-n", 4, "GET", "long"));
+  redis("-n", 4, "FLUSHDB");
+});
+
+await scenario("each key has a URL, and looking at it is no use of it", {}, async () => {
+  redis("-n", 4, "--quoted-input", "SET", '"a/b?%41 #\\xff"', "odd", "EX", 9000);
+  redis("-n", 4, "SET", "", "empty");
+  redis("-n", 4, "SET", "cold", "unused");
+  const idleSeconds = () => Number(redis("-n", 4, "OBJECT", "IDLETIME", "cold"));
+  await visit(4, "cold");
+  await press("a/b?%41 #\\xff");
+  await see("Expires in 2 h");
+  const url = page.url();
+  assert.match(url, /#keys\/4\/a%2Fb%3F%2541%20%23%FF$/);
+  await press('""');
+  await see("empty");
+  await page.goBack();
+  await see("odd");
+  await page.goto("about:blank");
+  await signIn(page, { url: () => url });
+  await see("odd");
+  while (idleSeconds() < 2) await page.waitForTimeout(100);
+  await press("cold");
+  await see("unused");
+  assert(idleSeconds() >= 2);
+  await change("Rename", "warm");
+  await heading("warm");
+  redis("-n", 4, "FLUSHDB");
+});
+
+await scenario("the command line quotes, asks and refuses", {}, async () => {
+  await open("command");
+  assert.equal(await enter("select 4"), "OK");
+  assert.equal(await enter(`rpush 'a b' "<img src=x>键\\xff\\n" ''`), "(integer) 2");
+  assert.equal(await enter('LRANGE "a b" 0 -1'), '1) "<img src=x>键\\xff\\n"\n2) ""');
+  assert.equal(await enter("incrby n 9007199254740993"), "(integer) 9007199254740993");
+  assert.match(await enter("info server"), /^# Server\nredis_version/);
+  assert.match(await enter('get "open'), /quote is not closed/);
+  assert.match(await enter("blpop none 0"), /does not run BLPOP/);
+  assert.match(await enter("subscribe news"), /does not run SUBSCRIBE/);
+  assert.equal(await enter("flushdb", "Cancel"), "Not run.");
+  assert.equal(redis("-n", 4, "DBSIZE"), "2");
+  assert.equal(await enter('"\\x46lushdb"', "Confirm"), "OK");
+  assert.equal(redis("-n", 4, "DBSIZE"), "0");
+  const input = page.getByLabel("Command", { exact: true });
+  for (const key of ["ArrowUp", "ArrowUp", "ArrowUp", "ArrowDown"]) await input.press(key);
+  assert.equal(await input.inputValue(), "flushdb");
+  await see("FLUSHDB [");
+  await assertAccessible();
 });
 
 await scenario(
   "a restricted user sees only keys, and cannot exceed its rules",
   { user: "<b>店铺</b>" },
   async () => {
+    await page.locator(".badge", { hasText: "?" }).waitFor();
+    assert.doesNotMatch(redis("ACL", "LOG"), /onerror/);
     await press(MARKUP);
     await see("NOPERM");
-    assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Keys"]);
+    assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Keys", "Command line"]);
+    await open("command");
+    assert.equal(await enter("get shop:1"), "(nil)");
+    for (const line of ["get other", "set shop:1 1", "flushall"])
+      assert.match(await enter(line), /NOPERM/);
+    await open("keys");
+    await idle();
+    for (const name of ["history", "availability"])
+      assert.equal(await post({ [name]: { period_ms: 1 } }, { user: "<b>店铺</b>" }), 403);
     redis("ACL", "SETUSER", "watcher", "on", `>${PASSWORD}`, "+slowlog|get", "+client|list");
     const fibers = { page: { node: 2, path: "/fibers" } };
     assert.equal(await post(fibers, { user: "<b>店铺</b>" }), 403);
@@ -284,7 +412,6 @@ await scenario("another node shows its fibers and flame graphs", {}, async () =>
   await row("monitor-2");
   await press("Flame graph of waiting");
   await see("all, 100 %");
-  const texts = (selector) => page.locator(selector).allTextContents();
   assert.deepEqual(await texts(".legend small"), ["fiber", "program", "runtime", "wait"]);
   assert.match((await texts("button.kind-program")).join("\n"), /^Applier::run, /m);
   assert.doesNotMatch((await texts("button.kind-runtime")).join(), /_\[r\]/);
@@ -301,10 +428,10 @@ for (const [name, options, title] of [
 ]) {
   await scenario(`every view is accessible on a ${name}`, options, async () => {
     await see(title);
-    for (const view of ["requests", "overview", "keys", "fibers", "members"]) {
+    for (const view of ["requests", "overview", "availability", "keys", "fibers", "members"]) {
       await open(view);
       if (view === "keys") await press(MARKUP);
-      await row(/./);
+      await (view === "keys" ? see("of another client") : row(/./));
       await assertAccessible();
     }
     await page.locator("td button").first().press("Enter");
@@ -348,7 +475,37 @@ await scenario(
     [1, 2, 3].forEach((id) => cluster.start(id));
     await row(/^\d leader/);
     await see("The cluster was unavailable for");
+    await open("availability");
+    await see(/^\d\d?\.\d{4} % available/);
+    await page.getByRole("img", { name: /^Cluster: .*failing/ }).waitFor();
   },
 );
+
+await scenario("charts outlast a restart, and a node outlasts their damage", {}, async () => {
+  const stored = async () => {
+    const action = { history: { period_ms: 3_600_000 } };
+    const data = { user: "default", password: PASSWORD, action };
+    const { nodes } = await (await page.request.post(`${cluster.url(1)}console`, { data })).json();
+    return nodes;
+  };
+  let before;
+  while (!(before = (await stored())[1].Ok).points.length) await page.waitForTimeout(200);
+  await Promise.all([1, 2, 3].map(cluster.stop));
+  const stoppedMs = Date.now();
+  truncateSync(cluster.file(2, "history.bin"), 30);
+  [1, 2, 3].forEach((id) => cluster.start(id));
+  kvctl("status", "--wait");
+  const after = await stored();
+  assert.deepEqual(after[1].Ok.points[0], before.points[0]);
+  assert.deepEqual(after[1].Ok.elections[0], before.elections[0]);
+  assert(after[2].Ok.elections.every(({ at_ms }) => at_ms > stoppedMs - 1000));
+  await page.getByLabel("Period").selectOption("Last 7 days");
+  await page
+    .locator("svg text", { hasText: /^[A-Z][a-z]{2} \d+$/ })
+    .first()
+    .waitFor();
+  await page.getByRole("group", { name: "Memory" }).press("End");
+  await page.locator(".tooltip", { hasText: /Node \d elected, term \d+/ }).waitFor();
+});
 
 await browser.close();

@@ -2,12 +2,30 @@
 
 use super::http::{Response, Status};
 
+const STYLE: &str = concat!(
+    include_str!("page/style.css"),
+    include_str!("page/charts.css"),
+    include_str!("page/keys.css"),
+);
+/// One module, in which a file's constants may use those of the files before it.
 const SCRIPT: &str = concat!(
     include_str!("page/chinese.js"),
+    include_str!("page/session.js"),
     include_str!("page/elements.js"),
+    include_str!("page/format.js"),
+    include_str!("page/binary.js"),
+    include_str!("page/json.js"),
+    include_str!("page/viewer.js"),
+    include_str!("page/types.js"),
+    include_str!("page/key.js"),
+    include_str!("page/tree.js"),
+    include_str!("page/keys.js"),
+    include_str!("page/shell.js"),
+    include_str!("page/timeline.js"),
+    include_str!("page/ticks.js"),
     include_str!("page/chart.js"),
     include_str!("page/cluster.js"),
-    include_str!("page/keys.js"),
+    include_str!("page/availability.js"),
     include_str!("page/fibers.js"),
     include_str!("page/main.js"),
 );
@@ -19,7 +37,7 @@ pub(super) fn page() -> Response {
     };
     let body = include_str!("page/index.html")
         .replace("NONCE", &nonce)
-        .replace("STYLE", include_str!("page/style.css"))
+        .replace("STYLE", STYLE)
         .replace("SCRIPT", SCRIPT);
     Response::ok("text/html; charset=utf-8", body)
 }

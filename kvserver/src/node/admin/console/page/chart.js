@@ -1,118 +1,171 @@
-// Keeps the nodes' samples, and draws them over the chosen period.
+// Draws lines over the chosen period, and their values at the time that the user points to.
 
-const SAMPLE_MS = 5000;
-const MINUTE_MS = 60_000;
 const COLORS = ["#2f81f7", "#d9822b", "#2ea86b", "#e5534b", "#a371f7", "#1aa5b5", "#8b949e"];
-const PLOT = { left: 58, top: 8, width: 300, height: 96 };
+const PLOT = { left: 58, top: 12, width: 294, height: 104 };
 
-const timeline = {
-  /** The samples of each node by their end. @type {Map<string, Map<number, any>>} */
-  nodes: new Map(),
-  nowMs: 0,
-  periodMs: 15 * MINUTE_MS,
-  /** The middle of the minute that the user inspects. @type {number | null} */
-  momentMs: null,
-};
+/** @typedef {object} Chart
+ * @property {(value: number) => string} format
+ * @property {[string, Point[]][]} lines
+ * @property {number} startMs
+ * @property {number} endMs */
 
-/** A young cluster fills the chart. */
-function shownMs() {
-  const firstMs = Math.min(
-    ...[...timeline.nodes.values()].flatMap((samples) => [...samples.keys()]),
-  );
-  return Math.min(timeline.periodMs, Math.max(timeline.nowMs - firstMs, MINUTE_MS));
-}
+/** What each chart shows now, by title. Its element outlives the data.
+ * @type {Map<string, Chart>} */
+const drawnCharts = new Map();
+/** Where the user points to. @type {{ title: string, atMs: number } | null} */
+let pointed = null;
 
-/** Combines the nodes' samples into points of time and value.
- * @param {(sample: any) => number} read
- * @param {(...values: number[]) => number} combine
- * @param {string[]} ids */
-function points(read, combine, ids = [...timeline.nodes.keys()]) {
-  /** @type {Map<number, number>} */
-  const values = new Map();
-  for (const [atMs, sample] of ids.flatMap((id) => [...(timeline.nodes.get(id) ?? [])])) {
-    if (atMs >= timeline.nowMs - timeline.periodMs)
-      values.set(atMs, combine(values.get(atMs) ?? 0, read(sample)));
-  }
-  return [...values].sort(([a], [b]) => a - b);
-}
+/** @type {(chart: Chart, atMs: number) => number} */
+const xOf = ({ startMs, endMs }, atMs) =>
+  PLOT.left + PLOT.width * Math.min(1, Math.max(0, (atMs - startMs) / (endMs - startMs)));
 
-/** @param {string} title
- * @param {(value: number) => string} format
- * @param {[string, number[][]][]} lines */
+/** @type {(name: string, index: number) => Child[]} */
+const lineName = (name, index) => [
+  h("i", { style: { background: COLORS[index % COLORS.length] } }),
+  name,
+];
+
+/** @param {string} title @param {Chart["format"]} format @param {Chart["lines"]} lines */
 function chart(title, format, lines) {
   const { left, top, width, height } = PLOT;
-  const { nowMs, momentMs } = timeline;
-  const spanMs = shownMs();
-  const [peakMs, peak] = lines
+  const { nowMs, momentMs, stepMs } = timeline;
+  const own = { format, lines, startMs: nowMs - shownMs(), endMs: nowMs };
+  drawnCharts.set(title, own);
+  const [, peakMs, peak] = lines
     .flatMap(([, line]) => line)
-    .reduce((a, b) => (b[1] > a[1] ? b : a), [nowMs, 0]);
-  const x = (atMs = 0) => left + width * Math.min(1, Math.max(0, 1 - (nowMs - atMs) / spanMs));
-  const y = (share = 0) => top + height * (1 - share);
-  const axes = [0, 0.5, 1].flatMap((share, at) => [
-    h("line", { x1: left, x2: left + width, y1: y(share), y2: y(share) }),
-    h("text", { x: left - 6, y: y(share) + 4, "text-anchor": "end" }, format(share * (peak || 2))),
-    h(
-      "text",
-      { x: left + share * width, y: y(0) + 16, "text-anchor": ["start", "middle", "end"][at] },
-      clock(nowMs - (1 - share) * spanMs),
-    ),
+    .reduce((a, b) => (b[2] > a[2] ? b : a), [nowMs, nowMs, 0]);
+  const ticks = valueTicks(peak, format === size ? 1024 : 1000);
+  const x = (atMs = 0) => xOf(own, atMs).toFixed(1);
+  const y = (value = 0) => top + height * (1 - value / ticks[ticks.length - 1]);
+  const valueAxis = ticks.flatMap((value) => [
+    h("line", { x1: left, x2: left + width, y1: y(value), y2: y(value) }),
+    h("text", { x: left - 6, y: y(value) + 4, "text-anchor": "end" }, value && format(value)),
   ]);
+  const timeAxis = timeTicks(own.startMs, nowMs).flatMap(([atMs, label]) => [
+    h("line", { x1: x(atMs), x2: x(atMs), y1: y(0), y2: y(0) + 4 }),
+    h("text", { x: Math.min(xOf(own, atMs), 334), y: y(0) + 16, "text-anchor": "middle" }, label),
+  ]);
+  const marks = elections()
+    .filter(({ at_ms }) => at_ms >= own.startMs)
+    .map(({ at_ms }) => `M${x(at_ms)} ${y(0)}V${top - 4}l-3 -5h6l-3 5`);
   const paths = lines.map(([, line], index) => {
     // A gap shows when a node did not run.
-    const steps = line.map(([atMs, value], at) => {
-      const pen = atMs - line[at - 1]?.[0] <= SAMPLE_MS ? "L" : "M";
-      return `${pen}${x(atMs).toFixed(1)} ${y(value / (peak || 1)).toFixed(1)}h0`;
+    const steps = line.map(([startMs, endMs, value], at) => {
+      const pen = startMs - line[at - 1]?.[1] <= stepMs / 4 ? "L" : "M";
+      return `${pen}${x(endMs)} ${y(value).toFixed(1)}h0`;
     });
     return h("path", { d: steps.join(""), stroke: COLORS[index % COLORS.length] });
   });
-  const [from, to] = [-0.5, 0.5].map((side) => x((momentMs ?? 0) + side * MINUTE_MS));
+  const [from, to] = [-0.5, 0.5].map((side) => xOf(own, (momentMs ?? 0) + side * MINUTE_MS));
   const legend = lines.map(([name, line], index) => {
-    const point = line.findLast(([atMs]) => atMs <= (momentMs ?? nowMs) + SAMPLE_MS / 2);
-    const swatch = h("i", { style: { background: COLORS[index % COLORS.length] } });
-    return h("small", {}, swatch, `${name}: ${point ? format(point[1]) : "–"}`);
+    const point = line.findLast(([startMs]) => startMs <= (momentMs ?? nowMs));
+    const isCurrent = point && (momentMs ?? nowMs) - point[1] <= stepMs + 2 * SAMPLE_MS;
+    return h("small", {}, lineName(`${name}: ${isCurrent ? format(point[2]) : "–"}`, index));
   });
-  const label = t("{0}: the peak is {1} at {2}", title, format(peak), clock(peakMs));
-  const band = h("rect", { x: from, width: to - from, y: top, height });
-  const attributes = { viewBox: "0 0 360 124", role: "img", "aria-label": label, onclick: inspect };
+  const label = t("{0}: the peak is {1} at {2}", title, format(peak), moment(peakMs));
+  const picture = h(
+    "svg",
+    { viewBox: "0 0 360 136", role: "img", "aria-label": label },
+    h("path", { class: "elections", d: marks.join("") }),
+    h("rect", { x: from, width: to - from, y: top, height }),
+    valueAxis,
+    timeAxis,
+    paths,
+  );
+  const attributes = { class: "plot", tabindex: 0, role: "group", "aria-label": title };
   return card(
     title,
-    h("svg", attributes, axes, band, paths),
-    h("div", { class: "legend" }, legend),
+    h(
+      "div",
+      { ...attributes, ...pointingEvents(title) },
+      picture,
+      h("div", { class: "readout", "aria-live": "polite" }, readout(title)),
+    ),
+    h("div", { class: "legend" }, legend, marks.length > 0 && h("small", {}, `▾ ${t("election")}`)),
   );
 }
 
-/** @param {MouseEvent & { currentTarget: SVGSVGElement }} event */
-function inspect({ clientX, currentTarget }) {
-  const { x } = new DOMPoint(clientX).matrixTransform(currentTarget.getScreenCTM()?.inverse());
-  timeline.momentMs = Math.round(timeline.nowMs - shownMs() * (1 - (x - PLOT.left) / PLOT.width));
+/** Returns the cursor, and the values at it. @param {string} title @returns {Child[]} */
+function readout(title) {
+  const own = drawnCharts.get(title);
+  if (!own || pointed?.title !== title) return [];
+  const pointedMs = pointed.atMs;
+  // A mark or a point is too thin to hit exactly.
+  const nearMs = (own.endMs - own.startMs) / 75;
+  /** @param {number} atMs */
+  const distance = (atMs) => Math.abs(atMs - pointedMs);
+  const [closestMs] = own.lines
+    .flatMap(([, line]) => line.map(([, endMs]) => endMs))
+    .sort((a, b) => distance(a) - distance(b));
+  const atMs = distance(closestMs) <= Math.max(nearMs, SAMPLE_MS) ? closestMs : pointedMs;
+  const values = own.lines.map(([name, line], index) => {
+    const point = line.find(([startMs, endMs]) => startMs < atMs && atMs <= endMs);
+    const value = point ? own.format(point[2]) : "–";
+    return h("p", {}, h("span", {}, lineName(name, index)), h("b", {}, value));
+  });
+  const events = elections()
+    .filter(({ at_ms }) => distance(at_ms) <= Math.max(nearMs, SAMPLE_MS / 2))
+    .sort((a, b) => a.term - b.term)
+    .slice(-3)
+    .map(({ leader, term }) => h("p", {}, `▾ ${t("Node {0} elected, term {1}", leader, term)}`));
+  const percent = xOf(own, atMs) / 3.6;
+  const side = percent > 55 ? { right: `${102 - percent}%` } : { left: `${percent + 2}%` };
+  return [
+    h("div", { class: "cursor", style: { left: `${percent}%` } }),
+    h("div", { class: "tooltip", style: side }, h("b", {}, moment(atMs)), values, events),
+  ];
+}
+
+/** Returns the handlers with which a mouse, a finger and the keys point. @param {string} title */
+function pointingEvents(title) {
+  const own = () => /** @type {Chart} */ (drawnCharts.get(title));
+  let isTouched = false;
+  /** @type {(event: any, atMs: number | null) => void} */
+  function point({ currentTarget }, atMs) {
+    const { startMs, endMs } = own();
+    if (atMs !== null) pointed = { title, atMs: Math.min(endMs, Math.max(startMs, atMs)) };
+    else if (pointed?.title === title) pointed = null;
+    patch(currentTarget.querySelector(".readout"), readout(title));
+  }
+  /** @param {any} event */
+  function follow(event) {
+    const { left, width } = event.currentTarget.getBoundingClientRect();
+    const share = ((360 * (event.clientX - left)) / width - PLOT.left) / PLOT.width;
+    isTouched = event.pointerType === "touch";
+    point(event, own().startMs + share * (own().endMs - own().startMs));
+  }
+  /** @param {KeyboardEvent} event */
+  function onkeydown(event) {
+    const ends = own().lines.flatMap(([, line]) => line.map(([, endMs]) => endMs));
+    ends.sort((a, b) => a - b);
+    const atMs = pointed?.title === title ? pointed.atMs : Infinity;
+    const targets = new Map([
+      ["ArrowLeft", ends.findLast((endMs) => endMs < atMs) ?? ends[0]],
+      ["ArrowRight", ends.find((endMs) => endMs > atMs) ?? ends.at(-1)],
+      ["Home", ends[0]],
+      ["End", ends.at(-1)],
+      ["Escape", undefined],
+    ]);
+    if (event.key === "Enter") return inspectPointed();
+    if (!targets.has(event.key) || event.altKey) return;
+    event.preventDefault();
+    point(event, targets.get(event.key) ?? null);
+  }
+  return {
+    onpointerdown: follow,
+    onpointermove: follow,
+    // The values stay when a finger is lifted.
+    onpointerleave: (/** @type {Event} */ event) => isTouched || point(event, null),
+    onblur: (/** @type {Event} */ event) => point(event, null),
+    onclick: () => isTouched || inspectPointed(),
+    onkeydown,
+  };
+}
+
+/** Shows the requests of the minute that the user points to, if the nodes still have them. */
+function inspectPointed() {
+  if (!pointed || timeline.nowMs - pointed.atMs > HOUR_MS) return;
+  timeline.momentMs = Math.round(pointed.atMs);
   if (location.hash === "#requests") show();
   else location.hash = "requests";
-}
-
-/** Returns the controls that choose the period, and a minute in it without a pointer.
- * @param {boolean} hasMoment */
-function periodControls(hasMoment) {
-  const period = select(
-    [5, 15, 60].map((minutes) => [minutes * MINUTE_MS, t("Last {0} minutes", minutes)]),
-    timeline.periodMs,
-  );
-  const endMs = Math.floor((timeline.nowMs || Date.now()) / MINUTE_MS) * MINUTE_MS;
-  const minutes = Array.from({ length: 60 }, (_, ago) => endMs - ago * MINUTE_MS);
-  const moments = [...new Set([timeline.momentMs ?? endMs, ...minutes])];
-  const moment = select(
-    [[0, t("Whole period")], ...moments.map((atMs) => [atMs, clock(atMs)])],
-    timeline.momentMs,
-  );
-  const onchange = () => {
-    timeline.periodMs = Number(period.value);
-    timeline.momentMs = Number(moment.value) || null;
-    refresh();
-  };
-  return h(
-    "div",
-    { class: "row", onchange },
-    field(t("Period"), period),
-    hasMoment && field(t("The minute around"), moment),
-    h("p", {}, h("small", {}, t("Click a chart to see the requests of that minute."))),
-  );
 }

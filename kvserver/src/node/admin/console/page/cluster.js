@@ -69,12 +69,13 @@ function summary(report) {
   else if (worst) verdict = t("The cluster serves requests, with warnings");
   const [client] = ranked(workload.by_client);
   // The newest sample may lack some nodes.
-  const rate = points((sample) => sample.commands_per_second, sum).findLast(
-    ([atMs]) => atMs < timeline.nowMs - 1000,
-  );
+  const rates = [...timeline.nodes.values()].map((samples) => {
+    const endMs = Math.floor((timeline.nowMs - 1000) / SAMPLE_MS) * SAMPLE_MS;
+    return (samples.get(endMs) ?? samples.get(endMs - SAMPLE_MS))?.commands_per_second ?? 0;
+  });
   const facts = [
     [t("Leader"), status.role === "leader" ? t("Node {0}", status.node_id) : "–"],
-    [t("Commands per second"), count(rate?.[1] ?? 0)],
+    [t("Commands per second"), count(sum(...rates))],
     [t("Keys"), count(status.keys)],
     [
       t("Busiest client"),
@@ -87,11 +88,7 @@ function summary(report) {
       { role: "status" },
       h("div", { class: `verdict ${worst?.severity ?? "good"}` }, verdict),
     ),
-    h(
-      "dl",
-      {},
-      facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
-    ),
+    figures(facts),
     ...findings.map(advice),
   ];
 }
@@ -144,6 +141,7 @@ function overviewView() {
   timeline.momentMs = null;
   return {
     element: h("div", {}, top, card(t("Nodes"), nodes), periodControls(false), charts),
+    prepare: keepStored,
     update(report) {
       patch(top, summary(report));
       patch(nodes, nodeTable(report));
@@ -176,6 +174,7 @@ function requestsView() {
   };
   return {
     element: h("div", {}, periodControls(true), charts, card(t("Slow requests"), slow), tallies),
+    prepare: keepStored,
     update({ workload, findings }) {
       patch(charts, requestCharts());
       const lists = [
@@ -216,7 +215,13 @@ function requestsView() {
         t("Key"),
         t("Client"),
       ];
-      patch(slow, table(heads, rows), [...findings].filter((finding) => finding.at_ms).map(advice));
+      const note = timeline.periodMs > HOUR_MS && t("The tables cover only the last hour.");
+      patch(
+        slow,
+        h("small", {}, note),
+        table(heads, rows),
+        [...findings].filter((finding) => finding.at_ms).map(advice),
+      );
     },
   };
 }
@@ -277,9 +282,9 @@ function membersView() {
     const [label, effect] = actions[name];
     // The id in an attribute also keeps `patch` from reusing another node's button.
     const title = t("{0}: node {1}", label, id);
-    return button(label, async () => (await ask(`${title}?`, effect)) && operate({ [name]: id }), {
-      "aria-label": title,
-    });
+    const [confirm, look] = name === "remove" ? [warn, DANGER] : [ask, {}];
+    const act = async () => (await confirm(`${title}?`, effect)) && operate({ [name]: id });
+    return button(label, act, { "aria-label": title, ...look });
   };
   return {
     element: h(

@@ -1,23 +1,17 @@
-// Builds elements, formats figures and calls the node. Text enters the page only as text nodes.
+// Builds elements and dialogs. Text enters the page only as text nodes.
 
 /** @typedef {Node | string | number | false | null | undefined} Child */
-/** @typedef {{ element: HTMLElement, update?: (report: any) => void }} View */
+/** @typedef {object} View
+ * @property {HTMLElement} element
+ * @property {(report: any) => Promise<void>} [prepare] Requests what `update` needs as well.
+ * @property {(report: any) => void} [update] Shows a new report.
+ * @property {() => void} [navigate] Follows a change of the URL within the view. */
 
-const session = {
-  user: "default",
-  password: "",
-  /** @type {"keys" | "observe" | "operate" | null} */
-  right: null,
-  node_id: 0,
-  language: localStorage.getItem("language") ?? (navigator.language.startsWith("zh") ? "zh" : "en"),
-};
-
-/** Translates a text, and fills in {0}, {1} and so on.
- * @type {(text: string, ...values: unknown[]) => string} */
-const t = (text, ...values) =>
-  ((session.language === "zh" && CHINESE[text]) || text).replace(/\{(\d)\}/g, (_, at) =>
-    String(values[at]),
-  );
+const DATABASES = 16;
+/** The attributes of a button that destroys something. */
+const DANGER = { class: "danger" };
+/** The attributes of a field whose text a phone must not correct. */
+const VERBATIM = { autocapitalize: "none", autocorrect: "off", spellcheck: "false" };
 
 /** @type {(tag: string, attributes?: Record<string, any>, ...children: (Child | Child[])[]) => any}
  */
@@ -90,42 +84,78 @@ const select = (options, chosen) =>
     ),
   );
 
+/** @param {number} [chosen] */
+const databaseSelect = (chosen) =>
+  select(
+    Array.from({ length: DATABASES }, (_, number) => [number]),
+    chosen,
+  );
+
+/** @type {(names: string[], chosen: string, choose: (name: string) => unknown) => HTMLElement} */
+const switcher = (names, chosen, choose) =>
+  h(
+    "div",
+    { class: "switcher" },
+    names.map((name) => button(name, () => choose(name), { "aria-pressed": `${name === chosen}` })),
+  );
+
+/** @param {(Child | Child[])[][]} facts Names and values. */
+const figures = (facts) =>
+  h(
+    "dl",
+    {},
+    facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+  );
+
 const notice = h("div", { class: "notice", role: "alert" });
 
 /** @type {(text: string, tone?: string) => void} */
 const announce = (text, tone = "good") => patch(notice, text && h("p", { class: tone }, text));
 
-/** Makes a handler that runs one at a time, and shows its failure.
- * @type {(action: () => unknown) => (event: any) => Promise<void>} */
-const handler = (action) => async (event) => {
-  event.preventDefault();
-  const source = event.currentTarget;
-  if (source.ariaBusy) return;
-  source.ariaBusy = "true";
+/** How many actions of each element are in progress. @type {WeakMap<Element, number>} */
+const running = new WeakMap();
+
+/** Marks an element as busy during an action, and shows the action's failure.
+ * @type {(source: Element, action: () => unknown) => Promise<void>} */
+async function whileBusy(source, action) {
+  /** @param {number} change */
+  const add = (change) => {
+    running.set(source, (running.get(source) ?? 0) + change);
+    source.ariaBusy = running.get(source) ? "true" : null;
+  };
+  add(1);
   announce("");
   try {
     await action();
   } catch (error) {
     announce(/** @type {Error} */ (error).message, "critical");
   }
-  source.ariaBusy = null;
+  add(-1);
+}
+
+/** Makes a handler that runs one at a time.
+ * @type {(action: () => unknown) => (event: any) => void} */
+const handler = (action) => (event) => {
+  event.preventDefault();
+  if (!event.currentTarget.ariaBusy) whileBusy(event.currentTarget, action);
 };
 
 /** @type {(label: Child, action: () => unknown, attributes?: object) => HTMLElement} */
 const button = (label, action, attributes) =>
   h("button", { type: "button", onclick: handler(action), ...attributes }, label);
 
-/** Returns whether the user confirms.
- * @type {(question: string, ...content: (Child | Child[])[]) => Promise<boolean>} */
-function ask(question, ...content) {
-  const buttons = h(
-    "p",
-    {},
-    button(t("Cancel"), () => dialog.close()),
-    h("button", {}, t("Confirm")),
+/** Resolves when the dialog closes, with whether the user has submitted it.
+ * @type {(title: string, content: (Child | Child[])[], submit?: Node) => Promise<boolean>} */
+function openDialog(title, content, submit) {
+  const close = button(submit ? t("Cancel") : t("Close"), () => dialog.close());
+  const onsubmit = handler(() => dialog.close("yes"));
+  const body = [...content, h("p", { class: "bar" }, close, submit)];
+  const dialog = h(
+    "dialog",
+    { "aria-label": title, class: !submit && "wide" },
+    h("h2", {}, title),
+    submit ? h("form", { onsubmit }, ...body) : h("div", {}, ...body),
   );
-  const form = h("form", { onsubmit: handler(() => dialog.close("yes")) }, ...content, buttons);
-  const dialog = h("dialog", { "aria-label": question }, h("h2", {}, question), form);
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {
@@ -136,33 +166,15 @@ function ask(question, ...content) {
   });
 }
 
-/** @type {(action: unknown, signal?: AbortSignal) => Promise<any>} */
-async function call(action, signal) {
-  const body = JSON.stringify({ user: session.user, password: session.password, action });
-  const headers = { "Content-Type": "application/json" };
-  const response = await fetch("console", { method: "POST", headers, body, signal });
-  if (response.status === 401) {
-    if (session.right) signOut();
-    throw new Error(t("The user or the password is wrong."));
-  }
-  if (!response.ok) throw new Error(await response.text());
-  return action === "backup" ? response.blob() : response.json();
-}
+/** @typedef {(title: string, ...content: (Child | Child[])[]) => Promise<boolean>} Dialog */
 
-/** @param {number} value */
-const count = (value) =>
-  value.toLocaleString(session.language, { maximumFractionDigits: value < 100 ? 1 : 0 });
+/** @type {Dialog} */
+const showDialog = (title, ...content) => openDialog(title, content);
 
-/** @type {(step: number, units: string[]) => (value: number) => string} */
-const scaled = (step, units) => (value) => {
-  const power = units.findLastIndex((_, power) => power === 0 || value >= step ** power);
-  return `${count(value / step ** power)} ${units[power]}`;
-};
-const size = scaled(1024, ["B", "KiB", "MiB", "GiB", "TiB"]);
-const duration = scaled(1000, ["µs", "ms", "s"]);
+/** Returns whether the user confirms. @type {Dialog} */
+const ask = (question, ...content) =>
+  openDialog(question, content, h("button", { class: "primary" }, t("Confirm")));
 
-/** @param {number} atMs */
-const clock = (atMs) => new Date(atMs).toLocaleTimeString(session.language, { hourCycle: "h23" });
-
-/** @param {number[]} values */
-const sum = (...values) => values.reduce((total, value) => total + value, 0);
+/** Asks before something is destroyed. @type {Dialog} */
+const warn = (question, ...content) =>
+  openDialog(question, content, h("button", { class: "primary danger" }, t("Confirm")));

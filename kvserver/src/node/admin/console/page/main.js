@@ -16,13 +16,7 @@ let refreshes = 0;
 async function refresh() {
   const own = ++refreshes;
   if (!view.update || document.hidden) return;
-  const { nodes, periodMs, momentMs } = timeline;
-  const newestMs = [...nodes.values()].map((samples) => Math.max(0, ...samples.keys()));
-  const window = {
-    length_ms: momentMs ? MINUTE_MS : periodMs,
-    end_ms: momentMs && momentMs + MINUTE_MS / 2,
-    samples_after_ms: Math.min(timeline.nowMs, ...newestMs),
-  };
+  const window = reportWindow();
   try {
     const report = await call(
       { report: { window, language: session.language } },
@@ -31,26 +25,14 @@ async function refresh() {
     if (own !== refreshes) return;
     keepSamples(report);
     lastReport = report;
+    await view.prepare?.(report);
+    if (own !== refreshes) return;
     view.update?.(report);
     patch(outage);
   } catch (error) {
     if (own === refreshes) showOutage(/** @type {Error} */ (error));
   }
   setTimeout(() => own === refreshes && refresh(), REFRESH_MS);
-}
-
-/** @param {any} report */
-function keepSamples({ nodes }) {
-  timeline.nowMs = nodes[session.node_id].Ok.now_ms;
-  timeline.nodes = new Map(
-    Object.entries(nodes).map(([id, node]) => {
-      const all = [...(timeline.nodes.get(id)?.values() ?? []), ...(node.Ok?.samples ?? [])];
-      const kept = all.filter(
-        (sample) => Math.abs(timeline.nowMs - sample.end_ms) <= 60 * MINUTE_MS,
-      );
-      return [id, new Map(kept.map((sample) => [sample.end_ms, sample]))];
-    }),
-  );
 }
 
 /** @param {Error} error */
@@ -80,6 +62,7 @@ async function signIn(user, password) {
 
 function signOut() {
   Object.assign(session, { password: "", right: null });
+  Object.assign(shell, { database: 0, history: [], entries: [] });
   show();
 }
 
@@ -97,7 +80,7 @@ function signInView() {
     { class: "row", onsubmit },
     field(t("User"), user),
     field(t("Password"), password),
-    h("button", {}, t("Sign in")),
+    h("button", { class: "primary" }, t("Sign in")),
   );
   return { element: h("div", {}, card(t("Sign in with a user of the store"), form)) };
 }
@@ -108,16 +91,29 @@ function switchLanguage() {
   show();
 }
 
+/** @param {string} hash */
+const tabOf = (hash) => hash.split(/[/?]/)[0];
+
+/** @param {HashChangeEvent} event */
+function followUrl({ oldURL }) {
+  document.querySelector("dialog")?.close();
+  const isSameTab = tabOf(new URL(oldURL).hash) === tabOf(location.hash);
+  if (isSameTab && view.navigate) view.navigate();
+  else show();
+}
+
 function show() {
   const level = PERMISSIONS.indexOf(session.right);
   const tabs = [
     { href: "#overview", title: t("Overview"), make: overviewView, needs: "observe" },
     { href: "#requests", title: t("Requests"), make: requestsView, needs: "observe" },
+    { href: "#availability", title: t("Availability"), make: availabilityView, needs: "observe" },
     { href: "#keys", title: t("Keys"), make: keysView, needs: "keys" },
+    { href: "#command", title: t("Command line"), make: shellView, needs: "keys" },
     { href: "#fibers", title: t("Fibers"), make: fibersView, needs: "observe" },
     { href: "#members", title: t("Members"), make: membersView, needs: "operate" },
   ].filter(({ needs }) => PERMISSIONS.indexOf(needs) <= level);
-  const current = tabs.find(({ href }) => href === location.hash) ?? tabs.at(0);
+  const current = tabs.find(({ href }) => href === tabOf(location.hash)) ?? tabs.at(0);
   const links = tabs.map((tab) =>
     h("a", { href: tab.href, "aria-current": tab === current && "page" }, tab.title),
   );
@@ -128,6 +124,7 @@ function show() {
   document.documentElement.lang = own;
   document.title = `${title} · Squall`;
   [notice, outage].forEach((area) => patch(area));
+  pointed = null;
   view = (current?.make ?? signInView)();
   const main = h("main", { tabindex: -1, "aria-label": title }, outage, notice, view.element);
   document.body.replaceChildren(
@@ -148,6 +145,6 @@ function show() {
 signIn("default", "")
   .catch(show)
   .then(() => {
-    addEventListener("hashchange", show);
+    addEventListener("hashchange", followUrl);
     document.addEventListener("visibilitychange", refresh);
   });
