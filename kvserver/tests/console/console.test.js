@@ -330,6 +330,19 @@ await scenario("each key has a URL, and looking at it is no use of it", {}, asyn
   redis("-n", 4, "FLUSHDB");
 });
 
+await scenario("a key of an unknown type is listed, and can be deleted", {}, async () => {
+  redis("-n", 4, "SET", "new", 1);
+  await page.route("**/console", (route) =>
+    route.request().postDataJSON().action.facts
+      ? route.fulfill({ json: [{ type: "later", ttl_ms: -1, bytes: 1 }] })
+      : route.continue(),
+  );
+  await visit(4, "new");
+  await see("The console cannot show this type.");
+  await change("Delete");
+  assert.equal(redis("-n", 4, "DBSIZE"), "0");
+});
+
 await scenario("the command line quotes, asks and refuses", {}, async () => {
   await open("command");
   assert.equal(await enter("select 4"), "OK");

@@ -11,7 +11,8 @@ const TIME_STEPS_MS = [
  * @type {(peak: number, base: number) => number[]} */
 function valueTicks(peak, base) {
   const highest = Math.max(peak, 1);
-  const unit = base ** Math.floor(Math.log(highest) / Math.log(base));
+  // From 1000 MiB on, the last tick is in GiB.
+  const unit = base ** Math.floor(Math.log((highest * base) / 1000) / Math.log(base));
   const least = highest / unit / 4;
   const power = 10 ** Math.floor(Math.log10(least));
   const step = unit * power * ([1, 2, 5].find((factor) => factor * power >= least) ?? 10);

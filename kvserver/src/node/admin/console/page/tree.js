@@ -9,10 +9,18 @@ const OPEN_KEYS_MAX = 40;
 const FACTS_KEYS_MAX = 200;
 const FACTS_BYTES_MAX = 100_000;
 
+/** Returns Infinity for none. @param {string} name */
+function leadingDigits(name) {
+  let digits = 0;
+  while (name[digits] >= "0" && name[digits] <= "9") digits++;
+  return digits || Infinity;
+}
+
 /** Compares bytes, except that numbers come first, in their order.
  * @type {(a: string, b: string) => number} */
 function byName(a, b) {
-  const [digitsA, digitsB] = [a, b].map((name) => /^\d*/.exec(name)?.[0].length || Infinity);
+  const digitsA = leadingDigits(a);
+  const digitsB = leadingDigits(b);
   if (digitsA !== digitsB) return digitsA < digitsB ? -1 : 1;
   return a < b ? -1 : Number(a > b);
 }
