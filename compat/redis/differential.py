@@ -60,6 +60,7 @@ READERS = {
     "set": "SMEMBERS {}",
     "zset": "ZRANGE {} 0 -1 WITHSCORES",
     "stream": "XINFO STREAM {} FULL COUNT 0",
+    "array": f"ARSCAN {{}} 0 {2**64 - 2}",
 }
 
 

@@ -28,6 +28,7 @@ pub const HASH_RELATIVE_TTL: u8 = 24;
 pub const HASH_LISTPACK_TTL_2: u8 = 25;
 pub const STREAM_4: u8 = 26;
 pub const STREAM_5: u8 = 27;
+pub const ARRAY: u8 = 28;
 
 pub const SLOT_INFO: u8 = 244;
 pub const FUNCTION: u8 = 245;
@@ -46,4 +47,6 @@ pub const ENTRY_SAME_FIELDS: i64 = 2;
 
 /// That of Redis 8.8.
 pub const REDIS_VERSION_MAX: u16 = 14;
+/// The first with arrays.
+pub const ARRAYS_VERSION: u16 = 14;
 pub const VALKEY_VERSION: u16 = 80;

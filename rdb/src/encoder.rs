@@ -3,10 +3,12 @@
 
 use std::mem::take;
 
+use crate::array;
 use crate::code::*;
 use crate::packed::Listpack;
 use crate::stream::halves;
-use crate::{Element, Format, Kind, StreamId};
+use crate::writer::finish_payload;
+use crate::{ArrayPart, Element, Format, Kind, StreamId};
 
 /// Redis's default limits for a node of a stream.
 const NODE_ENTRIES_MAX: i64 = 100;
@@ -63,7 +65,10 @@ impl Counted {
 /// ```
 #[derive(Debug)]
 pub struct Encoder {
-    kind: Kind,
+    /// `None` for an array.
+    kind: Option<Kind>,
+    /// Of an array.
+    next_index: u64,
     items: Counted,
     /// The encoded length and the expiry of each field of a hash.
     fields: Vec<(usize, Option<u64>)>,
@@ -73,7 +78,25 @@ pub struct Encoder {
 impl Encoder {
     /// Starts an empty value.
     pub fn new(kind: Kind) -> Self {
-        Self { kind, items: Counted::default(), fields: Vec::new(), stream: Stream::default() }
+        Self { kind: Some(kind), ..Self::new_array() }
+    }
+
+    /// Starts an empty array, for [`Encoder::push_part`].
+    pub fn new_array() -> Self {
+        let (items, fields, stream) = Default::default();
+        Self { kind: None, next_index: 0, items, fields, stream }
+    }
+
+    /// Adds a part of an array. Each later payload repeats the next index.
+    pub fn push_part(&mut self, part: ArrayPart<'_>) {
+        match part {
+            ArrayPart::NextIndex(index) => self.next_index = index,
+            ArrayPart::Value { index, value } => array::put_value(self.items.add(), index, value),
+        }
+    }
+
+    pub(crate) fn is_array(&self) -> bool {
+        self.kind.is_none()
     }
 
     /// Adds an element. The output is valid only if the elements fit the kind, and are in order.
@@ -116,13 +139,14 @@ impl Encoder {
         }
     }
 
-    /// Returns the elements since the last call as a payload for `RESTORE`: of Redis 7.0, or of 7.4
-    /// if a field expires. A stream's next payload repeats its counters, group and consumer.
+    /// Returns the elements since the last call as a payload for `RESTORE`: of Redis 7.0, of 7.4 if
+    /// a field expires, or of 8.8 for an array. A stream's next payload repeats its counters, group
+    /// and consumer.
     pub fn take_payload(&mut self) -> Vec<u8> {
         let format = self.earliest_expiry_ms().map_or(Format::Redis70, |_| Format::Redis74);
         let mut out = vec![0];
         out[0] = self.move_to(&mut out, format);
-        format.finish_payload(&mut out);
+        finish_payload(&mut out, if self.is_array() { ARRAYS_VERSION } else { format.version() });
         out
     }
 
@@ -136,12 +160,19 @@ impl Encoder {
             return self.move_expiring_to(out, format == Format::Valkey9, earliest_ms);
         }
         self.fields.clear();
-        match self.kind {
+        let Some(kind) = self.kind else {
+            let Counted { count, bytes } = take(&mut self.items);
+            put_length(out, count);
+            array::put_next_index(out, self.next_index);
+            out.extend(bytes);
+            return ARRAY;
+        };
+        match kind {
             Kind::String => out.extend(take(&mut self.items).bytes),
             Kind::Stream => self.stream.move_to(out),
             _ => self.items.move_to(out),
         }
-        [STRING, LIST, SET, ZSET, HASH, STREAM_2][self.kind as usize]
+        [STRING, LIST, SET, ZSET, HASH, STREAM_2][kind as usize]
     }
 
     fn move_expiring_to(&mut self, out: &mut Vec<u8>, is_valkey: bool, earliest_ms: u64) -> u8 {

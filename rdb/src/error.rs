@@ -29,7 +29,7 @@ pub enum Cause {
     Version(u16),
     #[error(
         "record type {code} of RDB version {version} is unknown; unless the data is damaged, \
-         delete the keys that are no string, list, set, sorted set, hash or stream"
+         delete the keys that are no string, list, set, sorted set, hash, stream or array"
     )]
     UnknownType { code: u8, version: u16 },
     #[error(

@@ -23,6 +23,7 @@
 
 #![forbid(unsafe_code)]
 
+mod array;
 mod code;
 mod encoder;
 mod error;
@@ -33,9 +34,10 @@ mod stream;
 mod value;
 mod writer;
 
+pub use array::{ARRAY_INDEX_MAX, ArrayKey, ArrayPart};
 pub use encoder::Encoder;
 pub use error::{Cause, Error};
-pub use reader::{Item, Key, Payload, Reader};
+pub use reader::{Item, Key, Payload, Reader, Record};
 pub use writer::{Format, Writer};
 
 type Crc = crc::Crc<u64, crc::Table<16>>;

@@ -5,7 +5,7 @@ use std::io::Read;
 use crate::code::*;
 use crate::input::Input;
 use crate::packed::parse;
-use crate::{CRC, Cause, Element, Error, Kind};
+use crate::{ArrayKey, ArrayPart, CRC, Cause, Element, Error, Kind};
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 
@@ -39,6 +39,15 @@ pub enum Item {
         module: String,
         key: Option<Vec<u8>>,
     },
+}
+
+/// What [`Reader::next_record`] returns: an [`Item`], or a record that later versions have added.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names suffice")]
+#[non_exhaustive]
+pub enum Record {
+    Item(Item),
+    Array(ArrayKey),
 }
 
 /// Reads an RDB file, and no byte after it. See the [example](crate).
@@ -75,14 +84,33 @@ impl<R: Read> Reader<R> {
         Self { skips_module_keys, ..self }
     }
 
+    /// Returns the RDB version in the header.
+    pub fn version(&self) -> u16 {
+        self.input.version
+    }
+
     /// Returns how many bytes it has read.
     pub fn offset(&self) -> u64 {
         self.input.offset
     }
 
-    /// Returns the next item, after it has skipped an unread value.
+    /// Returns the next item, after it has skipped an unread value. An array is an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, Error> {
+        match self.next_record()? {
+            None => Ok(None),
+            Some(Record::Item(item)) => Ok(Some(item)),
+            Some(Record::Array(_)) => {
+                let version = self.input.version;
+                Err(self.input.error(Cause::UnknownType { code: ARRAY, version }))
+            }
+        }
+    }
+
+    /// As [`Reader::next_item`], but also returns arrays.
+    pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
+        self.read_array(|_| Ok::<_, Error>(()))?;
         self.read_value(|_| Ok::<_, Error>(()))?;
+        let item = |item| Ok(Some(Record::Item(item)));
         let mut expiry_ms = None;
         while !self.has_ended {
             let input = &mut self.input;
@@ -97,19 +125,25 @@ impl<R: Read> Reader<R> {
                 IDLE => input.skip_lengths(1)?,
                 RESIZE => input.skip_lengths(2)?,
                 SLOT_INFO => input.skip_lengths(3)?,
-                FUNCTION => return Ok(Some(Item::Function(input.string()?))),
+                FUNCTION => return item(Item::Function(input.string()?)),
                 AUX => {
-                    return Ok(Some(match (input.string()?, input.string()?) {
+                    return item(match (input.string()?, input.string()?) {
                         (name, source) if name == b"lua" => Item::Script(source),
                         (name, value) => Item::Aux { name, value },
-                    }));
+                    });
                 }
-                code @ (MODULE | MODULE_UNTAGGED | MODULE_AUX) => return self.skip(code).map(Some),
+                code @ (MODULE | MODULE_UNTAGGED | MODULE_AUX) => return item(self.skip(code)?),
+                ARRAY if input.version < VALKEY_VERSION => {
+                    let key =
+                        ArrayKey { database: self.database, name: input.string()?, expiry_ms };
+                    self.unread = Some(ARRAY);
+                    return Ok(Some(Record::Array(key)));
+                }
                 code => {
                     let (kind, name, database) =
                         (input.kind(code)?, input.string()?, self.database);
                     self.unread = Some(code);
-                    return Ok(Some(Item::Key(Key { database, name, kind, expiry_ms })));
+                    return item(Item::Key(Key { database, name, kind, expiry_ms }));
                 }
             }
         }
@@ -122,6 +156,15 @@ impl<R: Read> Reader<R> {
         mut visit: impl FnMut(Element<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.unread.take().map_or(Ok(()), |code| self.input.value(code, &mut visit))
+    }
+
+    /// Passes each part of the latest key to `visit` if it is an array. Stops at its first error.
+    pub fn read_array<E: From<Error>>(
+        &mut self,
+        mut visit: impl FnMut(ArrayPart<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let unread = self.unread.take_if(|code| *code == ARRAY);
+        unread.map_or(Ok(()), |_| self.input.sparse_array(&mut visit))
     }
 
     fn end(&mut self) -> Result<(), Error> {
@@ -199,6 +242,23 @@ impl<'a> Payload<'a> {
     /// Returns the RDB version of the server that wrote it.
     pub fn version(&self) -> u16 {
         self.version
+    }
+
+    /// Returns whether the value is an array, which has no [`Kind`].
+    pub fn is_array(&self) -> bool {
+        self.body.first() == Some(&ARRAY) && self.version < VALKEY_VERSION
+    }
+
+    /// Passes each part of an array to `visit`, and stops at its first error.
+    pub fn read_array<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(ArrayPart<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut input = self.input();
+        input.ensure(self.is_array(), "array")?;
+        input.byte()?;
+        input.sparse_array(&mut visit)?;
+        Ok(input.ensure(input.offset == self.body.len() as u64, "end of the payload")?)
     }
 
     /// Returns the type of the value.

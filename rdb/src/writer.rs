@@ -24,8 +24,7 @@ impl Format {
     /// Appends the version and the checksum that end a payload. For `squall-script`.
     #[doc(hidden)]
     pub fn finish_payload(self, body: &mut Vec<u8>) {
-        body.extend(self.version().to_le_bytes());
-        body.extend(CRC.checksum(body).to_le_bytes());
+        finish_payload(body, self.version());
     }
 
     /// Returns the RDB version.
@@ -36,6 +35,11 @@ impl Format {
             Self::Valkey9 => VALKEY_VERSION,
         }
     }
+}
+
+pub(crate) fn finish_payload(body: &mut Vec<u8>, version: u16) {
+    body.extend(version.to_le_bytes());
+    body.extend(CRC.checksum(body).to_le_bytes());
 }
 
 /// Writes an RDB file. See the [example](crate).
@@ -49,15 +53,25 @@ pub struct Writer<W> {
     out: W,
     digest: Digest,
     format: Format,
+    version: u16,
     database: Option<u64>,
 }
 
 impl<W: Write> Writer<W> {
     /// Writes the header.
     pub fn new(out: W, format: Format) -> io::Result<Self> {
-        let mut writer = Self { out, digest: CRC.digest(), format, database: None };
+        Self::start(out, format, format.version())
+    }
+
+    /// Writes the header of Redis 8.8, whose files have arrays and all of [`Format::Redis74`].
+    pub fn with_arrays(out: W) -> io::Result<Self> {
+        Self::start(out, Format::Redis74, ARRAYS_VERSION)
+    }
+
+    fn start(out: W, format: Format, version: u16) -> io::Result<Self> {
+        let mut writer = Self { out, digest: CRC.digest(), format, version, database: None };
         let vendor = if format == Format::Valkey9 { "VALKEY" } else { "REDIS0" };
-        writer.write(format!("{vendor}{:03}", format.version()).as_bytes())?;
+        writer.write(format!("{vendor}{version:03}").as_bytes())?;
         Ok(writer)
     }
 
@@ -81,7 +95,8 @@ impl<W: Write> Writer<W> {
     /// Writes a key, whose expiry is a Unix time.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidInput`] if a field expires in [`Format::Redis70`].
+    /// [`io::ErrorKind::InvalidInput`] if a field expires in [`Format::Redis70`], and for an array
+    /// without [`Writer::with_arrays`].
     pub fn write_key(
         &mut self,
         database: u64,
@@ -89,6 +104,10 @@ impl<W: Write> Writer<W> {
         expiry_ms: Option<u64>,
         mut value: Encoder,
     ) -> io::Result<()> {
+        if value.is_array() && self.version != ARRAYS_VERSION {
+            let text = "only the format of Redis 8.8 has arrays";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
         if self.format == Format::Redis70 && value.earliest_expiry_ms().is_some() {
             let text = "fields cannot expire in the format of Redis 7.0";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));

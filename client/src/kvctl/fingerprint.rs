@@ -18,6 +18,9 @@ fn hash(value: impl Hash) -> u64 {
 impl Fingerprint {
     /// Omits the fields that have expired at `now_ms`, a Unix time.
     pub fn of(payload: &Payload, now_ms: u64) -> Result<Self, Error> {
+        if payload.is_array() {
+            return Self::of_array(payload);
+        }
         let kind = payload.kind()?;
         // A sum does not depend on the order. Where that matters, an element has its place.
         let mut sum = 0_u64;
@@ -48,6 +51,15 @@ impl Fingerprint {
                 Element::Pending { id, deliveries, .. } => hash((consumer, id, deliveries)),
             };
             sum = sum.wrapping_add(hash((kind as u8, part)));
+            Ok::<_, Error>(())
+        })?;
+        Ok(Self(sum))
+    }
+
+    fn of_array(payload: &Payload) -> Result<Self, Error> {
+        let mut sum = 0_u64;
+        payload.read_array(|part| {
+            sum = sum.wrapping_add(hash(part));
             Ok::<_, Error>(())
         })?;
         Ok(Self(sum))

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 
 use squall_fuzz::store::{Store, payload};
 use squall_kvserver::resp::Reply;
-use squall_rdb::{Encoder, Error, Item, Reader};
+use squall_rdb::{Encoder, Error, Item, Reader, Record};
 
 /// Commands that visit all of a value, or change it.
 const USES: [&str; 12] = [
@@ -27,9 +27,13 @@ const USES: [&str; 12] = [
 /// Passes each value on, as an import does.
 fn import(store: &mut Store, file: &[u8]) -> Result<(), Error> {
     let mut reader = Reader::new(file)?.skip_module_keys(true);
-    while let Some(item) = reader.next_item()? {
-        let Item::Key(key) = item else { continue };
-        let mut encoder = Encoder::new(key.kind);
+    while let Some(record) = reader.next_record()? {
+        let mut encoder = match record {
+            Record::Item(Item::Key(key)) => Encoder::new(key.kind),
+            Record::Array(_) => Encoder::new_array(),
+            _ => continue,
+        };
+        reader.read_array(|part| Ok::<_, Error>(encoder.push_part(part)))?;
         reader.read_value(|element| Ok::<_, Error>(encoder.push(element)))?;
         restore(store, &encoder.take_payload());
     }

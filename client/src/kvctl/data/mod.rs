@@ -18,12 +18,17 @@ struct Collection {
 }
 
 impl Collection {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self { type_name: "hash", read_command: "HGETALL", read_arguments: "" },
         Self { type_name: "list", read_command: "LRANGE", read_arguments: " 0 -1" },
         Self { type_name: "set", read_command: "SMEMBERS", read_arguments: "" },
         Self { type_name: "zset", read_command: "ZRANGE", read_arguments: " 0 -1 WITHSCORES" },
         Self { type_name: "stream", read_command: "XRANGE", read_arguments: " - +" },
+        Self {
+            type_name: "array",
+            read_command: "ARSCAN",
+            read_arguments: " 0 18446744073709551614",
+        },
     ];
 
     fn named(type_name: &[u8]) -> Option<Self> {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use serde_json::json;
-use squall_rdb::Format;
+use squall_rdb::{Format, Reader};
 
 use crate::kvctl::Cluster;
 use crate::kvctl::admin::percent_received;
@@ -45,9 +45,11 @@ impl ExportFile {
         out.flush()?;
         let ProgressWriter { file, bytes, .. } = out.get_ref();
         file.sync_all()?;
+        let version = Reader::new(File::open(&rdb_path)?)?.version();
         staging.publish(&rdb_path)?;
 
         let servers = match format {
+            _ if version != format.version() => "Redis 8.8 or later, because there are arrays",
             Format::Redis70 => "Redis 7.0 or later, and Valkey",
             Format::Redis74 => "Redis 7.4 or later, because hash fields expire",
             Format::Valkey9 => "Valkey 9 or later, because hash fields expire",
@@ -57,7 +59,7 @@ impl ExportFile {
                 "keys": keys,
                 "bytes": bytes,
                 "revision": backup.revision,
-                "rdb_version": format.version(),
+                "rdb_version": version,
             }),
             format_args!("exported {keys} keys in {bytes} bytes, for {servers}"),
         );

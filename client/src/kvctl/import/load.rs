@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::json;
-use squall_rdb::{Cause, Element, Encoder, Item, Key, Kind, Reader};
+use squall_rdb::{ArrayPart, Cause, Element, Encoder, Item, Kind, Payload, Reader, Record};
 
 use super::expiry::{hold, unix_ms};
 use super::input::{Content, Input};
@@ -21,8 +21,14 @@ const STRING_PIECE_BYTES_MAX: usize = 4 << 20;
 
 /// Receives each command, after the index of its database.
 pub type Emit<'a> = &'a mut dyn FnMut(u64, Command) -> Result<()>;
-/// Receives each element of one key's value.
-type ElementSink<'a> = &'a mut dyn FnMut(Element<'_>) -> Result<()>;
+
+/// The key that receives a value.
+pub struct Destination<'a> {
+    pub database: u64,
+    pub name: &'a [u8],
+    /// A Unix time of the source.
+    pub expiry_ms: Option<u64>,
+}
 
 /// The number of omitted keys by module.
 pub type Skipped = BTreeMap<String, u64>;
@@ -108,20 +114,37 @@ impl<'a> Loader<'a> {
         let of_total =
             content.size_bytes.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
         let now_ms = unix_ms();
-        let has_expired = |key: &Key| self.expiry(key.expiry_ms).is_some_and(|at| at <= now_ms);
+        let has_expired = |at_ms| self.expiry(at_ms).is_some_and(|at_ms| at_ms <= now_ms);
         let mut totals = Totals::default();
-        while let Some(item) = reader.next_item().map_err(|error| self.with_advice(error))? {
+        while let Some(record) = reader.next_record().map_err(|error| self.with_advice(error))? {
             let mib = reader.offset() >> 20;
             let keys = totals.keys;
             self.progress.show(format_args!("{phase}: {keys} keys, {mib}{of_total} MiB"))?;
-            match item {
-                Item::Key(key) if has_expired(&key) => totals.expired += 1,
-                Item::Key(key) => {
-                    let exists = self
-                        .load_key(&key, |sink| reader.read_value(sink), emit)
-                        .with_context(|| format!("at key {}", excerpt(&key.name)))?;
-                    totals.keys += u64::from(exists);
+            let mut load_key = |database, name: &[u8], expiry_ms, kind| -> Result<()> {
+                if has_expired(expiry_ms) {
+                    totals.expired += 1;
+                    return Ok(());
                 }
+                let read = |writer: &mut KeyWriter| match kind {
+                    Some(_) => reader.read_value(|element| writer.push(element)),
+                    None => reader.read_array(|part| writer.push_part(part)),
+                };
+                let exists = self
+                    .load_key(&Destination { database, name, expiry_ms }, kind, read, emit)
+                    .with_context(|| format!("at key {}", excerpt(name)))?;
+                totals.keys += u64::from(exists);
+                Ok(())
+            };
+            let item = match record {
+                Record::Item(item) => item,
+                Record::Array(key) => {
+                    load_key(key.database, &key.name, key.expiry_ms, None)?;
+                    continue;
+                }
+                _ => bail!("the data has a record that kvctl cannot import"),
+            };
+            match item {
+                Item::Key(key) => load_key(key.database, &key.name, key.expiry_ms, Some(key.kind))?,
                 Item::Function(source) => {
                     // The first line has the library's name.
                     let first_line = source.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -157,25 +180,37 @@ impl<'a> Loader<'a> {
         if self.options.holds_expiries { at_ms.map(hold) } else { at_ms }
     }
 
-    /// Emits the commands that replace a key by the elements that `read_value` supplies. Returns
-    /// whether the key then exists: Redis omits an empty collection too.
-    pub fn load_key(
+    /// Emits the commands that replace a key by the value of a payload.
+    pub fn load_payload(&self, key: &Destination, payload: &Payload, emit: Emit) -> Result<()> {
+        let kind = if payload.is_array() { None } else { Some(payload.kind()?) };
+        let read = |writer: &mut KeyWriter| match kind {
+            Some(_) => payload.read_value(|element| writer.push(element)),
+            None => payload.read_array(|part| writer.push_part(part)),
+        };
+        self.load_key(key, kind, read, emit).map(drop)
+    }
+
+    /// Emits the commands that replace a key by what `read_value` supplies. An array has no `kind`.
+    /// Returns whether the key then exists: Redis omits an empty collection too.
+    fn load_key(
         &self,
-        key: &Key,
-        read_value: impl FnOnce(ElementSink) -> Result<()>,
+        key: &Destination,
+        kind: Option<Kind>,
+        read_value: impl FnOnce(&mut KeyWriter) -> Result<()>,
         emit: Emit,
     ) -> Result<bool> {
         check_database(key.database)?;
-        check_size(&key.name, self.options.limits.key_bytes_max, "key_bytes_max")?;
+        check_size(key.name, self.options.limits.key_bytes_max, "key_bytes_max")?;
         let mut writer = KeyWriter {
             loader: self,
             key,
+            kind,
             emit,
-            encoder: Encoder::new(key.kind),
+            encoder: kind.map_or_else(Encoder::new_array, Encoder::new),
             encoded_bytes: 0,
             exists: false,
         };
-        read_value(&mut |element| writer.push(element))?;
+        read_value(&mut writer)?;
         writer.finish()
     }
 }
@@ -183,7 +218,9 @@ impl<'a> Loader<'a> {
 /// Emits one key's value in pieces. The first replaces the key, and the others extend it.
 struct KeyWriter<'a> {
     loader: &'a Loader<'a>,
-    key: &'a Key,
+    key: &'a Destination<'a>,
+    /// `None` for an array.
+    kind: Option<Kind>,
     emit: Emit<'a>,
     /// The elements of a collection that are not emitted yet.
     encoder: Encoder,
@@ -196,20 +233,32 @@ struct KeyWriter<'a> {
 impl KeyWriter<'_> {
     fn push(&mut self, mut element: Element) -> Result<()> {
         match &mut element {
-            Element::Bytes(value) if self.key.kind == Kind::String => {
+            Element::Bytes(value) if self.kind == Some(Kind::String) => {
                 return self.emit_string(value);
             }
             Element::Field { expiry_ms, .. } => *expiry_ms = self.loader.expiry(*expiry_ms),
             _ => {}
         }
+        self.reserve(element.size())?;
+        self.encoder.push(element);
+        Ok(())
+    }
+
+    fn push_part(&mut self, part: ArrayPart) -> Result<()> {
+        self.reserve(part.size())?;
+        self.encoder.push_part(part);
+        Ok(())
+    }
+
+    /// Starts the next piece, unless this one has space for `bytes` more.
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
         // Half of the limit leaves space for the encoding.
         let value_bytes_max = self.loader.options.limits.value_bytes_max as usize;
         let piece_bytes = COLLECTION_PIECE_BYTES.min(value_bytes_max / 2);
-        if self.encoded_bytes + element.size() > piece_bytes {
+        if self.encoded_bytes + bytes > piece_bytes {
             self.emit_encoded()?;
         }
-        self.encoded_bytes += element.size();
-        self.encoder.push(element);
+        self.encoded_bytes += bytes;
         Ok(())
     }
 
@@ -249,10 +298,10 @@ impl KeyWriter<'_> {
     fn emit_piece(&mut self, piece: &[u8]) -> Result<()> {
         self.loader.progress.check_interrupted()?;
         self.check_value_size(piece)?;
-        let name = &self.key.name;
-        let command = match self.key.kind {
-            Kind::String if self.exists => command!["APPEND", name, piece],
-            Kind::String => command!["SET", name, piece],
+        let name = self.key.name;
+        let command = match self.kind {
+            Some(Kind::String) if self.exists => command!["APPEND", name, piece],
+            Some(Kind::String) => command!["SET", name, piece],
             _ if self.exists => command!["IMPORT", "EXTEND", name, piece],
             _ => command!["RESTORE", name, "0", piece, "REPLACE"],
         };

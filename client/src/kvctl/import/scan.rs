@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::json;
-use squall_rdb::{Cause, Key, Payload};
+use squall_rdb::{Cause, Payload};
 
 use super::expiry::unix_ms;
 use super::follow::{OUTAGE_MAX, RETRY_PAUSE};
-use super::load::{Emit, Loader, Totals};
+use super::load::{Destination, Emit, Loader, Totals};
 use super::rehearsal::Rehearsal;
 use super::source::{Control, Dump, Endpoint, Expiry, Fence, Scanner, is_disconnection};
 use super::target::{ExistingKeys, Target};
@@ -95,15 +95,12 @@ impl Inventory {
             return Ok(());
         }
         let payload = Payload::new(&dump.payload, u64::MAX)?;
-        let kind = match payload.kind() {
-            Err(squall_rdb::Error { cause: Cause::Module { module, .. }, .. }) => {
-                let skips = loader.options.skips_modules;
-                ensure!(skips, "it belongs to the module {module}; --skip-modules omits it");
-                *pass.totals.skipped.entry(module).or_default() += 1;
-                return Ok(());
-            }
-            kind => kind?,
-        };
+        if let Err(squall_rdb::Error { cause: Cause::Module { module, .. }, .. }) = payload.kind() {
+            let skips = loader.options.skips_modules;
+            ensure!(skips, "it belongs to the module {module}; --skip-modules omits it");
+            *pass.totals.skipped.entry(module).or_default() += 1;
+            return Ok(());
+        }
         pass.totals.keys += 1;
         let fingerprint = Some(Fingerprint::of(&payload, 0)?);
         let copied = keys.entry(dump.key.clone());
@@ -114,8 +111,8 @@ impl Inventory {
         }
         pass.changes += 1;
         let expiry_ms = dump.expiry.map(|expiry| expiry.at_ms);
-        let key = Key { database: dump.database, name: dump.key.to_vec(), kind, expiry_ms };
-        loader.load_key(&key, |sink| payload.read_value(sink), emit)?;
+        let key = Destination { database: dump.database, name: &dump.key, expiry_ms };
+        loader.load_payload(&key, &payload, emit)?;
         (copied.fingerprint, copied.expiry) = (fingerprint, dump.expiry);
         Ok(())
     }

@@ -183,7 +183,11 @@ impl Call {
         let sets =
             |name| self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| is(arg, name));
         let has_newer_option = self.spec.action.has_newer_option;
-        if self.has_newer_arity() || has_newer_option(&self.args) || sets("read-only") {
+        if self.has_newer_arity()
+            || has_newer_option(&self.args)
+            || sets("read-only")
+            || self.names_array_events()
+        {
             SAFEGUARDS
         } else if sets("maxmemory-policy") {
             USERS
@@ -198,6 +202,13 @@ impl Call {
     pub(super) fn has_newer_arity(&self) -> bool {
         self.spec.has(flag::ARITY_WAS_EXACT)
             && self.args.len() > self.spec.arity.unsigned_abs() as usize
+    }
+
+    fn names_array_events(&self) -> bool {
+        let names = |[name, letters]: &[Bytes; 2]| {
+            is(name, "notify-keyspace-events") && letters.contains(&crate::store::ARRAY_CLASS)
+        };
+        self.spec.is(Local::ConfigSet) && self.args[2..].as_chunks().0.iter().any(names)
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].

@@ -45,7 +45,7 @@ use super::data_types::sorted_set::By::{Lex, Rank, Score};
 use super::data_types::sorted_set::Mode;
 use super::data_types::string::Sign;
 use super::data_types::{
-    bitmap, collection, geo, hash, hyperloglog, list, set, sorted_set, stream, string,
+    array, bitmap, collection, geo, hash, hyperloglog, list, set, sorted_set, stream, string,
 };
 use super::keyspace::database::Scope;
 use super::keyspace::expiry::{EX, EXAT, PX, PXAT};
@@ -58,7 +58,7 @@ use super::{Flags, Group, KeySpec, ScriptCost, Search, Spec, flag};
 use super::{put_back, script, server, transaction, users};
 use crate::store::types::Direction::{Forward, Reverse};
 use crate::store::types::End::{Left, Right};
-use crate::store::types::{Hash, List, Set, SortedSet, Stream};
+use crate::store::types::{Array, Hash, List, Set, SortedSet, Stream};
 
 // The usual kinds of access to a key, in the words of Redis's key specifications.
 
@@ -208,6 +208,44 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     1 @1 "append" 3 "string" [WRITE DENYOOM FAST] [one(1, ADD)] write(string::append)
         => "key value" "Appends to a string.";
+    448 @6 "arcount" 2 "array" [READONLY FAST] [one(1, GET)] read(collection::len::<Array>)
+        => "key" "Counts the values of an array.";
+    449 @6 "ardel" -3 "array" [WRITE FAST] [one(1, DEL)] write(array::ardel)
+        => "key index ..." "Deletes the values at indexes.";
+    450 @6 "ardelrange" -4 "array" [WRITE] [one(1, DEL)] write(array::ardelrange)
+        => "key <start end> ..." "Deletes the values in ranges.";
+    451 @6 "arget" 3 "array" [READONLY FAST] [one(1, GET)] read(array::arget)
+        => "key index" "Returns the value at an index.";
+    452 @6 "argetrange" 4 "array" [READONLY] [one(1, GET)] read(array::argetrange)
+        => "key start end" "Returns a range, with nil for each empty index.";
+    453 @6 "argrep" -6 "array" [READONLY LINEAR] [one(1, GET)] read(array::argrep)
+        => "key start end <EXACT text|MATCH text|GLOB pattern|RE regex> ... [AND|OR] \
+            [LIMIT limit] [WITHVALUES] [NOCASE]" "Searches the values in a range.";
+    454 @6 "arinfo" -2 "array" [READONLY LINEAR] [one(1, GET)] read(array::arinfo)
+        => "key [FULL]" "Describes an array.";
+    455 @6 "arinsert" -3 "array" [WRITE DENYOOM FAST] [one(1, EDIT)] write(array::arinsert)
+        => "key value ..." "Sets values from the next index on, and advances it.";
+    456 @6 "arlastitems" -3 "array" [READONLY] [one(1, GET)] read(array::arlastitems)
+        => "key count [REV]" "Returns the values before the next index.";
+    457 @6 "arlen" 2 "array" [READONLY FAST] [one(1, GET)] read(array::arlen)
+        => "key" "Returns the highest index plus 1.";
+    458 @6 "armget" -3 "array" [READONLY FAST] [one(1, GET)] read(array::armget)
+        => "key index ..." "Returns the values at indexes.";
+    459 @6 "armset" -4 "array" [WRITE DENYOOM FAST] [one(1, EDIT)] write(array::armset)
+        => "key <index value> ..." "Sets the values at indexes.";
+    460 @6 "arnext" 2 "array" [READONLY FAST] [one(1, GET)] read(array::arnext)
+        => "key" "Returns the index of the next insertion.";
+    461 @6 "arop" -5 "array" [READONLY LINEAR] [one(1, GET)] read(array::arop)
+        => "key start end <SUM|MIN|MAX|AND|OR|XOR|MATCH value|USED>"
+        "Reduces a range to a number.";
+    462 @6 "arring" -4 "array" [WRITE DENYOOM LINEAR] [one(1, EDIT)] write(array::arring)
+        => "key size value ..." "Inserts values into a ring of a size.";
+    463 @6 "arscan" -4 "array" [READONLY] [one(1, GET)] read(array::arscan)
+        => "key start end [LIMIT limit]" "Returns the values in a range, with their indexes.";
+    464 @6 "arseek" 3 "array" [WRITE FAST] [one(1, EDIT)] write(array::arseek)
+        => "key index" "Sets the index of the next insertion.";
+    465 @6 "arset" -4 "array" [WRITE DENYOOM FAST] [one(1, EDIT)] write(array::arset)
+        => "key index value ..." "Sets values at consecutive indexes.";
     68 @4 "asking" 1 "cluster" [FAST] [] local(NoCluster)
         => "" "Fails as on a Redis without cluster mode.";
     69 @4 "auth" -2 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(Auth)

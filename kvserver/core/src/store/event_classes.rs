@@ -3,9 +3,14 @@
 use alloc::string::String;
 
 /// The setting has a bit for each letter, the first one lowest.
-const CLASSES: &[u8] = b"g$lshzxetdnKEm";
-/// The letter `A` stands for the first ten.
+const CLASSES: &[u8] = b"g$lshzxetdnKEma";
+/// The order in which `CONFIG GET` shows them.
+const SHOWN: &[u8] = b"g$lshzxetdanKEm";
+/// The letter `A` stands for the first ten. They imply [`ARRAY_CLASS`], so that an `A` from before
+/// there were arrays covers them.
 const ALL_CLASSES: u64 = (1 << 10) - 1;
+/// Known from feature level 6 on.
+pub(crate) const ARRAY_CLASS: u8 = b'a';
 /// Turns on the channels that are named after keys.
 pub(super) const KEYSPACE_CLASS: u8 = b'K';
 /// Turns on the channels that are named after events.
@@ -17,6 +22,7 @@ fn class_bit(class: u8) -> Option<u64> {
 
 pub(super) fn has_class(classes: u64, class: u8) -> bool {
     class_bit(class).is_some_and(|bit| classes & bit != 0)
+        || (class == ARRAY_CLASS && classes & ALL_CLASSES == ALL_CLASSES)
 }
 
 /// Returns `None` if a letter is unknown.
@@ -32,9 +38,9 @@ pub(super) fn format_classes(mut classes: u64) -> String {
     let mut letters = String::new();
     if classes & ALL_CLASSES == ALL_CLASSES {
         letters.push('A');
-        classes &= !ALL_CLASSES;
+        classes &= !(ALL_CLASSES | class_bit(ARRAY_CLASS).unwrap_or(0));
     }
-    let remaining = CLASSES.iter().copied().filter(|class| has_class(classes, *class));
+    let remaining = SHOWN.iter().copied().filter(|class| has_class(classes, *class));
     letters.extend(remaining.map(char::from));
     letters
 }

@@ -5,11 +5,11 @@ use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_rdb::{Element, Encoder, Kind, Payload};
+use squall_rdb::{ArrayPart, Element, Encoder, Kind, Payload};
 
 use super::record::Value;
 use super::types::stream::{Counters, Id, Pending};
-use super::types::{Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
+use super::types::{Array, Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
 use super::{Event, Record, Store, WrongType};
 
 /// The event of a key that `RESTORE` or an import has set.
@@ -69,6 +69,22 @@ impl Loader {
         })?;
         // A collection without elements does not exist.
         if bytes == 0 { Err(LoadError::Malformed) } else { Ok(()) }
+    }
+
+    pub fn load_array(self, payload: Payload, array: &mut Array) -> Result<(), LoadError> {
+        let bytes_max = self.bytes_max;
+        let mut bytes = 0;
+        payload.read_array(|part| {
+            bytes += part.size() as u64;
+            if bytes > bytes_max {
+                return Err(LoadError::TooLarge { bytes, bytes_max });
+            }
+            match part {
+                ArrayPart::NextIndex(index) => array.seek(index),
+                ArrayPart::Value { index, value } => refuse_repeated(array.set(index, value))?,
+            }
+            Ok(())
+        })
     }
 
     fn log_time_ms(&self, unix_ms: u64) -> u64 {
@@ -164,6 +180,15 @@ impl Load for Stream {
     }
 }
 
+fn encode_array(array: &Array) -> Encoder {
+    let mut out = Encoder::new_array();
+    out.push_part(ArrayPart::NextIndex(array.next_index()));
+    for (index, value) in array.iter() {
+        out.push_part(ArrayPart::Value { index, value });
+    }
+    out
+}
+
 fn encode<'a>(kind: Kind, elements: impl IntoIterator<Item = Element<'a>>) -> Encoder {
     let mut out = Encoder::new(kind);
     for element in elements {
@@ -207,6 +232,7 @@ impl Dumper {
                 encode(Kind::SortedSet, set.iter().map(scored))
             }
             Type::Hash => self.dump_hash(&*record.collection(seed)?, now_ms),
+            Type::Array => encode_array(&*record.collection(seed)?),
             Type::Stream => self.dump_stream(&*record.collection(seed)?),
         })
     }

@@ -115,7 +115,7 @@ impl Setting {
     pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
         match self {
             Setting::KeyspaceEvents => event_classes::parse_classes(text)
-                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdna'."),
             Setting::EvictionPolicy => {
                 let is_named = |policy: &Policy| text.eq_ignore_ascii_case(policy.name.as_bytes());
                 POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(

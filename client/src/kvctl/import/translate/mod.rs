@@ -9,9 +9,9 @@ mod streams;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use squall_rdb::{Key, Payload};
+use squall_rdb::Payload;
 
-use super::load::Loader;
+use super::load::{Destination, Loader};
 use super::words::{MALFORMED, describe, keyword};
 use super::{Command, DEFAULT_DATABASE};
 use options::{Counted, Expiry, TimeUnit};
@@ -182,9 +182,9 @@ fn restore(
     let payload = Payload::new(payload, u32::MAX.into())?;
     // The caller adds the command's real database.
     let database = DEFAULT_DATABASE;
-    let key = Key { database, name: name.to_vec(), kind: payload.kind()?, expiry_ms };
+    let key = Destination { database, name, expiry_ms };
     let mut commands = Vec::new();
-    loader.load_key(&key, |sink| payload.read_value(sink), &mut |_database, command| {
+    loader.load_payload(&key, &payload, &mut |_database, command| {
         commands.push(command);
         Ok(())
     })?;

@@ -1,4 +1,4 @@
-//! The 80-bit numbers of `INCRBYFLOAT`, in software: ARM must reply what Redis replies on x86.
+//! The 80-bit numbers of `INCRBYFLOAT` and `AROP`, in software: ARM must reply as Redis on x86.
 
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
@@ -20,8 +20,18 @@ const EXPONENT_BIAS: i32 = 16383;
 /// A digit below `SCALE` can be shifted by this much within a `u128`.
 const SHIFT_BITS_MAX: i32 = 32;
 
+/// `AROP` prints this many digits. They are rounded from more, because the library truncates.
+const SIGNIFICANT_DIGITS: usize = 17;
+const EXACT_DIGITS: usize = 36;
+
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
+
+impl From<i64> for LongDouble {
+    fn from(number: i64) -> Self {
+        Self(X87DoubleExtended::from_i128(number.into()).value)
+    }
+}
 
 impl LongDouble {
     pub fn parse(bytes: &[u8]) -> Parsed<Self> {
@@ -61,6 +71,55 @@ impl LongDouble {
 
     pub fn minus(self, other: Self) -> Self {
         Self((self.0 - other.0).value)
+    }
+
+    pub fn min(self, other: Self) -> Self {
+        if other.0 < self.0 { other } else { self }
+    }
+
+    pub fn max(self, other: Self) -> Self {
+        if other.0 > self.0 { other } else { self }
+    }
+
+    /// Rounds towards zero; `None` if that does not fit.
+    pub fn truncated(self) -> Option<i64> {
+        let integer = self.0.to_i128_r(128, Round::TowardZero, &mut false);
+        integer.value.try_into().ok()
+    }
+
+    /// Formats as C's `%.17Lg`.
+    pub fn to_significant_digits(self) -> String {
+        let sign = if self.0.is_negative() { "-" } else { "" };
+        let Some((digits, exponent)) = self.rounded_digits() else {
+            return match () {
+                () if self.0.is_nan() => "nan".into(),
+                () if self.0.is_zero() => format!("{sign}0"),
+                () => format!("{sign}inf"),
+            };
+        };
+        let with_point = |whole_digits: usize| match digits.split_at_checked(whole_digits) {
+            Some((_, "")) | None => format!("{sign}{digits:0<whole_digits$}"),
+            Some((whole, fraction)) => format!("{sign}{whole}.{fraction}"),
+        };
+        match exponent {
+            -4..0 => format!("{sign}0.{}{digits}", "0".repeat((-1 - exponent) as usize)),
+            0..17 => with_point(exponent as usize + 1),
+            _ => format!("{}e{exponent:+03}", with_point(1)),
+        }
+    }
+
+    /// Returns the digits without trailing zeros, and the exponent of the first. `None` for zero
+    /// and what is not finite.
+    fn rounded_digits(self) -> Option<(String, i32)> {
+        // The width 0 selects the form `1.25E+3`.
+        let text = format!("{:width$.EXACT_DIGITS$}", self.0.abs(), width = 0);
+        let (mantissa, exponent) = text.split_once('E').filter(|_| self.0.is_finite_non_zero())?;
+        let exact: u128 = format!("{:0<EXACT_DIGITS$}", mantissa.replace('.', "")).parse().ok()?;
+        let unit = 10_u128.pow((EXACT_DIGITS - SIGNIFICANT_DIGITS) as u32);
+        let odd = exact / unit % 2;
+        let digits = ((exact + unit / 2 - 1 + odd) / unit).to_string();
+        let carry = i32::from(digits.len() > SIGNIFICANT_DIGITS);
+        Some((digits.trim_end_matches('0').into(), exponent.parse::<i32>().ok()? + carry))
     }
 
     /// Returns the text of the sum.

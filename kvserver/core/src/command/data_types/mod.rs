@@ -4,6 +4,7 @@
 //! command parses them inside its closure. Stored entries must replay as before, so the order of
 //! checks, the events and the count in `store.work` are all part of a command's result.
 
+pub(super) mod array;
 pub(super) mod bitmap;
 pub(super) mod collection;
 pub(super) mod geo;

@@ -8,7 +8,7 @@ use super::key::IfPresent;
 use crate::command::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use crate::command::prelude::*;
 use crate::store::rdb::{Load, LoadError, Loader, RESTORED};
-use crate::store::types::{Collection, Hash, List, Set, SortedSet, Stream};
+use crate::store::types::{Array, Collection, Hash, List, Set, SortedSet, Stream, Typed};
 
 /// Compression and the shared names of stream entries let a payload expand. The bound on that makes
 /// the work proportional to the request.
@@ -130,6 +130,10 @@ impl Destination<'_, '_> {
             let payload = Payload::new(bytes, bytes_max)
                 .map_err(|_| Frame::error("ERR DUMP payload version or checksum are wrong"))?;
             let loader = Loader::new(self.db.store, self.db.now_ms, bytes_max);
+            if payload.is_array() && self.db.store.has_safeguards() {
+                self.fill(|array: &mut Array| loader.load_array(payload, array))?;
+                return Ok(Frame::OK);
+            }
             match payload.kind().map_err(LoadError::from)? {
                 Kind::String => self.load_string(payload),
                 Kind::List => self.load_collection::<List>(payload, loader),
@@ -164,12 +168,16 @@ impl Destination<'_, '_> {
     }
 
     fn load_collection<T: Load>(self, payload: Payload, loader: Loader) -> Parsed<()> {
+        self.fill(|collection: &mut T| loader.load(payload, collection))
+    }
+
+    fn fill<T: Typed>(self, load: impl FnOnce(&mut T) -> Result<(), LoadError>) -> Parsed<()> {
         if self.extends {
-            self.db.edit(self.key, "restore", |old: &mut T| loader.load(payload, old))??;
+            self.db.edit(self.key, "restore", load)??;
             return Ok(());
         }
         let mut value: T = self.db.read().empty();
-        loader.load(payload, &mut value)?;
+        load(&mut value)?;
         let value: Collection = value.into();
         if self.has_expired() || value.removes_key() {
             self.db.delete(self.key);

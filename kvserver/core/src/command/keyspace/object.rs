@@ -20,6 +20,7 @@ pub fn encoding_of(db: Reader, record: &Record) -> Parsed<&'static str> {
         Type::String => "raw",
         Type::List => "quicklist",
         Type::Stream => "stream",
+        Type::Array => "sliced-array",
         Type::Set => {
             let set = db.get::<Set>(key)?;
             let is_small = fits(set.len(), Setting::IntegerSetEntries)

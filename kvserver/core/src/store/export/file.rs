@@ -8,7 +8,7 @@ use squall_rdb::{Element, Format, Key, Kind, Payload, Writer};
 use super::{ExportView, LONG_VALUE_BYTES};
 use crate::host::{io, offload_if, paced};
 use crate::store::hash::HASH_BITS;
-use crate::store::types::Collection;
+use crate::store::types::{Collection, Type};
 use crate::store::{Record, bucket};
 
 /// The output receives pieces of at least this size.
@@ -26,8 +26,11 @@ impl ExportView {
     /// Writes the format of Redis 7.0, or `newer` if a hash field expires. Returns the format and
     /// the number of keys. Each call writes the same bytes.
     ///
+    /// With an array, the file has the RDB version of Redis 8.8, and the result is
+    /// [`Format::Redis74`], which that extends.
+    ///
     /// # Errors
-    /// Those of `out`.
+    /// Those of `out`, and [`io::ErrorKind::InvalidInput`] for an array in Valkey's format.
     pub fn write_rdb(
         &self,
         content: Content,
@@ -36,8 +39,18 @@ impl ExportView {
     ) -> io::Result<(Format, u64)> {
         let records = || self.live_records().take_while(|_| content == Content::Everything);
         let needs_newer = records().any(|(_, record)| record.field_expiry_ms().is_some());
-        let format = if needs_newer { newer } else { Format::Redis70 };
-        let mut writer = Writer::new(Vec::new(), format)?;
+        let has_array = records().any(|(_, record)| record.value_type() == Type::Array);
+        let (format, mut writer) = match (has_array, newer) {
+            (true, Format::Valkey9) => {
+                let text = "Valkey has no arrays; `SCAN 0 TYPE array` finds them";
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+            }
+            (true, _) => (Format::Redis74, Writer::with_arrays(Vec::new())?),
+            (false, _) => {
+                let format = if needs_newer { newer } else { Format::Redis70 };
+                (format, Writer::new(Vec::new(), format)?)
+            }
+        };
         let dump = self.function_dump();
         let sources = Payload::new(&dump, u64::MAX).and_then(|payload| payload.functions());
         for source in sources.map_err(io::Error::other)? {

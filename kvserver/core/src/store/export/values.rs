@@ -12,7 +12,9 @@ use super::lists::{self, ListChange};
 use super::streams::StreamChange;
 use crate::host::{io, paced};
 use crate::store::Record;
-use crate::store::types::{Collection, Contents, Hash, List, Set, SortedSet, Stream, Type, Typed};
+use crate::store::types::{
+    Array, Collection, Contents, Hash, List, Set, SortedSet, Stream, Type, Typed,
+};
 
 /// A key that was to expire within this time may be gone from the other server already.
 const EXPIRY_MARGIN_MS: u64 = 5000;
@@ -34,6 +36,7 @@ impl ExportView {
             Type::Set => change_set(&Set::new(seed), &*self.open(new)?, out),
             Type::SortedSet => change_sorted_set(&SortedSet::new(seed), &*self.open(new)?, out),
             Type::Hash => self.change_hash(&Hash::new(seed), &*self.open(new)?, out),
+            Type::Array => change_array(&Array::new(seed), &*self.open(new)?, out),
             Type::Stream => StreamChange::create(&*self.open::<Stream>(new)?, self.dumper, out),
         }?;
         self.set_expiry(new, out)
@@ -75,6 +78,9 @@ impl ExportView {
             }
             (Some(Collection::Hash(old)), Some(Collection::Hash(new))) => {
                 return in_place(&|out| self.change_hash(old, new, out));
+            }
+            (Some(Collection::Array(old)), Some(Collection::Array(new))) => {
+                return in_place(&|out| change_array(old, new, out));
             }
             (Some(Collection::List(old)), Some(Collection::List(new))) => {
                 if let Some(change) = ListChange::plan(old, new, self.revision) {
@@ -139,6 +145,19 @@ fn change_string(old: &[u8], new: &[u8], out: &mut KeyCommands) -> io::Result<()
         if old_blocks.next() != Some(block) {
             out.send("SETRANGE", &[&word(index * BLOCK_BYTES), block])?;
         }
+    }
+    Ok(())
+}
+
+/// Deletes last, because a key without values would lose its next index.
+fn change_array(old: &Array, new: &Array, out: &mut KeyCommands) -> io::Result<()> {
+    let written = new.unshared(old).filter(|(index, value)| old.get(*index) != Some(*value));
+    let pairs = written.map(|(index, value)| [Cow::Owned(word(index)), value.into()]);
+    out.send_all("ARMSET", &[], pairs)?;
+    let gone = old.unshared(new).filter(|(index, _)| new.get(*index).is_none());
+    out.send_all("ARDEL", &[], gone.map(|(index, _)| [word(index)]))?;
+    if old.next_index() != new.next_index() {
+        out.send("ARSEEK", &[&word(new.next_index())])?;
     }
     Ok(())
 }

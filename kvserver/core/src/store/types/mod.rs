@@ -2,6 +2,7 @@
 //!
 //! A collection has one encoding. Snapshots use it, and so does the record of a small collection.
 
+mod array;
 mod hash;
 mod list;
 mod set;
@@ -12,6 +13,7 @@ mod tree;
 
 use alloc::vec::Vec;
 
+pub(crate) use self::array::Array;
 pub(crate) use self::hash::Hash;
 pub(crate) use self::list::{End, List};
 pub(crate) use self::set::Set;
@@ -126,6 +128,7 @@ types! {
     SortedSet = 3, "zset", b'z';
     Hash = 4, "hash", b'h';
     Stream = 5, "stream", b't';
+    Array = 6, "array", b'a';
 }
 
 impl Type {

@@ -1,0 +1,74 @@
+//! `AROP`: reduces a range of an array to one number.
+
+use core::ops::{BitAnd, BitOr, BitXor};
+
+use super::index::Walk;
+use crate::command::data_types::long_double::LongDouble;
+use crate::command::prelude::*;
+use crate::store::types::Array;
+
+/// Parsing this many numbers may take too long for a fiber.
+const LONG_VALUES: usize = 64;
+/// A script is charged this many elements for a number that is computed in software.
+const NUMBER_ELEMENTS: usize = 8;
+
+#[derive(Clone, Copy)]
+enum Operation<'a> {
+    Numbers(fn(LongDouble, LongDouble) -> LongDouble),
+    Bits(fn(i64, i64) -> i64),
+    Match(&'a [u8]),
+    Used,
+}
+
+impl<'a> Operation<'a> {
+    fn parse(args: &'a [Bytes]) -> Parsed<Self> {
+        let operation = match (&*keyword(&args[0]), &args[1..]) {
+            ("MATCH", [value]) => return Ok(Self::Match(value)),
+            ("MATCH", _) => return Err(Frame::error("ERR MATCH requires a value argument")),
+            ("SUM", _) => Self::Numbers(LongDouble::plus),
+            ("MIN", _) => Self::Numbers(LongDouble::min),
+            ("MAX", _) => Self::Numbers(LongDouble::max),
+            ("AND", _) => Self::Bits(i64::bitand),
+            ("OR", _) => Self::Bits(i64::bitor),
+            ("XOR", _) => Self::Bits(i64::bitxor),
+            ("USED", _) => Self::Used,
+            _ => return Err(Frame::error("ERR unknown operation")),
+        };
+        ensure!(args.len() == 1, wrong_arity("arop"));
+        Ok(operation)
+    }
+}
+
+/// `AROP key start end <SUM|MIN|MAX|AND|OR|XOR|MATCH value|USED>`. Arithmetic omits the values that
+/// are no numbers.
+pub fn arop(args: &[Bytes]) -> Parsed<impl Query> {
+    let walk = Walk::parse(&args[2], &args[3])?;
+    let operation = Operation::parse(&args[4..])?;
+    Ok(move |db: Reader| {
+        let array = db.get::<Array>(&args[1])?;
+        let count = array.count(walk.indexes());
+        let work = &db.store.work;
+        let values = |elements_each: usize| {
+            work.add_elements(count * elements_each);
+            let values = walk.values(&array).map(|(_, value)| value);
+            values.inspect(|value| work.add_bytes(value.len()))
+        };
+        let is_long = count >= LONG_VALUES;
+        Ok(match operation {
+            Operation::Used => count.into(),
+            Operation::Match(wanted) => values(1).filter(|value| *value == wanted).count().into(),
+            Operation::Numbers(combine) => offload_if(is_long, || {
+                let numbers = values(NUMBER_ELEMENTS).filter_map(number);
+                numbers.reduce(combine).map(LongDouble::to_significant_digits).into()
+            }),
+            Operation::Bits(combine) => offload_if(is_long, || {
+                let integers = values(NUMBER_ELEMENTS).filter_map(|it| number(it)?.truncated());
+                integers.reduce(combine).into()
+            }),
+        })
+    })
+}
+
+fn number(value: &[u8]) -> Option<LongDouble> {
+    parse_integer(value).map(LongDouble::from).or_else(|| LongDouble::parse(value).ok())
+}
