@@ -202,3 +202,31 @@ fn all_connections_use_tls_and_reject_other_authorities() {
         assert_eq!(client.receive().unwrap(), Answer::bulk(number.to_string()));
     }
 }
+
+#[test]
+fn kvctl_verifies_the_server_of_a_url() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        squall_test_support::skip!("openssl is not installed");
+        return;
+    }
+    let mut cluster = Cluster::prepare(&[]);
+    let [ours, theirs] = ["ours", "theirs"].map(|name| cluster.config_file().with_file_name(name));
+    make_certificates(&ours);
+    make_certificates(&theirs);
+    cluster.write_config("127.0.0.1", &settings("ours").each_ref().map(String::as_str));
+    cluster.ids().into_iter().for_each(|id| cluster.start_node(id));
+    done(&cluster.kvctl(&["--timeout", "60", "set", "key", "value"]));
+    done(&cluster.kvctl(&["exec", "CLIENT", "ID"]));
+    let url = format!("rediss://{}", cluster.redis_address(1));
+    let get = |folder: &Path| {
+        let mut command = Command::new(crate::harness::KVCTL);
+        command.args(["--url", &url, "get", "key", "--cacert"]).arg(folder.join("ca.pem"));
+        command.output().unwrap()
+    };
+    assert_eq!(
+        eventually("a read", || Some(get(&ours)).filter(|it| it.status.success())).stdout,
+        b"value\n"
+    );
+    let refusal = String::from_utf8(get(&theirs).stderr).unwrap();
+    assert!(refusal.contains("invalid peer certificate"), "{refusal}");
+}

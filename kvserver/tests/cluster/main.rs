@@ -8,6 +8,7 @@ mod harness;
 
 mod addresses;
 mod admin_port;
+mod arrays;
 mod auth;
 mod backup;
 mod bad_input;
@@ -28,6 +29,7 @@ mod files;
 mod full_disk;
 mod health;
 mod kvctl;
+mod kvctl_sessions;
 mod late_readers;
 mod launch;
 mod leaving;
