@@ -36,6 +36,8 @@ impl Method {
     pub const KV_INSPECT: Method = Method(24);
     /// As [`Method::KV_MEMBERS`], without the check that a majority of the new voters responds.
     pub const KV_MEMBERS_FORCED: Method = Method(28);
+    /// Between nodes: the sender's addresses for clients → the receiver's, both as JSON.
+    pub const KV_PROBE: Method = Method(32);
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
@@ -52,6 +54,7 @@ impl Method {
             Method::KV_PRESENCE => "kv_presence",
             Method::KV_INSPECT => "kv_inspect",
             Method::KV_MEMBERS_FORCED => "kv_members_forced",
+            Method::KV_PROBE => "kv_probe",
             _ => "unknown",
         }
     }

@@ -10,7 +10,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
-use super::{ServerInfo, StoreStats};
+use super::{ServerInfo, StoreStats, Topology};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::config::MemberAddress;
 use crate::latency::StageTimes;
@@ -207,6 +207,22 @@ pub(crate) trait Cluster: Send + Sync {
     /// Returns `None` with a leader, and for as long as an ordinary election takes.
     fn leader_loss(&self) -> Option<LeaderLoss> {
         None
+    }
+
+    /// Whether this node leads, as far as it knows. A cluster without other members always does.
+    fn is_leader(&self) -> bool {
+        true
+    }
+
+    /// Returns the members' addresses, for the Sentinel port and the cluster port.
+    fn topology(&self) -> Topology {
+        Topology::default()
+    }
+
+    /// As [`Self::topology`], with a leader only if it has responded after `since`. Waits for an
+    /// election.
+    fn confirmed_topology(&self, _since: Instant) -> Topology {
+        self.topology()
     }
 
     /// Returns why the store is full, if it is.

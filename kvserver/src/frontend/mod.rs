@@ -11,7 +11,7 @@
 //! | `front_end`, `settings` | What all connections of a node use, and their settings. |
 //! | `shared` | The state that connections share, also with the applier and the other nodes. |
 //! | `clients` | Each client's socket, buffers and mailbox. |
-//! | `cluster`, `server_info` | The interface to the node; what the node reports. |
+//! | `cluster`, `server_info`, `topology` | The interface to the node; what the node reports. |
 //! | `parser` | Decodes requests. |
 
 mod clients;
@@ -28,6 +28,7 @@ mod settings;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 pub(crate) use self::clients::Addresses;
 pub use self::clients::{Clients, OutputBuffer};
@@ -43,6 +44,7 @@ pub(crate) use self::server_info::StoreStats;
 pub use self::settings::FrontEndOptions;
 pub(crate) use self::settings::NodeLimits;
 pub(crate) use self::shared::{ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState};
+pub(crate) use self::topology::{ClientAddresses, Member, Port, Topology};
 
 /// Returns this node's wall clock.
 fn unix_time() -> std::time::Duration {

@@ -13,9 +13,9 @@ use squall_kvserver_core::command::prelude::{ensure, is};
 use squall_kvserver_core::command::{self, Call, Local, Spec, flag};
 use squall_resp::{Frame, error};
 
-use super::local::{self, multi, pause, replication, scripts};
+use super::local::{self, cluster, multi, pause, replication, scripts, sentinel};
 use super::shared::NO_AUTH;
-use super::{Connection, Request};
+use super::{Connection, Port, Request};
 
 /// Serves a connection until either side ends it.
 pub(super) fn serve(connection: &mut Connection, reader: &mut dyn Read) -> io::Result<()> {
@@ -90,6 +90,11 @@ fn admit(
 ) -> Result<Call, Frame> {
     let call = Call::new(spec, args)?;
     connection.authorize(&call)?;
+    match connection.client.port {
+        Port::Redis => {}
+        Port::Sentinel => sentinel::admit(&call)?,
+        Port::Cluster => cluster::admit(connection, &call)?,
+    }
     ensure!(
         !spec.has(flag::LOOPBACK) || connection.client.is_on_this_host(),
         "ERR DEBUG command not allowed. Connect from the node's own host."

@@ -13,7 +13,7 @@ use squall_rpc::tls::{Admission, Stream};
 use super::clients::Dismissal;
 use super::serve::serve;
 use super::settings::Tunable;
-use super::{Addresses, Connection, FrontEnd};
+use super::{Addresses, Connection, FrontEnd, Port};
 use crate::sync::{Condvar, StdMutex};
 
 /// The pause after a failed accept. The usual cause, too many open files, persists for a while.
@@ -72,11 +72,20 @@ impl RedisServer {
     /// # Errors
     /// If the listener has no address.
     pub fn start(listener: TcpListener, front_end: Arc<FrontEnd>) -> io::Result<Self> {
+        Self::start_as(Port::Redis, listener, front_end)
+    }
+
+    /// As [`Self::start`], for any of the ports.
+    pub(crate) fn start_as(
+        port: Port,
+        listener: TcpListener,
+        front_end: Arc<FrontEnd>,
+    ) -> io::Result<Self> {
         let server = Self { address: listener.local_addr()?, tasks: Arc::default() };
         let tasks = Arc::clone(&server.tasks);
         tasks.state.lock().is_accepting = true;
         squall_hook::spawn_named("redis-accept", move || {
-            accept_all(&listener, &front_end, &tasks);
+            accept_all(&listener, port, &front_end, &tasks);
             // Close first, so that no client can connect after `stop` returns.
             drop(listener);
             tasks.state.lock().is_accepting = false;
@@ -96,28 +105,40 @@ impl RedisServer {
     /// # Blocking
     /// Up to 5 s, and until the backend has finished its requests.
     pub fn stop(&self) {
-        self.stop_with(|| ());
+        Self::stop_all(std::slice::from_ref(self), || ());
     }
 
-    /// As [`Self::stop`]. After the grace period it disconnects the clients and calls `interrupt`.
-    pub(crate) fn stop_with(&self, interrupt: impl FnOnce()) {
-        let Tasks { state, ended } = &*self.tasks;
-        let mut tasks = state.lock();
+    /// As [`Self::stop`], with one grace period for all. After it, this disconnects the remaining
+    /// clients and calls `interrupt`.
+    pub(crate) fn stop_all(servers: &[Self], interrupt: impl FnOnce()) {
+        for server in servers {
+            server.end_input();
+        }
+        let grace_end = Instant::now() + STOP_GRACE;
+        let mut is_late = false;
+        for Tasks { state, ended } in servers.iter().map(|server| &*server.tasks) {
+            let left = grace_end.saturating_duration_since(Instant::now());
+            let (mut tasks, _) = ended.wait_timeout_while(state.lock(), left, TaskState::is_busy);
+            is_late |= tasks.is_busy();
+            tasks.shut_down_connections(Shutdown::Both);
+        }
+        if is_late {
+            interrupt();
+        }
+        for Tasks { state, ended } in servers.iter().map(|server| &*server.tasks) {
+            drop(ended.wait_while(state.lock(), TaskState::is_busy));
+        }
+    }
+
+    /// Wakes the acceptor and the readers.
+    fn end_input(&self) {
+        let mut tasks = self.tasks.state.lock();
         tasks.is_stopping = true;
-        // Wakes the readers.
         tasks.shut_down_connections(Shutdown::Read);
         if tasks.is_accepting {
             drop(tasks);
             self.wake_acceptor();
-            tasks = state.lock();
         }
-        let (tasks, grace) = ended.wait_timeout_while(tasks, STOP_GRACE, TaskState::is_busy);
-        tasks.shut_down_connections(Shutdown::Both);
-        drop(tasks);
-        if grace.timed_out() {
-            interrupt();
-        }
-        drop(ended.wait_while(state.lock(), TaskState::is_busy));
     }
 
     fn wake_acceptor(&self) {
@@ -147,7 +168,8 @@ impl FrontEnd {
         peer: SocketAddr,
         local: SocketAddr,
     ) -> io::Result<()> {
-        serve(&mut Connection::without_socket(self, &mut writer, Addresses { peer, local }), reader)
+        let addresses = Addresses { peer, local, port: Port::Redis };
+        serve(&mut Connection::without_socket(self, &mut writer, addresses), reader)
     }
 }
 
@@ -164,7 +186,7 @@ pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'stat
     )
 }
 
-fn accept_all(listener: &TcpListener, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>) {
+fn accept_all(listener: &TcpListener, port: Port, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>) {
     let mut is_failing = false;
     loop {
         let accepted = listener.accept();
@@ -174,7 +196,7 @@ fn accept_all(listener: &TcpListener, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>)
         match accepted {
             Ok((stream, peer)) => {
                 is_failing = false;
-                spawn_connection(stream, peer, front, tasks);
+                spawn_connection(stream, peer, port, front, tasks);
             }
             Err(error) => {
                 // Failures come in bursts: log only the first.
@@ -192,6 +214,7 @@ fn accept_all(listener: &TcpListener, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>)
 fn spawn_connection(
     socket: TcpStream,
     peer: SocketAddr,
+    port: Port,
     front: &Arc<FrontEnd>,
     tasks: &Arc<Tasks>,
 ) {
@@ -211,7 +234,7 @@ fn spawn_connection(
     squall_hook::spawn_named(format!("redis-{peer}"), move || {
         let result = encrypt(&stream, &front).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
-            None => serve_socket(&stream, peer, &front),
+            None => serve_socket(&stream, peer, port, &front),
         });
         if let Err(error) = result {
             log::debug!("connection of Redis client {peer}: {error}");
@@ -242,7 +265,12 @@ fn encrypt(stream: &Stream, front: &FrontEnd) -> io::Result<()> {
     stream.socket().set_read_timeout(None)
 }
 
-fn serve_socket(stream: &Arc<Stream>, peer: SocketAddr, front: &FrontEnd) -> io::Result<()> {
+fn serve_socket(
+    stream: &Arc<Stream>,
+    peer: SocketAddr,
+    port: Port,
+    front: &FrontEnd,
+) -> io::Result<()> {
     let socket = stream.socket();
     // Replies are batched already, so Nagle's algorithm would only delay them.
     socket.set_nodelay(true)?;
@@ -253,7 +281,7 @@ fn serve_socket(stream: &Arc<Stream>, peer: SocketAddr, front: &FrontEnd) -> io:
     if idle_timeout.is_some() {
         socket.set_read_timeout(idle_timeout)?;
     }
-    let addresses = Addresses { peer, local: socket.local_addr()? };
+    let addresses = Addresses { peer, local: socket.local_addr()?, port };
     let bytes_max = front.options().output_bytes_max;
     let clients = front.clients();
     let client = clients.register(addresses, Some(Arc::clone(stream)));

@@ -17,6 +17,7 @@ use squall_rpc::proto::kv::{Member, MembersRequest, MembersResponse};
 use squall_rpc::{Method, UNTRACED, proto};
 
 use super::cluster::{Broadcast, MajorityCheck};
+use super::directory::Directory;
 use super::oneshot;
 use super::replica::Query;
 use super::request::{Router, SessionPool, SpanQueue};
@@ -24,7 +25,7 @@ use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::frontend::{
     BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, ServerInfo, StoreStats,
-    SyncedCopies,
+    SyncedCopies, Topology,
 };
 use crate::trace_parent::TraceParent;
 
@@ -38,6 +39,7 @@ pub(super) struct Gateway {
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,
     pub broadcast: Broadcast,
+    pub directory: Arc<Directory>,
     /// The part of the id that clients may know.
     pub cluster_id: String,
     pub redis_port: u16,
@@ -254,6 +256,18 @@ impl Cluster for Gateway {
 
     fn leader_loss(&self) -> Option<LeaderLoss> {
         self.shared.leader_loss()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.shared.is_leader()
+    }
+
+    fn topology(&self) -> Topology {
+        self.directory.topology()
+    }
+
+    fn confirmed_topology(&self, since: Instant) -> Topology {
+        self.directory.confirmed_topology(since)
     }
 
     fn save(&self) -> Result<(), String> {

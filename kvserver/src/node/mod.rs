@@ -9,6 +9,7 @@
 //   service    the RPC port
 //   admin      the admin port: console, status, metrics, history and the export of traces
 //   gateway    what the Redis front end calls
+//   directory  where clients reach the members
 //   upkeep     background tasks
 //   request    the path of a request, to the leader and into the log
 //   shared     the handles that all parts above use
@@ -17,6 +18,7 @@
 //   error, marker, oneshot
 mod admin;
 mod cluster;
+mod directory;
 mod error;
 mod gateway;
 mod marker;
@@ -48,6 +50,7 @@ use self::start::Parts;
 pub use self::upkeep::reload_certificates;
 #[cfg(test)]
 pub(crate) use self::{admin::http, cluster::wire};
+use crate::frontend::RedisServer;
 
 /// A running node.
 pub struct Node {
@@ -123,7 +126,7 @@ impl Node {
     /// # Blocking
     /// For some seconds at most.
     pub fn stop(&self) {
-        let Parts { shared, rpc, redis, admin, history } = &self.parts;
+        let Parts { shared, rpc, redis_servers, admin, history } = &self.parts;
         let Shared { id, group, peers, change_feed, front_state, .. } = &**shared;
         if group.soft_state().role == Role::Leader {
             // This spares the other nodes an election timeout.
@@ -135,7 +138,7 @@ impl Node {
         change_feed.close();
         front_state.set_stopping();
         // A request to a leader that is cut off would hold the stop for its whole timeout.
-        redis.stop_with(|| peers.close());
+        RedisServer::stop_all(redis_servers, || peers.close());
         admin.stop();
         history.save();
         rpc.shutdown();

@@ -20,6 +20,7 @@ use super::admin::{self, Admin, AdminServer, History};
 use super::cluster::{
     Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers, RaftTransport,
 };
+use super::directory::Directory;
 use super::error::NodeError;
 use super::gateway::Gateway;
 use super::options::{self, NodeOptions};
@@ -29,7 +30,7 @@ use super::service::Service;
 use super::shared::Shared;
 use super::upkeep::{self, Comparisons};
 use crate::change_feed::ChangeFeed;
-use crate::frontend::{ApplyObserver, FrontEnd, FrontEndOptions, RedisServer, SharedState};
+use crate::frontend::{ApplyObserver, FrontEnd, FrontEndOptions, Port, RedisServer, SharedState};
 
 /// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
 /// those beyond std's 128 would stall for a second or more.
@@ -39,7 +40,8 @@ const BACKLOG: i32 = 4096;
 pub(super) struct Parts {
     pub shared: Arc<Shared>,
     pub rpc: Server,
-    pub redis: RedisServer,
+    /// The Redis port comes first.
+    pub redis_servers: Vec<RedisServer>,
     pub admin: AdminServer,
     pub history: Arc<History>,
 }
@@ -52,26 +54,33 @@ pub(super) fn start(
 ) -> Result<Parts, NodeError> {
     let startup = Startup::new(&config.cluster, id, data)?;
     // Bind first: a second start of the same node must fail before it touches the data.
-    let redis_listener = startup.listen(startup.node.redis_port, "Redis clients")?;
+    let redis_listeners = startup.listen_for_redis_clients(&config.server)?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let shared = Arc::new(startup.start_group(options)?);
-    let admin = Arc::new(startup.build_upper_parts(&shared, &config.server));
+    let admin = Arc::new(startup.build_upper_parts(&shared, config));
     let rpc =
         startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
     start_background_tasks(&admin, &config.server);
 
     let history = admin.history.clone();
     let system_error = |source| startup.system_error(source);
-    let redis =
-        RedisServer::start(redis_listener, admin.front_end.clone()).map_err(system_error)?;
+    let mut redis_servers = Vec::new();
+    for (port, listener) in redis_listeners {
+        let server =
+            RedisServer::start_as(port, listener, admin.front_end.clone()).map_err(system_error)?;
+        if port != Port::Redis {
+            log::info!("node {id} serves clients in {} mode on {}", port.mode(), server.address());
+        }
+        redis_servers.push(server);
+    }
     let admin = AdminServer::start(admin_listener, admin).map_err(system_error)?;
     log::info!(
         "node {id} serves Redis clients on {}, its peers on {}, administration on {}",
-        redis.address(),
+        redis_servers[0].address(),
         rpc.local_addr(),
         admin.address()
     );
-    Ok(Parts { shared, rpc, redis, admin, history })
+    Ok(Parts { shared, rpc, redis_servers, admin, history })
 }
 
 /// What the steps of a start have in common.
@@ -113,6 +122,25 @@ impl<'a> Startup<'a> {
         let listener = TcpListener::bind(address).map_err(failed)?;
         socket2::SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
         Ok(listener)
+    }
+
+    /// Binds the Redis port, and then the optional ones.
+    fn listen_for_redis_clients(
+        &self,
+        settings: &ServerSettings,
+    ) -> Result<Vec<(Port, TcpListener)>, NodeError> {
+        let own = settings.nodes.get(&self.node.id).cloned().unwrap_or_default();
+        let mut listeners = Vec::new();
+        for (port, number, purpose) in [
+            (Port::Redis, Some(self.node.redis_port), "Redis clients"),
+            (Port::Sentinel, own.sentinel_port, "clients in Sentinel mode"),
+            (Port::Cluster, own.cluster_port, "clients in cluster mode"),
+        ] {
+            if let Some(number) = number {
+                listeners.push((port, self.listen(number, purpose)?));
+            }
+        }
+        Ok(listeners)
     }
 
     /// Loads the state from disk, and starts Raft with it.
@@ -210,17 +238,20 @@ impl<'a> Startup<'a> {
     }
 
     /// Builds the request path, the front end and the history. [`Admin`] holds all of them.
-    fn build_upper_parts(&self, shared: &Arc<Shared>, server: &ServerSettings) -> Admin {
+    fn build_upper_parts(&self, shared: &Arc<Shared>, file: &ConfigFile) -> Admin {
         let settings = &self.config.settings;
         let router = Arc::new(Router::start(shared.clone(), settings));
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
+        let directory =
+            Arc::new(Directory::new(shared.clone(), file, &self.config.address(self.node)));
         let gateway = Gateway {
             shared: shared.clone(),
             router: router.clone(),
             sessions: SessionPool::new(router.clone(), options::proposal_bytes_max(settings)),
             spans: spans.clone(),
             broadcast: shared.new_broadcast(),
+            directory: directory.clone(),
             cluster_id: settings.cluster_id_short(),
             redis_port: self.node.redis_port,
             started,
@@ -229,7 +260,7 @@ impl<'a> Startup<'a> {
             Arc::new(gateway),
             shared.front_state.clone(),
             FrontEndOptions::of_settings(settings),
-            options::node_limits(settings, server, &self.dir),
+            options::node_limits(settings, &file.server, &self.dir),
         );
         Admin {
             config: self.config.clone(),
@@ -238,6 +269,7 @@ impl<'a> Startup<'a> {
             started,
             shared: shared.clone(),
             router,
+            directory,
             front_end: Arc::new(front_end),
             spans,
             rpc_metrics: self.rpc_metrics.clone(),
@@ -280,6 +312,7 @@ fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
     spawn("comparison", |admin, settings| {
         admin.comparisons.run(&admin.shared, &admin.router.leader, settings);
     });
+    spawn("directory", |admin, _| admin.directory.run());
     spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
     if admin.config.settings.tls.is_some() {
         spawn("certificates", |admin, _| upkeep::watch_certificates(&admin.shared, &admin.config));

@@ -41,6 +41,7 @@ pub enum Local {
     ClientTrackinginfo,
     ClientUnblock,
     ClientUnpause,
+    Cluster(ClusterCommand),
     ClusterKeyslot,
     CommandCount,
     CommandDocs,
@@ -83,7 +84,6 @@ pub enum Local {
     ModuleList,
     Monitor,
     Multi,
-    NoCluster,
     NoModules,
     ObjectFreq,
     ObjectIdletime,
@@ -102,6 +102,7 @@ pub enum Local {
     ScriptDebug,
     ScriptKill,
     Select,
+    Sentinel(SentinelCommand),
     Shutdown,
     SlowlogGet,
     SlowlogLen,
@@ -113,6 +114,40 @@ pub enum Local {
     Wait,
     WaitAof,
     Watch,
+}
+
+/// A command of the cluster port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterCommand {
+    Asking,
+    /// Would change nodes or slots.
+    Change,
+    /// Lists something that a cluster of one shard never has.
+    Empty,
+    FailureReports,
+    Info,
+    Myid,
+    Myshardid,
+    Nodes,
+    ReadOnly,
+    ReadWrite,
+    Replicas,
+    Shards,
+    Slots,
+}
+
+/// A subcommand of `SENTINEL`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SentinelCommand {
+    /// Would change what is monitored, or start a failover.
+    Change,
+    Ckquorum,
+    Master,
+    MasterAddress,
+    Masters,
+    Myid,
+    Replicas,
+    Sentinels,
 }
 
 /// What a subscription names. Nodes send each other these numbers.

@@ -5,7 +5,7 @@ use super::prelude::*;
 use super::table::{COMMANDS, INTERNAL};
 
 /// The numbers of all commands are below this.
-pub const NUMBERS: usize = 512;
+pub const NUMBERS: usize = 640;
 /// At least twice the number of commands, so that a search ends soon.
 const SLOTS: usize = 1024;
 /// No command has a longer name, so a client cannot make the hash take long.

@@ -67,7 +67,7 @@ pub use group::Group;
 pub use key_spec::{KeySpec, Search};
 pub use keyspace::debug::example;
 pub use keyspace::range::Range;
-pub use local::{Local, Topic};
+pub use local::{ClusterCommand, Local, SentinelCommand, Topic};
 pub use lookup::NUMBERS;
 pub use random::Random;
 pub(crate) use receipt::attach_receipt;

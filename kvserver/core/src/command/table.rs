@@ -50,9 +50,11 @@ use super::data_types::{
 use super::keyspace::database::Scope;
 use super::keyspace::expiry::{EX, EXAT, PX, PXAT};
 use super::keyspace::key::IfPresent;
-use super::keyspace::{database, debug, dump, eviction, expiry, key, object, range, sort, version};
-use super::local::Local;
+use super::keyspace::{
+    database, debug, dump, eviction, expiry, key, object, range, slots, sort, version,
+};
 use super::local::Topic::{Channel, Pattern, Shard};
+use super::local::{ClusterCommand, Local, SentinelCommand};
 use super::spec::{Action, first_word};
 use super::{Flags, Group, KeySpec, ScriptCost, Search, Spec, flag};
 use super::{put_back, script, server, transaction, users};
@@ -246,8 +248,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key index" "Sets the index of the next insertion.";
     465 @6 "arset" -4 "array" [WRITE DENYOOM FAST] [one(1, EDIT)] write(array::arset)
         => "key index value ..." "Sets values at consecutive indexes.";
-    68 @4 "asking" 1 "cluster" [FAST] [] local(NoCluster)
-        => "" "Fails as on a Redis without cluster mode.";
+    68 @4 "asking" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::Asking))
+        => "" "Does nothing: no slot migrates.";
     69 @4 "auth" -2 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(Auth)
         => "[username] password" "Authenticates.";
     70 @4 "bgrewriteaof" 1 "server" [ADMIN NOSCRIPT CATCH_UP] []
@@ -361,21 +363,102 @@ pub(super) static COMMANDS: &[Spec] = table! {
         100 @4 "client|unpause" 2 "connection" [ADMIN NOSCRIPT] [] local(ClientUnpause)
             => "" "Ends a pause.";
     };
-    101 @4 "cluster" -2 "cluster" [] [] => "" "Describes slots." {
+    101 @4 "cluster" -2 "cluster" [] [] => "" "Describes the cluster, at the cluster port." {
+        496 @6 "cluster|addslots" -3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "slot ..." "Fails: `kvctl` manages the cluster.";
+        497 @6 "cluster|addslotsrange" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "<start-slot end-slot> ..." "Fails: `kvctl` manages the cluster.";
+        498 @6 "cluster|bumpepoch" 2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "" "Fails: `kvctl` manages the cluster.";
+        499 @6 "cluster|cancelslotmigrations" 2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "" "Fails: `kvctl` manages the cluster.";
+        500 @6 "cluster|count-failure-reports" 3 "cluster" [ADMIN] []
+            local(Cluster(ClusterCommand::FailureReports))
+            => "node-id" "Gives 1 if this node does not reach that one.";
+        501 @6 "cluster|countkeysinslot" 3 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
+            read(slots::count_keys)
+            => "slot" "Counts the keys of a slot.";
+        502 @6 "cluster|delslots" -3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "slot ..." "Fails: `kvctl` manages the cluster.";
+        503 @6 "cluster|delslotsrange" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "<start-slot end-slot> ..." "Fails: `kvctl` manages the cluster.";
+        504 @6 "cluster|failover" -2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "[FORCE|TAKEOVER]" "Fails: `kvctl` manages the cluster.";
+        505 @6 "cluster|flushslot" -3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "slot [ASYNC|SYNC]" "Fails: `kvctl` manages the cluster.";
+        506 @6 "cluster|flushslots" 2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "" "Fails: `kvctl` manages the cluster.";
+        507 @6 "cluster|forget" 3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "node-id" "Fails: `kvctl` manages the cluster.";
+        508 @6 "cluster|getkeysinslot" 4 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
+            read(slots::get_keys)
+            => "slot count" "Lists keys of a slot.";
+        509 @6 "cluster|getslotmigrations" 2 "cluster" [ADMIN] []
+            local(Cluster(ClusterCommand::Empty))
+            => "" "Lists nothing: no slot migrates.";
         102 @4 "cluster|help" 2 "cluster" [] [] local(Help)
             => "" "Lists the subcommands.";
-        103 @4 "cluster|info" 2 "cluster" [] [] local(NoCluster)
-            => "" "Fails as on a Redis without cluster mode.";
+        103 @4 "cluster|info" 2 "cluster" [] [] local(Cluster(ClusterCommand::Info))
+            => "" "Gives the state of the cluster.";
         104 @4 "cluster|keyslot" 3 "cluster" [] [] local(ClusterKeyslot)
             => "key" "Computes the slot of a key.";
-        105 @4 "cluster|nodes" 2 "cluster" [] [] local(NoCluster)
-            => "" "Fails as on a Redis without cluster mode.";
-        106 @4 "cluster|reset" -2 "cluster" [ADMIN NOSCRIPT] [] local(NoCluster)
-            => "[HARD|SOFT]" "Fails as on a Redis without cluster mode.";
-        107 @4 "cluster|shards" 2 "cluster" [] [] local(NoCluster)
-            => "" "Fails as on a Redis without cluster mode.";
-        108 @4 "cluster|slots" 2 "cluster" [] [] local(NoCluster)
-            => "" "Fails as on a Redis without cluster mode.";
+        510 @6 "cluster|links" 2 "cluster" [] [] local(Cluster(ClusterCommand::Empty))
+            => "" "Lists nothing: there is no cluster bus.";
+        511 @6 "cluster|meet" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "ip port [cluster-bus-port]" "Fails: `kvctl` manages the cluster.";
+        512 @6 "cluster|migrateslots" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "argument ..." "Fails: `kvctl` manages the cluster.";
+        513 @6 "cluster|migration" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "argument ..." "Fails: `kvctl` manages the cluster.";
+        514 @6 "cluster|myid" 2 "cluster" [] [] local(Cluster(ClusterCommand::Myid))
+            => "" "Gives this node's name.";
+        515 @6 "cluster|myshardid" 2 "cluster" [] [] local(Cluster(ClusterCommand::Myshardid))
+            => "" "Gives the shard's name.";
+        105 @4 "cluster|nodes" 2 "cluster" [] [] local(Cluster(ClusterCommand::Nodes))
+            => "" "Lists the nodes that have a cluster port.";
+        516 @6 "cluster|replicas" 3 "cluster" [ADMIN] [] local(Cluster(ClusterCommand::Replicas))
+            => "node-id" "Lists the replicas of the primary.";
+        517 @6 "cluster|replicate" 3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "node-id" "Fails: `kvctl` manages the cluster.";
+        106 @4 "cluster|reset" -2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "[HARD|SOFT]" "Fails: `kvctl` manages the cluster.";
+        518 @6 "cluster|saveconfig" 2 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "" "Fails: `kvctl` manages the cluster.";
+        519 @6 "cluster|set-config-epoch" 3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "config-epoch" "Fails: `kvctl` manages the cluster.";
+        520 @6 "cluster|setslot" -4 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "slot argument ..." "Fails: `kvctl` manages the cluster.";
+        107 @4 "cluster|shards" 2 "cluster" [] [] local(Cluster(ClusterCommand::Shards))
+            => "" "Describes the only shard.";
+        521 @6 "cluster|slaves" 3 "cluster" [ADMIN] [] local(Cluster(ClusterCommand::Replicas))
+            => "node-id" "Is `CLUSTER REPLICAS`.";
+        522 @6 "cluster|slot-stats" -4 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
+            read(slots::slot_stats)
+            => "<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT limit] [ASC|DESC]>"
+            "Counts the keys of several slots.";
+        108 @4 "cluster|slots" 2 "cluster" [] [] local(Cluster(ClusterCommand::Slots))
+            => "" "Gives the nodes that serve the slots.";
+        523 @6 "cluster|syncslots" -3 "cluster" [ADMIN NOSCRIPT] []
+            local(Cluster(ClusterCommand::Change))
+            => "argument ..." "Fails: `kvctl` manages the cluster.";
     };
     109 @4 "command" -1 "server" [] [] local(CommandInfo) => "" "Describes all commands." {
         110 @4 "command|count" 2 "server" [] [] local(CommandCount) => "" "Counts the commands.";
@@ -869,10 +952,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
         acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
-    259 @4 "readonly" 1 "cluster" [FAST] [] local(NoCluster)
-        => "" "Fails as on a Redis without cluster mode.";
-    260 @4 "readwrite" 1 "cluster" [FAST] [] local(NoCluster)
-        => "" "Fails as on a Redis without cluster mode.";
+    259 @4 "readonly" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::ReadOnly))
+        => "" "Lets a follower serve reads at the cluster port.";
+    260 @4 "readwrite" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::ReadWrite))
+        => "" "Ends `READONLY`.";
     261 @4 "rename" 3 "generic" [WRITE] [one(1, POP), one(2, PUT)]
         write(key::rename, IfPresent::Replace)
         => "key newkey" "Renames a key.";
@@ -939,6 +1022,58 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(set::store, Diff) => "destination key ..." "Stores a difference.";
     282 @4 "select" 2 "connection" [FAST] [] write(database::select) local(Select)
         => "index" "Chooses one of 16 databases.";
+    524 @6 "sentinel" -2 "connection" [NOSCRIPT] []
+        => "" "Finds a live node, at the Sentinel port." {
+        525 @6 "sentinel|ckquorum" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Ckquorum))
+            => "name" "Checks that the cluster has a leader.";
+        526 @6 "sentinel|failover" -3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Change))
+            => "name" "Fails: `kvctl` manages the cluster.";
+        527 @6 "sentinel|get-master-addr-by-name" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::MasterAddress))
+            => "name" "Gives the leader's host and Redis port.";
+        528 @6 "sentinel|get-primary-addr-by-name" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::MasterAddress))
+            => "name" "Is `SENTINEL GET-MASTER-ADDR-BY-NAME`.";
+        529 @6 "sentinel|help" 2 "connection" [NOSCRIPT] [] local(Help)
+            => "" "Lists the subcommands.";
+        530 @6 "sentinel|master" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Master))
+            => "name" "Describes the leader.";
+        531 @6 "sentinel|masters" 2 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Masters))
+            => "" "Describes the leader, in a list.";
+        532 @6 "sentinel|monitor" 6 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Change))
+            => "name ip port quorum" "Fails: `kvctl` manages the cluster.";
+        533 @6 "sentinel|myid" 2 "connection" [NOSCRIPT] [] local(Sentinel(SentinelCommand::Myid))
+            => "" "Gives this node's name.";
+        534 @6 "sentinel|primaries" 2 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Masters))
+            => "" "Is `SENTINEL MASTERS`.";
+        535 @6 "sentinel|primary" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Master))
+            => "name" "Is `SENTINEL MASTER`.";
+        536 @6 "sentinel|remove" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Change))
+            => "name" "Fails: `kvctl` manages the cluster.";
+        537 @6 "sentinel|replicas" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Replicas))
+            => "name" "Lists nothing: every node takes writes.";
+        538 @6 "sentinel|reset" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Change))
+            => "pattern" "Fails: `kvctl` manages the cluster.";
+        539 @6 "sentinel|sentinels" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Sentinels))
+            => "name" "Lists the other nodes' Sentinel ports.";
+        540 @6 "sentinel|set" -5 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Change))
+            => "name <option value> ..." "Fails: `kvctl` manages the cluster.";
+        541 @6 "sentinel|slaves" 3 "connection" [NOSCRIPT] []
+            local(Sentinel(SentinelCommand::Replicas))
+            => "name" "Is `SENTINEL REPLICAS`.";
+    };
     40 @1 "set" -3 "string" [WRITE DENYOOM GET_OPTION] [one(1, SWAP)]
         acl(ReadIfGet) leveled_write(string::set)
         => "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX \

@@ -243,6 +243,12 @@ impl Database {
         bucket::records_from(buckets, start, HASH_BITS)
     }
 
+    /// Returns the records in memory whose keys have this slot, from feature level 4 on.
+    pub(crate) fn records_in_slot(&self, slot: usize) -> impl Iterator<Item = &Record> {
+        let buckets = self.buckets.get(slot..=slot).unwrap_or_default();
+        bucket::records_from(buckets, position_in_slot(slot, 0), HASH_BITS)
+    }
+
     /// Returns the records from position `start` on, and then all from the beginning.
     fn records_wrapping_from(&self, start: u64) -> impl Iterator<Item = &Record> {
         self.records_from(start).chain(self.records_from(0))

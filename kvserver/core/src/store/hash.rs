@@ -22,7 +22,8 @@ fn position(hash_key: u128, bytes: &[u8]) -> u64 {
 
 /// The lower bits of a position; the upper ones are the slot.
 pub(super) const HASH_BITS: u32 = 34;
-pub(super) const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
+/// The number of slots in a Redis Cluster.
+pub const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
 
 /// The number of a group of keys whose removals are tracked together, below [`SLOTS`].
 pub(super) type RemovalGroup = u16;

@@ -334,7 +334,7 @@ impl Record {
     }
 
     /// Whether commands see it: neither the key nor all of its fields have expired.
-    pub(super) fn is_live(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_live(&self, now_ms: u64) -> bool {
         let has_live_field = |hash: &Hash| hash.expired_len(now_ms) < hash.len();
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
             && self.large().and_then(Hash::of).is_none_or(has_live_field)

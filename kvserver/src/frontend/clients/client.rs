@@ -17,6 +17,7 @@ use squall_rpc::tls::Stream;
 use super::counters::{Dismissal, Traffic};
 use super::mailbox::{Mailbox, Overflow};
 use super::memory::{Account, Chunks, ClientMemory};
+use crate::frontend::Port;
 use crate::sync::StdMutex;
 
 /// The two ends of a connection.
@@ -24,6 +25,7 @@ use crate::sync::StdMutex;
 pub(crate) struct Addresses {
     pub peer: SocketAddr,
     pub local: SocketAddr,
+    pub port: Port,
 }
 
 #[derive(Debug)]
@@ -31,6 +33,7 @@ pub(crate) struct Client {
     pub id: u64,
     pub peer: SocketAddr,
     pub local: SocketAddr,
+    pub port: Port,
     /// `None` if the connection is served over a plain reader and writer.
     pub stream: Option<Arc<Stream>>,
     pub mailbox: Mailbox,
@@ -151,7 +154,7 @@ impl ClientState {
 impl Client {
     pub(super) fn new(
         id: u64,
-        Addresses { peer, local }: Addresses,
+        Addresses { peer, local, port }: Addresses,
         stream: Option<Arc<Stream>>,
         memory: &Arc<ClientMemory>,
     ) -> Self {
@@ -159,6 +162,7 @@ impl Client {
             id,
             peer,
             local,
+            port,
             stream,
             connected_at: Instant::now(),
             mailbox: Mailbox::default(),

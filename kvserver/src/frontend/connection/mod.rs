@@ -74,6 +74,8 @@ pub(crate) struct Connection<'a> {
     pub replies: Replies,
     /// `CLIENT NO-TOUCH` is off.
     pub touches_keys: bool,
+    /// `READONLY` is on.
+    pub is_read_only: bool,
     /// Applies to the next batch.
     pub trace_parent: Option<TraceParent>,
     pub transaction: Transaction,
@@ -136,6 +138,7 @@ impl<'a> Connection<'a> {
             identity: Identity { user, users_version: 0, meter: None },
             replies: Replies::On,
             touches_keys: true,
+            is_read_only: false,
             trace_parent: None,
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),

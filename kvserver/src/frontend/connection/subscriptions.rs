@@ -92,7 +92,7 @@ impl Connection<'_> {
     pub fn stop_listening(&mut self) {
         let id = self.client.id;
         let ended = std::mem::take(&mut self.subscriptions);
-        let mut subscribers = self.front.shared.subscribers.lock();
+        let mut subscribers = self.front.shared.subscribers_at(self.client.port).lock();
         subscribers.monitors.remove(&id);
         for topic in Topic::ALL {
             for name in &ended.names[topic as usize] {

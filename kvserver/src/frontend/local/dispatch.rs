@@ -6,9 +6,9 @@ use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use super::{
-    acl, changes, client, command_log, config, debug, describe, export, fixed, hot_keys, info,
-    latency, memory, migrate, monitor, multi, pause, persistence, pubsub, replication, scripts,
-    session, stats, sync, tracking,
+    acl, changes, client, cluster, command_log, config, debug, describe, export, fixed, hot_keys,
+    info, latency, memory, migrate, monitor, multi, pause, persistence, pubsub, replication,
+    scripts, sentinel, session, stats, sync, tracking,
 };
 use crate::frontend::Connection;
 
@@ -62,6 +62,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::ClientTrackinginfo => tracking::info(connection),
         Local::ClientUnblock => client::unblock(connection, args),
         Local::ClientUnpause => pause::unpause(connection),
+        Local::Cluster(command) => cluster::run(connection, command, args),
         Local::ClusterKeyslot => fixed::keyslot(args),
         Local::CommandCount => describe::count(),
         Local::CommandDocs => describe::docs(args),
@@ -104,7 +105,6 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::ModuleList => Ok(Frame::EMPTY),
         Local::Monitor => monitor::monitor(connection),
         Local::Multi => multi::multi(connection),
-        Local::NoCluster => Err(fixed::NO_CLUSTER),
         Local::NoModules => Err(fixed::NO_MODULES),
         Local::ObjectFreq | Local::ObjectIdletime => memory::object(connection, args, command),
         Local::Ping => session::ping(connection, args),
@@ -122,6 +122,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::ScriptDebug => fixed::script_debug(args),
         Local::ScriptKill => scripts::kill(connection, args),
         Local::Select => session::select(connection, args),
+        Local::Sentinel(command) => sentinel::run(connection, command, args),
         Local::Shutdown => fixed::shutdown(args),
         Local::SlowlogGet => command_log::get(connection, args),
         Local::SlowlogLen => command_log::len(connection, args),

@@ -14,9 +14,6 @@ pub const NO_ACL_FILE: Frame = Frame::error(
      ACL SETUSER durably.",
 );
 
-/// The commands of Redis Cluster.
-pub const NO_CLUSTER: Frame = Frame::error("ERR This instance has cluster support disabled");
-
 /// `CONFIG REWRITE`
 pub const NO_CONFIG_REWRITE: Frame =
     Frame::error("ERR a node never writes its configuration file: edit the file");

@@ -15,11 +15,13 @@ use squall_resp::Frame;
 use super::REDIS_VERSION;
 use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
 use super::memory::{ResidentMemory, store_stats, system_bytes};
+use super::replication::Role;
+use super::sentinel::master_summary;
 use crate::frontend::clients::{ClientState, Dismissal};
 use crate::frontend::server_info::{ServerInfo, StoreStats};
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::CommandCounters;
-use crate::frontend::{Connection, FrontEnd, unix_time};
+use crate::frontend::{Connection, FrontEnd, Port, unix_time};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 const LRU_CLOCK_BITS: u32 = 24;
@@ -27,6 +29,7 @@ const LRU_CLOCK_BITS: u32 = 24;
 /// The text so far, and the state that its sections show.
 struct Report<'a> {
     front: &'a FrontEnd,
+    port: Port,
     info: &'a ServerInfo,
     store: &'a StoreStats,
     text: String,
@@ -72,10 +75,13 @@ const SECTIONS: &[Section] = &[
     Section { is_default: false, ..section("Commandstats", commands) },
     section("Errorstats", errors),
     Section { is_default: false, ..section("Latencystats", latencies) },
-    section("Cluster", |report| report.add(&[("cluster_enabled", &0)])),
+    section("Cluster", cluster),
     section("Raft", raft),
     section("Keyspace", keyspace),
 ];
+
+const SENTINEL_SECTIONS: &[Section] =
+    &[section("Server", server), section("Clients", clients), section("Sentinel", sentinel)];
 
 /// `INFO [section | DEFAULT | ALL | EVERYTHING]...`
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
@@ -84,13 +90,16 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let wants_all = is_named("all") || is_named("everything");
     let wants_default = names.is_empty() || is_named("default");
     let front = connection.front;
+    let port = connection.client.port;
     let mut report = Report {
         front,
+        port,
         info: &front.cluster.info(),
         store: &store_stats(connection),
         text: String::new(),
     };
-    for &Section { title, add_fields, is_default } in SECTIONS {
+    let sections = if port == Port::Sentinel { SENTINEL_SECTIONS } else { SECTIONS };
+    for &Section { title, add_fields, is_default } in sections {
         if wants_all || is_named(title) || (wants_default && is_default) {
             report.text += &format!("\r\n# {title}\r\n");
             add_fields(&mut report);
@@ -108,7 +117,7 @@ fn server(report: &mut Report) {
         ("redis_git_sha1", &"00000000"),
         ("redis_git_dirty", &0),
         ("redis_build_id", &env!("CARGO_PKG_VERSION")),
-        ("redis_mode", &"standalone"),
+        ("redis_mode", &report.port.mode()),
         ("os", &format_args!("Linux {}", std::env::consts::ARCH)),
         ("arch_bits", &usize::BITS),
         ("multiplexing_api", &"epoll"),
@@ -328,20 +337,28 @@ fn refusals(report: &mut Report) {
     ]);
 }
 
-/// Every node takes writes, so a client that searches for a master has found one.
 fn replication(report: &mut Report) {
-    if report.front.is_available() {
-        report.add(&[("role", &"master")]);
-    } else {
-        report.add(&[
-            ("role", &"slave"),
-            ("master_host", &"?"),
-            ("master_port", &0),
-            ("master_link_status", &"down"),
-        ]);
-    }
-    report
-        .add(&[("connected_slaves", &0), ("master_repl_offset", &report.info.raft_applied_index)]);
+    let (host, port, link) = match Role::of(report.front, report.port) {
+        Role::Master => return add_role(report, "master"),
+        Role::Replica { host, port } => (host, port, "up"),
+        Role::CutOff => ("?".to_owned(), 0, "down"),
+    };
+    add_role(report, "slave");
+    report.add(&[("master_host", &host), ("master_port", &port), ("master_link_status", &link)]);
+}
+
+fn add_role(report: &mut Report, role: &str) {
+    let offset = report.info.raft_applied_index;
+    report.add(&[("role", &role), ("connected_slaves", &0), ("master_repl_offset", &offset)]);
+}
+
+fn cluster(report: &mut Report) {
+    report.add(&[("cluster_enabled", &u8::from(report.port == Port::Cluster))]);
+}
+
+fn sentinel(report: &mut Report) {
+    let master = master_summary(&report.front.cluster.topology());
+    report.add(&[("sentinel_masters", &1), ("sentinel_tilt", &0), ("master0", &master)]);
 }
 
 fn cpu(report: &mut Report) {

@@ -15,7 +15,7 @@ use squall_resp::{Frame, glob};
 
 use crate::frontend::connection::LEADER_RETRY;
 use crate::frontend::shared::sums;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port};
 
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
         // A copy, since the argument would keep the whole input buffer alive.
         let name = Bytes::copy_from_slice(name);
         if subscriptions.names[topic as usize].insert(name.clone()) {
-            front.shared.subscribers.lock().add(topic, &name, client, after_index);
+            front.shared.subscribers_at(client.port).lock().add(topic, &name, client, after_index);
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
@@ -45,6 +45,10 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
 
 /// Returns `None` without a leader. A connection that has waited in vain does not wait again.
 fn wait_for_commit_index(connection: &Connection) -> Option<u64> {
+    if connection.client.port == Port::Sentinel {
+        // Its events are not in the log.
+        return Some(0);
+    }
     let started = Instant::now();
     loop {
         let index = connection.front.cluster.committed_index();
@@ -73,7 +77,7 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
     let first = trailing.len();
     for name in paced(&names) {
         subscriptions.names[topic as usize].remove(name);
-        front.shared.subscribers.lock().remove(topic, name, client.id);
+        front.shared.subscribers_at(client.port).lock().remove(topic, name, client.id);
         trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
     Ok(trailing.remove(first))

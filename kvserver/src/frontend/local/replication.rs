@@ -16,7 +16,8 @@ use crate::config::MemberAddress;
 use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::integers;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd, SyncedCopies};
+use crate::frontend::topology::Listener;
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port, SyncedCopies};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -145,14 +146,46 @@ fn responding_replicas(front: &FrontEnd) -> usize {
     replicas
 }
 
+/// What a node claims to be in `ROLE`, `INFO` and `HELLO`.
+pub enum Role {
+    /// Every node takes writes, so a client that searches for a master has found one.
+    Master,
+    /// At the cluster port, of the primary at this address.
+    Replica { host: String, port: u16 },
+    /// Without a leader: a replica whose link is down, so that clients search on.
+    CutOff,
+}
+
+impl Role {
+    pub fn of(front: &FrontEnd, port: Port) -> Self {
+        if !front.is_available() {
+            return Role::CutOff;
+        }
+        if port != Port::Cluster {
+            return Role::Master;
+        }
+        let topology = front.cluster.topology();
+        match topology.primary(Port::Cluster) {
+            Some(primary) if primary.member.id == topology.own_id => Role::Master,
+            Some(Listener { host, port, .. }) => Role::Replica { host: host.to_owned(), port },
+            None => Role::CutOff,
+        }
+    }
+}
+
 /// `ROLE`
 pub fn role(connection: &mut Connection) -> Outcome {
-    let offset = connection.front.cluster.info().raft_applied_index;
-    if !connection.front.is_available() {
-        return Ok(array!["slave", "?", 0_i64, "connect", offset]);
+    let Connection { front, client, .. } = connection;
+    if client.port == Port::Sentinel {
+        return Ok(array!["sentinel", array![front.cluster.topology().sentinel_name]]);
     }
+    let offset = front.cluster.info().raft_applied_index;
     let replicas = Frame::EMPTY;
-    Ok(array!["master", offset, replicas])
+    Ok(match Role::of(front, client.port) {
+        Role::Master => array!["master", offset, replicas],
+        Role::Replica { host, port } => array!["slave", host, u64::from(port), "connected", offset],
+        Role::CutOff => array!["slave", "?", 0_i64, "connect", offset],
+    })
 }
 
 /// `REPLICAOF host port`, of which only `REPLICAOF NO ONE` is accepted.

@@ -12,6 +12,7 @@ use squall_resp::{Frame, Protocol, array, error, parse_integer};
 
 use super::REDIS_VERSION;
 use super::client::printable;
+use super::replication::Role;
 use crate::frontend::connection::{Connection, Replies, Transaction};
 use crate::frontend::shared::WRONG_PASSWORD;
 
@@ -54,6 +55,7 @@ pub fn reset(connection: &mut Connection) -> Outcome {
     connection.protocol = Protocol::Resp2;
     connection.database = 0;
     connection.touches_keys = true;
+    connection.is_read_only = false;
     connection.stop_tracking();
     connection.log_out();
     connection.trace_parent = None;
@@ -147,13 +149,18 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
+    let port = connection.client.port;
+    let role = match Role::of(connection.front, port) {
+        Role::Master => "master",
+        Role::Replica { .. } | Role::CutOff => "replica",
+    };
     Ok(Frame::fields([
         ("server", "redis".into()),
         ("version", REDIS_VERSION.into()),
         ("proto", version.into()),
         ("id", connection.client.id.into()),
-        ("mode", "standalone".into()),
-        ("role", if connection.front.is_available() { "master" } else { "replica" }.into()),
+        ("mode", port.mode().into()),
+        ("role", role.into()),
         ("modules", Frame::EMPTY),
     ]))
 }

@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
-use squall_kvserver_core::command::Owner;
+use squall_kvserver_core::command::{Owner, Topic};
 use squall_kvserver_core::store::users::Users;
 
 use self::access::Access;
@@ -52,9 +52,10 @@ pub(crate) use self::monitor_line::{monitor_line, redacted};
 pub(crate) use self::script_history::ScriptHistory;
 use self::stats::Stats;
 pub(crate) use self::stats::{Baseline, CommandCounters, Counters, Spike};
-use self::subscribers::Subscribers;
+use self::subscribers::{Subscribers, UNLOGGED_INDEX};
 use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
+use super::Port;
 use super::clients::Clients;
 use crate::config::Password;
 use crate::sync::StdMutex;
@@ -69,6 +70,8 @@ pub(crate) struct SharedState {
     pub blocked: BlockedClients,
     /// Held across yields while a message is matched against many patterns.
     pub subscribers: StdMutex<Subscribers>,
+    /// Those of the Sentinel port, who receive only this node's events.
+    sentinel_subscribers: StdMutex<Subscribers>,
     /// Holds while some node has a monitor.
     pub monitor_lease: Lease,
     pub pauses: Pauses,
@@ -90,6 +93,7 @@ impl SharedState {
             clients: Clients::of_node(owner.node_id),
             blocked: BlockedClients::default(),
             subscribers: StdMutex::default(),
+            sentinel_subscribers: StdMutex::default(),
             monitor_lease: Lease::new(started),
             pauses: Pauses::new(started),
             tracking: Arc::default(),
@@ -110,6 +114,23 @@ impl SharedState {
     /// Whether the end of a connection's input may come from the node instead of the client.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Relaxed)
+    }
+
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index.load(Relaxed)
+    }
+
+    /// Returns the subscribers among whom a client of `port` is.
+    pub fn subscribers_at(&self, port: Port) -> &StdMutex<Subscribers> {
+        match port {
+            Port::Redis | Port::Cluster => &self.subscribers,
+            Port::Sentinel => &self.sentinel_subscribers,
+        }
+    }
+
+    pub fn publish_sentinel_event(&self, channel: &'static str, event: String) {
+        let subscribers = self.sentinel_subscribers.lock();
+        subscribers.publish(Topic::Channel, &channel.into(), &event.into(), UNLOGGED_INDEX);
     }
 
     pub fn is_monitored(&self) -> bool {

@@ -9,6 +9,7 @@ use squall_rpc::RpcMetrics;
 
 use super::history::History;
 use crate::frontend::FrontEnd;
+use crate::node::directory::Directory;
 use crate::node::request::{Router, SpanQueue};
 use crate::node::shared::Shared;
 use crate::node::upkeep::Comparisons;
@@ -22,6 +23,7 @@ pub(crate) struct Admin {
     pub started: Instant,
     pub shared: Arc<Shared>,
     pub router: Arc<Router>,
+    pub directory: Arc<Directory>,
     pub front_end: Arc<FrontEnd>,
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,

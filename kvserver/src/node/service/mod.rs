@@ -99,6 +99,7 @@ impl Handler for Service {
                 Ok(encode_broadcast(&self.inbox.receive(front_state, from, Carrier::Call, body)))
             }
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
+            (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
             (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
             (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
             (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(&self.shared))),

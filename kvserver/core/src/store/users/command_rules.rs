@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::RuleError;
 
 /// Every command's number is below this.
-pub(crate) const COMMAND_NUMBERS: usize = 512;
+pub(crate) const COMMAND_NUMBERS: usize = 640;
 
 /// The name that stands for every command.
 const ALL: &str = "@all";

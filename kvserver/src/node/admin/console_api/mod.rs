@@ -25,7 +25,7 @@ use super::history::{Week, step_ms};
 use super::http::{self, Outcome, Response, Status};
 use super::inspect::{inspect_all, inspect_nodes};
 use super::parts::Admin;
-use crate::frontend::{Addresses, ConsoleRequest, Permission};
+use crate::frontend::{Addresses, ConsoleRequest, Permission, Port};
 
 /// For an operator's action.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,7 @@ pub(super) fn serve(
         .map_err(|error| Response::text(Status::BadRequest, error.to_string()))?;
     let request = ConsoleRequest {
         front: &admin.front_end,
-        addresses: Addresses { peer, local: admin.node.admin_address() },
+        addresses: Addresses { peer, local: admin.node.admin_address(), port: Port::Redis },
         user,
         password,
     };

@@ -1,0 +1,118 @@
+//! Counts and lists the keys of cluster slots. A database is ordered by slot, so a command visits
+//! only the keys of its slots.
+
+use core::cmp::Reverse;
+use core::ops::RangeInclusive;
+
+use crate::command::prelude::*;
+use crate::store::hash::SLOTS;
+
+const SLOT_STATS_DEFAULT: usize = 16;
+
+/// Returns the live keys of a slot.
+fn keys_in_slot<'a>(db: Reader<'a>, slot: usize) -> impl Iterator<Item = &'a [u8]> {
+    let records = paced(db.database.records_in_slot(slot));
+    records.filter(move |record| record.is_live(db.now_ms)).map(|record| record.key())
+}
+
+pub fn parse_slot(argument: &[u8]) -> Parsed<Option<usize>> {
+    Ok(usize::try_from(integer(argument)?).ok().filter(|slot| *slot < SLOTS))
+}
+
+/// `CLUSTER COUNTKEYSINSLOT slot`
+pub fn count_keys(args: &[Bytes]) -> Parsed<impl Query> {
+    let slot = parse_slot(&args[2])?.ok_or(Frame::error("ERR Invalid slot"))?;
+    Ok(move |db: Reader| Ok(keys_in_slot(db, slot).count().into()))
+}
+
+/// `CLUSTER GETKEYSINSLOT slot count`
+pub fn get_keys(args: &[Bytes]) -> Parsed<impl Query> {
+    let (Some(slot), Ok(count)) = (parse_slot(&args[2])?, usize::try_from(integer(&args[3])?))
+    else {
+        return Err(Frame::error("ERR Invalid slot or number of keys"));
+    };
+    Ok(move |db: Reader| Ok(Frame::array(keys_in_slot(db, slot).take(count).map(Frame::bulk))))
+}
+
+/// The slots that `CLUSTER SLOT-STATS` reports.
+enum Selection {
+    Range(RangeInclusive<usize>),
+    Fullest { limit: usize },
+    Emptiest { limit: usize },
+}
+
+impl Selection {
+    fn parse(args: &[Bytes]) -> Parsed<Self> {
+        match (&*keyword(&args[0]), &args[1..]) {
+            ("SLOTSRANGE", [first, last]) => Self::parse_range(first, last),
+            ("ORDERBY", [metric, options @ ..]) => {
+                ensure!(is(metric, "KEY-COUNT"), "ERR Unrecognized sort metric for ORDERBY.");
+                Self::parse_order(Options(options))
+            }
+            _ => Err(SYNTAX_ERROR),
+        }
+    }
+
+    fn parse_range(first: &[u8], last: &[u8]) -> Parsed<Self> {
+        let (Ok(Some(first)), Ok(Some(last))) = (parse_slot(first), parse_slot(last)) else {
+            return Err(Frame::error("ERR Invalid or out of range slot"));
+        };
+        ensure!(
+            first <= last,
+            "ERR Start slot number {first} is greater than end slot number {last}"
+        );
+        Ok(Self::Range(first..=last))
+    }
+
+    fn parse_order(mut options: Options) -> Parsed<Self> {
+        let mut limit = SLOT_STATS_DEFAULT;
+        let mut is_ascending = false;
+        while let Some(option) = options.keyword() {
+            match &*option {
+                "LIMIT" => limit = usize::try_from(options.integer()?).unwrap_or(0),
+                "ASC" => is_ascending = true,
+                "DESC" => is_ascending = false,
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        ensure!(
+            (1..=SLOTS).contains(&limit),
+            "ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
+        );
+        Ok(if is_ascending { Self::Emptiest { limit } } else { Self::Fullest { limit } })
+    }
+
+    /// Returns each selected slot with the number of its keys.
+    fn count(&self, db: Reader) -> Vec<(usize, usize)> {
+        let slots = match self {
+            Self::Range(range) => range.clone(),
+            Self::Fullest { .. } | Self::Emptiest { .. } => 0..=SLOTS - 1,
+        };
+        let mut counts: Vec<_> = slots.map(|slot| (slot, keys_in_slot(db, slot).count())).collect();
+        match *self {
+            Self::Range(_) => {}
+            Self::Fullest { limit } => {
+                counts.sort_by_key(|(_, keys)| Reverse(*keys));
+                counts.truncate(limit);
+            }
+            Self::Emptiest { limit } => {
+                counts.sort_by_key(|(_, keys)| *keys);
+                counts.truncate(limit);
+            }
+        }
+        counts
+    }
+}
+
+/// `CLUSTER SLOT-STATS <SLOTSRANGE first last | ORDERBY KEY-COUNT [LIMIT limit] [ASC|DESC]>`
+pub fn slot_stats(args: &[Bytes]) -> Parsed<impl Query> {
+    let selection = Selection::parse(&args[2..])?;
+    Ok(move |db: Reader| {
+        let is_long = db.database.stored_len() >= LONG_COST;
+        let counts = offload_if(is_long, || selection.count(db));
+        let describe = |(slot, keys): (usize, usize)| {
+            array![slot, Frame::fields([("key-count", keys.into())])]
+        };
+        Ok(Frame::array(counts.into_iter().map(describe)))
+    })
+}

@@ -1,0 +1,246 @@
+//! Knows where clients reach each member, and which members are up. The Sentinel port and the
+//! cluster port report it.
+//!
+//! Only a node's own file is sure to have its announced addresses: members may join later. So
+//! nodes exchange a [`Report`] in a probe, outside the log. A node without those ports only
+//! responds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use squall_client::config::{ConfigFile, MemberAddress, NodeSettings};
+use squall_hook::spawn_named;
+use squall_raft::core::types::NodeId;
+use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
+
+use super::shared::Shared;
+use crate::frontend::{ClientAddresses, Member, Port, Topology};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a request checks whether the election has ended.
+const ELECTION_POLL: Duration = Duration::from_millis(20);
+
+/// The request and the response of a probe, as JSON.
+#[derive(Clone, Serialize, Deserialize)]
+struct Report {
+    addresses: ClientAddresses,
+    applied_index: u64,
+    is_stopping: bool,
+}
+
+/// What the probes have shown of a peer.
+#[derive(Default)]
+struct Peer {
+    /// The latest one, which outlasts a failure.
+    report: Option<Report>,
+    /// When the latest probe began, if it has succeeded.
+    up_at: Option<Instant>,
+}
+
+pub(super) struct Directory {
+    shared: Arc<Shared>,
+    own: ClientAddresses,
+    cluster_id: String,
+    sentinel_name: String,
+    leader_wait: Duration,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The nodes that have led since they last failed. Sentinel clients may still use them.
+    named: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Directory {
+    pub fn new(shared: Arc<Shared>, config: &ConfigFile, own: &MemberAddress) -> Self {
+        let settings = config.server.nodes.get(&shared.id).cloned().unwrap_or_default();
+        Self {
+            own: announced_addresses(own, settings),
+            cluster_id: config.cluster.settings.cluster_id_short(),
+            sentinel_name: config.server.sentinel_name.clone(),
+            leader_wait: Duration::from_millis(config.cluster.settings.no_leader_wait_ms),
+            peers: Mutex::default(),
+            named: Mutex::default(),
+            shared,
+        }
+    }
+
+    /// Returns the view as of the latest probes.
+    pub fn topology(&self) -> Topology {
+        let state = self.shared.group.soft_state();
+        let membership = self.shared.members.get();
+        let members: Vec<_> = membership.ids().filter_map(|id| self.member(id)).collect();
+        let is_up = |id: &NodeId| members.iter().any(|member| member.id == *id && member.is_up);
+        Topology {
+            cluster_id: self.cluster_id.clone(),
+            sentinel_name: self.sentinel_name.clone(),
+            own_id: self.shared.id,
+            term: state.term,
+            leader_id: state.leader.filter(is_up),
+            quorum: membership.ids().filter(|id| membership.is_voter(*id)).count() / 2 + 1,
+            members,
+        }
+    }
+
+    /// Returns a view whose leader has responded after `since`, or one without a leader.
+    ///
+    /// A client that asks has often just lost its connection. Naming the dead leader again would
+    /// send it into its backoff, so this waits for the election.
+    ///
+    /// # Blocking
+    /// For up to `leader_wait_timeout_ms`, but only while a majority is up.
+    pub fn confirmed_topology(&self, since: Instant) -> Topology {
+        loop {
+            // A quiesced group would notice late that its leader has failed.
+            self.shared.group.unquiesce();
+            if let Some(leader) = self.shared.leader()
+                && self.is_up_after(leader, since)
+                && let topology = self.topology()
+                && topology.leader_id == Some(leader)
+            {
+                self.named.lock().insert(leader);
+                return topology;
+            }
+            let can_elect = self.shared.members.get().has_quorum(|id| self.is_up(id));
+            let is_stopping = self.shared.front_state.is_stopping();
+            if !can_elect || is_stopping || since.elapsed() >= self.leader_wait {
+                return Topology { leader_id: None, ..self.topology() };
+            }
+            std::thread::sleep(ELECTION_POLL);
+        }
+    }
+
+    /// Responds to the probe of another node. Its report makes a node known as soon as it starts.
+    pub fn serve_probe(&self, from: NodeId, request: &[u8]) -> Bytes {
+        self.record(from, serde_json::from_slice(request).ok(), Instant::now());
+        self.encoded_report()
+    }
+
+    /// Probes the peers until the group has stopped, if this node has a port that needs it.
+    pub fn run(self: &Arc<Self>) {
+        if self.own.sentinel_port.is_none() && self.own.cluster_port.is_none() {
+            return;
+        }
+        while self.shared.is_running() {
+            for id in self.shared.members.get().ids().filter(|id| *id != self.shared.id) {
+                let directory = Arc::clone(self);
+                // In parallel, because a frozen peer takes the whole timeout.
+                spawn_named(format!("probe-{id}"), move || directory.probe(id));
+            }
+            std::thread::sleep(PROBE_INTERVAL);
+            self.announce_switches();
+        }
+    }
+
+    /// Sends Sentinel clients away from former leaders that have failed. One that has only lost its
+    /// leadership still serves, and the event would make its clients close their connections.
+    fn announce_switches(&self) {
+        let topology = self.topology();
+        let Some(new) = topology.primary(Port::Redis) else { return };
+        let members = self.shared.members.get();
+        let mut named = self.named.lock();
+        named.insert(new.member.id);
+        let (serving, failed): (BTreeSet<_>, BTreeSet<_>) =
+            named.iter().partition(|id| members.contains(**id) && self.is_up(**id));
+        *named = serving;
+        drop(named);
+        for old in failed.into_iter().filter_map(|id| self.member(id)) {
+            let name = &self.sentinel_name;
+            let ClientAddresses { host, redis_port, .. } = old.addresses;
+            let event = format!("{name} {host} {redis_port} {} {}", new.host, new.port);
+            self.shared.front_state.publish_sentinel_event("+switch-master", event);
+        }
+    }
+
+    fn member(&self, id: NodeId) -> Option<Member> {
+        let Report { addresses, applied_index, .. } = if id == self.shared.id {
+            self.own_report()
+        } else {
+            self.peers.lock().get(&id)?.report.clone()?
+        };
+        Some(Member { id, addresses, is_up: self.is_up(id), applied_index })
+    }
+
+    fn is_up(&self, id: NodeId) -> bool {
+        if id == self.shared.id {
+            return !self.shared.front_state.is_stopping();
+        }
+        self.up_at(id).is_some()
+    }
+
+    fn up_at(&self, id: NodeId) -> Option<Instant> {
+        self.peers.lock().get(&id)?.up_at
+    }
+
+    /// Probes a member, unless a probe after `since` has succeeded.
+    fn is_up_after(&self, id: NodeId, since: Instant) -> bool {
+        if id != self.shared.id && self.up_at(id).is_none_or(|at| at < since) {
+            self.probe(id);
+        }
+        self.is_up(id)
+    }
+
+    fn probe(&self, id: NodeId) {
+        let began = Instant::now();
+        let report = self.request_report(id);
+        if report.is_none() && self.shared.leader() == Some(id) {
+            self.shared.group.unquiesce();
+        }
+        self.record(id, report, began);
+    }
+
+    fn request_report(&self, id: NodeId) -> Option<Report> {
+        let client = self.shared.peers.client(id)?;
+        let request = self.encoded_report();
+        match client.call_while(Method::KV_PROBE, request, PROBE_TIMEOUT, UNTRACED, &|| true) {
+            Ok(response) => serde_json::from_slice(&response).ok(),
+            // An earlier release has only the Redis port, at its own address.
+            Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
+                let address = self.shared.peers.address(id)?;
+                let addresses = announced_addresses(&address, NodeSettings::default());
+                Some(Report { addresses, applied_index: 0, is_stopping: false })
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Records the outcome of a probe that `began` then.
+    fn record(&self, id: NodeId, report: Option<Report>, began: Instant) {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(id).or_default();
+        if peer.up_at.is_some_and(|at| at > began) {
+            // A later probe has overtaken it.
+            return;
+        }
+        peer.up_at = report.as_ref().is_some_and(|report| !report.is_stopping).then_some(began);
+        if report.is_some() {
+            peer.report = report;
+        }
+    }
+
+    fn own_report(&self) -> Report {
+        let state = &self.shared.front_state;
+        Report {
+            addresses: self.own.clone(),
+            applied_index: state.applied_index(),
+            is_stopping: state.is_stopping(),
+        }
+    }
+
+    fn encoded_report(&self) -> Bytes {
+        serde_json::to_vec(&self.own_report()).expect("a report has no map that could fail").into()
+    }
+}
+
+/// Prefers a node's name to its IP address, which may change, and which its certificate may lack.
+fn announced_addresses(address: &MemberAddress, settings: NodeSettings) -> ClientAddresses {
+    let own_host = || address.name.clone().unwrap_or_else(|| address.node.ip.to_string());
+    ClientAddresses {
+        host: settings.announce_ip.unwrap_or_else(own_host),
+        redis_port: settings.announce_redis_port.unwrap_or(address.node.redis_port),
+        sentinel_port: settings.announce_sentinel_port.or(settings.sentinel_port),
+        cluster_port: settings.announce_cluster_port.or(settings.cluster_port),
+    }
+}
