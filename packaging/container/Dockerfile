@@ -16,7 +16,7 @@ COPY entrypoint /usr/local/bin/
 
 USER 7379:7379
 VOLUME /var/lib/squall
-EXPOSE 7001 7379 7479
+EXPOSE 7001 7379 7479 7579 26379
 HEALTHCHECK --interval=10s --timeout=10s --start-period=5m CMD ["entrypoint", "health"]
 ENTRYPOINT ["entrypoint"]
 CMD ["node"]

@@ -7,6 +7,8 @@ spec:
   selector: {app.kubernetes.io/name: squall}
   ports:
     - {name: redis, port: 7379}
+    - {name: cluster, port: 7579}
+    - {name: sentinel, port: 26379}
 ---
 apiVersion: v1
 kind: Service
@@ -89,6 +91,8 @@ spec:
             - {name: rpc, containerPort: 7001}
             - {name: redis, containerPort: 7379}
             - {name: admin, containerPort: 7479}
+            - {name: cluster, containerPort: 7579}
+            - {name: sentinel, containerPort: 26379}
           # Recovery reads all data into memory.
           startupProbe:
             httpGet: {path: /livez/raft_loop, port: admin}
