@@ -18,6 +18,7 @@ mod blocking;
 mod client_cache;
 mod clocks;
 mod damaged_disk;
+mod discovery;
 mod encryption;
 mod eviction;
 mod exactly_once;
