@@ -53,6 +53,9 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
             }
         }
     }
+    if reports.values().flatten().any(|report| report.has_own_password) {
+        examination.add(Kind::OwnPassword, None, &[]);
+    }
     examination.check_elections(reports);
     examination.check_hot_keys(&workload);
     examination.check_slow_requests(workload);
@@ -153,6 +156,9 @@ impl Examination {
             && percent >= MEMORY_WARNING_PERCENT
         {
             add(Kind::Memory, &[("percent", &percent)]);
+        }
+        for key in &report.transitional_keys {
+            add(Kind::Transition, &[("key", key)]);
         }
         if status.clock_is_off {
             add(Kind::Clock, &[("offset_ms", &status.clock_offset_ms.unsigned_abs())]);
@@ -333,6 +339,8 @@ mod tests {
         let certificate = |expires_at_ms| Certificate { key: "tls_key".into(), expires_at_ms };
         let certificates = [0, 1, u64::MAX].map(certificate).into();
         let recorded = Report { record: restarted(), ..Report::default() };
+        let busy =
+            Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
         let refused = Reports::from([(1, Err(RpcError::NotSent(CloseReason::Tls).into()))]);
         let reports = Reports::from([
             (1, Ok(Report { disk_free_bytes: Some(5), record: restarted(), certificates, ..busy })),

@@ -22,6 +22,8 @@ pub enum Kind {
     Memory,
     Clock,
     CertificateExpires,
+    Transition,
+    OwnPassword,
     Outage,
     Elections,
     HotKey,

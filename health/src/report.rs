@@ -39,6 +39,10 @@ pub struct Report {
     pub record: Option<Record>,
     /// Empty without TLS.
     pub certificates: Vec<Certificate>,
+    /// The keys of the node's file that make it less strict while its credentials change.
+    pub transitional_keys: Vec<String>,
+    /// The file's password changes, but the user `default` does not have it.
+    pub has_own_password: bool,
 }
 
 impl Report {

@@ -4,11 +4,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::Password;
 use super::address::is_host_name;
-use super::logging::{set_log_format, set_log_level};
-use super::raw::{Format, Malformed, RawSetting};
-use super::settings::{NUMBERS, Number, ServerSettings, Settings};
+use super::credentials;
+use super::logging::{LOG_LEVEL_DEFAULT, set_log_format, set_log_level};
+use super::problem::Problem;
+use super::raw::RawSetting;
+use super::settings::{NUMBERS, Number, SENTINEL_NAME_DEFAULT, ServerSettings, Settings};
+use super::units::{Unit, UnitError};
 
 /// The defaults of OTLP over HTTP.
 const OTLP_PORT: u16 = 4318;
@@ -20,9 +22,8 @@ type Setter = fn(&mut Settings, &str) -> Result<(), String>;
 /// As [`Setter`], for a setting that only nodes read.
 type ServerSetter = fn(&mut ServerSettings, &str) -> Result<(), String>;
 
-const TEXT_KEYS: [(&str, Setter); 6] = [
+const TEXT_KEYS: &[(&str, Setter)] = &[
     ("cluster_id", set_cluster_id),
-    ("password", set_password),
     ("listen", set_listen),
     ("admin_hosts", set_admin_hosts),
     ("read_mode", set_read_mode),
@@ -35,8 +36,17 @@ const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("log_level", set_log_level),
 ];
 
-/// These name files, which can only be loaded together.
-pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
+/// The defaults of the keys that are no numbers, unless that is none.
+const TEXT_DEFAULTS: &[(&str, &str)] = &[
+    ("cluster_id", "derived"),
+    ("listen", "the node's address"),
+    ("log_format", "text"),
+    ("log_level", LOG_LEVEL_DEFAULT),
+    ("password_mode", "require"),
+    ("read_mode", "quorum"),
+    ("sentinel_name", SENTINEL_NAME_DEFAULT),
+    ("tls_mode", "require"),
+];
 
 /// The keys of a node, as TOML spells them. The other form omits the underscores.
 pub(super) const NODE_KEYS: &[&str] = &[
@@ -64,7 +74,8 @@ pub(super) const ALIASES: [(&str, &str); 4] = [
 pub(super) enum Key {
     Text(Setter),
     ServerText(ServerSetter),
-    TlsFile,
+    /// One of those that `credentials.rs` reads together.
+    Credential,
     Number(&'static Number),
 }
 
@@ -77,23 +88,23 @@ impl Key {
         if let Some((_, setter)) = SERVER_TEXT_KEYS.iter().find(|(key, _)| *key == name) {
             return Some(Key::ServerText(*setter));
         }
-        if TLS_KEYS.contains(&name) {
-            return Some(Key::TlsFile);
+        if credentials::KEYS.contains(&name) {
+            return Some(Key::Credential);
         }
         NUMBERS.iter().find(|number| number.name == name).map(Key::Number)
     }
 
-    /// Checks the value and stores it. The TLS files are left to the caller.
+    /// Checks the value and stores it. Credentials are left to the caller.
     pub fn apply(
         &self,
         setting: &RawSetting,
         settings: &mut Settings,
         server: &mut ServerSettings,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), Problem> {
         let result = match self {
             Key::Text(setter) => setter(settings, &setting.value),
             Key::ServerText(setter) => setter(server, &setting.value),
-            Key::TlsFile => Ok(()),
+            Key::Credential => Ok(()),
             Key::Number(number) => {
                 set_number((number.field)(settings, server), number, &setting.value)
             }
@@ -103,11 +114,11 @@ impl Key {
 }
 
 /// Returns the current names of all cluster-wide keys.
-fn names() -> Vec<&'static str> {
+pub(super) fn names() -> Vec<&'static str> {
     let text = TEXT_KEYS.iter().map(|(name, _)| *name);
     let server_text = SERVER_TEXT_KEYS.iter().map(|(name, _)| *name);
     let numbers = NUMBERS.iter().map(|number| number.name);
-    text.chain(server_text).chain(TLS_KEYS).chain(numbers).collect()
+    text.chain(server_text).chain(credentials::KEYS).chain(numbers).collect()
 }
 
 /// Resolves an alias.
@@ -115,20 +126,9 @@ pub(super) fn current_name(name: &str) -> &str {
     ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current)
 }
 
-/// Rejects a setting, and lists the keys that are possible in its place.
-pub(super) fn unknown_key(setting: &RawSetting, format: Format) -> Malformed {
-    let node_keys = match format {
-        Format::Toml if setting.node.is_some() => {
-            return setting.malformed(format!("unknown; a node has {}", NODE_KEYS.join(", ")));
-        }
-        Format::Toml => "[[node]]".to_owned(),
-        Format::Lines => {
-            let keys: Vec<_> = NODE_KEYS.iter().map(|name| format.node_key(0, name)).collect();
-            format!("{} (and so on for node1, …)", keys.join(", "))
-        }
-    };
-    let cluster_keys = names().join(", ");
-    setting.malformed(format!("unknown; the keys are {node_keys}, {cluster_keys}"))
+/// Returns what holds without a key that is no number.
+pub(super) fn text_default(name: &str) -> &'static str {
+    TEXT_DEFAULTS.iter().find(|(key, _)| *key == name).map_or("none", |(_, default)| default)
 }
 
 pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {
@@ -136,17 +136,26 @@ pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {
 }
 
 fn set_number(field: &mut u64, number: &Number, value: &str) -> Result<(), String> {
-    let Number { range, default, .. } = number;
-    match value.parse() {
+    let Number { name, range, default, .. } = number;
+    let unit = Unit::of_key(name);
+    match unit.parse(value) {
         Ok(parsed) if range.contains(&parsed) => {
             *field = parsed;
             Ok(())
         }
-        _ => Err(format!(
-            "`{value}` is not a number from {} to {} (the default is {default})",
-            range.start(),
-            range.end()
-        )),
+        Ok(_) | Err(UnitError::NotANumber | UnitError::TooLarge) => {
+            let (min, max) = (*range.start(), *range.end());
+            let with_units = match unit {
+                Unit::Count | Unit::Percent => String::new(),
+                _ => format!("{} to {}; ", unit.format(min), unit.format(max)),
+            };
+            let default = unit.format(*default);
+            Err(format!(
+                "`{value}` is not a number from {min} to {max} ({with_units}the default is \
+                 {default})"
+            ))
+        }
+        Err(error) => Err(format!("`{value}` {error}")),
     }
 }
 
@@ -162,14 +171,6 @@ fn set_cluster_id(settings: &mut Settings, value: &str) -> Result<(), String> {
         }
         _ => Err(format!("`{value}` is not an id of {CLUSTER_ID_DIGITS} hexadecimal digits")),
     }
-}
-
-fn set_password(settings: &mut Settings, value: &str) -> Result<(), String> {
-    let password = Password::new(value).ok_or_else(|| {
-        format!("a password has 1 to {} bytes; remove the line to have none", Password::BYTES_MAX)
-    })?;
-    settings.password = Some(password);
-    Ok(())
 }
 
 fn set_listen(settings: &mut Settings, value: &str) -> Result<(), String> {
@@ -198,7 +199,7 @@ fn set_sentinel_name(server: &mut ServerSettings, value: &str) -> Result<(), Str
 }
 
 fn set_read_mode(settings: &mut Settings, value: &str) -> Result<(), String> {
-    settings.lease_reads = match value {
+    settings.lease_reads = match value.to_ascii_lowercase().as_str() {
         "quorum" => false,
         "lease" => true,
         _ => return Err(format!("`{value}` is neither `quorum` nor `lease`")),
@@ -244,6 +245,10 @@ mod tests {
         assert_eq!(documented, keys);
         for Number { name, default, range, .. } in NUMBERS {
             let row = format!("| `{name}` | {default} | {} to {} |", range.start(), range.end());
+            assert!(page.contains(&row), "the page lacks {row}");
+        }
+        for name in keys.into_iter().filter(|key| !matches!(Key::find(key), Some(Key::Number(_)))) {
+            let row = format!("| `{name}` | {} |", text_default(name));
             assert!(page.contains(&row), "the page lacks {row}");
         }
         for (old, _) in ALIASES {

@@ -1,19 +1,24 @@
 //! The configuration of a cluster: one file, the same on every node.
 //!
 //! `raw.rs` parses the file, and `validate.rs` turns it into a [`ClusterConfig`]. Every error
-//! names the file, the line, the key and the remedy.
+//! names the file, the line, the key and the remedy, and none repeats a password.
 //!
 //! A file has lines like `node0ip=127.0.0.1`, or TOML with `[[node]]` tables if its name ends in
 //! `.toml`. The settings have the same names in both forms; `docs/configuration.md` lists them.
 
 mod address;
+mod credentials;
+mod given;
 mod keys;
 mod logging;
 mod nodes;
 mod password;
+mod problem;
 mod raw;
 mod redis;
+mod report;
 mod settings;
+mod suggest;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -31,13 +36,18 @@ use squall_rpc::Endpoint;
 #[doc(hidden)]
 pub use address::MemberAddress;
 use address::UNRESOLVED;
+#[doc(hidden)]
+pub use credentials::Transition;
 pub use logging::LogFormat;
 #[doc(hidden)]
 pub use logging::parse_log_filter;
 pub use password::Password;
-use raw::{Format, Malformed};
+#[doc(hidden)]
+pub use problem::Problem;
 #[doc(hidden)]
 pub use redis::Equivalent;
+#[doc(hidden)]
+pub use report::{ConfigReport, Effective};
 pub use settings::{ServerSettings, Settings};
 #[doc(hidden)]
 pub use units::{Unit, UnitError};
@@ -246,32 +256,31 @@ impl ConfigFile {
     /// # Blocking
     /// On the disk and the resolver.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut bytes = Vec::new();
-        // One byte more than the limit shows that the file exceeds it.
-        File::open(path)
-            .and_then(|file| file.take(raw::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let Self { cluster, server } = Self::check(path, &bytes)?;
+        let Self { cluster, server } = Self::check(path, &read_file(path)?)?;
         Ok(Self { cluster: cluster.resolved(), server })
     }
 
     fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
-        let invalid = |Malformed { line, key, problem }| ConfigError::Invalid {
-            path: path.to_owned(),
-            line,
-            key,
-            problem,
-        };
-        let format = Format::of(path);
-        let raw = format.parse(bytes).map_err(invalid)?;
-        for setting in &raw {
-            if let Some(warning) = setting.warning {
-                log::warn!("{}:{}: {}: {warning}", path.display(), setting.line, setting.key);
-            }
+        let validate::Validated { file, problems, .. } = validate::validate(path, bytes);
+        for warning in &problems.warnings {
+            log::warn!("{}", warning.in_file(path));
         }
-        let folder = path.parent().unwrap_or(Path::new(""));
-        validate::validate(&raw, format, folder).map_err(invalid)
+        let count = problems.errors.len();
+        let Some(mut first) = problems.errors.into_iter().next() else { return Ok(file) };
+        if count > 1 {
+            first.message += &format!(" (`kvserver check-config` lists all {count} errors)");
+        }
+        Err(first.into_error(path))
     }
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    let mut bytes = Vec::new();
+    // One byte more than the limit shows that the file exceeds it.
+    File::open(path)
+        .and_then(|file| file.take(raw::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    Ok(bytes)
 }
 
 impl From<ClusterConfig> for ConfigFile {

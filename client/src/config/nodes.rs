@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::{NODE_KEYS, parse_ip, unknown_key};
-use super::raw::{Format, Malformed, RawSetting};
+use super::keys::{NODE_KEYS, parse_ip};
+use super::problem::{Problem, Problems};
+use super::raw::{Format, RawSetting};
+use super::suggest::unknown_key;
 use super::{
     ADMIN_PORT_OFFSET, MemberAddress, NODES_MAX, NodeConfig, NodeSettings, REDIS_PORT_OFFSET,
 };
@@ -37,52 +39,69 @@ impl<'a> RawNodes<'a> {
         Self { format, nodes: BTreeMap::new() }
     }
 
-    pub fn insert(&mut self, index: usize, setting: &'a RawSetting) -> Result<(), Malformed> {
-        if index >= NODES_MAX {
-            let problem = format!("a cluster has at most {NODES_MAX} nodes, counted from 0");
-            return Err(setting.malformed(problem));
-        }
+    /// Returns the name that the setting has in [`NODE_KEYS`].
+    pub fn insert(
+        &mut self,
+        index: usize,
+        setting: &'a RawSetting,
+    ) -> Result<&'static str, Problem> {
         let is_named = |name: &&&str| match self.format {
             Format::Toml => setting.name == **name,
             Format::Lines => setting.name == name.replace('_', ""),
         };
         let name = NODE_KEYS.iter().find(is_named);
         let name = name.ok_or_else(|| unknown_key(setting, self.format))?;
-        self.nodes.entry(index).or_default().insert(name, setting);
-        Ok(())
+        if index >= NODES_MAX {
+            let problem = format!("a cluster has at most {NODES_MAX} nodes, counted from 0");
+            return Err(setting.problem(problem));
+        }
+        self.nodes.entry(index).or_default().entry(name).or_insert(setting);
+        Ok(name)
     }
 
-    /// Returns the nodes by id, without gaps. Their names are not resolved.
-    pub fn validate(&self) -> Result<Vec<(MemberAddress, NodeSettings)>, Malformed> {
+    /// Returns the valid nodes by id. Their names are not resolved.
+    pub fn validate(&self, problems: &mut Problems) -> Vec<(MemberAddress, NodeSettings)> {
         let Some((&last, _)) = self.nodes.last_key_value() else {
             let remedy = match self.format {
                 Format::Toml => "add a [[node]] with ip and port",
                 Format::Lines => "add node0ip=… and node0port=…",
             };
-            return Err(Malformed::file(format!("no nodes; {remedy} for each node")));
+            problems.add(Problem::of_file(format!("no nodes; {remedy} for each node")));
+            return Vec::new();
         };
+        // `validate_node` ends at a node's first error.
+        for (name, setting) in self.nodes.values().flatten() {
+            if name.ends_with("port") {
+                problems.keep(Port::parse(setting.key.clone(), setting));
+            } else if name.ends_with("ip") {
+                problems.keep(parse_host(setting));
+            }
+        }
         let mut taken = TakenPorts::new();
-        (0..=last).map(|index| self.validate_node(index, &mut taken)).collect()
+        (0..=last)
+            .filter_map(|index| problems.keep(self.validate_node(index, &mut taken)))
+            .collect()
     }
 
     fn validate_node(
         &self,
         index: usize,
         taken: &mut TakenPorts,
-    ) -> Result<(MemberAddress, NodeSettings), Malformed> {
+    ) -> Result<(MemberAddress, NodeSettings), Problem> {
         let key = |name| self.format.node_key(index, name);
-        let missing = |name| Malformed {
+        let missing = |name| Problem {
             line: None,
             key: Some(key(name)),
-            problem: "missing; every node from 0 up needs an ip and a port".into(),
+            message: "missing; every node from 0 up needs an ip and a port".into(),
         };
         let raw = self.nodes.get(&index).ok_or_else(|| missing("ip"))?;
         let required = |name| raw.get(name).copied().ok_or_else(|| missing(name));
         let optional_port =
             |name| raw.get(name).map(|setting| Port::parse(key(name), setting)).transpose();
-        let (ip, name) = parse_host(required("ip")?)?;
+        let (host, rpc_port) = (required("ip")?, required("port")?);
+        let (ip, name) = parse_host(host)?;
 
-        let rpc = Port::parse(key("port"), required("port")?)?;
+        let rpc = Port::parse(key("port"), rpc_port)?;
         let other_port = |name, offset| match optional_port(name)? {
             Some(port) => Ok(port),
             None => rpc.plus(offset, name, key(name)),
@@ -132,7 +151,7 @@ impl<'a> RawNodes<'a> {
 }
 
 /// Returns a node's IP address and, if the setting is one, its host name.
-fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Malformed> {
+fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Problem> {
     if is_host_name(&setting.value) {
         return Ok((UNRESOLVED, Some(setting.value.to_ascii_lowercase())));
     }
@@ -148,13 +167,13 @@ fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Malforme
 }
 
 /// Only clients resolve this name.
-fn parse_announced_host(setting: &RawSetting) -> Result<String, Malformed> {
+fn parse_announced_host(setting: &RawSetting) -> Result<String, Problem> {
     let (ip, name) = parse_host(setting)?;
     Ok(name.unwrap_or_else(|| ip.to_string()))
 }
 
 impl<'a> Port<'a> {
-    fn parse(key: String, source: &'a RawSetting) -> Result<Self, Malformed> {
+    fn parse(key: String, source: &'a RawSetting) -> Result<Self, Problem> {
         let value = &source.value;
         match value.parse() {
             Ok(number) if number > 0 => Ok(Port { number, key, source }),
@@ -163,7 +182,7 @@ impl<'a> Port<'a> {
     }
 
     /// Returns the default of the port `name`, which is `offset` above this one.
-    fn plus(&self, offset: u16, name: &str, key: String) -> Result<Self, Malformed> {
+    fn plus(&self, offset: u16, name: &str, key: String) -> Result<Self, Problem> {
         let sum = u32::from(self.number) + u32::from(offset);
         match u16::try_from(sum) {
             Ok(number) => Ok(Port { number, key, source: self.source }),
@@ -173,7 +192,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    fn reserve(&self, host: &str, taken: &mut TakenPorts) -> Result<(), Malformed> {
+    fn reserve(&self, host: &str, taken: &mut TakenPorts) -> Result<(), Problem> {
         let Port { number, key, source } = self;
         match taken.insert((host.to_owned(), *number), key.clone()) {
             None => Ok(()),

@@ -121,3 +121,29 @@ impl Equivalent {
         ROWS.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, row)| *row)
     }
 }
+
+/// Returns Redis's keys that the file has too, each with its name there.
+pub(super) fn renamed_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let renamed = ROWS.iter().filter_map(|(names, row)| match row {
+        Key(ours) => Some((names, *ours)),
+        _ => None,
+    });
+    renamed.flat_map(|(names, ours)| names.split(' ').map(move |name| (name, ours)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::keys;
+
+    #[test]
+    fn table_names_keys_that_exist() {
+        for (_, row) in ROWS {
+            match row {
+                Key(name) => assert!(keys::names().contains(name), "{name}"),
+                NodeKey(name) => assert!(keys::NODE_KEYS.contains(name), "{name}"),
+                _ => {}
+            }
+        }
+    }
+}

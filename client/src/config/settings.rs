@@ -14,7 +14,7 @@ use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
 use super::logging::LOG_LEVEL_DEFAULT;
-use super::{LogFormat, NodeSettings, Password};
+use super::{LogFormat, NodeSettings, Password, Transition};
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
 
@@ -22,7 +22,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 /// The name in Redis's own examples, and therefore in most applications.
-const SENTINEL_NAME_DEFAULT: &str = "mymaster";
+pub(super) const SENTINEL_NAME_DEFAULT: &str = "mymaster";
 
 /// A numeric setting.
 pub(super) struct Number {
@@ -103,6 +103,9 @@ macro_rules! settings {
             pub log_level: String,
             /// The settings of each node of the file, by id.
             pub nodes: BTreeMap<u64, NodeSettings>,
+            /// What the node also accepts while the password or the use of TLS changes.
+            #[doc(hidden)]
+            pub transition: Transition,
             $($(#[doc = $server_doc])+ pub $server_field: u64,)+
         }
 
@@ -113,6 +116,7 @@ macro_rules! settings {
                     log_format: LogFormat::default(),
                     log_level: LOG_LEVEL_DEFAULT.to_owned(),
                     nodes: BTreeMap::new(),
+                    transition: Transition::default(),
                     $($server_field: $server_default,)+
                 }
             }
@@ -200,7 +204,11 @@ impl Settings {
     /// Returns the id for the RPC handshake. It grants full access, so it depends on the password.
     #[doc(hidden)]
     pub fn handshake_id(&self) -> [u8; 16] {
-        let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
+        self.handshake_id_with(self.password.as_ref())
+    }
+
+    pub(super) fn handshake_id_with(&self, password: Option<&Password>) -> [u8; 16] {
+        let Some(password) = password else { return self.cluster_id.to_be_bytes() };
         let high = (self.cluster_id >> 64) as u64;
         let low = self.cluster_id as u64;
         let half = |number| {

@@ -85,7 +85,7 @@ fn errors_name_the_file_the_line_the_key_and_the_remedy() {
         ("foo=1", "test.conf:5: foo: unknown; the keys are node0ip, node0port"),
         ("reads=stale", "test.conf:5: reads: `stale` is neither `quorum` nor `lease`"),
         ("node0foo=1", "test.conf:5: node0foo: unknown; the keys are"),
-        ("nonsense", "test.conf:5: expected `key=value`, found `nonsense`"),
+        ("nonsense", "test.conf:5: expected `key=value`; begin a comment with #"),
         ("node0ip=127.0.0.2", "test.conf:5: node0ip: set twice, first on line 1; remove one"),
         ("node2ip=10.0.0.256", "test.conf:5: node2ip: `10.0.0.256` is not an IP address"),
         (
@@ -118,7 +118,12 @@ fn errors_name_the_file_the_line_the_key_and_the_remedy() {
             "election_timeout_ms=10",
             "test.conf:5: election_timeout_ms: `10` is not a number from 50 to 60000",
         ),
-        ("election_timeout_ms=1s", "test.conf:5: election_timeout_ms: `1s` is not a number"),
+        ("election_timeout_ms=1gb", "test.conf:5: election_timeout_ms: `1gb` has a unit that does"),
+        ("timeout=1500ms", "test.conf:5: timeout: `1500ms` is not a whole number of seconds"),
+        ("tls_mode=allow", "test.conf:5: tls_mode: needs tls_certificate"),
+        ("second_password=a", "test.conf:5: second_password: needs password"),
+        ("password=a\npassword_mode=on", "test.conf:6: password_mode: write `allow`, `prefer` or"),
+        ("password=a\npassword_file=b", "test.conf:6: password_file: line 5 sets password too"),
         (
             "election_timeout_ms=200",
             "test.conf:5: election_timeout_ms: heartbeat_interval_ms is 100, but may be at \
@@ -158,11 +163,12 @@ fn errors_in_toml_and_in_whole_files() {
         ("foo = 1\n", "test.toml:1: foo: unknown; the keys are [[node]], cluster_id"),
         (
             "[[node]]\nip = \"::1\"\nredisport = 1\n",
-            "test.toml:3: node[0].redisport: unknown; a node has ip, port",
+            "test.toml:3: node[0].redisport: unknown; did you mean `node[0].redis_port`?",
         ),
         ("[[node]]\nip = \"::1\"\n", "test.toml: node[0].port: missing"),
         ("heartbeat_ms = 1.5\n", "test.toml:1: heartbeat_ms: expected a string or an integer"),
-        ("a = 1\nb = \n", "test.toml:2: "),
+        ("timeout = 1\nb = \n", "test.toml:2: "),
+        ("[[node]]\ntimeout = 1\n", "test.toml:2: node[0].timeout: not a key of a node; move it"),
     ] {
         let error = toml(text).unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error}");
@@ -216,4 +222,125 @@ fn server_settings_come_from_the_same_file() {
     assert_eq!(file.server.compare_interval_ms, 7);
     assert_eq!(file.server.compare_bytes_per_second, 128 << 20);
     assert_eq!(ClusterConfig::load(&path).unwrap().nodes, file.cluster.nodes);
+}
+
+/// Returns all errors and warnings of a file.
+fn problems(name: &str, text: &str) -> Vec<String> {
+    let path = Path::new(name);
+    let mut found = validate::validate(path, text.as_bytes()).problems;
+    found.errors.sort_by_key(Problem::position);
+    let all = found.errors.iter().chain(&found.warnings);
+    all.map(|problem| problem.in_file(path).to_string()).collect()
+}
+
+#[test]
+fn sizes_and_times_take_units_in_both_forms() {
+    let settings = "memory_bytes_max='2GB'\nelection_timeout_ms='1.5 s'\ntimeout='5m'\n";
+    let node = "[[node]]\nip='::1'\nport=1";
+    for config in [lines(&format!("{settings}{TWO_NODES}")), toml(&format!("{settings}{node}"))] {
+        let set = config.unwrap().settings;
+        assert_eq!(
+            (set.memory_bytes_max, set.election_timeout_ms, set.timeout_seconds),
+            (2 << 30, 1500, 300)
+        );
+    }
+    let found = problems("a.toml", &format!("memory_bytes_max = 2gb\n{node}"));
+    assert!(matches!(&found[..], [only] if only.contains("needs quotes")), "{found:?}");
+}
+
+#[test]
+fn wrong_keys_get_the_right_one() {
+    for (line, remedy) in [
+        ("pasword=x", "pasword: unknown; did you mean `password`?"),
+        ("Election-Timeout-MS=1", "did you mean `election_timeout_ms`?"),
+        ("election_timeout=1", "did you mean `election_timeout_ms`?"),
+        ("max_connections=1", "did you mean `connections_max`?"),
+        ("node1redis_port=1", "did you mean `node1redisport`?"),
+        ("node1host=a", "did you mean `node1ip`?"),
+        ("Node_1_IP=a", "did you mean `node1ip`?"),
+        ("maxmemroy=1", "did you mean `memory_bytes_max`?"),
+        ("tcp-keepalive=1", "did you mean `tcp_keepalive`?"),
+        ("maxmemory=2gb", "a key of Redis: write `memory_bytes_max=…`"),
+        ("MAXMEMORY 2gb", "a key of Redis: write `memory_bytes_max=…`"),
+        ("port 6379", "write `node0redisport=…`"),
+        ("maxmemory-policy allkeys-lru", "run `CONFIG SET maxmemory-policy …`"),
+        ("appendonly yes", "remove it, because"),
+        ("timeout 300", "expected `key=value`; write `timeout=…`"),
+        ("read_mode=“lease”", "typographic quotes"),
+        ("password=“a”", "the typographic quotes are part of the password"),
+        ("# a\rtimeout=1", "carriage return"),
+    ] {
+        let found = problems("a.conf", &format!("{TWO_NODES}{line}\n"));
+        assert!(matches!(&found[..], [only] if only.contains(remedy)), "{line}: {found:?}");
+    }
+    for name in ["a.conf", "a.toml"] {
+        let found = problems(name, &format!("# head\n{TWO_NODES}").replace('\n', "\r"));
+        assert!(matches!(&found[..], [only] if only.contains("(CR)")), "{found:?}");
+    }
+}
+
+#[test]
+fn one_run_finds_all_errors_and_none_that_only_follows() {
+    let text = "foo=1\nheartbeat_ms=400\nelection_timeout_ms=x\nnode0ip ::1\nnode0port=0\n\
+        node0adminport=x\nnode1ip=::1\npassword='a\n";
+    let found = problems("a.conf", text);
+    let places: Vec<_> = found.iter().map(|error| error.split(": ").next().unwrap()).collect();
+    let on_lines = [1, 3, 4, 5, 6, 8].map(|line| format!("a.conf:{line}"));
+    assert_eq!(places, [&on_lines[..], &["a.conf".into()]].concat(), "{found:#?}");
+
+    let found = problems("a.toml", "timeout = 5s\nhz 1\nfoo = 1\n[[node]]\nip = ::1\nport = 0\n");
+    assert_eq!(found.len(), 5, "{found:#?}");
+}
+
+#[test]
+fn no_problem_repeats_a_password() {
+    for line in [
+        "password S3CRET",
+        "password: S3CRET",
+        "password: S3CRET=",
+        "passwordS3CRET=1",
+        "pasword=S3CRET",
+        "pasword='S3CRET'",
+        "requirepass S3CRET=1",
+        "requirepass='S3CRET'",
+        "masterauth S3CRET",
+        "user a on >S3CRET",
+        "S3CRET",
+        "S3CRET==",
+        "[S3CRET",
+        "password=\"S3CRET",
+        "password=\"S3CRET\\q\"",
+        "password=“S3CRET”",
+        "password='a' S3CRET",
+        "password='S3CRET'\npassword='S3CRET'",
+        "second_password='S3CRET'",
+        "password_file='S3CRET'",
+        "password='a'\npassword_mode='S3CRET'",
+        "listen='::1 password=S3CRET'",
+        "admin_hosts='a b=S3CRET,c'",
+        "timeout=1\rrequirepass S3CRET",
+        "node2ip='redis://:S3CRET@host'",
+    ] {
+        for name in ["a.conf", "a.toml"] {
+            let found = problems(name, &format!("{line}\n# end\n")).join("\n");
+            assert!(found.contains(&format!("{name}:")), "{line}");
+            assert!(!found.to_uppercase().contains("S3CRET"), "{line}: {found}");
+        }
+    }
+}
+
+#[test]
+fn password_comes_from_a_file_beside_the_configuration() {
+    let dir = tempfile::tempdir().unwrap();
+    let parse = |content: &str| {
+        std::fs::write(dir.path().join("secret"), content).unwrap();
+        let text = format!("password_file=secret\n{TWO_NODES}");
+        ClusterConfig::parse(&dir.path().join("a.conf"), &text)
+    };
+    for content in ["a #'b", "a #'b\n", "\u{feff}a #'b\r\n\r\n"] {
+        assert!(parse(content).unwrap().settings.password.unwrap().matches(b"a #'b"));
+    }
+    for (content, problem) in [("\n", "1 to 16384 bytes"), ("a\nb\n", "on one line")] {
+        assert!(parse(content).unwrap_err().to_string().contains(problem));
+    }
 }

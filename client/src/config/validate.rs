@@ -1,61 +1,63 @@
 //! Turns the settings of a file into a [`ConfigFile`], and checks what involves several keys.
 //!
-//! Reads the certificates, but resolves no names.
+//! Reads the files of credentials, but resolves no names. It continues after an error, so that one
+//! run finds all.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use siphasher::sip::SipHasher13;
-use squall_rpc::tls::Tls;
 
-use super::keys::{self, Key, TLS_KEYS};
+use super::given::Given;
+use super::keys::{self, Key};
 use super::nodes::RawNodes;
-use super::raw::{Format, Malformed, RawSetting};
-use super::{ClusterConfig, ConfigFile, ServerSettings, Settings};
+use super::problem::{Problem, Problems};
+use super::raw::{Flaw, Format, RawSetting};
+use super::suggest::unknown_key;
+use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, credentials};
 
 /// Election timeouts last at least this many heartbeat intervals.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 3;
 
-/// The settings that the file has, by node and current name.
-#[derive(Default)]
-struct Given<'a>(BTreeMap<(Option<usize>, &'a str), &'a RawSetting>);
-
-impl<'a> Given<'a> {
-    fn insert(&mut self, name: &'a str, setting: &'a RawSetting) -> Result<(), Malformed> {
-        let Some(first) = self.0.insert((setting.node, name), setting) else { return Ok(()) };
-        Err(setting.malformed(format!("set twice, first on line {}; remove one", first.line)))
-    }
-
-    fn of_cluster(&self, name: &'a str) -> Option<&'a RawSetting> {
-        self.0.get(&(None, name)).copied()
-    }
+pub(super) struct Validated {
+    /// With errors it lacks the settings and nodes at fault.
+    pub file: ConfigFile,
+    pub given: Given,
+    pub problems: Problems,
 }
 
-/// The paths of certificates are relative to `folder`.
-pub(super) fn validate(
-    raw: &[RawSetting],
-    format: Format,
-    folder: &Path,
-) -> Result<ConfigFile, Malformed> {
+/// Validates `bytes` as the content of `path`.
+pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
+    let format = Format::of(path);
+    let mut problems = Problems::default();
+    let raw = format.parse(bytes, &mut problems);
+    let has_lost_lines = !problems.errors.is_empty();
+
     let mut given = Given::default();
     let mut raw_nodes = RawNodes::new(format);
     let mut settings = Settings::defaults();
     let mut server = ServerSettings::default();
-    for setting in raw {
-        let name = keys::current_name(&setting.name);
-        given.insert(name, setting)?;
-        if let Some(index) = setting.node {
-            raw_nodes.insert(index, setting)?;
-        } else {
-            let key = Key::find(name).ok_or_else(|| keys::unknown_key(setting, format))?;
-            key.apply(setting, &mut settings, &mut server)?;
-        }
+    for setting in &raw {
+        problems.warnings.extend(setting.warning.map(|doubt| setting.problem(doubt)));
+        let mut apply = || {
+            let name = keys::current_name(&setting.name);
+            if let Some(index) = setting.node {
+                let name = raw_nodes.insert(index, setting)?;
+                return given.insert(name, setting).and_then(|()| check_syntax(setting));
+            }
+            let key = Key::find(name).ok_or_else(|| unknown_key(setting, format))?;
+            given.insert(name, setting)?;
+            check_syntax(setting)?;
+            key.apply(setting, &mut settings, &mut server)
+        };
+        problems.keep(apply());
     }
-    check_heartbeat(&settings, &given)?;
-    settings.tls = load_tls(&given, folder)?;
+    check_heartbeat(&settings, &given, &mut problems);
+    let folder = path.parent().unwrap_or(Path::new(""));
+    server.transition =
+        credentials::Reader { given: &given, folder, problems: &mut problems }.read(&mut settings);
 
     let mut config = ClusterConfig { nodes: Vec::new(), settings };
-    for (address, node_settings) in raw_nodes.validate()? {
+    for (address, node_settings) in raw_nodes.validate(&mut problems) {
         server.nodes.insert(address.node.id, node_settings);
         if let Some(name) = address.name {
             config.settings.host_names.insert(address.node.id, name);
@@ -66,42 +68,39 @@ pub(super) fn validate(
         config.settings.cluster_id = derived_cluster_id(&config);
         config.settings.cluster_id_is_derived = true;
     }
-    Ok(ConfigFile { cluster: config, server })
+    if has_lost_lines && problems.errors.len() > 1 {
+        // What seems to be missing may be on a line that cannot be read.
+        let first = problems.errors[0].clone();
+        problems.errors.retain(|error| error.line.is_some() || *error == first);
+    }
+    Validated { file: ConfigFile { cluster: config, server }, given, problems }
 }
 
-fn check_heartbeat(settings: &Settings, given: &Given) -> Result<(), Malformed> {
+fn check_syntax(setting: &RawSetting) -> Result<(), Problem> {
+    match setting.flaw {
+        None => Ok(()),
+        Some(Flaw::Value(problem)) => Err(setting.problem(problem)),
+        Some(Flaw::NoEquals) => {
+            Err(setting.problem(format!("expected `key=value`; write `{}=…`", setting.key)))
+        }
+    }
+}
+
+fn check_heartbeat(settings: &Settings, given: &Given, problems: &mut Problems) {
     let Settings { heartbeat_ms, election_timeout_ms, .. } = *settings;
     let heartbeat_ms_max = election_timeout_ms / HEARTBEATS_PER_TIMEOUT_MIN;
-    if heartbeat_ms <= heartbeat_ms_max {
-        return Ok(());
+    let keys = ["heartbeat_interval_ms", "election_timeout_ms"];
+    let given: Vec<_> = keys.into_iter().filter_map(|key| given.of_cluster(key)).collect();
+    if let Some(at_fault) = given.first()
+        && heartbeat_ms > heartbeat_ms_max
+        && !given.iter().any(|setting| problems.has_error_on(setting.line))
+    {
+        problems.add(at_fault.problem(format!(
+            "heartbeat_interval_ms is {heartbeat_ms}, but may be at most a third of \
+             election_timeout_ms ({election_timeout_ms}), {heartbeat_ms_max}: one lost heartbeat \
+             must not cause an election"
+        )));
     }
-    let problem = format!(
-        "heartbeat_interval_ms is {heartbeat_ms}, but may be at most a third of \
-         election_timeout_ms ({election_timeout_ms}), {heartbeat_ms_max}: one lost heartbeat must \
-         not cause an election"
-    );
-    let at_fault =
-        given.of_cluster("heartbeat_interval_ms").or(given.of_cluster("election_timeout_ms"));
-    Err(match at_fault {
-        Some(setting) => setting.malformed(problem),
-        None => Malformed::file(problem),
-    })
-}
-
-/// Loads the certificates, if the file names them.
-fn load_tls(given: &Given, folder: &Path) -> Result<Option<Tls>, Malformed> {
-    let files = TLS_KEYS.map(|name| given.of_cluster(name));
-    let Some(first) = files.into_iter().flatten().next() else { return Ok(None) };
-    let [Some(certificate), Some(key), Some(authority)] = files else {
-        let keys = TLS_KEYS.join(", ");
-        return Err(first.malformed(format!("encryption needs all three of {keys}")));
-    };
-    let path = |file: &RawSetting| folder.join(&file.value);
-    let tls = Tls::load(&path(certificate), &path(key), &path(authority)).map_err(|error| {
-        let at_fault = [key, authority].into_iter().find(|file| path(file) == error.path());
-        at_fault.unwrap_or(certificate).malformed(error.to_string())
-    })?;
-    Ok(Some(tls))
 }
 
 /// Derives a cluster id from the nodes' addresses, so that all nodes compute the same.

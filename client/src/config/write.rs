@@ -12,12 +12,15 @@ use super::{ClusterConfig, ConfigError, DEFAULT_CLUSTER_PORT, DEFAULT_SENTINEL_P
 
 /// The start of a file, as TOML.
 const HEAD: &str = r#"# A Squall cluster. All nodes read the same file; restart them after a change.
+# `kvserver check-config` checks it. Sizes and times take units, such as "2gb" and "500ms".
 
 # Identifies the cluster. Never change it: nodes refuse data with another id.
 cluster_id = "{id}"
 
 # The clients' password. Without one, only this machine may connect.
 # password = "…"
+# Or a file that has it, relative to this one.
+# password_file = "password"
 
 # These encrypt all connections: the node's certificate for its address, its private key, and the
 # certificate of the CA that signed those of all nodes. PEM files, relative to this file.

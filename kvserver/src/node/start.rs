@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig, ServerSettings, data_dir};
+use squall_client::config::{
+    ClusterConfig, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
+};
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::MachineOptions;
@@ -52,7 +54,7 @@ pub(super) fn start(
     data: &Path,
     options: NodeOptions,
 ) -> Result<Parts, NodeError> {
-    let startup = Startup::new(&config.cluster, id, data)?;
+    let startup = Startup::new(config, id, data)?;
     // Bind first: a second start of the same node must fail before it touches the data.
     let redis_listeners = startup.listen_for_redis_clients(&config.server)?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
@@ -86,6 +88,7 @@ pub(super) fn start(
 /// What the steps of a start have in common.
 struct Startup<'a> {
     config: &'a ClusterConfig,
+    transition: &'a Transition,
     node: &'a NodeConfig,
     bind_ip: IpAddr,
     /// The node's own directory.
@@ -95,7 +98,8 @@ struct Startup<'a> {
 }
 
 impl<'a> Startup<'a> {
-    fn new(config: &'a ClusterConfig, id: NodeId, data: &Path) -> Result<Self, NodeError> {
+    fn new(file: &'a ConfigFile, id: NodeId, data: &Path) -> Result<Self, NodeError> {
+        let (config, transition) = (&file.cluster, &file.server.transition);
         let settings = &config.settings;
         let node = config.node(id)?;
         let bind_ip = config.bind_ip(node);
@@ -107,13 +111,16 @@ impl<'a> Startup<'a> {
                 format!("its name {name} cannot be resolved; correct the name, or set `listen`");
             return Err(NodeError::System { id, source: io::Error::other(problem) });
         }
+        for key in &transition.keys {
+            log::warn!("node {id} also accepts former or missing credentials, because of {key}");
+        }
         let identity = LocalIdentity {
             cluster_id: settings.handshake_id(),
             node_id: id,
             feature_level: settings.feature_level_max as u32,
         };
         let dir = data_dir(data, id);
-        Ok(Self { config, node, bind_ip, dir, identity, rpc_metrics: Arc::default() })
+        Ok(Self { config, transition, node, bind_ip, dir, identity, rpc_metrics: Arc::default() })
     }
 
     fn listen(&self, port: u16, purpose: &'static str) -> Result<TcpListener, NodeError> {
@@ -231,9 +238,10 @@ impl<'a> Startup<'a> {
     fn create_front_state(&self) -> Result<SharedState, NodeError> {
         let run = getrandom::u64()
             .map_err(|error| self.system_error(io::Error::other(error.to_string())))?;
-        Ok(SharedState::new(
+        Ok(SharedState::during(
             Owner { node_id: self.node.id, run },
             self.config.settings.password.as_ref(),
+            self.transition,
         ))
     }
 
@@ -264,6 +272,7 @@ impl<'a> Startup<'a> {
         );
         Admin {
             config: self.config.clone(),
+            transition: self.transition.clone(),
             node: self.node.clone(),
             dir: self.dir.clone(),
             started,

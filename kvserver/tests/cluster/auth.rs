@@ -88,6 +88,25 @@ fn without_a_password_another_machine_is_refused_with_a_message() {
 }
 
 #[test]
+fn only_this_machine_may_omit_a_password_that_is_being_set() {
+    let Some(ip) = outside_address() else {
+        squall_test_support::skip!("this machine has only a loopback address");
+        return;
+    };
+    let mut cluster = Cluster::prepare(&[]);
+    cluster.write_config_of(1, &["listen=0.0.0.0", PASSWORD, "password_mode=allow"]);
+    cluster.start_all();
+    assert_eq!(cluster.redis(1).run("SET a 1"), "OK");
+    let mut redis = Redis::connect(SocketAddr::new(ip, cluster.ports[0].redis)).unwrap();
+    assert!(redis.run("GET a").contains("NOAUTH"));
+    assert_eq!(redis.call(&["AUTH", "correct horse"]), Reply::ok());
+    assert_eq!(redis.call(&["GET", "a"]), Reply::bulk("1"));
+    let admin = SocketAddr::new(ip, cluster.ports[0].admin);
+    let code = |password| http_get_as(admin, "/status", password).unwrap().0;
+    assert_eq!([None, Some("wrong"), Some("correct horse")].map(code), [401, 401, 200]);
+}
+
+#[test]
 fn client_without_a_login_gets_a_bounded_amount_of_errors() {
     let cluster = Cluster::start(&["password=secret"]);
     let mut redis = cluster.redis(1);

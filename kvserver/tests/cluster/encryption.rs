@@ -18,11 +18,11 @@ const COMMANDS: [&str; 3] = [
      -copy_extensions copy -out node.pem",
 ];
 
-fn make_certificates(folder: &Path) {
+pub fn make_certificates(folder: &Path) {
     make_certificates_for(folder, [3650; 2]);
 }
 
-fn make_certificates_for(folder: &Path, [ca_days, node_days]: [u32; 2]) {
+pub fn make_certificates_for(folder: &Path, [ca_days, node_days]: [u32; 2]) {
     std::fs::create_dir(folder).unwrap();
     for (command, days) in COMMANDS.into_iter().zip([ca_days, 0, node_days]) {
         let command = command.replace("3650", &days.to_string());
@@ -32,7 +32,27 @@ fn make_certificates_for(folder: &Path, [ca_days, node_days]: [u32; 2]) {
     }
 }
 
-fn settings(folder: &str) -> [String; 3] {
+/// Makes a key and a certificate for `ip`, signed by the CA in `folder`. Returns both.
+pub fn issue(folder: &Path, ip: &str, days: i32) -> [Vec<u8>; 2] {
+    for command in &COMMANDS[1..] {
+        let command = command.replace("3650", &days.to_string()).replace("127.0.0.1", ip);
+        done(
+            &Command::new("openssl").args(command.split(' ')).current_dir(folder).output().unwrap(),
+        );
+    }
+    ["node.key", "node.pem"].map(|name| std::fs::read(folder.join(name)).unwrap())
+}
+
+/// Skips the test unless it can make certificates.
+pub fn has_openssl() -> bool {
+    let is_installed = Command::new("openssl").arg("version").output().is_ok();
+    if !is_installed {
+        squall_test_support::skip!("openssl is not installed");
+    }
+    is_installed
+}
+
+pub fn settings(folder: &str) -> [String; 3] {
     [("certificate", "node.pem"), ("key", "node.key"), ("ca_certificate", "ca.pem")]
         .map(|(key, file)| format!("tls_{key}={folder}/{file}"))
 }
@@ -45,8 +65,7 @@ fn done(output: &Output) -> String {
 
 #[test]
 fn caching_client_uses_the_configured_certificates() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        squall_test_support::skip!("openssl is not installed");
+    if !has_openssl() {
         return;
     }
     let mut cluster = Cluster::prepare(&[]);
@@ -61,8 +80,7 @@ fn caching_client_uses_the_configured_certificates() {
 
 #[test]
 fn log_and_doctor_warn_before_a_certificate_expires() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        squall_test_support::skip!("openssl is not installed");
+    if !has_openssl() {
         return;
     }
     // From 2050 on, a date has another encoding.
@@ -105,8 +123,7 @@ fn log_and_doctor_warn_before_a_certificate_expires() {
 
 #[test]
 fn doctor_does_not_take_a_refused_certificate_for_an_outage() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        squall_test_support::skip!("openssl is not installed");
+    if !has_openssl() {
         return;
     }
     let mut cluster = Cluster::prepare(&[]);
@@ -129,8 +146,7 @@ fn doctor_does_not_take_a_refused_certificate_for_an_outage() {
 
 #[test]
 fn all_connections_use_tls_and_reject_other_authorities() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        squall_test_support::skip!("openssl is not installed");
+    if !has_openssl() {
         return;
     }
     let mut cluster = Cluster::prepare(&[]);

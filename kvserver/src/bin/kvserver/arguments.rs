@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
+use crate::check_config::CheckConfig;
 use crate::recover;
 
 const AFTER_HELP: &str = "\
@@ -14,6 +15,7 @@ Examples:
   kvserver -f test.conf -n 5                 the same; a missing file is written, with five nodes
   kvserver -f test.conf --id 1               only node 1 (node0 in the file)
   kvserver -f test.conf --id 4 --join        a new node; then run `kvctl member add 4`
+  kvserver check-config test.conf            the effective settings, and what is wrong
   kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
   kvserver recover --help                    what to do if a majority of the nodes is lost
 
@@ -22,7 +24,8 @@ Examples:
   curl http://127.0.0.1:7479/metrics         for Prometheus
 
 Log lines go to standard error; `kvctl log-level debug` shows more. Ctrl-C stops cleanly. SIGUSR1
-lists a node's fibers on its standard error, with what each waits for and where.
+lists a node's fibers on its standard error, with what each waits for and where. Certificates are
+reloaded when their files change, and on SIGHUP.
 Exit codes: 0 stopped on request, 1 failed while running, 2 cannot run as configured, 3 not a
 member of the cluster (removed, or its data were lost).";
 
@@ -89,6 +92,8 @@ pub enum Action {
         #[arg(long)]
         voter: bool,
     },
+    /// Print the effective settings of a configuration file, and all that is wrong with it.
+    CheckConfig(CheckConfig),
     /// Make a new cluster from the data of one stopped node, if the old one cannot run again.
     Recover(recover::Recover),
     /// Print a completion script for a shell.
@@ -107,6 +112,12 @@ impl Arguments {
         if arguments.command.is_some() && starts_nodes {
             let problem = "only -f and --data-dir may come before a subcommand";
             Self::command().error(ErrorKind::ArgumentConflict, problem).exit();
+        }
+        if let Some(Action::CheckConfig(check)) = &arguments.command
+            && check.bare_file.is_some()
+            && arguments.file.is_some()
+        {
+            Self::command().error(ErrorKind::ArgumentConflict, "name only one file").exit();
         }
         arguments
     }

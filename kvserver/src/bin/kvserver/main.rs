@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
+mod check_config;
 mod files;
 mod health;
 mod logger;
@@ -34,6 +35,9 @@ const EXIT_FAILED: i32 = 1;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse_or_exit();
+    if let Some(Action::CheckConfig(check)) = &arguments.command {
+        return check.run(arguments.file.as_deref(), arguments.data_dir.as_deref());
+    }
     let logger = match Logger::start(arguments.log_origin()) {
         Ok(logger) => logger,
         Err(error) => {
@@ -124,6 +128,7 @@ fn run(arguments: Arguments, logger: &Logger) -> anyhow::Result<()> {
         Some(Action::Health { id, voter }) => {
             health::check(id, voter, &squall_client::config::default_file())
         }
+        Some(Action::CheckConfig(_)) => unreachable!("`main` runs it, for its exit code"),
         Some(Action::Completions { shell }) => {
             let mut command = Arguments::command();
             clap_complete::generate(shell, &mut command, "kvserver", &mut io::stdout());

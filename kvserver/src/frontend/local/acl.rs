@@ -76,8 +76,15 @@ pub fn set_user(connection: &mut Connection, name: &[u8], words: &[Bytes]) -> Ou
     if name == DEFAULT_USER
         && access.default_user().inherits_password
         && rules.iter().any(|rule| matches!(rule[..], [ADD_HASH | REMOVE_HASH, ..]))
-        && let Some(configured) = &access.password
+        && let [configured, others @ ..] = &access.passwords[..]
     {
+        let is_changing = !others.is_empty() || access.is_password_optional;
+        // The record would keep a password that is to end, or lose one that clients still use.
+        ensure!(
+            !is_changing || rules.iter().any(|rule| is(rule, "resetpass") || is(rule, "reset")),
+            "ERR the password of the configuration file is being changed; complete that first, or \
+             begin the rules with resetpass"
+        );
         rules.insert(0, hash_rule(ADD_HASH, configured));
     }
     // Try the rules on a copy: a malformed one may contain a password.

@@ -5,7 +5,7 @@
 //! each time without a leader, and each second in a cluster that has users. A login without such a
 //! confirmation is checked again when newer users arrive. `connection/auth.rs` does the checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -24,7 +24,7 @@ use squall_resp::Frame;
 use super::denials::{DenialContext, DenialLog, Denied};
 use super::meter::Meter;
 use super::subscribers::Subscribers;
-use crate::config::Password;
+use crate::config::{Password, Transition};
 use crate::frontend::clients::{Client, Clients, Login};
 use crate::sync::StdMutex;
 
@@ -50,8 +50,10 @@ pub(crate) struct Access {
     /// can update it.
     confirmed_until_ms: AtomicU64,
     started: Instant,
-    /// Of the configuration file.
-    pub password: Option<PasswordHash>,
+    /// Of the configuration file, which has several while its password changes.
+    pub passwords: Vec<PasswordHash>,
+    /// Whether local clients may omit them, while the file's password is being set or removed.
+    pub is_password_optional: bool,
     /// By user. Each authenticated connection holds one further reference; see [`connections`].
     meters: Mutex<BTreeMap<Bytes, Arc<Meter>>>,
     pub denials: Mutex<DenialLog>,
@@ -75,14 +77,18 @@ pub(crate) struct UserUsage {
 }
 
 impl Access {
-    pub fn new(password: Option<&Password>) -> Self {
-        let password = password.map(|password| hash_password(password.expose()));
+    pub fn new(password: Option<&Password>, transition: &Transition) -> Self {
+        let accepted = password.into_iter().chain(&transition.passwords);
+        let hashes: BTreeSet<_> =
+            accepted.map(|password| hash_password(password.expose())).collect();
+        let passwords = Vec::from_iter(hashes);
         Self {
-            users: StdMutex::new(with_inherited_password(Users::default(), password.as_ref())),
+            users: StdMutex::new(with_inherited_password(Users::default(), &passwords)),
             version: AtomicU64::new(0),
             confirmed_until_ms: AtomicU64::new(NEVER_CONFIRMED),
             started: Instant::now(),
-            password,
+            passwords,
+            is_password_optional: transition.is_password_optional,
             meters: Mutex::default(),
             denials: Mutex::default(),
         }
@@ -142,6 +148,13 @@ impl Access {
         !self.is_confirmed(time) && is_revocable(&self.users(), user)
     }
 
+    /// Whether `client` may be `user` with this password. Without the file's password only local
+    /// clients connect, so only they may omit an optional one.
+    fn admits(&self, client: &Client, user: &User, password: Option<&PasswordHash>) -> bool {
+        let is_optional = self.is_password_optional && user.inherits_password && user.is_enabled();
+        user.accepts(password) || (is_optional && password.is_none() && client.is_on_this_host())
+    }
+
     /// Authenticates `client` and updates its `identity`, or leaves both as they were.
     pub fn log_in(
         &self,
@@ -151,7 +164,8 @@ impl Access {
         password: Option<PasswordHash>,
     ) -> Result<(), Frame> {
         let users = self.users.lock();
-        let Some(user) = users.get(name).filter(|user| user.accepts(password.as_ref())) else {
+        let is_admitted = |user: &&Arc<User>| self.admits(client, user, password.as_ref());
+        let Some(user) = users.get(name).filter(is_admitted) else {
             return Err(if password.is_some() { WRONG_PASSWORD } else { NO_AUTH });
         };
         let mut meters = self.meters.lock();
@@ -181,7 +195,7 @@ impl Access {
         clients: &Clients,
         subscribers: &StdMutex<Subscribers>,
     ) {
-        let new = with_inherited_password(offered.clone(), self.password.as_ref());
+        let new = with_inherited_password(offered.clone(), &self.passwords);
         let mut users = self.users.lock();
         if new.version <= users.version {
             return;
@@ -189,7 +203,8 @@ impl Access {
         let mut expelled = subscribers.lock().forbidden_by(&new);
         for client in paced(clients.all()) {
             let mut state = client.state();
-            let Some(login) = state.login.take_if(|login| !self.survives(login, &users, &new))
+            let Some(login) =
+                state.login.take_if(|login| !self.survives(&client, login, &users, &new))
             else {
                 continue;
             };
@@ -209,11 +224,12 @@ impl Access {
     }
 
     /// Whether a login stays valid when the users change from `old` to `new`.
-    fn survives(&self, login: &Login, old: &Users, new: &Users) -> bool {
+    fn survives(&self, client: &Client, login: &Login, old: &Users, new: &Users) -> bool {
         let Some(user) = new.get(&login.user) else { return false };
         let was_recreated = user.created != old.resolve(&login.user).created;
         // As in Redis, a new password does not end a login that was valid.
-        !was_recreated && (self.is_confirmed(login.at) || user.accepts(login.password.as_ref()))
+        !was_recreated
+            && (self.is_confirmed(login.at) || self.admits(client, user, login.password.as_ref()))
     }
 
     pub(super) fn expel_unconfirmed_listeners(&self, clients: &Clients) {
@@ -294,12 +310,10 @@ fn connections(meter: &Arc<Meter>) -> usize {
 }
 
 /// Gives the default user the password of the configuration file, unless it has its own.
-fn with_inherited_password(mut users: Users, password: Option<&PasswordHash>) -> Users {
+fn with_inherited_password(mut users: Users, passwords: &[PasswordHash]) -> Users {
     let default = users.resolve(DEFAULT_USER);
-    if let Some(password) = password
-        && default.inherits_password
-    {
-        users.insert(default.inheriting(password));
+    if default.inherits_password && !passwords.is_empty() {
+        users.insert(default.inheriting(passwords));
     }
     users
 }

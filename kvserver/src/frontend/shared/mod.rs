@@ -57,7 +57,7 @@ use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
 use super::Port;
 use super::clients::Clients;
-use crate::config::Password;
+use crate::config::{Password, Transition};
 use crate::sync::StdMutex;
 
 /// Holds the parts that the node needs, too. It exists before the front end does, because the
@@ -87,6 +87,11 @@ pub(crate) struct SharedState {
 impl SharedState {
     /// `password` is that of the configuration file.
     pub fn new(owner: Owner, password: Option<&Password>) -> Self {
+        Self::during(owner, password, &Transition::default())
+    }
+
+    /// Works like `new`, and also admits the clients that `transition` admits.
+    pub fn during(owner: Owner, password: Option<&Password>, transition: &Transition) -> Self {
         let started = Instant::now();
         Self {
             owner,
@@ -98,7 +103,7 @@ impl SharedState {
             pauses: Pauses::new(started),
             tracking: Arc::default(),
             key_use: KeyUse::new(),
-            access: Access::new(password),
+            access: Access::new(password, transition),
             stats: Stats::default(),
             log_filter: LogFilter::default(),
             applied_index: AtomicU64::new(0),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use squall_client::config::Settings;
+use squall_client::config::{Settings, Transition};
 use squall_raft::core::types::NodeId;
 
 use super::http::{Request, Response, Status};
@@ -11,17 +11,18 @@ use crate::frontend::protected_mode_refusal;
 /// Fails with the response that refuses a request to node `id`.
 pub(super) fn check(
     settings: &Settings,
+    transition: &Transition,
     id: NodeId,
     peer: IpAddr,
     request: &Request,
 ) -> Result<(), Response> {
-    if protected_mode_refusal(peer, settings.password.is_some()).is_some() {
+    let passwords: Vec<_> = settings.password.iter().chain(&transition.passwords).collect();
+    if protected_mode_refusal(peer, !passwords.is_empty()).is_some() {
         let reason = "without a password only this machine may connect\n";
         return Err(Response::text(Status::Forbidden, reason));
     }
-    if let Some(password) = &settings.password
-        && let Some(presented) = &request.bearer
-        && password.matches(presented)
+    if let Some(presented) = &request.bearer
+        && passwords.iter().any(|password| password.matches(presented))
     {
         return Ok(());
     }

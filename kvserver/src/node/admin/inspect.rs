@@ -57,6 +57,9 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
         certificates: Certificate::both(admin.config.settings.tls.as_ref())
             .map(Vec::from)
             .unwrap_or_default(),
+        transitional_keys: admin.transition.keys.clone(),
+        has_own_password: admin.transition.changes_password()
+            && !admin.shared.front_state.access.default_user().inherits_password,
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use squall_client::config::{ClusterConfig, NodeConfig};
+use squall_client::config::{ClusterConfig, NodeConfig, Transition};
 use squall_rpc::RpcMetrics;
 
 use super::history::History;
@@ -16,6 +16,7 @@ use crate::node::upkeep::Comparisons;
 
 pub(crate) struct Admin {
     pub config: ClusterConfig,
+    pub transition: Transition,
     /// This node's line in `config`.
     pub node: NodeConfig,
     /// The node's own directory.

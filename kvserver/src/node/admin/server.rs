@@ -93,11 +93,11 @@ impl Connection {
     }
 
     fn admit_and_respond(&self, request: &Request) -> Result<Outcome, Response> {
-        let Admin { config, node, shared, router, .. } = &*self.admin;
+        let Admin { config, transition, node, shared, router, .. } = &*self.admin;
         if let Some(response) = probes::get(shared, router, &request.path) {
             return Ok(Outcome::Respond(response));
         }
-        access::check(&config.settings, node.id, self.peer.ip(), request)?;
+        access::check(&config.settings, transition, node.id, self.peer.ip(), request)?;
         if pages::is_probe(&request.path) {
             return self.respond(request);
         }

@@ -29,6 +29,8 @@ pub(super) struct Service {
     backups: Backups,
     members: MemberChanges,
     inbox: Inbox,
+    /// The ids of the other passwords that the node accepts.
+    handshake_ids: Vec<[u8; 16]>,
 }
 
 /// Returns the id of a peer; `None` for a client.
@@ -44,6 +46,7 @@ impl Service {
             backups: Backups::default(),
             members: shared.new_member_changes(),
             inbox: Inbox::default(),
+            handshake_ids: admin.transition.handshake_ids(&admin.config.settings),
             shared,
             admin,
         }
@@ -65,6 +68,10 @@ impl Service {
 }
 
 impl Handler for Service {
+    fn is_cluster_alias(&self, cluster_id: &[u8; 16]) -> bool {
+        self.handshake_ids.contains(cluster_id)
+    }
+
     fn admit(&self, peer: &PeerIdentity) -> Result<(), String> {
         if let Some(id) = node_id(peer) {
             // The handshake has checked the cluster id. Raft checks membership, because the current

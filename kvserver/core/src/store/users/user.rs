@@ -111,9 +111,9 @@ impl User {
         }
     }
 
-    /// Returns this user with the password of the configuration file.
-    pub fn inheriting(&self, password: &PasswordHash) -> Self {
-        Self { passwords: Passwords::OneOf(vec![password.clone()]), ..self.clone() }
+    /// Returns this user with the passwords of the configuration file, which differ from each other.
+    pub fn inheriting(&self, passwords: &[PasswordHash]) -> Self {
+        Self { passwords: Passwords::OneOf(passwords.to_vec()), ..self.clone() }
     }
 
     pub(super) fn apply(
@@ -203,6 +203,10 @@ impl User {
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
         self.is_unrestricted
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     pub fn needs_password(&self) -> bool {

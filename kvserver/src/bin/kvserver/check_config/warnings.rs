@@ -1,0 +1,185 @@
+//! Finds the settings with which a node starts, but which an operator is likely to regret.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use squall_health::certificates::{Certificate, days, wall_ms};
+use squall_kvserver::config::{ClusterConfig, ConfigFile, ConfigReport, NodeConfig, Problem};
+use squall_kvserver::features::LEVEL;
+use squall_rpc::tls::Tls;
+
+/// A smaller limit on the store probably lacks its unit.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// Bits of a file's mode.
+const OTHERS_READ: u32 = 0o004;
+const OTHERS_SEARCH: u32 = 0o001;
+
+/// Returns the report's warnings and further ones. `id` is the node of this host, if it is known.
+pub fn find(report: &ConfigReport, path: &Path, id: Option<u64>) -> Vec<Problem> {
+    let mut search = Search { report, warnings: report.warnings.clone() };
+    // An error may have removed a node or the password.
+    if report.errors.is_empty() {
+        search.check_nodes(&report.file.cluster);
+        search.check_exposure(&report.file);
+    }
+    search.check_values(&report.file);
+    search.check_secrets(path);
+    if let Some(tls) = &report.file.cluster.settings.tls {
+        search.check_validity(tls);
+        search.check_names(tls, &report.file, id);
+    }
+    search.warnings.sort_by_key(Problem::position);
+    search.warnings
+}
+
+struct Search<'a> {
+    report: &'a ConfigReport,
+    warnings: Vec<Problem>,
+}
+
+impl Search<'_> {
+    fn warn(&mut self, message: impl Into<String>) {
+        self.warnings.push(Problem::of_file(message));
+    }
+
+    fn warn_of(&mut self, key: &str, message: impl Into<String>) {
+        let mut warning = Problem::of_file(message);
+        warning.key = Some(key.to_owned());
+        warning.line = self.report.given(key).and_then(|setting| setting.line);
+        self.warnings.push(warning);
+    }
+
+    fn check_nodes(&mut self, config: &ClusterConfig) {
+        let count = config.nodes.len();
+        if count % 2 == 0 {
+            self.warn(format!(
+                "{count} nodes survive no more failures than {}; use an odd number",
+                count - 1
+            ));
+        }
+        let (unresolved, resolved): (Vec<_>, Vec<_>) =
+            config.nodes.iter().partition(|node| node.ip.is_unspecified());
+        for node in unresolved {
+            let host = config.address(node).host();
+            self.warn(format!("{host}, the name of node {}, has no address here", node.id));
+        }
+        if let Some(local) = resolved.iter().find(|node| is_loopback(node))
+            && let Some(remote) = resolved.iter().find(|node| !is_loopback(node))
+        {
+            self.warn(format!(
+                "node {} has the loopback address {}, which node {} cannot reach from another host",
+                local.id, local.ip, remote.id
+            ));
+        }
+    }
+
+    fn check_exposure(&mut self, ConfigFile { cluster, server, .. }: &ConfigFile) {
+        let mut bound = cluster.nodes.iter().map(|node| cluster.bind_ip(node));
+        if let Some(ip) = bound.find(|ip| !ip.to_canonical().is_loopback())
+            && cluster.settings.password.is_none()
+            && !server.transition.changes_password()
+        {
+            self.warn(format!(
+                "a node listens on {ip} without a password: the Redis port refuses other hosts, \
+                 but the RPC port gives them full access; set password_file"
+            ));
+        }
+    }
+
+    fn check_values(&mut self, ConfigFile { cluster, server, .. }: &ConfigFile) {
+        let settings = &cluster.settings;
+        for key in &server.transition.keys {
+            let message = "nodes also accept former or missing credentials; remove the key when \
+                the change is complete";
+            self.warn_of(key, message);
+        }
+        if let bytes @ 1..MEMORY_BYTES_MIN = settings.memory_bytes_max {
+            let message = format!("the limit is only {bytes} bytes; add a unit, as in {bytes}mb");
+            self.warn_of("memory_bytes_max", message);
+        }
+        if settings.trace_one_in > 0 && settings.otlp_endpoint.is_none() {
+            self.warn_of("trace_one_in", "has no effect without otlp_endpoint");
+        }
+        if settings.feature_level_max < LEVEL.into() {
+            let message = "newer features stay off; remove the key when no rollback is needed";
+            self.warn_of("feature_level_max", message);
+        }
+    }
+
+    fn check_secrets(&mut self, path: &Path) {
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let report = self.report;
+        for (key, file_key) in [
+            ("password", "password_file"),
+            ("second_password", "second_password_file"),
+            ("tls_key", "tls_key"),
+        ] {
+            let (key, file) = match (report.given(file_key), report.given(key)) {
+                (Some(setting), _) => (file_key, folder.join(&setting.value)),
+                (None, Some(_)) => (key, path.to_owned()),
+                (None, None) => continue,
+            };
+            if all_users_can_read(&file) {
+                let file = file.display();
+                self.warn_of(key, format!("all users can read {file}; run `chmod o-r {file}`"));
+            }
+        }
+    }
+
+    fn check_validity(&mut self, tls: &Tls) {
+        let mut has_expired = false;
+        for certificate in Certificate::both(Some(tls)).iter().flatten() {
+            let Some(left) = certificate.expires_soon(wall_ms()) else { continue };
+            has_expired |= left.is_zero();
+            let when = if left.is_zero() {
+                "has expired".to_owned()
+            } else {
+                format!("expires in {} days", days(left))
+            };
+            self.warn_of(&certificate.key, format!("the certificate {when}; renew it"));
+        }
+        if let (Err(error), false) = (tls.verify(), has_expired) {
+            self.warn_of("tls_certificate", format!("peers will refuse this node: {error}"));
+        }
+    }
+
+    fn check_names(&mut self, tls: &Tls, file: &ConfigFile, id: Option<u64>) {
+        let ConfigFile { cluster, server, .. } = file;
+        let host = |node: &NodeConfig| cluster.address(node).host();
+        let is_own = |node: &&NodeConfig| match id {
+            Some(id) => node.id == id,
+            None => is_loopback(node) || tls.is_for(&host(node)),
+        };
+        let own: Vec<_> = cluster.nodes.iter().filter(is_own).collect();
+        if own.is_empty() && id.is_none() && self.report.errors.is_empty() {
+            let message = "the certificate is for no node of the file; put the node's name or \
+                address into its subjectAltName";
+            self.warn_of("tls_certificate", message);
+        }
+        for node in own {
+            let announced = server.nodes.get(&node.id).and_then(|node| node.announce_ip.clone());
+            for name in announced.into_iter().chain([host(node)]).filter(|name| !tls.is_for(name)) {
+                let message = format!(
+                    "the certificate is not for {name}, at which node {} is reached; add that to \
+                     its subjectAltName",
+                    node.id
+                );
+                self.warn_of("tls_certificate", message);
+            }
+        }
+    }
+}
+
+fn is_loopback(node: &NodeConfig) -> bool {
+    node.ip.to_canonical().is_loopback()
+}
+
+/// A directory above the file may protect it, as that of the Debian package does.
+fn all_users_can_read(file: &Path) -> bool {
+    let has = |path: &Path, bit: u32| {
+        path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & bit != 0)
+    };
+    file.canonicalize().is_ok_and(|file| {
+        has(&file, OTHERS_READ) && file.ancestors().skip(1).all(|dir| has(dir, OTHERS_SEARCH))
+    })
+}
