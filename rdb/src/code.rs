@@ -49,4 +49,6 @@ pub const ENTRY_SAME_FIELDS: i64 = 2;
 pub const REDIS_VERSION_MAX: u16 = 14;
 /// The first with arrays.
 pub const ARRAYS_VERSION: u16 = 14;
+/// The first that has [`STREAM_5`].
+pub const STREAM_5_VERSION: u16 = 14;
 pub const VALKEY_VERSION: u16 = 80;

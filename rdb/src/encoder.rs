@@ -8,7 +8,7 @@ use crate::code::*;
 use crate::packed::Listpack;
 use crate::stream::halves;
 use crate::writer::finish_payload;
-use crate::{ArrayPart, Element, Format, Kind, StreamId};
+use crate::{ArrayPart, Element, Format, Kind, Producers, StreamId};
 
 /// Redis's default limits for a node of a stream.
 const NODE_ENTRIES_MAX: i64 = 100;
@@ -29,7 +29,7 @@ pub(crate) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn put_id(out: &mut Vec<u8>, id: StreamId) {
+pub(crate) fn put_id(out: &mut Vec<u8>, id: StreamId) {
     halves(id).into_iter().for_each(|half| put_length(out, half));
 }
 
@@ -99,6 +99,13 @@ impl Encoder {
         self.kind.is_none()
     }
 
+    /// Starts a stream in the layout of Redis 8.8, which has producers and released entries. Only
+    /// [`Encoder::take_payload`] supports it, and earlier servers refuse that payload.
+    pub fn stream_with(producers: Producers) -> Self {
+        let stream = Stream { producers: Some(producers), ..Stream::default() };
+        Self { stream, ..Self::new(Kind::Stream) }
+    }
+
     /// Adds an element. The output is valid only if the elements fit the kind, and are in order.
     pub fn push(&mut self, element: Element<'_>) {
         let Self { items, stream, .. } = self;
@@ -127,11 +134,13 @@ impl Encoder {
             }
             Element::Consumer { name, seen_ms } => {
                 stream.end_consumer();
-                put_string(&mut stream.consumer, name);
-                stream.consumer.extend(seen_ms.to_le_bytes());
+                stream.begin_consumer(name, seen_ms);
             }
             Element::Pending { id, delivered_ms, deliveries } => {
-                stream.consumer_pending.add().extend(id.to_be_bytes());
+                let is_released = stream.consumer.is_empty();
+                let ids =
+                    if is_released { &mut stream.released } else { &mut stream.consumer_pending };
+                ids.add().extend(id.to_be_bytes());
                 let out = stream.group_pending.add();
                 out.extend(id.to_be_bytes().into_iter().chain(delivered_ms.to_le_bytes()));
                 put_length(out, deliveries);
@@ -143,6 +152,9 @@ impl Encoder {
     /// a field expires, or of 8.8 for an array. A stream's next payload repeats its counters, group
     /// and consumer.
     pub fn take_payload(&mut self) -> Vec<u8> {
+        if self.stream.producers.is_some() {
+            return self.stream.take_later_payload();
+        }
         let format = self.earliest_expiry_ms().map_or(Format::Redis70, |_| Format::Redis74);
         let mut out = vec![0];
         out[0] = self.move_to(&mut out, format);
@@ -220,6 +232,10 @@ struct Stream {
     /// The header of the open consumer, or empty.
     consumer: Vec<u8>,
     consumer_pending: Counted,
+    /// `Some` in the layout of Redis 8.8.
+    producers: Option<Producers>,
+    /// In that layout, the ids of the open group's entries that have no consumer.
+    released: Counted,
 }
 
 impl Stream {
@@ -265,6 +281,27 @@ impl Stream {
         put_string(out, &head.finish_with(&node.entries));
     }
 
+    fn begin_consumer(&mut self, name: &[u8], seen_ms: u64) {
+        let is_later_layout = self.producers.is_some();
+        if is_later_layout && name.is_empty() && seen_ms == 0 {
+            return;
+        }
+        put_string(&mut self.consumer, name);
+        self.consumer.extend(seen_ms.to_le_bytes());
+        if is_later_layout {
+            // The time of its last delivery.
+            self.consumer.extend(seen_ms.to_le_bytes());
+        }
+    }
+
+    fn take_later_payload(&mut self) -> Vec<u8> {
+        let mut out = vec![STREAM_5];
+        self.move_to(&mut out);
+        self.producers.iter().for_each(|producers| producers.write(&mut out));
+        finish_payload(&mut out, STREAM_5_VERSION);
+        out
+    }
+
     fn end_consumer(&mut self) {
         if !self.consumer.is_empty() {
             let out = self.consumers.add();
@@ -280,6 +317,9 @@ impl Stream {
             out.append(&mut self.group);
             self.group_pending.move_to(out);
             self.consumers.move_to(out);
+            if self.producers.is_some() {
+                self.released.move_to(out);
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 
-use crate::{CRC, Cause, Digest, Error};
+use crate::{CRC, Cause, Digest, Error, Producers};
 
 pub(crate) struct Input<R> {
     source: R,
@@ -11,11 +11,13 @@ pub(crate) struct Input<R> {
     pub digest: Digest,
     pub version: u16,
     pub string_bytes_max: u64,
+    /// Those of the latest stream. They are no [`Element`](crate::Element).
+    pub producers: Option<Producers>,
 }
 
 impl<R: Read> Input<R> {
     pub fn new(source: R, version: u16, string_bytes_max: u64) -> Self {
-        Self { source, offset: 0, digest: CRC.digest(), version, string_bytes_max }
+        Self { source, offset: 0, digest: CRC.digest(), version, string_bytes_max, producers: None }
     }
 
     pub fn error(&self, cause: Cause) -> Error {

@@ -29,6 +29,7 @@ mod encoder;
 mod error;
 mod input;
 mod packed;
+mod producers;
 mod reader;
 mod stream;
 mod value;
@@ -37,6 +38,7 @@ mod writer;
 pub use array::{ARRAY_INDEX_MAX, ArrayKey, ArrayPart};
 pub use encoder::Encoder;
 pub use error::{Cause, Error};
+pub use producers::{Message, Producers};
 pub use reader::{Item, Key, Payload, Reader, Record};
 pub use writer::{Format, Writer};
 

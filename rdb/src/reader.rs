@@ -5,7 +5,7 @@ use std::io::Read;
 use crate::code::*;
 use crate::input::Input;
 use crate::packed::parse;
-use crate::{ArrayKey, ArrayPart, CRC, Cause, Element, Error, Kind};
+use crate::{ArrayKey, ArrayPart, CRC, Cause, Element, Error, Kind, Producers};
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 
@@ -110,6 +110,7 @@ impl<R: Read> Reader<R> {
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
         self.read_array(|_| Ok::<_, Error>(()))?;
         self.read_value(|_| Ok::<_, Error>(()))?;
+        self.input.producers = None;
         let item = |item| Ok(Some(Record::Item(item)));
         let mut expiry_ms = None;
         while !self.has_ended {
@@ -165,6 +166,11 @@ impl<R: Read> Reader<R> {
     ) -> Result<(), E> {
         let unread = self.unread.take_if(|code| *code == ARRAY);
         unread.map_or(Ok(()), |_| self.input.sparse_array(&mut visit))
+    }
+
+    /// Returns the producers of the stream whose value it has just read, if that has used any.
+    pub fn take_producers(&mut self) -> Option<Producers> {
+        self.input.producers.take()
     }
 
     fn end(&mut self) -> Result<(), Error> {
@@ -270,12 +276,21 @@ impl<'a> Payload<'a> {
     /// Passes each element to `visit`, and stops at its first error.
     pub fn read_value<E: From<Error>>(
         &self,
-        mut visit: impl FnMut(Element<'_>) -> Result<(), E>,
+        visit: impl FnMut(Element<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.read_value_and_producers(visit).map(drop)
+    }
+
+    /// As [`Payload::read_value`], and returns the producers of a stream that has used any.
+    pub fn read_value_and_producers<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(Element<'_>) -> Result<(), E>,
+    ) -> Result<Option<Producers>, E> {
         let mut input = self.input();
         let code = input.byte()?;
         input.value(code, &mut visit)?;
-        Ok(input.ensure(input.offset == self.body.len() as u64, "end of the payload")?)
+        input.ensure(input.offset == self.body.len() as u64, "end of the payload")?;
+        Ok(input.producers)
     }
 
     /// Returns the sources of the libraries in a reply of `FUNCTION DUMP`. The limit on a string

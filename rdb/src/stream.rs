@@ -24,7 +24,7 @@ fn join(ms: u64, sequence: u64) -> StreamId {
 }
 
 impl<R: Read> Input<R> {
-    fn id(&mut self) -> Result<StreamId, Error> {
+    pub fn id(&mut self) -> Result<StreamId, Error> {
         Ok(join(self.length()?, self.length()?))
     }
 
@@ -47,7 +47,7 @@ impl<R: Read> Input<R> {
             self.group(code, estimate, visit)?;
         }
         if code >= STREAM_4 {
-            self.skip_producers()?;
+            self.producers = self.read_producers()?;
         }
         Ok(())
     }
@@ -138,18 +138,5 @@ impl<R: Read> Input<R> {
             let (delivered_ms, deliveries) = self.require(unowned.remove(&id), PENDING)?;
             visit(Element::Pending { id, delivered_ms, deliveries })
         })
-    }
-
-    /// Skips the state of `XADD IDMP`: two settings, each producer's recent ids, two counters.
-    fn skip_producers(&mut self) -> Result<(), Error> {
-        self.skip_lengths(2)?;
-        for _ in 0..self.length()? {
-            self.string()?;
-            for _ in 0..self.length()? {
-                self.string()?;
-                self.id()?;
-            }
-        }
-        self.skip_lengths(2)
     }
 }

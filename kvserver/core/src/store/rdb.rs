@@ -5,10 +5,10 @@ use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_rdb::{ArrayPart, Element, Encoder, Kind, Payload};
+use squall_rdb::{ArrayPart, Element, Encoder, Kind, Payload, Producers};
 
 use super::record::Value;
-use super::types::stream::{Counters, Id, Pending};
+use super::types::stream::{Counters, Group, Id, Message, Pending, Retention};
 use super::types::{Array, Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
 use super::{Event, Record, Store, WrongType};
 
@@ -40,6 +40,10 @@ pub(crate) struct Loader {
     group: Vec<u8>,
     /// The last consumer so far. The pending entries that follow are its own.
     consumer: Vec<u8>,
+    /// That consumer stands for the entries that `XNACK` has released.
+    releases: bool,
+    /// From feature level 6 on, a stream has producers and released entries.
+    has_later_streams: bool,
 }
 
 impl Loader {
@@ -50,13 +54,15 @@ impl Loader {
             bytes_max,
             group: Vec::new(),
             consumer: Vec::new(),
+            releases: false,
+            has_later_streams: store.has_safeguards(),
         }
     }
 
     pub fn load(mut self, payload: Payload, collection: &mut impl Load) -> Result<(), LoadError> {
         let bytes_max = self.bytes_max;
         let mut bytes = 0;
-        payload.read_value(|element| {
+        let producers = payload.read_value_and_producers(|element| {
             bytes += element.size() as u64;
             if let Element::Consumer { .. } | Element::Pending { .. } = element {
                 // The stream copies these names for each of them.
@@ -67,6 +73,15 @@ impl Loader {
             }
             collection.load(element, &mut self)
         })?;
+        if let Some(producers) = producers.filter(|_| self.has_later_streams) {
+            // The stream copies the name of a producer for each of its messages.
+            let copies = producers.messages.iter().map(|(name, own)| name.len() * own.len());
+            bytes += copies.sum::<usize>() as u64;
+            if bytes > bytes_max {
+                return Err(LoadError::TooLarge { bytes, bytes_max });
+            }
+            collection.load_producers(&producers, &self)?;
+        }
         // A collection without elements does not exist.
         if bytes == 0 { Err(LoadError::Malformed) } else { Ok(()) }
     }
@@ -96,6 +111,11 @@ impl Loader {
 pub(crate) trait Load: Typed {
     /// Refuses an element that is of another type, repeated or out of order.
     fn load(&mut self, element: Element, loader: &mut Loader) -> Result<(), LoadError>;
+
+    /// Only a stream has them.
+    fn load_producers(&mut self, _: &Producers, _: &Loader) -> Result<(), LoadError> {
+        Err(LoadError::Malformed)
+    }
 }
 
 fn refuse_repeated(is_new: bool) -> Result<(), LoadError> {
@@ -163,8 +183,14 @@ impl Load for Stream {
                 name.clone_into(&mut loader.group);
             }
             Element::Consumer { name, seen_ms } => {
-                self.group_mut(&loader.group).touch(name, loader.log_time_ms(seen_ms));
+                loader.releases = loader.has_later_streams && name.is_empty() && seen_ms == 0;
+                if !loader.releases {
+                    self.group_mut(&loader.group).touch(name, loader.log_time_ms(seen_ms));
+                }
                 name.clone_into(&mut loader.consumer);
+            }
+            Element::Pending { id, deliveries, .. } if loader.releases => {
+                self.group_mut(&loader.group).release(Id(id), deliveries);
             }
             Element::Pending { id, delivered_ms, deliveries } => {
                 self.group_mut(&loader.group).assign(Pending {
@@ -175,6 +201,21 @@ impl Load for Stream {
                 });
             }
             _ => return Err(LoadError::Malformed),
+        }
+        Ok(())
+    }
+
+    fn load_producers(&mut self, loaded: &Producers, loader: &Loader) -> Result<(), LoadError> {
+        let retention = Retention::new(loaded.duration_s, loaded.messages_max);
+        let unix_ms = loader.now_ms.saturating_add_signed(loader.skew_ms.saturating_neg());
+        let producers = self.producers_mut();
+        producers.set_retention(retention.ok_or(LoadError::Malformed)?);
+        producers.added = loaded.added;
+        producers.duplicates = loaded.duplicates;
+        for (producer, messages) in &loaded.messages {
+            for (name, id) in messages {
+                producers.remember(Message { producer, name }, Id(*id), Id(*id).ms(), unix_ms);
+            }
         }
         Ok(())
     }
@@ -233,7 +274,7 @@ impl Dumper {
             }
             Type::Hash => self.dump_hash(&*record.collection(seed)?, now_ms),
             Type::Array => encode_array(&*record.collection(seed)?),
-            Type::Stream => self.dump_stream(&*record.collection(seed)?),
+            Type::Stream => self.dump_stream(&*record.collection(seed)?, None),
         })
     }
 
@@ -249,8 +290,39 @@ impl Dumper {
         out
     }
 
-    fn dump_stream(&self, stream: &Stream) -> Encoder {
-        let mut out = Encoder::new(Kind::Stream);
+    /// Returns the reply of `DUMP`. Only a stream that needs it gets the layout of Redis 8.8.
+    pub fn payload(&self, record: &Record, now_ms: u64) -> Result<Vec<u8>, WrongType> {
+        let needs_later_layout = |stream: &&Stream| {
+            stream.producers().is_some() || stream.groups().any(|(_, one)| one.released_len() > 0)
+        };
+        Ok(match record.large().and_then(Stream::of).filter(needs_later_layout) {
+            Some(stream) => self.dump_stream(stream, Some(self.dump_producers(stream, now_ms))),
+            None => self.dump(record, now_ms)?,
+        }
+        .take_payload())
+    }
+
+    fn dump_producers(&self, stream: &Stream, now_ms: u64) -> Producers {
+        let mut out = Producers::default();
+        let Some(producers) = stream.producers() else { return out };
+        out.duration_s = producers.retention().seconds;
+        out.messages_max = producers.retention().messages_max as u64;
+        out.added = producers.added;
+        out.duplicates = producers.duplicates;
+        for (Message { producer, name }, id) in producers.messages(self.to_unix_ms(now_ms)) {
+            let message = (name.to_vec(), id.0);
+            match out.messages.last_mut() {
+                Some((last, own)) if last == producer => own.push(message),
+                _ => out.messages.push((producer.to_vec(), vec![message])),
+            }
+        }
+        out
+    }
+
+    /// With `producers`, it has the layout of Redis 8.8.
+    fn dump_stream(&self, stream: &Stream, producers: Option<Producers>) -> Encoder {
+        let is_later_layout = producers.is_some();
+        let mut out = producers.map_or_else(|| Encoder::new(Kind::Stream), Encoder::stream_with);
         for entry in stream.range(Id::MIN..=Id::MAX, Direction::Forward) {
             out.push(Element::Entry { id: entry.id.0, fields: &Vec::from_iter(entry.fields()) });
         }
@@ -266,6 +338,11 @@ impl Dumper {
                 last_id: group.last_id.0,
                 entries_read: group.entries_read,
             });
+            let has_nameless = group.consumers().contains_key(&b""[..]);
+            if group.released_len() > 0 && (is_later_layout || !has_nameless) {
+                out.push(Element::Consumer { name: b"", seen_ms: 0 });
+                dump_released(group, &mut out);
+            }
             for (name, consumer) in group.consumers() {
                 out.push(Element::Consumer { name, seen_ms: self.to_unix_ms(consumer.seen_ms) });
                 for pending in group.pending_in(Id::MIN..=Id::MAX, Some(name)) {
@@ -275,9 +352,19 @@ impl Dumper {
                         deliveries: pending.deliveries,
                     });
                 }
+                // An earlier layout cannot have that name twice.
+                if name.is_empty() && !is_later_layout {
+                    dump_released(group, &mut out);
+                }
             }
         }
         out
+    }
+}
+
+fn dump_released(group: &Group, out: &mut Encoder) {
+    for Pending { id, deliveries, .. } in group.in_delivery_order().take(group.released_len()) {
+        out.push(Element::Pending { id: id.0, delivered_ms: 0, deliveries });
     }
 }
 

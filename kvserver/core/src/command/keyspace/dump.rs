@@ -38,7 +38,7 @@ pub fn dump(args: &[Bytes]) -> Parsed<impl Query> {
         let Some(record) = db.record(&args[1]) else { return Ok(Frame::Nil) };
         ensure!(db.database.bytes_of(record) <= REPEATED_BYTES_MAX as u64, TOO_LARGE);
         offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
-            Ok(Frame::Bulk(db.store.dumper().dump(record, db.now_ms)?.take_payload().into()))
+            Ok(Frame::Bulk(db.store.dumper().payload(record, db.now_ms)?.into()))
         })
     })
 }

@@ -3,9 +3,11 @@
 
 mod entries;
 mod fuzz;
+mod later_commands;
 mod memory;
 mod replicas;
 mod scripts;
+mod streams;
 
 use squall_api::features;
 use squall_resp::split_inline;

@@ -131,6 +131,12 @@ impl<'a> StreamChange<'a> {
             let options: [&[u8]; 6] = [b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"];
             out.send("XCLAIM", &[&claim[..], &options].concat())?;
         }
+        // On the other server, a consumer without a name owns the released entries.
+        let has_nameless =
+            |group: &Group| group.released_len() > 0 || group.consumers().contains_key(&b""[..]);
+        if old.released_len() > 0 && !has_nameless(new) {
+            out.send("XGROUP DELCONSUMER", &[name, b""])?;
+        }
         Ok(())
     }
 

@@ -45,6 +45,7 @@ fn parse_options(args: &[Bytes], level: u32) -> Parsed<(Condition, &[Bytes])> {
         }
     }
     let fields = fields.ok_or(Frame::error("ERR missing FIELDS argument"))?;
+    conditions.dedup_by(|later, earlier| later.eq_ignore_ascii_case(earlier));
     ensure!(conditions.len() <= 1, "ERR Multiple condition flags specified");
     Ok((Condition::parse(&conditions)?, fields))
 }

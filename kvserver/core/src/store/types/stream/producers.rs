@@ -25,6 +25,14 @@ pub(crate) struct Retention {
 
 impl Retention {
     pub const MAX: Self = Self { seconds: 86_400, messages_max: 10_000 };
+
+    /// Returns `None` if a number is out of range.
+    pub fn new(seconds: u64, messages_max: u64) -> Option<Self> {
+        let messages_max = usize::try_from(messages_max).ok()?;
+        let is_valid = (1..=Self::MAX.seconds).contains(&seconds)
+            && (1..=Self::MAX.messages_max).contains(&messages_max);
+        is_valid.then_some(Self { seconds, messages_max })
+    }
 }
 
 impl Default for Retention {
@@ -199,10 +207,8 @@ impl Producers {
     }
 
     pub(super) fn decode(input: &mut &[u8]) -> Option<Self> {
-        let seconds = codec::take_varint(input)?.min(Retention::MAX.seconds);
-        let messages_max = (codec::take_varint(input)? as usize).max(1);
         Some(Self {
-            retention: Retention { seconds, messages_max },
+            retention: Retention::new(codec::take_varint(input)?, codec::take_varint(input)?)?,
             added: codec::take_varint(input)?,
             duplicates: codec::take_varint(input)?,
             by_name: Tree::decode(input)?,
