@@ -3,6 +3,7 @@
 mod append_only;
 mod moving_out;
 mod refusals;
+mod settings;
 mod sources;
 mod sync;
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 
 use super::input::Input;
 use super::load::{Loader, Skipped};
@@ -23,13 +24,7 @@ pub fn run(
     existing: ExistingKeys,
 ) -> Result<()> {
     let started = Instant::now();
-    if !path.is_dir() {
-        // A file that cannot be opened is a failure, not unusable data.
-        Input::open(path)?;
-    }
-    let verifier = Verifier { cluster, loader, rehearsal: Rehearsal::new(cluster, &target)? };
-    let name = path.display().to_string();
-    let (input, skipped) = verifier.verify(path).context(name).context(Unusable)?;
+    let (input, skipped) = verify(path, cluster, loader, &target)?;
     target.begin(existing)?;
     let mut totals = loader
         .import(&input, &mut target)
@@ -37,6 +32,30 @@ pub fn run(
     totals.skipped.extend(skipped);
     loader.report(totals, started);
     Ok(())
+}
+
+/// Makes the checks of [`run`], and changes nothing.
+pub fn dry_run(path: &Path, cluster: &Cluster, loader: &Loader, target: &Target) -> Result<()> {
+    verify(path, cluster, loader, target)?;
+    loader.progress.report(
+        json!({ "event": "done", "dry_run": true }),
+        format_args!("nothing was written; the cluster would accept {}", path.display()),
+    );
+    Ok(())
+}
+
+fn verify(
+    path: &Path,
+    cluster: &Cluster,
+    loader: &Loader,
+    target: &Target,
+) -> Result<(Input, Skipped)> {
+    if !path.is_dir() {
+        // A file that cannot be opened is a failure, not unusable data.
+        Input::open(path)?;
+    }
+    let verifier = Verifier { cluster, loader, rehearsal: Rehearsal::new(cluster, target)? };
+    verifier.verify(path).context(path.display().to_string()).context(Unusable)
 }
 
 #[derive(PartialEq)]

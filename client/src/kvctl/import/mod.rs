@@ -5,6 +5,7 @@
 //! they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
 //! `scan.rs` follows a server that allows no replicas. `commands.rs` reads the commands that follow
 //! RDB data, and `translate/` adapts them.
+//! `settings/` imports a `redis.conf` or an ACL file instead of data.
 
 mod append_only;
 mod commands;
@@ -20,14 +21,15 @@ mod memory;
 mod metrics;
 mod rehearsal;
 mod scan;
+mod settings;
 mod source;
 mod target;
 mod translate;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::output::Progress;
@@ -35,6 +37,7 @@ use super::session::TargetOptions;
 use super::switch::{SwitchOver, SwitchRequest};
 use super::{Cluster, Command, NOT_DONE, words};
 use load::{LoadOptions, Loader};
+use settings::Effect;
 use source::{Endpoint, NoReplicas};
 use target::{ExistingKeys, Target};
 
@@ -57,6 +60,9 @@ const HELP: &str = "\
 FILE is an RDB file, an append-only file or an appendonlydir, from Redis 2.8 to 8 or from Valkey,
 with or without gzip. kvctl verifies all of it before it writes.
 
+FILE may also be a redis.conf or an ACL file. kvctl then creates its users, applies the settings
+that can change at run time, prints the lines for the nodes' file, and lists what does not apply.
+
 With --from, kvctl copies the data as a replica does, and then applies each write. To switch over,
 type `switch` and Enter, or send SIGUSR1. kvctl pauses the source's writes, applies the last ones,
 and makes the source refuse all further writes. Then point the applications at the cluster; they
@@ -70,6 +76,7 @@ stop the applications before you switch over.
 Examples:
   kvctl import dump.rdb
   kvctl import /var/lib/redis/appendonlydir
+  kvctl import --dry-run /etc/redis/redis.conf
   kvctl import --from redis.example:6379 --user mover --password-file secret.txt
   kvctl import --from rediss://redis.example:6380 --cacert ca.pem
   kvctl import --from redis.example:6379 --switch-over && ./repoint-applications
@@ -98,6 +105,9 @@ pub struct Import {
     /// Keep the cluster's keys, except those that the file has too.
     #[arg(long, conflicts_with_all = ["from", "flush"])]
     merge: bool,
+    /// Verify the file and show what it would change, but change nothing.
+    #[arg(long, requires = "input", conflicts_with_all = ["from", "release_expiries"])]
+    dry_run: bool,
     /// Omit the keys of modules, such as RedisJSON, instead of failing.
     #[arg(long)]
     skip_modules: bool,
@@ -111,7 +121,8 @@ impl Import {
         let target = Target::new(cluster)?;
         let keys = Target::count_keys(cluster)?;
         let progress = &Progress::interruptible(cluster.format)?;
-        if keys > 0 && !(self.flush || self.merge || self.release_expiries) {
+        let keeps_keys = self.release_expiries || self.settings_file().is_some();
+        if keys > 0 && !(self.flush || self.merge || keeps_keys) {
             let merge = if self.input.is_some() { ", or --merge to keep them" } else { "" };
             progress.warn(format_args!(
                 "nothing was written: the cluster has {keys} keys; add --flush to delete \
@@ -130,6 +141,10 @@ impl Import {
         }
     }
 
+    fn settings_file(&self) -> Option<&Path> {
+        self.input.as_deref().filter(|path| settings::is_settings_file(path))
+    }
+
     fn import(
         &self,
         cluster: &Cluster,
@@ -137,6 +152,11 @@ impl Import {
         mut target: Target,
         progress: &Progress,
     ) -> Result<()> {
+        if let Some(path) = self.settings_file() {
+            ensure!(!self.flush, "--flush is for data, and {} has settings", path.display());
+            let effect = if self.dry_run { Effect::DryRun } else { Effect::Apply };
+            return settings::run(path, cluster, &target, progress, effect);
+        }
         let options = LoadOptions {
             limits: cluster.config.settings.limits(),
             holds_expiries: self.from.is_some(),
@@ -144,6 +164,9 @@ impl Import {
         };
         let loader = &Loader::new(options, progress);
         if let Some(path) = &self.input {
+            if self.dry_run {
+                return file::dry_run(path, cluster, loader, &target);
+            }
             let existing = if self.flush { ExistingKeys::Delete } else { ExistingKeys::Keep };
             return file::run(path, cluster, loader, target, existing);
         }

@@ -11,7 +11,8 @@ use squall_api::features;
 use squall_api::limits::Limits;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_fiber::offload_if;
-use squall_kvserver_core::command::{Batch, Call, flag, is_large_message};
+use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
+use squall_kvserver_core::store::Setting;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
 use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
@@ -187,13 +188,26 @@ fn decode_batch(body: Bytes) -> Result<Decoded, Status> {
 fn check_kind(call: &Call, read_only: bool) -> Result<(), String> {
     let spec = call.spec;
     // Connections refuse the steps of an import, which only this port serves.
-    let is_import_step = spec.has(flag::IMPORT) && spec.has(flag::WRITE) && !read_only;
+    let is_import_step = !read_only
+        && ((spec.has(flag::IMPORT) && spec.has(flag::WRITE)) || is_stored_setting(call));
     if spec.runs_in_store() && read_only && !call.is_query() {
         Err(format!("'{}' writes", spec.name))
     } else if is_import_step || (spec.runs_in_store() && !spec.has(flag::LOOPBACK)) {
         Ok(())
     } else {
         Err(format!("'{}' concerns a connection only", spec.word))
+    }
+}
+
+/// Whether the store alone can execute a `CONFIG SET` or `ACL SETUSER`, as those of `kvctl import`.
+/// A password must be a hash already, or it would enter the log.
+fn is_stored_setting(call: &Call) -> bool {
+    let is_stored = |name: &Bytes| str::from_utf8(name).ok().and_then(Setting::named).is_some();
+    let has_password = |rule: &Bytes| matches!(rule[..], [b'>' | b'<', ..]);
+    match (call.spec.action.local, &call.args[..]) {
+        (Some(Local::ConfigSet), [_, _, name, _]) => is_stored(name),
+        (Some(Local::AclSetuser), [_, _, _, rules @ ..]) => !rules.iter().any(has_password),
+        _ => false,
     }
 }
 
