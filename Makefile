@@ -105,6 +105,7 @@ transcripts:
 
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
+.PHONY: redis-failover
 redis-suite: all
 	compat/redis/tcl_suite.py $(REDIS)
 
@@ -116,6 +117,9 @@ redis-differential: all
 
 redis-applications: all
 	compat/redis/applications.py $(REDIS)
+
+redis-failover: all
+	compat/redis/failover.py $(REDIS)
 
 redis-benchmark: all
 	compat/redis/benchmark.py $(REDIS)

@@ -7,12 +7,14 @@ application logs in as a user who may touch only its own keys and channels.
 
   --at follower   the application uses a node that survives; the old leader stays down
   --at leader     it uses the leader, which restarts after another node has become leader
+  --sentinel      it has the addresses of the Sentinel ports; the old leader stays down
 
-A single node or a redis-server (appendfsync always) is killed and restarted.
+Without one of these, it runs in all three ways. A single node or a redis-server (appendfsync
+always) is killed and restarted.
 
 Examples:
   applications.py
-  applications.py --only sidekiq,bullmq --at follower
+  applications.py --only sidekiq,bullmq --sentinel
 
 Needs node and npm for BullMQ, and Debian's ruby-sidekiq for Sidekiq.
 """
@@ -28,16 +30,15 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+import clients
 import downloads
 import tool
-from resp import Connection
-from servers import DURABLE, Server, Setup
-from tool import HERE, CheckError, Process, SetupError
+from clients import APPS, COMMANDS, NODE_PACKAGES, Access
+from servers import DURABLE, Cluster, Server, Setup
+from tool import CheckError, Process, SetupError
 
-APPS = HERE / "apps"
 NAMES = "celery", "rq", "sidekiq", "bullmq", "django"
 PYTHON_PACKAGES = "celery[redis]==5.7.0", "kombu==5.7.0", "rq==3.1.0", "Django==5.2.20"
-NODE_PACKAGES = "bullmq@6.9.0", "ioredis@6.2.0"
 # Sidekiq has no common prefix: it names some keys after the host.
 PATTERNS = {
     "celery": "~celery* ~_kombu* ~unacked* ~*.celery.pidbox* &celery* &/0.celery* "
@@ -47,7 +48,6 @@ PATTERNS = {
     "bullmq": "~bull:*",
     "django": "~:1:*",
 }
-COMMANDS = "+@all -@dangerous +info +client|list"
 
 
 @dataclass
@@ -71,7 +71,7 @@ def install(name: str) -> Application:
     celery = python, "-m", "celery", "-A", "celery_app", "worker", "--concurrency=2"
     workers: dict[str, list[list[object]]] = {
         "celery": [[*celery, "--hostname=first"], [*celery, "--hostname=second"]],
-        "rq": [[python.with_name("rq"), "worker"]] * 2,
+        "rq": [[python.with_name("rq"), "worker", "--config", "rq_settings"]] * 2,
         "django": [],
     }
     return Application([python, APPS / f"{name}_app.py"], workers[name], {"PYTHONPATH": str(APPS)})
@@ -80,8 +80,15 @@ def install(name: str) -> Application:
 class Trial:
     def __init__(self, application: Application, server: Server, timeout: float) -> None:
         self.application, self.server, self.timeout = application, server, timeout
-        url = f"redis://app:secret@127.0.0.1:{server.port()}/0"
-        self.env = {"REDIS_URL": url, "RQ_REDIS_URL": url, **application.env}
+        self.port = server.port()
+        access = Access("app", "secret")
+        self.env = access.variables("plain", [self.port])
+        if isinstance(server, Cluster) and server.sentinel_ports:
+            # Clients try their first address first, so that is the one to die.
+            leader = server.leader()
+            nodes = sorted(server.ports, key=lambda node: node != leader)
+            self.env = access.variables("sentinel", map(server.sentinel_ports.__getitem__, nodes))
+        self.env |= application.env
         self.restarts = 0
         self.workers = [self.start(command, "workers") for command in application.workers]
         self.producer = self.start(application.producer, "producer")
@@ -124,13 +131,13 @@ class Trial:
 
     def kill_leader(self) -> None:
         leader = self.server.leader()
-        is_in_use = self.env["REDIS_URL"].endswith(f":{self.server.ports[leader]}/0")
+        is_in_use = self.port == self.server.ports[leader]
         if is_in_use != (self.server.setup.at == "leader"):
             raise CheckError("the leader changed before it was killed")
         self.server.kill(leader)
         if self.server.processes:
             self.server.leader()
-        if is_in_use:
+        if is_in_use and not self.server.setup.has_all_ports:
             self.server.start(leader)
             self.server.wait_until_ready()
 
@@ -155,23 +162,23 @@ class Trial:
 def check(name: str, setup: Setup, jobs: int, timeout: float) -> bool:
     application = install(name)
     start = time.monotonic()
-    user = f"app on >secret {COMMANDS} {PATTERNS[name]}".split()
+    user = f"app on >secret {COMMANDS} &+* {PATTERNS[name]}"
+    title = f"{name} with Sentinel" if setup.has_all_ports else f"{name} at the {setup.at}"
     # redis-server would forget ACL SETUSER when it is killed.
-    setup = dataclasses.replace(setup, redis_options=(*setup.redis_options, "--user", *user))
+    setup = dataclasses.replace(setup, redis_options=(*DURABLE, "--user", *user.split()))
     with setup.start() as server:
-        with Connection(server.port()) as admin:
-            admin("ACL", "SETUSER", *user)
+        server.create_user(user)
         trial = Trial(application, server, timeout)
         try:
             trial.run(jobs)
         except CheckError as error:
-            print(f"{name} at the {setup.at}: FAILED, {error}: {trial.summary()}")
+            print(f"{title}: FAILED, {error}: {trial.summary()}")
             print(f"first lost jobs: {trial.lost()[:20]}")
             for process in trial.producer, *trial.workers[:1]:
                 print(f"--- {process.log.name}\n{process.tail()}", flush=True)
             return False
         seconds = time.monotonic() - start
-        print(f"{name} at the {setup.at}: ok, {trial.summary()}, {seconds:.0f} s", flush=True)
+        print(f"{title}: ok, {trial.summary()}, {seconds:.0f} s", flush=True)
         return True
 
 
@@ -182,16 +189,27 @@ def main() -> bool:
     add("--count", type=int, default=400, metavar="N", help="jobs per run (default: 400)")
     # BullMQ takes up to 90 s to find a job whose worker lost its connection.
     add("--timeout", type=float, default=120, metavar="S", help="limit per phase (default: 120)")
+    add("--sentinel", action="store_true", help="connect through the Sentinel ports only")
     Setup.add_options(parser, nodes=3, at="each in turn")
     options = parser.parse_args()
-    setup = dataclasses.replace(Setup.from_options(options), redis_options=DURABLE)
-    modes = [options.at] if options.at else ["follower", "leader"]
-    if setup.server == "redis" or setup.nodes == 1:
-        modes = ["leader"]
+    setup = Setup.from_options(options)
+    is_alone = setup.server == "redis" or setup.nodes == 1
+    if options.sentinel and (is_alone or options.at):
+        raise SetupError("--sentinel needs three nodes of Squall, and excludes --at")
+    with_sentinel = dataclasses.replace(setup, has_all_ports=True)
+    if options.sentinel:
+        setups = [with_sentinel]
+    elif is_alone:
+        setups = [dataclasses.replace(setup, at="leader")]
+    elif options.at:
+        setups = [setup]
+    else:
+        setups = [dataclasses.replace(setup, at="follower"), setup, with_sentinel]
+    clients.check_manual()
     results = [
-        check(name, dataclasses.replace(setup, at=at), options.count, options.timeout)
+        check(name, setup, options.count, options.timeout)
         for name in tool.select(options.only, NAMES)
-        for at in modes
+        for setup in setups
     ]
     return all(results)
 

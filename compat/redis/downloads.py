@@ -38,9 +38,10 @@ def cached(name: str, fill: Callable[[Path], None]) -> Path:
     return folder
 
 
-def execute(folder: Path, *command: str | Path) -> None:
+def execute(folder: Path, *command: str | Path, **variables: str) -> None:
+    env = {**os.environ, **variables}
     try:
-        subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
+        subprocess.run(command, cwd=folder, env=env, check=True, capture_output=True, text=True)
     except FileNotFoundError:
         raise SetupError(f"{command[0]} is not installed") from None
     except subprocess.CalledProcessError as error:
@@ -84,25 +85,62 @@ def debian_mirror() -> str:
     raise SetupError("set DEBIAN_MIRROR to the address of a Debian mirror")
 
 
+def apt(folder: Path, kind: str, suite: str, *arguments: str) -> None:
+    """Runs apt-get with package lists of its own, so that it needs no root."""
+    (folder / "lists/partial").mkdir(parents=True)
+    (folder / "sources.list").write_text(
+        f"{kind} [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
+        f" {debian_mirror()} {suite} main\n"
+    )
+    command = (
+        "apt-get",
+        f"-oDir::Etc::sourcelist={folder}/sources.list",
+        "-oDir::Etc::sourceparts=/dev/null",
+        f"-oDir::State::Lists={folder}/lists",
+        f"-oDir::Cache={folder}",
+        f"-oAPT::Sandbox::User={getpass.getuser()}",
+    )
+    execute(folder, *command, "update")
+    execute(folder, *command, *arguments)
+
+
+def rust_program(package: Path) -> Path:
+    """Builds a package outside the workspace, and returns the folder of its program."""
+
+    def fill(folder: Path) -> None:
+        shutil.copytree(package, folder, dirs_exist_ok=True)
+        execute(folder, "cargo", "build", "--target-dir=target")
+
+    files = sorted(path for path in package.rglob("*") if path.is_file())
+    return cached(f"rust-{digest(*map(Path.read_text, files))}", fill) / "target/debug"
+
+
+def go_program(source: Path, *packages: str) -> Path:
+    """Builds a file with libraries from Debian unstable, the only suite with a current go-redis."""
+
+    def fill_libraries(folder: Path) -> None:
+        apt(folder, "deb", "sid", "download", *packages)
+        for package in folder.glob("*.deb"):
+            execute(folder, "dpkg", "--extract", package, ".")
+
+    libraries = cached(f"go-{digest(*packages)}", fill_libraries) / "usr/share/gocode"
+
+    def fill(folder: Path) -> None:
+        # Only below GOPATH, and with a go.mod, does Go find a path that ends in a version.
+        package = folder / "src/program"
+        package.mkdir(parents=True)
+        shutil.copy(source, package)
+        (package / "go.mod").write_text("module program\n")
+        execute(package, "go", "build", GO111MODULE="off", GOPATH=f"{folder}:{libraries}")
+
+    return cached(f"go-{digest(source.read_text(), *packages)}", fill) / "src/program/program"
+
+
 def redis_source() -> Path:
     """Unpacks Debian's source package with its patches, which add tests for Debian's fixes."""
 
     def fill(folder: Path) -> None:
-        (folder / "lists/partial").mkdir(parents=True)
-        (folder / "sources.list").write_text(
-            "deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
-            f" {debian_mirror()} {DEBIAN_SUITE} main\n"
-        )
-        apt = (
-            "apt-get",
-            f"-oDir::Etc::sourcelist={folder}/sources.list",
-            "-oDir::Etc::sourceparts=/dev/null",
-            f"-oDir::State::Lists={folder}/lists",
-            f"-oDir::Cache={folder}",
-            f"-oAPT::Sandbox::User={getpass.getuser()}",
-        )
-        execute(folder, *apt, "update")
-        execute(folder, *apt, "source", "redis")
+        apt(folder, "deb-src", DEBIAN_SUITE, "source", "redis")
         if not (folder / f"redis-{REDIS}").exists():
             raise SetupError(f"Debian {DEBIAN_SUITE} does not have redis {REDIS}")
 

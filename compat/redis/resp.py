@@ -1,6 +1,7 @@
 """A Redis client that keeps the RESP2 or RESP3 type of every reply."""
 
 import socket
+import ssl
 from collections.abc import Sequence
 from typing import NamedTuple, Self
 
@@ -22,9 +23,11 @@ class Reply(NamedTuple):
 
 
 class Connection:
-    def __init__(self, port: int, timeout: float = 30) -> None:
+    def __init__(self, port: int, timeout: float = 30, tls: ssl.SSLContext | None = None) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname="127.0.0.1")
         self.input = self.socket.makefile("rb")
 
     def __enter__(self) -> Self:

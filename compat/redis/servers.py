@@ -7,6 +7,7 @@ import json
 import os
 import secrets
 import socket
+import ssl
 import sys
 import tempfile
 from abc import ABC, abstractmethod
@@ -33,6 +34,15 @@ class Setup:
     settings: tuple[str, ...] = ()
     redis_options: tuple[str, ...] = ()
     redis_program: Path = Path("redis-server")
+    # The next three are for Squall only. The first adds the Sentinel port and the cluster port.
+    has_all_ports: bool = False
+    password: str = ""
+    # A folder with ca.pem, node.pem and node.key.
+    certificates: Path | None = None
+
+    @property
+    def ca_file(self) -> Path | None:
+        return self.certificates and self.certificates / "ca.pem"
 
     @staticmethod
     def add_options(parser: argparse.ArgumentParser, nodes: int, at: str = "leader") -> None:
@@ -77,6 +87,7 @@ class Server(ABC):
         self.setup, self.folder, self.stack = setup, folder, stack
         self.ports = {node: self.reserve_port() for node in range(1, nodes + 1)}
         self.processes: dict[int, Process] = {}
+        self.tls = ssl.create_default_context(cafile=setup.ca_file) if setup.ca_file else None
 
     @abstractmethod
     def command(self, node: int) -> list[object]: ...
@@ -109,10 +120,23 @@ class Server(ABC):
         leader = self.leader()
         return self.ports[leader if self.setup.at == "leader" else leader % len(self.ports) + 1]
 
+    @contextlib.contextmanager
+    def connect(self, node: int) -> Iterator[Connection]:
+        with Connection(self.ports[node], tls=self.tls) as connection:
+            if self.setup.password:
+                connection("AUTH", self.setup.password)
+            yield connection
+
+    def create_user(self, rules: str) -> None:
+        """Retries while a new cluster has not reached the feature level of users."""
+        with self.connect(self.leader()) as admin:
+            if not eventually(lambda: admin("ACL", "SETUSER", *rules.split()).kind == "+", 30):
+                raise CheckError(f"ACL SETUSER {rules} fails")
+
     def is_ready(self, node: int) -> bool:
         if self.dead_nodes():
             raise CheckError("a node exited during its start")
-        with contextlib.suppress(OSError), Connection(self.ports[node]) as connection:
+        with contextlib.suppress(OSError), self.connect(node) as connection:
             return connection("DBSIZE").kind == ":"
         return False
 
@@ -151,6 +175,19 @@ class Cluster(Server):
             raise SetupError(f"{self.program} is missing: run make, or set SQUALL_BIN")
         self.admin_ports = {node: self.reserve_port() for node in self.ports}
         lines = [f"cluster_id={secrets.token_hex(16)}", *setup.settings]
+        if setup.password:
+            lines += [f"password={setup.password}"]
+        if setup.certificates:
+            files = {"certificate": "node.pem", "key": "node.key", "ca_certificate": "ca.pem"}
+            lines += [f"tls_{key}={setup.certificates / name}" for key, name in files.items()]
+        nodes = list(self.ports) if setup.has_all_ports else []
+        self.sentinel_ports = {node: self.reserve_port() for node in nodes}
+        self.cluster_ports = {node: self.reserve_port() for node in nodes}
+        for node in nodes:
+            lines += [
+                f"node{node - 1}sentinelport={self.sentinel_ports[node]}",
+                f"node{node - 1}clusterport={self.cluster_ports[node]}",
+            ]
         for node, port in self.ports.items():
             lines += [
                 f"node{node - 1}ip=127.0.0.1",
@@ -166,7 +203,10 @@ class Cluster(Server):
         return [self.program, "node", "--supervised", "--id", node, *files]
 
     def is_leader(self, node: int) -> bool:
-        admin = http.client.HTTPConnection("127.0.0.1", self.admin_ports[node], timeout=5)
+        address = "127.0.0.1", self.admin_ports[node]
+        admin = http.client.HTTPConnection(*address, timeout=5)
+        if self.tls:
+            admin = http.client.HTTPSConnection(*address, timeout=5, context=self.tls)
         with contextlib.suppress(OSError), contextlib.closing(admin):
             admin.request("GET", "/status")
             return bool(json.load(admin.getresponse()).get("role") == "leader")

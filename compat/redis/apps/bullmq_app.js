@@ -2,10 +2,15 @@
 const fs = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
+const { mode, addresses, username, password } = require("./environment");
 
-const url = new URL(process.env.REDIS_URL);
-const { hostname: host, username, password } = url;
-const connection = { host, port: Number(url.port), username, password };
+let connection = {
+  name: "mymaster", sentinels: addresses, username, password,
+  sentinelUsername: username, sentinelPassword: password,
+};
+if (mode !== "sentinel") {
+  connection = { ...addresses[0], username, password };
+}
 const record = (file, job) => fs.appendFileSync(file, `${job}\n`);
 
 async function perform({ data }) {

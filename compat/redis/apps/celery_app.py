@@ -3,7 +3,15 @@
 import journal
 from celery import Celery
 
-app = Celery("celery_app", broker=journal.URL, backend=journal.URL)
+addresses, login = journal.ADDRESSES, journal.LOGIN
+username, password = journal.USER, journal.PASSWORD
+if journal.MODE == "sentinel":
+    urls = ";".join(f"sentinel://{username}:{password}@{host}:{port}" for host, port in addresses)
+    app = Celery("celery_app", broker=urls, backend=urls)
+    options = {"master_name": "mymaster", "sentinel_kwargs": login}
+    app.conf.broker_transport_options = app.conf.result_backend_transport_options = options
+else:
+    app = Celery("celery_app", broker=journal.URL, backend=journal.URL)
 task = app.task(journal.perform)
 
 if __name__ == "__main__":

@@ -5,9 +5,24 @@ from pathlib import Path
 import journal
 from django.conf import settings
 from django.core.cache import cache
+from redis.sentinel import Sentinel
 
-BACKEND = "django.core.cache.backends.redis.RedisCache"
-settings.configure(CACHES={"default": {"BACKEND": BACKEND, "LOCATION": journal.URL}})
+addresses, login = journal.ADDRESSES, journal.LOGIN
+CACHES = {
+    "default": {
+        "BACKEND": "django.core.cache.backends.redis.RedisCache",
+        "LOCATION": "redis://mymaster/0",
+        "OPTIONS": {
+            "pool_class": "redis.sentinel.SentinelConnectionPool",
+            "service_name": "mymaster",
+            "sentinel_manager": Sentinel(addresses, sentinel_kwargs=login),
+            **login,
+        },
+    }
+}
+if journal.MODE != "sentinel":
+    CACHES["default"] |= {"LOCATION": journal.URL, "OPTIONS": {}}
+settings.configure(CACHES=CACHES)
 
 
 def store(job: int) -> None:

@@ -1,4 +1,4 @@
-"""Records jobs in files outside the store. applications.py describes the files."""
+"""Reads the variables of clients.py, and records jobs in the files of applications.py."""
 
 import itertools
 import os
@@ -7,7 +7,14 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-URL = os.environ["REDIS_URL"]
+MODE = os.environ["MODE"]
+PAIRS = [address.split(":") for address in os.environ["ADDRESSES"].split(",")]
+ADDRESSES = [(host, int(port)) for host, port in PAIRS]
+USER, PASSWORD = os.environ["REDIS_USER"], os.environ["REDIS_PASSWORD"]
+LOGIN: dict[str, object] = {"username": USER or None, "password": PASSWORD or None}
+if os.environ["TLS"]:
+    LOGIN["ssl"] = True
+URL = f"redis://{USER}:{PASSWORD}@{ADDRESSES[0][0]}:{ADDRESSES[0][1]}/0"
 
 
 def record(file: str, job: int) -> None:

@@ -4,10 +4,11 @@ import time
 from pathlib import Path
 
 import journal
-from redis import Redis
+import rq_settings
 from rq import Queue
+from rq.cli.helpers import get_redis_from_config
 
-queue = Queue(connection=Redis.from_url(journal.URL))
+queue = Queue(connection=get_redis_from_config(vars(rq_settings)))
 journal.produce(lambda job: queue.enqueue(journal.perform, job))
 
 # RQ keeps a job whose worker lost its connection, but leaves it to the operator to requeue it.

@@ -1,6 +1,14 @@
 # A job for Sidekiq's own worker. As a program, it enqueues. applications.py describes the files.
 require "sidekiq"
 
+addresses = ENV["ADDRESSES"].split(",").map { |address| address.split(":") }
+username, password = ENV["REDIS_USER"], ENV["REDIS_PASSWORD"]
+sentinels = addresses.map { |host, port| { host:, port:, username:, password: } }
+redis = { url: "redis://mymaster/0", sentinels:, username:, password: }
+redis = { url: "redis://#{addresses[0].join(":")}", username:, password: } if ENV["MODE"] == "plain"
+Sidekiq.configure_server { |config| config.redis = redis }
+Sidekiq.configure_client { |config| config.redis = redis }
+
 def record(file, job)
   File.write(file, "#{job}\n", mode: "a")
 end
