@@ -79,7 +79,7 @@ fn sentinel_never_names_a_leader_that_was_dead_before_the_request() {
     expect(&mut sentinel, "SENTINEL sentinels mymaster", |all| all.contains("s_down"));
 
     nodes.cluster.kill_node(3);
-    expect(&mut sentinel, GET_MASTER, |reply| reply == "CLUSTERDOWN no leader");
+    expect(&mut sentinel, GET_MASTER, |reply| reply == "nil");
     assert!(sentinel.run("SENTINEL masters").contains("flags s_down,o_down"));
     assert!(sentinel.run("SENTINEL ckquorum mymaster").starts_with("NOQUORUM"));
     assert!(nodes.in_cluster_mode(2).run("CLUSTER INFO").starts_with("cluster_state:fail"));

@@ -9,7 +9,7 @@ use squall_kvserver_core::command::{Call, Local, SentinelCommand, Topic};
 use squall_resp::{Frame, array, error};
 
 use crate::frontend::topology::Listener;
-use crate::frontend::{BackendError, Connection, Port, Topology};
+use crate::frontend::{Connection, Port, Topology};
 
 /// Refuses the commands that a Sentinel lacks.
 pub fn admit(call: &Call) -> Parsed<()> {
@@ -44,7 +44,7 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
         SentinelCommand::Masters => Ok(array![describe_master(&confirmed())]),
         SentinelCommand::MasterAddress if !is_named => Ok(Frame::NilArray),
         _ if !is_named => Err(Frame::error("ERR No such master with that name")),
-        SentinelCommand::MasterAddress => master_address(&confirmed()),
+        SentinelCommand::MasterAddress => Ok(master_address(&confirmed())),
         SentinelCommand::Master => Ok(describe_master(&confirmed())),
         SentinelCommand::Replicas => Ok(Frame::EMPTY),
         SentinelCommand::Sentinels => {
@@ -55,10 +55,10 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
     }
 }
 
-/// The error makes a client try its next Sentinel.
-fn master_address(topology: &Topology) -> Outcome {
-    let master = topology.primary(Port::Redis).ok_or(BackendError::NoLeader)?;
-    Ok(array![master.host.to_owned(), master.port.to_string()])
+/// Nil makes every client try its next Sentinel. At an error, Ruby's would give up.
+fn master_address(topology: &Topology) -> Frame {
+    let Some(master) = topology.primary(Port::Redis) else { return Frame::NilArray };
+    array![master.host.to_owned(), master.port.to_string()]
 }
 
 /// Without a leader this node describes itself, as down. Clients of `SENTINEL MASTERS` then try
