@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Kills the leader for good while redis-py, ioredis, redis-rs and go-redis write to it.
 
-Each client runs with its default settings: in Sentinel mode, in cluster mode, and through HAProxy.
-It must continue within --pause-max, and every write that it saw acknowledged must be there. Then a
-second node is killed, and each of HAProxy's checks must reject the last one.
+Each client runs as docs/connecting.md shows it: in Sentinel mode, in cluster mode, and through
+HAProxy. It must continue within --pause-max, and every write that it saw acknowledged must be
+there. Then a second node is killed, and each of HAProxy's checks must reject the last one.
 
 That is repeated for each kind of access: open, password, user (with few rights), and tls.
 
@@ -214,7 +214,8 @@ class Trial:
             flush=True,
         )
         if not has_passed:
-            print(*(f"    {error}" for error in dict.fromkeys(writer.lines("error "))), sep="\n")
+            for error in dict.fromkeys(writer.lines("error ")):
+                print(f"    {error}")
         return has_passed
 
 

@@ -12,6 +12,7 @@ if journal.MODE == "sentinel":
     app.conf.broker_transport_options = app.conf.result_backend_transport_options = options
 else:
     app = Celery("celery_app", broker=journal.URL, backend=journal.URL)
+app.conf.broker_transport_options |= {"visibility_timeout": 30, "unacked_restore_throttle": 1}
 task = app.task(journal.perform)
 
 if __name__ == "__main__":

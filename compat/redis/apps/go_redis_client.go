@@ -24,12 +24,18 @@ func connect() redis.Cmdable {
 		return redis.NewFailoverClient(&redis.FailoverOptions{
 			MasterName: "mymaster", SentinelAddrs: addresses, TLSConfig: tlsConfig,
 			Username: username, Password: password,
-			SentinelUsername: username, SentinelPassword: password,
+			SentinelUsername: username, SentinelPassword: password, MaxRetries: 1,
 		})
 	case "cluster":
-		return redis.NewClusterClient(&redis.ClusterOptions{
+		client := redis.NewClusterClient(&redis.ClusterOptions{
 			Addrs: addresses, Username: username, Password: password, TLSConfig: tlsConfig,
 		})
+		go func() {
+			for range time.Tick(500 * time.Millisecond) {
+				client.ReloadState(context.Background())
+			}
+		}()
+		return client
 	}
 	return redis.NewClient(&redis.Options{
 		Addr: addresses[0], Username: username, Password: password, TLSConfig: tlsConfig,
