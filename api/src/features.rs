@@ -37,3 +37,12 @@ pub const USERS: u32 = 5;
 /// From this level on unsent elements return to their keys, replicas are compared, and limits and
 /// scripts follow stricter rules. Entries below it replay by the earlier rules.
 pub const SAFEGUARDS: u32 = 6;
+
+/// From this level on commands and scripts follow Redis 8.8, and below it Redis 7.0.
+pub const REDIS_8: u32 = 6;
+
+/// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
+/// commands by it.
+pub const fn redis_version(level: u32) -> &'static str {
+    if level >= REDIS_8 { "8.8.0" } else { "7.0.15" }
+}

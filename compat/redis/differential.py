@@ -15,12 +15,14 @@ Examples:
 
 import argparse
 import contextlib
+import functools
 import itertools
 import os
 import select
 import time
 from collections import Counter
 
+import disagreements
 import judges
 import replies
 import tool
@@ -95,7 +97,7 @@ class Round(contextlib.ExitStack):
         subject = self.enter_context(Connection(self.nodes[node], timeout=15))
         for connection in reference, subject:
             connection("HELLO", str(protocol))
-        return Twin(f"node {node} RESP{protocol}", reference, subject, self.history)
+        return Twin(f"node {node} RESP{protocol}", self.judge.name, reference, subject, self.history)
 
     def run(self, steps: int) -> None:
         self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
@@ -223,13 +225,14 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
     # The timeouts of redis-server are as precise as its hz.
     reference_setup = Setup("redis", redis_options=("--hz", "500"), redis_program=judge.program)
     setup = reference_setup if options.server == "redis" else Setup.from_options(options)
+    is_sent = functools.partial(disagreements.is_sent, judge.name)
     differences: Counter[tuple[str, ...]] = Counter()
     steps = 0
     with reference_setup.start() as reference, setup.start() as server:
         deadline = time.monotonic() + options.seconds
         for rounds, seed in enumerate(itertools.count(options.seed), 1):
             nodes = chosen_nodes(server, options.at)
-            with Round(Generator(seed, templates), judge, reference.port(), nodes) as current:
+            with Round(Generator(seed, templates, is_sent), judge, reference.port(), nodes) as current:
                 try:
                     current.run(options.steps)
                 except DifferenceError as error:

@@ -96,9 +96,9 @@ def can_block(command: Command) -> bool:
 
 
 class Generator(random.Random):
-    def __init__(self, seed: int, templates: list[str]) -> None:
+    def __init__(self, seed: int, templates: list[str], is_sent: Callable[[Command], bool]) -> None:
         super().__init__(seed)
-        self.templates = templates
+        self.templates, self.is_sent = templates, is_sent
         self.last_id = 20
         self.values: dict[str, Callable[[], object]] = {
             **{name: functools.partial(self.choice, s.split()) for name, s in CHOICES.items()},
@@ -184,7 +184,8 @@ class Generator(random.Random):
         *first, last = self.expand(template.removeprefix("!"))
         if self.chance(0.12) and template[0] != "!" and (is_atomic or not can_block(last)):
             last = self.spoil(last)
-        return [*first, last]
+        commands = [*first, last]
+        return commands if all(map(self.is_sent, commands)) else []
 
     def bulk(self) -> list[Command]:
         count = self.choice([20, 127, 130, 520, 3000])

@@ -45,6 +45,8 @@ def mask_pending(entries: Reply) -> Reply:
 def mask_stream_info(reply: Reply, field: str = "") -> Reply:
     if field in VARYING_FIELDS:
         return shape(reply)
+    if field in ("inactive", "active-time") and reply.text != "-1":
+        return shape(reply)
     if field == "pending":
         return mask_pending(reply)
     fields = ["", *(item.text for item in reply.items)]

@@ -1,9 +1,10 @@
-"""A client with one connection to redis-server and one to the server under test."""
+"""A client with one connection to the judge and one to the server under test."""
 
 import re
 from collections import deque
 from collections.abc import Sequence
 
+import disagreements
 import replies
 from resp import Command, Connection, Reply
 
@@ -49,9 +50,10 @@ class DifferenceError(Exception):
 
 class Twin:
     def __init__(
-        self, name: str, reference: Connection, subject: Connection, history: History
+        self, name: str, judge: str, reference: Connection, subject: Connection, history: History
     ) -> None:
-        self.name, self.reference, self.subject, self.history = name, reference, subject, history
+        self.name, self.judge, self.history = name, judge, history
+        self.reference, self.subject = reference, subject
         self.database = "0"
         self.in_multi = False
 
@@ -71,8 +73,9 @@ class Twin:
             return expected, Reply("no reply: ", str(error))
 
     def compare(self, command: Command, expected: Reply, actual: Reply) -> Reply:
-        if not replies.agree(command, expected, actual):
-            raise DifferenceError(self, command, expected, actual)
+        reconciled = disagreements.reconcile(self.judge, command, expected, actual)
+        if not replies.agree(command, *reconciled):
+            raise DifferenceError(self, command, *reconciled)
         return expected
 
     def settle(self, command: Command, expected: Reply, actual: Reply) -> Reply:

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use crate::{Aggregate, Frame, Protocol, format_double};
+use crate::{Aggregate, Frame, Protocol, format_double, format_short};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Form {
@@ -65,9 +65,13 @@ impl Frame {
                     .try_for_each(|item| item.write(form, out))
             }
             Frame::Double(double) if is_resp2 => {
-                string(out, b'$', format_double(*double).as_bytes())
+                string(out, b'$', format_short(*double).as_bytes())
             }
-            Frame::Double(double) => line(out, b',', &format_double(*double)),
+            // Snapshots store replies, so this text must be equal in all releases.
+            Frame::Double(double) if form == Form::Lossless => {
+                line(out, b',', &format_double(*double))
+            }
+            Frame::Double(double) => line(out, b',', &format_short(*double)),
             Frame::Boolean(truth) if is_resp2 => number(out, b':', (*truth).into()),
             Frame::Boolean(truth) => line(out, b'#', if *truth { "t" } else { "f" }),
             Frame::BigNumber(digits) if is_resp2 => string(out, b'$', digits.as_bytes()),

@@ -1,5 +1,7 @@
 //! Numbers as Redis reads and prints them. The C library is not used: replicas must agree.
 
+use crate::grisu::Decimal;
+
 /// Those of `i64::MIN`. No number of this length overflows a `u64`.
 const INTEGER_DIGITS_MAX: usize = 19;
 
@@ -47,7 +49,38 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
     }
 }
 
-/// Prints a double as C's `%.17g` does.
+/// Prints a double as Redis 8 does: with few digits that read back as the same number.
+pub fn format_short(number: f64) -> String {
+    /// Redis prints all digits of an integer up to this.
+    const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+    if number == 0.0 || !number.is_finite() {
+        return format_double(number);
+    }
+    if number.abs() <= INTEGER_MAX && number == (number as i64) as f64 {
+        return itoa::Buffer::new().format(number as i64).into();
+    }
+    let sign = if number < 0.0 { "-" } else { "" };
+    let Decimal { digits, exponent } = Decimal::of(number.abs());
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(digits);
+    let before_point = digits.len() as i32 + exponent;
+    let magnitude = before_point - 1;
+    let zeros = |count: i32| "0".repeat(count as usize);
+    if (0..8).contains(&exponent) {
+        [sign, digits, &zeros(exponent)].concat()
+    } else if exponent >= 0 || (exponent <= -7 && magnitude.abs() >= 4) {
+        let (first, rest) = digits.split_at(1);
+        let point = if rest.is_empty() { "" } else { "." };
+        format!("{sign}{first}{point}{rest}e{magnitude:+}")
+    } else if before_point <= 0 {
+        [sign, "0.", &zeros(-before_point), digits].concat()
+    } else {
+        let (whole, fraction) = digits.split_at(before_point as usize);
+        [sign, whole, ".", fraction].concat()
+    }
+}
+
+/// Prints a double as C's `%.17g` and Redis 7.0 do.
 pub fn format_double(number: f64) -> String {
     format_digits(number, 17)
 }
@@ -94,6 +127,26 @@ mod tests {
             "100.5",
         ] {
             assert_eq!(format_double(parse_double(text.as_bytes()).unwrap()), text);
+        }
+    }
+
+    /// The texts are from redis-server 8.8.
+    #[test]
+    fn short_doubles_print_as_in_redis_8() {
+        let texts = "0 -0 -inf 0.1 -2.5 5e-324 1.234e-7 0.000001 1.5e-6 1.2345678901234567e-4 \
+                     12345678.123 100000000000000000 4611686018427387904 4611686018427389000 \
+                     4.7e+18 1e+21 99999999999999990000000 1.5e+300 1.7976931348623157e+308";
+        for text in texts.split(' ') {
+            assert_eq!(format_short(parse_double(text.as_bytes()).unwrap()), text);
+        }
+    }
+
+    #[test]
+    fn short_doubles_read_back() {
+        let scattered = (0..50_000_u64).map(|step| step.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let powers_of_two = (0..2047).map(|exponent| exponent << 52);
+        for number in scattered.chain(powers_of_two).map(f64::from_bits).filter(|n| !n.is_nan()) {
+            assert_eq!(format_short(number).parse(), Ok(number));
         }
     }
 

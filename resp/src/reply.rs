@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::{DecodeError, Frame, Protocol, format_double};
+use crate::{DecodeError, Frame, Protocol, format_short};
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl From<Frame> for Reply {
             Frame::Map(pairs) => Reply::Map(
                 pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
             ),
-            Frame::Double(number) => Reply::bulk(format_double(number)),
+            Frame::Double(number) => Reply::bulk(format_short(number)),
             Frame::Boolean(truth) => Reply::Integer(truth.into()),
             Frame::BigNumber(digits) => Reply::bulk(digits),
             Frame::Verbatim(bytes) => Reply::bulk(bytes.get(4..).unwrap_or_default()),

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use mlua::{IntoLua, Result, Table, Value};
-use squall_resp::{Frame, Protocol, format_double};
+use squall_resp::{Frame, Protocol, format_double, format_short};
 
 use crate::native::{Context, VALUE_STEPS, as_number, canonical, to_signed};
 use crate::{Outcome, one_line};
@@ -35,7 +35,9 @@ pub(crate) fn to_command(
         let value: Value = values.raw_get(index)?;
         let argument = match (&value, as_number(&value)) {
             (Value::String(string), _) => Bytes::copy_from_slice(&string.as_bytes()),
-            (_, Some(number)) => format_double(number).into(),
+            // Redis 8 passes a whole number as an integer, which has no sign of zero.
+            (_, Some(0.0)) if context.shared.dialect.follows_redis_8() => "0".into(),
+            (_, Some(number)) => double_text(context, number).into(),
             _ => {
                 return Ok(Err(Frame::error(
                     "ERR Lua redis lib command arguments must be strings or integers",
@@ -47,6 +49,14 @@ pub(crate) fn to_command(
         arguments.push(argument);
     }
     Ok(Ok(arguments))
+}
+
+fn double_text(context: Context, number: f64) -> String {
+    if context.shared.dialect.follows_redis_8() {
+        format_short(number)
+    } else {
+        format_double(number)
+    }
 }
 
 /// Makes a table with one field.
@@ -78,7 +88,7 @@ pub(crate) fn to_lua(context: Context, frame: Frame, protocol: Protocol) -> Resu
             array_to_lua(context, count, items, protocol)
         }
         Frame::Map(pairs) => tagged(context, "map", map_to_lua(context, pairs, protocol)?),
-        Frame::Double(number) if is_resp2 => context.string(format_double(number)),
+        Frame::Double(number) if is_resp2 => context.string(double_text(context, number)),
         Frame::Double(number) => tagged(context, "double", canonical(number)),
         Frame::Boolean(truth) if is_resp2 => Ok(Value::Integer(truth.into())),
         Frame::Boolean(truth) => Ok(Value::Boolean(truth)),

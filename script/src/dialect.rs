@@ -28,6 +28,11 @@ impl Dialect {
         if host.has_safeguards() { Dialect::PlainKeys } else { Dialect::First }
     }
 
+    /// Whether texts and libraries are those of Redis 8, and not of 7.0.
+    pub fn follows_redis_8(self) -> bool {
+        self != Dialect::First
+    }
+
     /// Returns the text to compile for a file of `lua/`. It lacks the lines that start with `---`,
     /// and in the first dialect those that end in `-- safeguards`.
     pub fn source(self, file: &str) -> String {

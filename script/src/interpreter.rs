@@ -249,10 +249,13 @@ fn call_host(
     let protocol = context.state().protocol;
     let reply = match convert::to_command(context, &values, count)? {
         Ok(command) if is_acl_check => {
-            if host.is_command(&command[0]) {
+            if !host.is_command(&command[0]) {
+                Frame::error("ERR Invalid command passed to redis.acl_check_cmd()")
+            } else if context.shared.dialect.follows_redis_8() && !host.fits_arity(&command) {
+                Frame::error("ERR Wrong number of args for redis.acl_check_cmd()")
+            } else {
                 return Ok((Value::Boolean(host.permits(command)), false));
             }
-            Frame::error("ERR Invalid command passed to redis.acl_check_cmd()")
         }
         Ok(command) => host.call(command, protocol, access == Access::ReadOnly),
         Err(reply) => reply,

@@ -89,13 +89,18 @@ pub trait Host {
     /// Whether a command has this name, in any case.
     fn is_command(&self, name: &[u8]) -> bool;
 
+    /// Whether a known command has a valid number of arguments, for `redis.acl_check_cmd`.
+    fn fits_arity(&self, _command: &[Bytes]) -> bool {
+        true
+    }
+
     /// Whether the script's user may run this command, for `redis.acl_check_cmd`.
     fn permits(&self, _command: Vec<Bytes>) -> bool {
         true
     }
 
     /// Whether all replicas follow the rules of feature level 6. Among other things, scripts then
-    /// have Valkey's names, and `FUNCTION RESTORE` reads the payloads of later servers.
+    /// follow Redis 8 and have Valkey's names, and `FUNCTION RESTORE` reads later payloads.
     /// Without them, a result can depend on the addresses of keys and on the C library.
     fn has_safeguards(&self) -> bool {
         false

@@ -117,6 +117,12 @@ impl Meter {
         })
     }
 
+    /// Returns the time that the steps so far stand for.
+    pub fn seconds(&self) -> f64 {
+        const STEPS_PER_SECOND: f64 = 250e6;
+        self.steps as f64 / STEPS_PER_SECOND
+    }
+
     /// Records a reason to stop, and returns the first one.
     pub fn record(&mut self, stop: Stop) -> Stop {
         // A final stop within the overdraft counts as the end of the steps, which came first.

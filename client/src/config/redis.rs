@@ -42,7 +42,8 @@ const ROWS: &[(&str, Equivalent)] = &[
         "maxmemory-policy notify-keyspace-events stream-node-max-entries hll-sparse-max-bytes \
          hash-max-listpack-entries hash-max-listpack-value hash-max-ziplist-entries \
          hash-max-ziplist-value zset-max-listpack-entries zset-max-listpack-value \
-         zset-max-ziplist-entries zset-max-ziplist-value set-max-intset-entries",
+         zset-max-ziplist-entries zset-max-ziplist-value set-max-intset-entries \
+         set-max-listpack-entries set-max-listpack-value",
         ConfigSet,
     ),
     (
@@ -101,7 +102,7 @@ const ROWS: &[(&str, Equivalent)] = &[
     ),
     (
         "active* lazyfree-* jemalloc-* disable-thp hz dynamic-hz maxmemory-samples \
-         maxmemory-eviction-tenacity list-* set-max-listpack-* stream-* array-* hash-seed \
+         maxmemory-eviction-tenacity list-* stream-* array-* hash-seed \
          lookahead prefetch-* sanitize-dump-payload tcp-backlog max-new-*",
         Needless("it tunes a mechanism that only Redis has"),
     ),

@@ -146,6 +146,11 @@ pub(crate) trait Cluster: Send + Sync {
     /// Frees the session of such a request, once its result is known.
     fn release(&self, session: &mut ClientSession);
 
+    /// Returns the version of Redis whose commands the cluster accepts.
+    fn redis_version(&self) -> &'static str {
+        squall_api::features::redis_version(squall_api::features::LEVEL)
+    }
+
     /// Whether [`Self::execute`] accepts scripts in a [`BatchKind::Read`].
     fn runs_scripts_as_reads(&self) -> bool;
 

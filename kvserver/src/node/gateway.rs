@@ -245,6 +245,16 @@ impl Cluster for Gateway {
         }
     }
 
+    fn redis_version(&self) -> &'static str {
+        let level = match self.shared.gauges.level() {
+            // The cluster is new, or this node has not replayed its log. Clients keep the version
+            // for the life of their connection, so they get the one that is to be expected.
+            features::LEVEL_FIRST => self.shared.levels.lowest_known(),
+            level => level,
+        };
+        features::redis_version(level)
+    }
+
     fn runs_scripts_as_reads(&self) -> bool {
         // The read may be forwarded, so the leader must support it, too.
         self.shared.gauges.level() >= features::SAFEGUARDS

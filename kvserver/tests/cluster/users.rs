@@ -30,7 +30,7 @@ fn permissions_hold_on_every_node_and_after_a_snapshot() {
                 assert_refused(app, command, "NOPERM");
             }
             let script = r#"EVAL "redis.call('INCR', 'app:n') redis.call('SET', 'other', 1)" 0"#;
-            assert_refused(app, script, "ERR The user executing the script can't access");
+            assert_refused(app, script, "ERR ACL failure in script: No permissions to access");
             assert!(app.run(&format!("MULTI;{script};EXEC")).contains("can't access"));
             assert_refused(app, "users 0", "ERR unknown command");
         }

@@ -8,6 +8,8 @@ use super::{NESTING_MAX, json_decode, json_encode};
 use crate::native::{Call, Context};
 use crate::one_line;
 
+/// A table whose metatable has this field is encoded as an array, also if it is empty.
+pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
 const INT_MAX: i64 = i32::MAX as i64;
 const PRECISION_MAX: i64 = 14;
 
@@ -38,6 +40,8 @@ pub(crate) struct JsonSettings {
     pub(super) encode_invalid: Switch,
     /// For what `strtod` reads beyond JSON, such as `nan` and `0x10`.
     pub(super) decode_invalid: Switch,
+    /// Whether a decoded array gets a metatable with [`ARRAY_MARK`].
+    pub(super) mark_arrays: Switch,
     /// Has no effect, but scripts can read it.
     keep_buffer: Switch,
 }
@@ -53,6 +57,7 @@ impl Default for JsonSettings {
             precision: PRECISION_MAX,
             encode_invalid: Switch::Off,
             decode_invalid: Switch::On,
+            mark_arrays: Switch::Off,
             keep_buffer: Switch::On,
         }
     }
@@ -78,6 +83,9 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     switch("encode_keep_buffer", OFF_ON, |json| &mut json.keep_buffer)?;
     switch("encode_invalid_numbers", OFF_ON_NULL, |json| &mut json.encode_invalid)?;
     switch("decode_invalid_numbers", OFF_ON, |json| &mut json.decode_invalid)?;
+    if context.shared.dialect.follows_redis_8() {
+        switch("decode_array_with_array_mt", OFF_ON, |json| &mut json.mark_arrays)?;
+    }
     context.define(table, "encode_sparse_array", |call| {
         Ok((
             set_switch(call, OFF_ON, |json| &mut json.sparse_convert)?,

@@ -3,7 +3,7 @@
 use mlua::{Result, Table, Value};
 
 use super::NESTING_MAX;
-use super::json::{JsonSettings, Switch};
+use super::json::{ARRAY_MARK, JsonSettings, Switch};
 use crate::native::{Call, Context, VALUE_STEPS, raise};
 
 pub(super) fn decode(call: &Call) -> Result<Value> {
@@ -62,6 +62,12 @@ impl Parser<'_> {
 
     fn array(&mut self, depth: i64) -> Result<Table> {
         let table = self.new_table(depth)?;
+        if self.settings.mark_arrays == Switch::On {
+            // A shared one would let a script leave something for the next.
+            let metatable = self.new_table(depth)?;
+            metatable.raw_set(ARRAY_MARK, true)?;
+            table.set_metatable(Some(metatable))?;
+        }
         for index in 1.. {
             let token = self.token()?;
             if index == 1 && matches!(token, Token::Mark(b']')) {

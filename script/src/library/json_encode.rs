@@ -4,7 +4,7 @@ use mlua::{Result, Table, Value};
 use squall_resp::format_digits;
 
 use super::NESTING_MAX;
-use super::json::{JsonSettings, Switch};
+use super::json::{ARRAY_MARK, JsonSettings, Switch};
 use crate::native::{Call, Context, as_number, raise, type_name};
 
 /// A string is charged in pieces of this size, so that a long one can be stopped.
@@ -40,6 +40,10 @@ impl Encoder<'_> {
             Value::Table(_) if depth >= self.settings.encode_depth_max.min(NESTING_MAX) => {
                 raise(format_args!("Cannot serialise, excessive nesting ({})", depth + 1))
             }
+            Value::Table(table) if self.is_marked_as_array(table)? => match table.raw_len() {
+                0 => self.put("[]"),
+                length => self.array(table, length as i64, depth + 1),
+            },
             Value::Table(table) => match self.array_length(table)? {
                 None => self.object(table, depth + 1),
                 Some(length) => self.array(table, length, depth + 1),
@@ -77,6 +81,13 @@ impl Encoder<'_> {
             }
         }
         self.put("\"")
+    }
+
+    fn is_marked_as_array(&self, table: &Table) -> Result<bool> {
+        if !self.context.shared.dialect.follows_redis_8() {
+            return Ok(false);
+        }
+        table.metatable().map_or(Ok(false), |metatable| metatable.raw_get(ARRAY_MARK))
     }
 
     /// Returns the highest index, or `None` for a table that becomes an object, like an empty one.

@@ -42,6 +42,10 @@ pub(crate) fn install(context: Context) -> Result<Table> {
     redis::install(context, &new_library("redis")?)?;
     structs::install(context, &new_library("struct")?)?;
     math::install(context, &globals.raw_get("math")?)?;
+    if context.shared.dialect.follows_redis_8() {
+        // A real clock would differ between replicas.
+        context.define(&new_library("os")?, "clock", |call| Ok(call.state().meter.seconds()))?;
+    }
 
     let internal = lua.create_table()?;
     internal::install(context, &internal)?;

@@ -9,7 +9,7 @@ use crate::convert::tagged;
 use crate::native::{Call, Context, raise_reply};
 use crate::one_line;
 
-const CONSTANTS: [(&str, u32); 10] = [
+const CONSTANTS: [(&str, u32); 9] = [
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
     ("LOG_NOTICE", 2),
@@ -19,7 +19,6 @@ const CONSTANTS: [(&str, u32); 10] = [
     ("REPL_SLAVE", 2),
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
-    ("REDIS_VERSION_NUM", 0x07_00_0f),
 ];
 const LOG_LINE_BYTES_MAX: usize = 4096;
 const LOG_STEPS: usize = 2000;
@@ -30,7 +29,12 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     for (name, value) in CONSTANTS {
         table.raw_set(name, value)?;
     }
-    table.raw_set("REDIS_VERSION", "7.0.15")?;
+    let (version, number) = match context.shared.dialect.follows_redis_8() {
+        true => ("8.8.0", 0x08_08_00_u32),
+        false => ("7.0.15", 0x07_00_0f),
+    };
+    table.raw_set("REDIS_VERSION_NUM", number)?;
+    table.raw_set("REDIS_VERSION", version)?;
     context.define(table, "log", log)?;
     context.define(table, "status_reply", |call| reply(call, "ok", <[u8]>::to_vec))?;
     context.define(table, "error_reply", |call| reply(call, "err", with_code))?;
@@ -62,8 +66,11 @@ fn set_protocol(call: &Call) -> Result<()> {
 
 /// Only checks its argument, because all writes are replicated.
 fn set_replication(call: &Call) -> Result<()> {
-    // The count in this text is wrong in Redis too.
-    match only_integer(call, "ERR redis.set_repl() requires two arguments.")? {
+    let wrong_count = match call.shared.dialect.follows_redis_8() {
+        true => "ERR redis.set_repl() requires one argument.",
+        false => "ERR redis.set_repl() requires two arguments.",
+    };
+    match only_integer(call, wrong_count)? {
         0..=3 => Ok(()),
         _ => raise_reply(
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
@@ -114,6 +121,9 @@ fn log(call: &Call) -> Result<()> {
         Some(1) => Level::Debug,
         Some(2) => Level::Info,
         Some(3) => Level::Warn,
+        Some(_) if call.shared.dialect.follows_redis_8() => {
+            return raise_reply("ERR Invalid log level.");
+        }
         Some(_) => return raise_reply("ERR Invalid debug level."),
         None => return raise_reply("ERR First argument must be a number (log level)."),
     };

@@ -40,6 +40,7 @@ for _, name in ipairs({ "bit", "cjson", "cmsgpack", "math", "redis", "struct" })
   base[name] = freeze(_G[name])
 end
 
+base.os = freeze(os) -- safeguards
 -- Valkey's names. Its first release has the API of Redis 7.0. See dialect.rs for the marks.
 local valkey = { VALKEY_VERSION = "7.2.4", VALKEY_VERSION_NUM = 0x070204 } -- safeguards
 valkey.SERVER_NAME, base.server = "squall", base.redis -- safeguards

@@ -1,6 +1,6 @@
 //! A command after the lookup, as it travels from the receiving node through the log.
 
-use squall_api::features::{LEVEL, LEVEL_FIRST, SAFEGUARDS, TYPES, USERS};
+use squall_api::features::{LEVEL, LEVEL_FIRST, SAFEGUARDS, TYPES};
 use squall_api::limits::Limits;
 
 use super::data_types::{collection, stream};
@@ -180,17 +180,14 @@ impl Call {
 
     /// Returns the level of the options that are newer than their command.
     fn level_of_options(&self) -> u32 {
-        let sets =
-            |name| self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| is(arg, name));
         let has_newer_option = self.spec.action.has_newer_option;
-        if self.has_newer_arity()
-            || has_newer_option(&self.args)
-            || sets("read-only")
-            || self.names_array_events()
-        {
+        if self.has_newer_arity() || has_newer_option(&self.args) {
             SAFEGUARDS
-        } else if sets("maxmemory-policy") {
-            USERS
+        } else if self.spec.is(Local::ConfigSet) {
+            let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, value]| {
+                Some(Setting::named(&text(name).to_ascii_lowercase())?.level_of(value))
+            });
+            settings.fold(LEVEL_FIRST, u32::max)
         } else if self.is_transaction() && transaction::names_database(self) {
             TYPES
         } else {

@@ -1,4 +1,4 @@
-//! The error replies that several commands share. Their texts are those of Redis 7.0.
+//! The error replies that several commands share. Their texts are those of Redis.
 
 use alloc::string::String;
 

@@ -35,8 +35,11 @@ impl BitOr for Flags {
     }
 }
 
-const INHERITED: Flags =
-    flag::CATCH_UP.union(flag::REVEALS).union(flag::KEEPS_CACHING).union(flag::IMPORT);
+const INHERITED: Flags = flag::CATCH_UP
+    .union(flag::REVEALS)
+    .union(flag::KEEPS_CACHING)
+    .union(flag::IMPORT)
+    .union(flag::ACL_CONNECTION);
 
 /// Defines the flags. `COMMAND` shows those that have a name.
 macro_rules! flags {
@@ -71,6 +74,8 @@ flags! {
     NOSCRIPT = "noscript";
     /// May wait for a key.
     BLOCKING = "blocking";
+    /// May wait for other nodes.
+    AWAITS_NODES = "blocking";
     /// Takes constant or logarithmic time.
     FAST = "fast";
     /// Allowed before the client has authenticated.
@@ -81,6 +86,14 @@ flags! {
     ALLOW_BUSY = "allow_busy";
     /// In the ACL category `dangerous`.
     DANGEROUS;
+    /// In the ACL category `admin`, without the other effects of [`ADMIN`].
+    ACL_ADMIN;
+    /// In the ACL category `connection`, and not in that of its group. Subcommands inherit it.
+    ACL_CONNECTION;
+    /// In the ACL categories `set`, `sortedset` and `list`, and not in that of its group.
+    ACL_COLLECTIONS;
+    /// Scripts may not call it below feature level 6.
+    WAS_NOSCRIPT;
     /// Counts as a write for `CLIENT PAUSE` and for read-only scripts.
     MAY_REPLICATE;
 

@@ -2,6 +2,7 @@
 //! command's group and flags.
 
 use super::{Spec, flag};
+use crate::store::users::Edition;
 
 macro_rules! groups {
     ($($group:ident = $name:literal,)*) => {
@@ -65,32 +66,52 @@ const fn is_equal(left: &[u8], right: &[u8]) -> bool {
 }
 
 impl Spec {
-    /// Returns the ACL categories, without their `@`, in Redis's order.
+    /// Returns the ACL categories, without their `@`.
     #[doc(hidden)]
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
-        let is_keyspace = match self.group {
-            Group::Generic => true,
-            Group::Server | Group::Cluster => self.has(flag::WRITE | flag::ALL_KEYS),
-            _ => false,
-        };
-        let of_group = match self.group {
-            Group::Generic | Group::Server | Group::Cluster => None,
+        self.categories_in(Edition::Redis8)
+    }
+
+    pub(crate) fn categories_in(&self, edition: Edition) -> impl Iterator<Item = &'static str> {
+        // The first edition knew only the group and Redis's flags.
+        let gained = |flags| edition == Edition::Redis8 && self.has(flags);
+        let follows_group = edition == Edition::First || self.follows_group();
+        let of_group = self.category_of_group().filter(|_| follows_group);
+        // As in Redis, `+@read` grants no scripts.
+        let reads = self.has(flag::READONLY) && !self.has(flag::LUA);
+        let of_flags = [
+            ("read", reads),
+            ("write", !reads && self.has(flag::WRITE)),
+            ("set", gained(flag::ACL_COLLECTIONS)),
+            ("sortedset", gained(flag::ACL_COLLECTIONS)),
+            ("list", gained(flag::ACL_COLLECTIONS)),
+            ("admin", self.has(flag::ADMIN) || gained(flag::ACL_ADMIN)),
+            ("fast", self.has(flag::FAST)),
+            ("slow", !self.has(flag::FAST)),
+            ("blocking", self.has(flag::BLOCKING) || gained(flag::AWAITS_NODES)),
+            ("dangerous", self.has(flag::ADMIN | flag::DANGEROUS)),
+            ("connection", gained(flag::ACL_CONNECTION)),
+        ];
+        let of_flags = of_flags.into_iter().filter_map(|(name, applies)| applies.then_some(name));
+        of_group.into_iter().chain(of_flags)
+    }
+
+    /// Whether it is in the category of its group. A mere parent of subcommands is not.
+    fn follows_group(&self) -> bool {
+        self.subcommands.is_empty()
+            && !self.has(flag::ACL_CONNECTION | flag::ACL_COLLECTIONS)
+            && (self.group != Group::PubSub || self.has(flag::PUBSUB))
+    }
+
+    fn category_of_group(&self) -> Option<&'static str> {
+        match self.group {
+            Group::Generic => Some("keyspace"),
+            Group::Server | Group::Cluster => {
+                self.has(flag::WRITE | flag::ALL_KEYS).then_some("keyspace")
+            }
             Group::SortedSet => Some("sortedset"),
             Group::Transactions => Some("transaction"),
             group => Some(group.name()),
-        };
-        // As in Redis, `+@read` grants no scripts.
-        let reads = self.has(flag::READONLY) && !self.has(flag::LUA);
-        let categories = [
-            is_keyspace.then_some("keyspace"),
-            reads.then_some("read"),
-            (!reads && self.has(flag::WRITE)).then_some("write"),
-            of_group,
-            self.has(flag::ADMIN).then_some("admin"),
-            Some(if self.has(flag::FAST) { "fast" } else { "slow" }),
-            self.has(flag::BLOCKING).then_some("blocking"),
-            self.has(flag::ADMIN | flag::DANGEROUS).then_some("dangerous"),
-        ];
-        categories.into_iter().flatten()
+        }
     }
 }

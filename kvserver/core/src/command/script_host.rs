@@ -9,6 +9,7 @@ use squall_script::Host;
 use super::acl::Denial;
 use super::prelude::*;
 use super::{Call, Caller, Group, Random, Spec, flag, size_cost};
+use crate::store::users::Edition;
 use crate::store::{ELEMENT_BYTES, Store};
 
 /// The steps for a call, and for each element that the call may visit.
@@ -107,6 +108,10 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         spec.level <= self.db.store.level()
     }
 
+    fn edition(&self) -> Edition {
+        Edition::of_level(self.db.store.level())
+    }
+
     fn out_of_memory(&self) -> Frame {
         match &self.quota_error {
             Some(error) => self.db.report_quota_error(error.clone()),
@@ -125,6 +130,8 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         let call = Call::new(spec, args).map_err(|_| WRONG_ARITY)?;
         ensure!(!call.has_newer_arity() || self.db.store.has_safeguards(), WRONG_ARITY);
         ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
+        let follows_redis_8 = self.db.store.follows_redis_8();
+        ensure!(follows_redis_8 || !spec.has(flag::WAS_NOSCRIPT), NOT_ALLOWED);
         self.check_permissions(&call)?;
         ensure!(
             !(read_only && spec.has(flag::WRITE | flag::MAY_REPLICATE)),
@@ -133,7 +140,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         if spec.has(flag::DENYOOM) {
             self.check_growth()?;
         }
-        if spec.group == Group::Stream && call.may_block_at(self.db.store.level()) {
+        if !follows_redis_8 && spec.group == Group::Stream && call.may_block_at(self.db.store.level()) {
             let name = text(&call.args[0]);
             return Err(error!("ERR {name} command is not allowed with BLOCK option from scripts"));
         }
@@ -145,11 +152,11 @@ impl<'a, 'b> StoreHost<'a, 'b> {
 
     fn check_permissions(&self, call: &Call) -> Parsed<()> {
         let Some(client) = self.db.client else { return Ok(()) };
-        let Err(denial) = client.user.permit(call) else { return Ok(()) };
+        let Err(denial) = client.user.permit_in(self.edition(), call) else { return Ok(()) };
         if let Some(observer) = self.db.observer {
             observer.denied(client.caller, &denial);
         }
-        Err(denial.reply_to_script())
+        Err(denial.reply_to_script(&client.user.name, self.edition()))
     }
 
     fn check_growth(&self) -> Parsed<()> {
@@ -221,9 +228,13 @@ impl Host for StoreHost<'_, '_> {
         Spec::named(name).is_some_and(|spec| self.knows(spec))
     }
 
+    fn fits_arity(&self, args: &[Bytes]) -> bool {
+        Spec::of(args).is_ok_and(|spec| spec.accepts(args.len()))
+    }
+
     fn permits(&self, args: Vec<Bytes>) -> bool {
         let Some(client) = self.db.client else { return true };
-        Call::find(args).is_ok_and(|call| client.user.permit(&call).is_ok())
+        Call::find(args).is_ok_and(|call| client.user.permit_in(self.edition(), &call).is_ok())
     }
 
     fn has_safeguards(&self) -> bool {

@@ -27,6 +27,7 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
         let used = db.store.bytes();
         let limit = db.setting(Setting::MemoryBytesMax);
+        let version = squall_api::features::redis_version(db.store.level());
         let mut keyspace = String::new();
         if db.store.level() >= SAFEGUARDS {
             let databases = db.store.used_databases().iter().map(DatabaseStats::of);
@@ -34,7 +35,7 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
             keyspace += &DatabaseStats::describe_all(databases, db.now_ms);
         }
         Ok(Frame::text(&format!(
-            "# Server\r\nredis_version:7.0.15\r\nredis_mode:standalone\r\n\r\n# Memory\r\n\
+            "# Server\r\nredis_version:{version}\r\nredis_mode:standalone\r\n\r\n# Memory\r\n\
              used_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n\
              {keyspace}"
         )))

@@ -104,6 +104,7 @@ impl Spec {
     pub fn key_range(&self) -> (i64, i64, i64) {
         let ranges = self.keys.iter().filter_map(|keys| match keys.search {
             Search::Range { last, step } => Some((keys.start as i64, last, step as i64)),
+            Search::Migrate => Some((keys.start as i64, keys.start as i64, 1)),
             _ => None,
         });
         ranges.reduce(|(first, ..), (_, last, step)| (first, last, step)).unwrap_or_default()

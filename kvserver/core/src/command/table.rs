@@ -248,7 +248,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key index" "Sets the index of the next insertion.";
     465 @6 "arset" -4 "array" [WRITE DENYOOM FAST] [one(1, EDIT)] write(array::arset)
         => "key index value ..." "Sets values at consecutive indexes.";
-    68 @4 "asking" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::Asking))
+    68 @4 "asking" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::Asking))
         => "" "Does nothing: no slot migrates.";
     69 @4 "auth" -2 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(Auth)
         => "[username] password" "Authenticates.";
@@ -262,7 +262,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key [start [end [BYTE|BIT]]]" "Counts the bits that are 1.";
     73 @4 "bitfield" -2 "bitmap" [WRITE DENYOOM] [one(1, "RW update access")]
         acl(WriteIfChange) write(bitmap::bitfield)
-        => "key [GET type offset|SET type offset value|INCRBY type offset step|OVERFLOW mode ...]"
+        => "key [GET type offset|SET type offset value|INCRBY type offset step\
+            |OVERFLOW <WRAP|SAT|FAIL> ...]"
         "Reads and changes integers within a string.";
     74 @4 "bitfield_ro" -2 "bitmap" [READONLY FAST] [one(1, GET)] read(bitmap::bitfield_ro)
         => "key [GET encoding offset ...]" "Reads integers within a string.";
@@ -272,27 +273,27 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Combines strings bit by bit.";
     76 @4 "bitpos" -3 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitpos)
         => "key bit [start [end [BYTE|BIT]]]" "Finds the first 0 or 1.";
-    77 @4 "blmove" 6 "list" [WRITE DENYOOM NOSCRIPT BLOCKING] [one(1, POP), one(2, ADD)]
+    77 @4 "blmove" 6 "list" [WRITE DENYOOM BLOCKING WAS_NOSCRIPT] [one(1, POP), one(2, ADD)]
         write(list::lmove)
         => "source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout" "As LMOVE, or waits.";
     78 @4 "blmpop" -5 "list" [WRITE BLOCKING] [counted(2, POP)]
         write(collection::blocking_multi_pop::<List>)
         => "timeout numkeys key ... <LEFT|RIGHT> [COUNT count]" "As LMPOP, or waits.";
-    79 @4 "blpop" -3 "list" [WRITE NOSCRIPT BLOCKING] [many(1, -2, 1, POP)]
+    79 @4 "blpop" -3 "list" [WRITE BLOCKING WAS_NOSCRIPT] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<List>, Left)
         => "key ... timeout" "Takes the head of a list, or waits.";
-    80 @4 "brpop" -3 "list" [WRITE NOSCRIPT BLOCKING] [many(1, -2, 1, POP)]
+    80 @4 "brpop" -3 "list" [WRITE BLOCKING WAS_NOSCRIPT] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<List>, Right)
         => "key ... timeout" "Takes the tail of a list, or waits.";
-    81 @4 "brpoplpush" 4 "list" [WRITE DENYOOM NOSCRIPT BLOCKING] [one(1, POP), one(2, ADD)]
+    81 @4 "brpoplpush" 4 "list" [WRITE DENYOOM BLOCKING WAS_NOSCRIPT] [one(1, POP), one(2, ADD)]
         write(list::lmove) => "source destination timeout" "As RPOPLPUSH, or waits.";
     82 @4 "bzmpop" -5 "sorted-set" [WRITE BLOCKING] [counted(2, POP)]
         write(collection::blocking_multi_pop::<SortedSet>)
         => "timeout numkeys key ... <MIN|MAX> [COUNT count]" "As ZMPOP, or waits.";
-    83 @4 "bzpopmax" -3 "sorted-set" [WRITE NOSCRIPT BLOCKING FAST] [many(1, -2, 1, POP)]
+    83 @4 "bzpopmax" -3 "sorted-set" [WRITE BLOCKING FAST WAS_NOSCRIPT] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<SortedSet>, Right)
         => "key ... timeout" "Takes the highest member, or waits.";
-    84 @4 "bzpopmin" -3 "sorted-set" [WRITE NOSCRIPT BLOCKING FAST] [many(1, -2, 1, POP)]
+    84 @4 "bzpopmin" -3 "sorted-set" [WRITE BLOCKING FAST WAS_NOSCRIPT] [many(1, -2, 1, POP)]
         write(collection::blocking_pop::<SortedSet>, Left)
         => "key ... timeout" "Takes the lowest member, or waits.";
     2 @1 "cad" 3 "string" [WRITE FAST] [one(1, POP)] write(version::cad)
@@ -460,13 +461,14 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::Change))
             => "argument ..." "Fails: `kvctl` manages the cluster.";
     };
-    109 @4 "command" -1 "server" [] [] local(CommandInfo) => "" "Describes all commands." {
+    109 @4 "command" -1 "server" [ACL_CONNECTION] [] local(CommandInfo)
+        => "" "Describes all commands." {
         110 @4 "command|count" 2 "server" [] [] local(CommandCount) => "" "Counts the commands.";
         111 @4 "command|docs" -2 "server" [] [] local(CommandDocs)
             => "[command-name ...]" "Gives the syntax and purpose of commands.";
-        112 @4 "command|getkeys" -4 "server" [] [] local(CommandGetkeys)
+        112 @4 "command|getkeys" -3 "server" [] [] local(CommandGetkeys)
             => "command [argument ...]" "Finds the keys in a command.";
-        113 @4 "command|getkeysandflags" -4 "server" [] [] local(CommandGetkeysandflags)
+        113 @4 "command|getkeysandflags" -3 "server" [] [] local(CommandGetkeysandflags)
             => "command [argument ...]" "Finds the keys in a command, and their use.";
         114 @4 "command|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
         115 @4 "command|info" -2 "server" [] [] local(CommandInfo)
@@ -776,7 +778,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "[section ...]" "Describes the node.";
     25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(database::keys)
         cost(AllKeys) => "pattern" "Lists the keys that match.";
-    199 @4 "lastsave" 1 "server" [FAST DANGEROUS] [] local(Lastsave)
+    199 @4 "lastsave" 1 "server" [FAST DANGEROUS ACL_ADMIN] [] local(Lastsave)
         => "" "Gives the present time: every write is durable.";
     200 @4 "latency" -2 "server" [CATCH_UP] [] => "" "Describes slow requests on this node." {
         201 @4 "latency|doctor" 2 "server" [ADMIN NOSCRIPT] [] local(LatencyDoctor)
@@ -952,9 +954,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
-    259 @4 "readonly" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::ReadOnly))
+    259 @4 "readonly" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::ReadOnly))
         => "" "Lets a follower serve reads at the cluster port.";
-    260 @4 "readwrite" 1 "cluster" [FAST] [] local(Cluster(ClusterCommand::ReadWrite))
+    260 @4 "readwrite" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::ReadWrite))
         => "" "Ends `READONLY`.";
     261 @4 "rename" 3 "generic" [WRITE] [one(1, POP), one(2, PUT)]
         write(key::rename, IfPresent::Replace)
@@ -965,7 +967,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     492 @6 "replconf" -1 "server" [ADMIN NOSCRIPT ALLOW_BUSY] [] local(Replconf)
         => "[option value] ..." "Sets options for SYNC.";
     263 @4 "replicaof" 3 "server" [ADMIN NOSCRIPT] [] local(Replicaof)
-        => "host port" "Accepts only NO ONE.";
+        => "<<host port>|NO ONE>" "Accepts only NO ONE.";
     264 @4 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(Reset) => "" "Returns the connection to its first state.";
     421 @5 "restore" -4 "generic" [WRITE DENYOOM DANGEROUS] [one(1, PUT)] write(dump::restore)
@@ -978,7 +980,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             "As RESTORE. A Redis in cluster mode sends it for MIGRATE.";
     38 @1 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
         => "" "Reads the number of the last change.";
-    265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP] [] local(Role)
+    265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP ACL_ADMIN] [] local(Role)
         => "" "Replies as a primary does: every node takes writes.";
     266 @4 "rpop" -2 "list" [WRITE FAST] [one(1, POP)] write(list::pop, Right)
         => "key [count]" "Takes elements from the tail.";
@@ -1099,7 +1101,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     289 @4 "sismember" 3 "set" [READONLY FAST] [one(1, PEEK)] read(set::sismember)
         => "key member" "Tests for a member.";
     290 @4 "slaveof" 3 "server" [ADMIN NOSCRIPT] [] local(Replicaof)
-        => "host port" "Accepts only NO ONE.";
+        => "<<host port>|NO ONE>" "Accepts only NO ONE.";
     291 @4 "slowlog" -2 "server" [] [] => "" "Lists slow requests on this node." {
         292 @4 "slowlog|get" -2 "server" [ADMIN REVEALS] [] local(SlowlogGet)
             => "[count]" "Gives the latest ones, with the stages of a write.";
@@ -1114,12 +1116,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key member ..." "Tests for several members.";
     298 @4 "smove" 4 "set" [WRITE FAST] [one(1, POP), one(2, ADD)] write(set::smove)
         => "source destination member" "Moves a member between sets.";
-    299 @4 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS]
+    299 @4 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS ACL_COLLECTIONS]
         [one(1, GET), after(2, "STORE", PUT)]
         acl(SortPatterns) write(sort::sort)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE \
             destination]" "Sorts a collection, and may store the result.";
-    300 @4 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS] [one(1, GET)]
+    300 @4 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS ACL_COLLECTIONS] [one(1, GET)]
         acl(SortPatterns) read(sort::sort_ro)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]"
         "Sorts a collection.";
@@ -1173,9 +1175,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
     48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH] [many(1, -1, 1, PEEK)]
         read(version::version)
         => "key ..." "Reads the versions of keys.";
-    317 @4 "wait" 3 "generic" [NOSCRIPT] [] local(Wait)
+    317 @4 "wait" 3 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(Wait)
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
-    486 @6 "waitaof" 4 "generic" [NOSCRIPT] [] local(WaitAof)
+    486 @6 "waitaof" 4 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(WaitAof)
         => "numlocal numreplicas timeout" "Counts the nodes that have synced all writes.";
     318 @4 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, PEEK)]
         local(Watch) => "key ..." "Makes EXEC depend on keys.";

@@ -1,12 +1,13 @@
 //! The replicated part of `ACL`. The connection's part is `frontend/local/acl.rs`.
 
 use super::prelude::*;
-use crate::store::users::DEFAULT_USER;
+use crate::store::users::{DEFAULT_USER, Edition};
 
 /// `ACL SETUSER username [rule ...]`. The connection has hashed the passwords.
 pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        super::acl::set_user(&mut db.store.users, &args[2], &args[3..])?;
+        let edition = Edition::of_level(db.store.level());
+        super::acl::set_user_in(edition, &mut db.store.users, &args[2], &args[3..])?;
         db.store.update_accounts();
         Ok(Frame::OK)
     })

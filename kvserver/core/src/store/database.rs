@@ -262,10 +262,22 @@ impl Database {
         pattern: Option<&[u8]>,
         now_ms: u64,
     ) -> ScanPage {
+        self.scan_coarsely(cursor, 0, count, pattern, now_ms)
+    }
+
+    /// As [`Database::scan`], but the lowest `zero_bits` of the next cursor are 0.
+    pub(crate) fn scan_coarsely(
+        &self,
+        cursor: u64,
+        zero_bits: u32,
+        count: usize,
+        pattern: Option<&[u8]>,
+        now_ms: u64,
+    ) -> ScanPage {
         let mut keys = Vec::new();
         let mut last_position = None;
         for (inspected, record) in self.records_from(cursor).enumerate() {
-            let position = record.position();
+            let position = record.position() >> zero_bits << zero_bits;
             // Keys of one position stay on one page: a cursor cannot point between them.
             if inspected >= count && last_position != Some(position) {
                 return ScanPage { cursor: position, keys };

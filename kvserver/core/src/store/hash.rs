@@ -12,8 +12,8 @@ pub(crate) fn siphash_1_3(key0: u64, key1: u64, bytes: &[u8]) -> u64 {
     SipHasher13::new_with_keys(key0, key1).hash(bytes)
 }
 
-/// A scan cursor of this size is exact in clients that store numbers as doubles.
-pub(super) const POSITION_BITS: u32 = 48;
+/// A position of this size is exact as a double.
+pub(crate) const POSITION_BITS: u32 = 48;
 
 /// Returns the keyed hash of `bytes`, cut to the size of a position.
 fn position(hash_key: u128, bytes: &[u8]) -> u64 {

@@ -3,7 +3,7 @@
 //! A log replays from the first level on, so the store keeps the rules of every level.
 
 use squall_api::cost::LONG_COST;
-use squall_api::features::{REMOVED_VERSIONS, SAFEGUARDS, TYPES, USERS};
+use squall_api::features::{REDIS_8, REMOVED_VERSIONS, SAFEGUARDS, TYPES, USERS};
 
 use super::Store;
 use super::removed::RemovedVersions;
@@ -31,6 +31,12 @@ impl Store {
     #[inline]
     pub(crate) fn has_safeguards(&self) -> bool {
         self.level >= SAFEGUARDS
+    }
+
+    /// Whether commands reply as in Redis 8, and not as in 7.0.
+    #[inline]
+    pub(crate) fn follows_redis_8(&self) -> bool {
+        self.level >= REDIS_8
     }
 
     /// Migrates to `level`, unless the store has reached it. That can take a pass over all keys.

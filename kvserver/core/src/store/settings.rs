@@ -4,7 +4,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use squall_api::features::{SAFEGUARDS, USERS};
+use squall_api::features::{LEVEL_FIRST, SAFEGUARDS, USERS};
 
 use super::{SnapshotError, event_classes};
 use crate::codec;
@@ -50,6 +50,9 @@ settings! {
     EvictionPolicy = 0, "maxmemory-policy";
     /// 1 makes every write command fail. From feature level 6 on.
     ReadOnly = 0, "read-only";
+    /// As `HashEntries` and `HashValueBytes`, from feature level 6 on.
+    SetEntries = 128, "set-max-listpack-entries";
+    SetValueBytes = 64, "set-max-listpack-value";
 }
 
 /// Which keys are evicted first.
@@ -106,6 +109,15 @@ impl Setting {
     pub fn named(name: &str) -> Option<Setting> {
         let name = name.replace("ziplist", "listpack");
         Self::ALL.iter().find(|(_, known)| *known == name).map(|(setting, _)| *setting)
+    }
+
+    /// Returns the feature level from which on all members know it.
+    pub(crate) fn level(self) -> u32 {
+        match self {
+            Setting::EvictionPolicy => USERS,
+            _ if self as usize > Setting::EvictionPolicy as usize => SAFEGUARDS,
+            _ => LEVEL_FIRST,
+        }
     }
 
     /// Parses a value of `CONFIG SET`.

@@ -132,7 +132,7 @@ impl Connection<'_> {
         let user = &self.identity.user;
         let Err(denial) = user.permit(call) else { return Ok(()) };
         self.front.shared.access.log_denial(&self.client, &user.name, &denial, context);
-        Err(denial.reply())
+        Err(denial.reply(&user.name))
     }
 
     /// Takes a call from the user's rate limits.

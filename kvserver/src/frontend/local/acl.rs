@@ -1,7 +1,7 @@
 //! `ACL`. Users belong to the cluster; the log of denials and the usage belong to this node.
 
 use bytes::Bytes;
-use squall_kvserver_core::command::acl::{self, Denial, describe_user, join_selectors};
+use squall_kvserver_core::command::acl::{self, describe_user, join_selectors};
 use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure, integer, is, text};
 use squall_kvserver_core::command::{Call, LONG_COST, Spec, size_cost};
 use squall_kvserver_core::host::offload_if;
@@ -154,10 +154,7 @@ pub fn dryrun(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let Err(denial) = user.permit(&Call::new(spec, command.to_vec())?) else {
         return Ok(Frame::OK);
     };
-    let verb = if matches!(denial, Denial::Command(_)) { "run" } else { "access" };
-    let object = denial.object();
-    let kind = denial.reason();
-    Ok(format!("This user has no permissions to {verb} the '{object}' {kind}").into())
+    Ok(denial.explain(name).into())
 }
 
 /// `ACL USAGE name`

@@ -6,8 +6,6 @@ use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure, inte
 use squall_kvserver_core::store::hash::key_slot;
 use squall_resp::Frame;
 
-use super::REDIS_VERSION;
-
 /// `ACL LOAD` and `ACL SAVE`.
 pub const NO_ACL_FILE: Frame = Frame::error(
     "ERR This Redis instance is not configured to use an ACL file. The cluster stores each \
@@ -60,12 +58,12 @@ pub fn keyslot(args: &[Bytes]) -> Outcome {
 }
 
 /// `LOLWUT [VERSION version]`
-pub fn lolwut(args: &[Bytes]) -> Outcome {
+pub fn lolwut(redis_version: &str, args: &[Bytes]) -> Outcome {
     if let [_, option, version, ..] = args
         && is(option, "VERSION")
     {
         integer(version)?;
     }
     let version = env!("CARGO_PKG_VERSION");
-    Ok(Frame::text(&format!("Squall {version}, as Redis ver. {REDIS_VERSION}\n")))
+    Ok(Frame::text(&format!("Squall {version}, as Redis ver. {redis_version}\n")))
 }

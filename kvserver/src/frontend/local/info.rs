@@ -12,7 +12,6 @@ use squall_kvserver_core::command::prelude::{Outcome, is};
 use squall_kvserver_core::store::{DatabaseStats, Setting};
 use squall_resp::Frame;
 
-use super::REDIS_VERSION;
 use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
 use super::memory::{ResidentMemory, store_stats, system_bytes};
 use super::replication::Role;
@@ -112,7 +111,7 @@ fn server(report: &mut Report) {
     let info = report.info;
     let hz = report.front.config.remembered(("hz", "10"));
     report.add(&[
-        ("redis_version", &REDIS_VERSION),
+        ("redis_version", &report.front.cluster.redis_version()),
         ("squall_version", &env!("CARGO_PKG_VERSION")),
         ("redis_git_sha1", &"00000000"),
         ("redis_git_dirty", &0),

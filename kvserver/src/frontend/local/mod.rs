@@ -39,9 +39,6 @@ mod tracking;
 
 use squall_resp::Frame;
 
-/// The version of Redis that the server emulates. Client libraries check it.
-const REDIS_VERSION: &str = "7.0.15";
-
 /// Makes a set of status strings, in which `COMMAND` lists flags.
 fn status_set(words: impl IntoIterator<Item = impl Into<String>>) -> Frame {
     Frame::Set(words.into_iter().map(|word| Frame::Status(word.into().into())).collect())

@@ -10,7 +10,6 @@ use squall_kvserver_core::host::offload_if;
 use squall_kvserver_core::store::users::{DEFAULT_USER, hash_password};
 use squall_resp::{Frame, Protocol, array, error, parse_integer};
 
-use super::REDIS_VERSION;
 use super::client::printable;
 use super::replication::Role;
 use crate::frontend::connection::{Connection, Replies, Transaction};
@@ -156,7 +155,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     };
     Ok(Frame::fields([
         ("server", "redis".into()),
-        ("version", REDIS_VERSION.into()),
+        ("version", connection.front.cluster.redis_version().into()),
         ("proto", version.into()),
         ("id", connection.client.id.into()),
         ("mode", port.mode().into()),

@@ -344,7 +344,7 @@ fn info_and_its_sections() {
     let fixture = Fixture::new();
     let all = fixture.talk("SET a 1\nINFO\n");
     for part in
-        ["# Server\r\n", "redis_version:7.0.15\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"]
+        ["# Server\r\n", "redis_version:8.8.0\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"]
     {
         assert!(all.contains(part), "{part:?} in {all}");
     }

@@ -47,6 +47,11 @@ impl FeatureLevels {
         Some(lowest)
     }
 
+    /// Returns the lowest level of this node and the peers that have sent theirs.
+    pub fn lowest_known(&self) -> u32 {
+        self.reported.lock().values().copied().fold(self.own, u32::min)
+    }
+
     /// Returns the level that a member has, or may be assumed to have.
     pub fn of_member(&self, members: &Membership, id: NodeId) -> Option<u32> {
         // A leader binds the incarnation at the first message, so a node that is down has one.

@@ -4,7 +4,7 @@ use super::Denial;
 use super::needs::{Need, for_each_need};
 use crate::command::prelude::*;
 use crate::command::{Call, flag};
-use crate::store::users::{KeyAccess, Selector, User};
+use crate::store::users::{Edition, KeyAccess, Selector, User};
 
 impl User {
     /// Checks a call and those within it.
@@ -13,10 +13,15 @@ impl User {
     /// The first thing that the user may not do.
     #[inline]
     pub fn permit(&self, call: &Call) -> Result<(), Denial> {
+        self.permit_in(Edition::Redis8, call)
+    }
+
+    #[inline]
+    pub(crate) fn permit_in(&self, edition: Edition, call: &Call) -> Result<(), Denial> {
         if self.is_unrestricted() || call.spec.has(flag::NO_AUTH) {
             return Ok(());
         }
-        paced(call.all()).try_for_each(|call| check_call(self, call))
+        paced(call.all()).try_for_each(|call| check_call(self, edition, call))
     }
 
     pub fn may_subscribe(&self, channel: &[u8]) -> bool {
@@ -38,12 +43,12 @@ impl User {
 
 /// Fails with the denial of the selector that granted the most, as Redis does.
 #[inline(never)]
-fn check_call(user: &User, call: &Call) -> Result<(), Denial> {
+fn check_call(user: &User, edition: Edition, call: &Call) -> Result<(), Denial> {
     let first_argument = call.args.get(1).map(|argument| &argument[..]);
     let mut denial = Denial::Command(call.spec.name);
     let mut most_checked = 0;
     for selector in user.selectors() {
-        if !selector.commands().allows(call.spec.number, first_argument) {
+        if !selector.commands().allows(edition, call.spec.number, first_argument) {
             continue;
         }
         let mut checked = 0;

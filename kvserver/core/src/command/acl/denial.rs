@@ -3,6 +3,7 @@
 use alloc::string::String;
 
 use crate::command::prelude::*;
+use crate::store::users::Edition;
 
 /// The first permission that a call lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,22 +34,39 @@ impl Denial {
         }
     }
 
-    pub fn reply(&self) -> Frame {
+    /// Returns the reply to a client of this user. It names no key or channel.
+    pub fn reply(&self, user: &[u8]) -> Frame {
         match self {
-            Denial::Command(name) => {
-                error!("NOPERM this user has no permissions to run the '{name}' command")
-            }
-            Denial::Key(_) | Denial::Channel(_) => error!(
-                "NOPERM this user has no permissions to access one of the {}s used as arguments",
-                self.reason()
-            ),
             Denial::SortOption(name) => {
                 error!("ERR {name} option of SORT denied due to insufficient ACL permissions.")
             }
+            _ => error!("NOPERM {}", self.summary(user)),
         }
     }
 
-    pub(crate) fn reply_to_script(&self) -> Frame {
+    /// Returns the reply of `ACL DRYRUN`.
+    pub fn explain(&self, user: &[u8]) -> String {
+        let verb = if matches!(self, Denial::Command(_)) { "run" } else { "access" };
+        let (object, kind) = (self.object(), self.reason());
+        format!("User {} has no permissions to {verb} the '{object}' {kind}", text(user))
+    }
+
+    fn summary(&self, user: &[u8]) -> String {
+        match self {
+            Denial::Command(_) => self.explain(user),
+            _ => format!("No permissions to access a {}", self.reason()),
+        }
+    }
+
+    pub(crate) fn reply_to_script(&self, user: &[u8], edition: Edition) -> Frame {
+        match (edition, self) {
+            (Edition::First, _) => self.first_reply_to_script(),
+            (Edition::Redis8, Denial::SortOption(_)) => self.reply(user),
+            (Edition::Redis8, _) => error!("ERR ACL failure in script: {}", self.summary(user)),
+        }
+    }
+
+    fn first_reply_to_script(&self) -> Frame {
         let action = match self {
             Denial::Command(_) => "run this command or subcommand",
             Denial::Key(_) | Denial::SortOption(_) => {

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use crate::command::prelude::*;
 use crate::command::{NUMBERS, Spec};
 use crate::store::users::{
-    COMMAND_NUMBERS, Commands, RuleError, Selector, Sign, User, UserError, Users,
+    COMMAND_NUMBERS, Commands, Edition, FindCommands, RuleError, Selector, Sign, User, UserError,
+    Users,
 };
 
 const _: () = assert!(NUMBERS <= COMMAND_NUMBERS, "a selector needs a place for every command");
@@ -15,7 +16,24 @@ const _: () = assert!(NUMBERS <= COMMAND_NUMBERS, "a selector needs a place for 
 /// # Errors
 /// The reply of `ACL SETUSER`.
 pub fn set_user(users: &mut Users, name: &[u8], rules: &[Bytes]) -> Parsed<()> {
-    users.set(name, rules, find_commands).map_err(|error| match error {
+    set_user_in(Edition::Redis8, users, name, rules)
+}
+
+/// As [`set_user`], but a rule may name only what `edition` has.
+pub(crate) fn set_user_in(
+    edition: Edition,
+    users: &mut Users,
+    name: &[u8],
+    rules: &[Bytes],
+) -> Parsed<()> {
+    let find: FindCommands = match edition {
+        Edition::First => |sign, name, edition| {
+            find_commands(sign, name, Edition::First)?;
+            find_commands(sign, name, edition)
+        },
+        Edition::Redis8 => find_commands,
+    };
+    users.set(name, rules, find).map_err(|error| match error {
         UserError::InvalidRule { rule, cause } => {
             error!("ERR Error in ACL SETUSER modifier '{}': {cause}", text(&rule))
         }
@@ -49,12 +67,20 @@ pub fn join_selectors(mut words: &[Bytes]) -> Parsed<Vec<Bytes>> {
     Ok(rules)
 }
 
-/// The store's [`FindCommands`](crate::store::users::FindCommands).
-pub(crate) fn find_commands(sign: Sign, name: &str) -> Result<Commands, RuleError> {
+/// The store's [`FindCommands`].
+pub(crate) fn find_commands(
+    sign: Sign,
+    name: &str,
+    edition: Edition,
+) -> Result<Commands, RuleError> {
     let numbers: Vec<u16> = if let Some(category) = name.strip_prefix('@') {
-        let is_in_category = |spec: &&Spec| spec.categories().any(|own| own == category);
-        Spec::all().filter(is_in_category).map(|spec| spec.number).collect()
-    } else if let Some(spec) = Spec::with_full_name(name.as_bytes()) {
+        let is_in_category = |spec: &&Spec| spec.categories_in(edition).any(|own| own == category);
+        Spec::all()
+            .filter(|spec| exists(spec, edition))
+            .filter(is_in_category)
+            .map(|spec| spec.number)
+            .collect()
+    } else if let Some(spec) = find_spec(name, edition) {
         spec.family().map(|spec| spec.number).collect()
     } else {
         Vec::new()
@@ -63,13 +89,27 @@ pub(crate) fn find_commands(sign: Sign, name: &str) -> Result<Commands, RuleErro
         return Ok(Commands::Numbered(numbers));
     }
     match name.rsplit_once('|') {
-        Some((command, argument)) if sign == Sign::Allow => with_first_argument(command, argument),
+        Some((command, argument)) if sign == Sign::Allow => {
+            with_first_argument(command, argument, edition)
+        }
         _ => Err(RuleError::UnknownCommand),
     }
 }
 
-fn with_first_argument(command: &str, argument: &str) -> Result<Commands, RuleError> {
-    let spec = Spec::with_full_name(command.as_bytes()).ok_or(RuleError::UnknownCommand)?;
+fn exists(spec: &Spec, edition: Edition) -> bool {
+    edition == Edition::Redis8 || Edition::of_level(spec.level) == Edition::First
+}
+
+fn find_spec(name: &str, edition: Edition) -> Option<&'static Spec> {
+    Spec::with_full_name(name.as_bytes()).filter(|spec| exists(spec, edition))
+}
+
+fn with_first_argument(
+    command: &str,
+    argument: &str,
+    edition: Edition,
+) -> Result<Commands, RuleError> {
+    let spec = find_spec(command, edition).ok_or(RuleError::UnknownCommand)?;
     if command.contains('|') {
         return Err(RuleError::ArgumentOfSubcommand);
     }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::prelude::*;
 use crate::command::{Call, Spec, flag};
-use crate::store::users::Users;
+use crate::store::users::{Edition, Users};
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
@@ -86,4 +86,34 @@ fn encoded_users_with_an_invalid_rule_are_refused() {
     let rule = encoded.windows(4).position(|word| word == b"+get").unwrap();
     encoded[rule..rule + 4].copy_from_slice(b"+xyz");
     assert!(decode_users(&encoded).is_none());
+}
+
+#[test]
+fn categories_are_those_of_redis_8_and_earlier_entries_keep_theirs() {
+    for (rules, command, was_allowed) in [
+        ("+@connection", "COMMAND DOCS get", false),
+        ("+@connection", "WAIT 0 0", false),
+        ("+@sortedset ~*", "SORT_RO queue", false),
+        ("+@keyspace ~*", "SORT queue STORE other", true),
+        ("+@all -@admin", "ROLE", true),
+    ] {
+        let mut users = Users::default();
+        set_user(&mut users, b"app", &words(rules)).unwrap();
+        let user = decode_users(&users.encode()).unwrap().resolve(b"app");
+        let call = Call::find(words(command)).unwrap();
+        assert_eq!(user.permit_in(Edition::First, &call).is_ok(), was_allowed, "{command}");
+        assert_eq!(user.permit(&call).is_ok(), !was_allowed, "{command}");
+    }
+}
+
+/// They decide what the scripts of stored entries may call. To correct a category, add a flag that
+/// only a later edition reads.
+#[test]
+fn categories_of_the_first_edition_never_change() {
+    let specs = Spec::all().filter(|spec| Edition::of_level(spec.level) == Edition::First);
+    let pairs = specs.flat_map(|spec| {
+        spec.categories_in(Edition::First).map(|category| format!("{} {category}\n", spec.name))
+    });
+    let text = String::from_iter(std::collections::BTreeSet::from_iter(pairs));
+    assert_eq!(crc32c::crc32c(text.as_bytes()), 2794106547);
 }

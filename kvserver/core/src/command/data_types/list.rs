@@ -215,6 +215,9 @@ pub fn lrem(args: &[Bytes]) -> Parsed<impl Update> {
     let count = integer(&args[2])?;
     let removed_max = unlimited_if_zero(count.unsigned_abs() as usize);
     Ok(move |db: &mut Writer| {
+        if db.store.follows_redis_8() {
+            signed_count(&args[2])?;
+        }
         let search = Search::new(&args[3], end_by_sign(count));
         let reply = db.edit(&args[1], "lrem", |list: &mut List| {
             let mut found: Vec<usize> = search.ranks_in(list).take(removed_max).collect();

@@ -3,11 +3,17 @@
 use super::key::type_name;
 use crate::command::data_types::collection::Scan;
 use crate::command::prelude::*;
+use crate::store::hash::POSITION_BITS;
 
 /// Matching this many bytes of a key against one byte of a pattern has a cost of 1.
 const MATCHED_BYTES_PER_COST: usize = 256;
 /// A longer pattern can be slow on one long key, which the average size of records hides.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
+
+/// A position has 48 bits, and a cursor is its upper 31. So it is exact in a Java `int`, and in the
+/// 14 digits that Lua prints.
+const CURSOR_BITS: u32 = 31;
+const OMITTED_BITS: u32 = POSITION_BITS - CURSOR_BITS;
 
 /// Returns how many expired records a search may have to skip.
 pub fn skipped_max(db: Reader) -> usize {
@@ -28,10 +34,15 @@ fn is_long_scan(db: Reader, scan: &Scan) -> bool {
 /// Returns the next cursor and the keys.
 fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
     offload_if(is_long_scan(db, scan), || {
-        let page = db.database.scan(scan.cursor, scan.count, scan.pattern, db.now_ms);
+        // Below feature level 6 a cursor is a whole position. A scan from then can go on.
+        let omitted_bits = if db.store.follows_redis_8() { OMITTED_BITS } else { 0 };
+        let is_whole = scan.cursor >> CURSOR_BITS > 0;
+        let start = if is_whole { scan.cursor } else { scan.cursor << omitted_bits };
+        let page =
+            db.database.scan_coarsely(start, omitted_bits, scan.count, scan.pattern, db.now_ms);
         let has_type =
             |key: &&Bytes| scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)));
-        (page.cursor, Frame::bulks(page.keys.iter().filter(has_type)))
+        (page.cursor >> omitted_bits, Frame::bulks(page.keys.iter().filter(has_type)))
     })
 }
 

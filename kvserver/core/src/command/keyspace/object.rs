@@ -1,46 +1,35 @@
 //! `OBJECT` and `MEMORY USAGE`: how a value is stored, or how Redis would store it.
 
+use crate::command::data_types::collection::Compact;
 use crate::command::prelude::*;
 use crate::store::EvictionOrder;
-use crate::store::types::{Hash, Set, SortedSet};
+use crate::store::types::{Hash, List, Set, SortedSet};
 
-/// Redis shares one object among all uses of an integer below this.
+/// Redis 7.0 shares one object among all uses of an integer below this.
 const SHARED_INTEGERS: i64 = 10_000;
 const SHARED_REFCOUNT: i64 = i32::MAX as i64;
-/// Redis embeds a string of up to this length in its object.
+/// Redis 7.0 embeds a string of up to this length in its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
+/// Redis 8 embeds the key, too.
+const EMBEDDED_WITH_KEY_BYTES_MAX: usize = 41;
 
-/// Returns the encoding that Redis 7.0 would choose for this content.
+/// Returns the encoding that Redis would choose for this content.
 pub fn encoding_of(db: Reader, record: &Record) -> Parsed<&'static str> {
     let key = record.key();
-    let fits = |size: usize, setting| size <= db.setting(setting);
+    let is_embedded = |value: &[u8]| match db.store.follows_redis_8() {
+        true => key.len() + value.len() <= EMBEDDED_WITH_KEY_BYTES_MAX,
+        false => value.len() <= EMBEDDED_BYTES_MAX,
+    };
     Ok(match record.value_type() {
         Type::String if parse_integer(record.value_slice()).is_some() => "int",
-        Type::String if record.value_slice().len() <= EMBEDDED_BYTES_MAX => "embstr",
+        Type::String if is_embedded(record.value_slice()) => "embstr",
         Type::String => "raw",
-        Type::List => "quicklist",
+        Type::List => db.get::<List>(key)?.compact_encoding(db).unwrap_or("quicklist"),
         Type::Stream => "stream",
         Type::Array => "sliced-array",
-        Type::Set => {
-            let set = db.get::<Set>(key)?;
-            let is_small = fits(set.len(), Setting::IntegerSetEntries)
-                && set.members().all(|member| parse_integer(member).is_some());
-            if is_small { "intset" } else { "hashtable" }
-        }
-        Type::Hash => {
-            let hash = db.get::<Hash>(key)?;
-            let is_small = fits(hash.len(), Setting::HashEntries)
-                && hash.iter().all(|(field, value)| {
-                    fits(field.len().max(value.len()), Setting::HashValueBytes)
-                });
-            if is_small { "listpack" } else { "hashtable" }
-        }
-        Type::SortedSet => {
-            let set = db.get::<SortedSet>(key)?;
-            let is_small = fits(set.len(), Setting::SortedSetEntries)
-                && set.iter().all(|(member, _)| fits(member.len(), Setting::SortedSetValueBytes));
-            if is_small { "listpack" } else { "skiplist" }
-        }
+        Type::Set => db.get::<Set>(key)?.compact_encoding(db).unwrap_or("hashtable"),
+        Type::Hash => db.get::<Hash>(key)?.compact_encoding(db).unwrap_or("hashtable"),
+        Type::SortedSet => db.get::<SortedSet>(key)?.compact_encoding(db).unwrap_or("skiplist"),
     })
 }
 
@@ -61,7 +50,8 @@ pub fn refcount(args: &[Bytes]) -> Parsed<impl Query> {
         }
         // These policies keep a clock or a counter in each object.
         let order = db.store.settings.eviction().map(|policy| policy.order);
-        let may_share = !matches!(order, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
+        let may_share = !db.store.follows_redis_8()
+            && !matches!(order, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
         let number = db.bytes(key).ok().and_then(parse_integer);
         let is_shared = may_share && matches!(number, Some(0..SHARED_INTEGERS));
         Ok(Frame::Integer(if is_shared { SHARED_REFCOUNT } else { 1 }))

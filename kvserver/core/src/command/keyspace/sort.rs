@@ -50,16 +50,19 @@ struct SortKey {
     text: Option<Bytes>,
 }
 
-/// An absent or empty weight is 0.
-fn parse_weight(weight: Option<&[u8]>) -> Parsed<f64> {
-    let weight = weight.unwrap_or_default();
-    // Redis reads it as a C string.
+/// An absent weight is 0. In Redis 7.0 an empty one is, too, and spaces may come first.
+fn parse_weight(db: Reader, weight: Option<&[u8]>) -> Parsed<f64> {
+    const INVALID: Frame = Frame::error("ERR One or more scores can't be converted into double");
+    let Some(weight) = weight else { return Ok(0.0) };
+    if db.store.follows_redis_8() {
+        return parse_double(weight).ok_or(INVALID);
+    }
+    // Redis 7.0 reads it as a C string.
     let digits = &weight[..memchr::memchr(0, weight).unwrap_or(weight.len())];
     if digits.is_empty() {
         return Ok(0.0);
     }
-    parse_double(digits.trim_ascii_start())
-        .ok_or(Frame::error("ERR One or more scores can't be converted into double"))
+    parse_double(digits.trim_ascii_start()).ok_or(INVALID)
 }
 
 #[derive(Default)]
@@ -146,7 +149,10 @@ impl<'a> Sort<'a> {
             let key = if self.is_alpha {
                 SortKey { number: 0.0, text: weight }
             } else {
-                SortKey { number: parse_weight(weight.as_deref())?, text: Some(element.clone()) }
+                SortKey {
+                    number: parse_weight(lookups.db, weight.as_deref())?,
+                    text: Some(element.clone()),
+                }
             };
             keyed.push((key, element));
         }

@@ -5,6 +5,7 @@ mod entries;
 mod fuzz;
 mod later_commands;
 mod memory;
+mod redis_8;
 mod replicas;
 mod scripts;
 mod streams;

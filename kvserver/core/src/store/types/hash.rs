@@ -89,6 +89,10 @@ impl Hash {
         fields.map(|(field, payload)| (field, Field::decode(payload).value))
     }
 
+    pub fn is_hashed(&self) -> bool {
+        self.fields.is_hashed()
+    }
+
     /// See [`Table::scan`].
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
         self.fields.scan(cursor, count)

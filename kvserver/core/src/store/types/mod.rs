@@ -20,6 +20,7 @@ pub(crate) use self::set::Set;
 pub(crate) use self::sorted_set::SortedSet;
 pub(crate) use self::stream::Stream;
 use self::table::Table;
+pub(crate) use self::table::member_hash;
 use self::tree::Tree;
 use crate::codec::Sink;
 

@@ -51,7 +51,7 @@ fn indexed_score(payload: &[u8]) -> f64 {
 }
 
 impl SortedSet {
-    fn is_indexed(&self) -> bool {
+    pub fn is_indexed(&self) -> bool {
         self.index.is_hashed()
     }
 

@@ -25,8 +25,13 @@ pub(crate) struct Table {
     is_hashed: bool,
 }
 
+/// Returns the hash by which a scan orders a member.
+pub(crate) fn member_hash(seed: u64, member: &[u8]) -> u32 {
+    (siphash_1_3(seed, 0, member) >> u32::BITS) as u32
+}
+
 impl Table {
-    pub(super) fn is_hashed(&self) -> bool {
+    pub fn is_hashed(&self) -> bool {
         self.is_hashed
     }
 
@@ -40,8 +45,8 @@ impl Table {
 
     /// Returns what the member's entry begins with in a hashed table.
     fn key(&self, member: &[u8]) -> Vec<u8> {
-        let hash = siphash_1_3(self.seed, 0, member).to_be_bytes();
-        [&hash[..HASH_BYTES], &Varint::new(member.len() as u64), member].concat()
+        let hash = member_hash(self.seed, member).to_be_bytes();
+        [&hash[..], &Varint::new(member.len() as u64), member].concat()
     }
 
     /// Returns the rank and the payload.

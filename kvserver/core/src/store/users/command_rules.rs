@@ -1,11 +1,13 @@
 //! The `+` and `-` rules of a selector, and the commands that they allow.
 //!
 //! Snapshots store the rules as text, so that a category covers the commands of later releases.
-//! A rule is resolved to command numbers once, when it is applied.
+//! A rule is resolved to command numbers once for each [`Edition`], when it is applied.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+
+use squall_api::features::REDIS_8;
 
 use super::RuleError;
 
@@ -16,7 +18,21 @@ pub(crate) const COMMAND_NUMBERS: usize = 640;
 const ALL: &str = "@all";
 
 /// Looks up the name of a rule in the command table. The name is in lower case, and is not `@all`.
-pub(crate) type FindCommands = fn(Sign, &str) -> Result<Commands, RuleError>;
+pub(crate) type FindCommands = fn(Sign, &str, Edition) -> Result<Commands, RuleError>;
+
+/// Which commands exist, and in which categories they are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Edition {
+    /// For log entries below [`REDIS_8`]. It never changes.
+    First,
+    Redis8,
+}
+
+impl Edition {
+    pub fn of_level(level: u32) -> Self {
+        if level >= REDIS_8 { Self::Redis8 } else { Self::First }
+    }
+}
 
 /// The first character of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,22 +70,42 @@ pub(crate) struct CommandRules {
     /// Invariant: applying them in order yields this same list, so a replica that loads a snapshot
     /// equals one that has applied the log.
     rules: Vec<Rule>,
-    /// The result of the rules, by command number.
-    is_allowed: Vec<bool>,
+    /// The result of the rules, by [`Edition`].
+    allowed: [Allowed; 2],
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Allowed {
+    by_number: Vec<bool>,
     /// Commands that are allowed only with this first argument.
     first_arguments: BTreeSet<(u16, String)>,
+}
+
+impl Allowed {
+    fn apply(&mut self, sign: Sign, commands: Commands) {
+        match commands {
+            Commands::Numbered(numbers) => {
+                for number in numbers {
+                    self.by_number[usize::from(number)] = sign == Sign::Allow;
+                    self.first_arguments.retain(|(other, _)| *other != number);
+                }
+            }
+            Commands::WithFirstArgument { number, argument } => {
+                if !self.by_number[usize::from(number)] {
+                    self.first_arguments.insert((number, argument));
+                }
+            }
+        }
+    }
 }
 
 impl CommandRules {
     /// Returns the rules that allow or deny every command. That includes the numbers of internal
     /// commands, which no client or script can name, and which are never checked.
     pub(super) fn all(sign: Sign) -> Self {
-        Self {
-            sign_of_all: sign,
-            rules: Vec::new(),
-            is_allowed: vec![sign == Sign::Allow; COMMAND_NUMBERS],
-            first_arguments: BTreeSet::new(),
-        }
+        let by_number = vec![sign == Sign::Allow; COMMAND_NUMBERS];
+        let allowed = Allowed { by_number, first_arguments: BTreeSet::new() };
+        Self { sign_of_all: sign, rules: Vec::new(), allowed: [allowed.clone(), allowed] }
     }
 
     pub(super) fn apply(
@@ -84,18 +120,10 @@ impl CommandRules {
             *self = Self::all(sign);
             return Ok(());
         }
-        match find_commands(sign, &name)? {
-            Commands::Numbered(numbers) => {
-                for number in numbers {
-                    self.is_allowed[usize::from(number)] = sign == Sign::Allow;
-                    self.first_arguments.retain(|(other, _)| *other != number);
-                }
-            }
-            Commands::WithFirstArgument { number, argument } => {
-                if !self.is_allowed[usize::from(number)] {
-                    self.first_arguments.insert((number, argument));
-                }
-            }
+        let commands = find_commands(sign, &name, Edition::Redis8)?;
+        self.allowed[Edition::Redis8 as usize].apply(sign, commands);
+        if let Ok(commands) = find_commands(sign, &name, Edition::First) {
+            self.allowed[Edition::First as usize].apply(sign, commands);
         }
         self.append(Rule { sign, name });
         Ok(())
@@ -122,13 +150,13 @@ impl CommandRules {
         self.sign_of_all == Sign::Allow && self.rules.is_empty()
     }
 
-    pub fn allows(&self, number: u16, first_argument: Option<&[u8]>) -> bool {
-        let is_named = |(other, allowed): &(u16, String)| {
+    pub fn allows(&self, edition: Edition, number: u16, first_argument: Option<&[u8]>) -> bool {
+        let allowed = &self.allowed[edition as usize];
+        let is_named = |(other, named): &(u16, String)| {
             *other == number
-                && first_argument
-                    .is_some_and(|first| first.eq_ignore_ascii_case(allowed.as_bytes()))
+                && first_argument.is_some_and(|first| first.eq_ignore_ascii_case(named.as_bytes()))
         };
-        self.is_allowed[usize::from(number)] || self.first_arguments.iter().any(is_named)
+        allowed.by_number[usize::from(number)] || allowed.first_arguments.iter().any(is_named)
     }
 }
 

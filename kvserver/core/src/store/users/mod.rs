@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use squall_api::cost::LONG_COST;
 
-pub(crate) use self::command_rules::{COMMAND_NUMBERS, Commands, FindCommands, Sign};
+pub(crate) use self::command_rules::{COMMAND_NUMBERS, Commands, Edition, FindCommands, Sign};
 pub(crate) use self::selector::{KeyAccess, Selector};
 pub use self::user::{Limit, PasswordHash, User, hash_password};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};

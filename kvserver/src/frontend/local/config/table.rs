@@ -281,8 +281,6 @@ pub const INERT: &[(&str, &str, Syntax)] = &[
     ("replica-serve-stale-data", "yes", Switch),
     ("sanitize-dump-payload", "no", OneOf("no, yes, clients")),
     ("save", "", Custom(save_points)),
-    ("set-max-listpack-entries", "128", Integer(0, LONG_MAX)),
-    ("set-max-listpack-value", "64", Integer(0, LONG_MAX)),
     ("shutdown-on-sigint", "default", Custom(shutdown_options)),
     ("shutdown-on-sigterm", "default", Custom(shutdown_options)),
     ("shutdown-timeout", "10", Integer(0, INT_MAX)),

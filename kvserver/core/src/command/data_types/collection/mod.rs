@@ -1,9 +1,11 @@
 //! What the commands of lists, sets, hashes, sorted sets and streams share.
 
+mod compact;
 mod pop;
 mod random;
 mod scan;
 
+pub use compact::Compact;
 pub use pop::{Queue, blocking_multi_pop, blocking_pop, flatten, multi_pop, pop, timeout};
 pub use random::random;
 pub use scan::{Scan, scan};

@@ -34,7 +34,7 @@ pub fn geopos(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let set = db.get::<SortedSet>(&args[1])?;
         Ok(Frame::array(args[2..].iter().map(|member| match point_of(&set, member) {
-            Some(point) => coordinates_reply(db.protocol, point),
+            Some(point) => coordinates_reply(db, point),
             None => Frame::NilArray,
         })))
     })

@@ -315,7 +315,7 @@ impl<'a> Search<'a> {
                 details.push(Frame::Integer(score as i64));
             }
             if self.with_coordinates {
-                details.push(coordinates_reply(db.protocol, Point::of_score(score)));
+                details.push(coordinates_reply(db, Point::of_score(score)));
             }
             Frame::Array(details)
         })))

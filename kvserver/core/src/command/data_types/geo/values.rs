@@ -19,10 +19,13 @@ pub fn parse_unit_m(argument: &[u8]) -> Parsed<f64> {
         .map_err(|_| Frame::error("ERR unsupported unit provided. please use M, KM, FT, MI"))
 }
 
-pub fn coordinates_reply(protocol: Protocol, point: Point) -> Frame {
+pub fn coordinates_reply(db: Reader, point: Point) -> Frame {
+    if db.store.follows_redis_8() {
+        return array![point.longitude, point.latitude];
+    }
     Frame::array([point.longitude, point.latitude].map(|degrees| {
         let text = format!("{degrees:.17}");
-        match protocol {
+        match db.protocol {
             Protocol::Resp2 => Frame::bulk(text.trim_end_matches('0').trim_end_matches('.')),
             Protocol::Resp3 => Frame::Double(text.parse().unwrap_or(degrees)),
         }

@@ -7,7 +7,7 @@ mod range;
 pub use add::{AddOptions, Mode, zadd};
 pub use algebra::{aggregates_count, combine, store, zintercard};
 pub use range::{By, zcount, zrange, zrange_by, zrangestore, zremrange};
-use squall_resp::format_double;
+use squall_resp::{format_double, format_short};
 
 use super::collection::{self, Queue, Scan, edit, read};
 use crate::command::prelude::*;
@@ -86,7 +86,8 @@ pub fn zscan(args: &[Bytes]) -> Parsed<impl Query> {
             return (cursor, Frame::bulks(found.map(|(member, _)| member)));
         }
         // A page is a flat list of strings in RESP3, too.
-        let pairs = found.map(|(member, score)| (member, format_double(score)));
+        let format = if scan.has_short_scores { format_short } else { format_double };
+        let pairs = found.map(|(member, score)| (member, format(score)));
         (cursor, collection::pairs(Protocol::Resp2, pairs))
     })
 }
