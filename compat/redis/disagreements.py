@@ -70,10 +70,20 @@ def common_stream_info(reply: Reply) -> Reply:
     return rebuild(reply, common_fields() if has_fields else map(common_stream_info, reply.items))
 
 
+def with_short_scores(scanned: Reply, actual: Reply) -> Reply:
+    """ZSCAN of Redis prints 17 digits if a sorted set has ever been large. Valkey never does."""
+    short = {f"{float(score.text):.17g}": score for _, score in pairs(actual)}
+    shortened = ((member, short.get(score.text, score)) for member, score in pairs(scanned))
+    return rebuild(scanned, (item for pair in shortened for item in pair))
+
+
 def reconcile(judge: str, command: Command, expected: Reply, actual: Reply) -> tuple[Reply, Reply]:
     """Returns both replies without the differences that this judge is known for."""
-    if judge != "valkey" or expected == actual:
+    if expected == actual:
         return expected, actual
+    if judge == "redis":
+        has_scores = command[0] == "ZSCAN" and "NOSCORES" not in command
+        return (with_short_scores(expected, actual) if has_scores else expected), actual
     if expected.kind == actual.kind == "-" and is_same_error(expected, actual):
         return actual, actual
     if command[0] == "XINFO":

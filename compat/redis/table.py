@@ -44,7 +44,7 @@ def texts(reply: Reply) -> set[str]:
 
 def tokens(documented: dict[str, Reply]) -> Iterator[str]:
     for argument in map(fields, documented.get("arguments", Reply("*")).items):
-        if "token" in argument:
+        if argument.get("token", Reply("$")).text:
             yield argument["token"].text.upper()
         yield from tokens(argument)
 

@@ -55,5 +55,5 @@ fn id_from_another_node_is_no_target() {
     let _others: Vec<_> = (0..20).map(|_| cluster.redis(2)).collect();
     let id = cluster.redis(1).run("CLIENT ID");
     let reply = cluster.redis(2).run(&format!("CLIENT TRACKING ON REDIRECT {id}"));
-    assert!(reply.contains("does not exist on this node"), "{reply}");
+    assert!(reply.contains("does not exist"), "{reply}");
 }

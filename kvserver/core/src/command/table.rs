@@ -326,7 +326,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         90 @4 "client|info" 2 "connection" [NOSCRIPT] [] local(ClientInfo)
             => "" "Describes the connection.";
         91 @4 "client|kill" -3 "connection" [ADMIN NOSCRIPT] [] local(ClientKill)
-            => "[address] [ID id ...] [TYPE type] [USER name] [ADDR address] \
+            => "[address] [ID id ...] [TYPE <NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB>] \
+                [USER name] [ADDR address] \
                 [LADDR address] [SKIPME <YES|NO>] [MAXAGE seconds] [IDLE seconds] [NAME name] \
                 [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB db] [CAPA capa] [IP ip] \
                 [NOT-ID id ...] [NOT-TYPE type] [NOT-USER name] [NOT-ADDR address] \
@@ -334,7 +335,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
                 [NOT-LIB-VER version] [NOT-DB db] [NOT-CAPA capa] [NOT-IP ip]"
                 "Ends connections.";
         92 @4 "client|list" -2 "connection" [ADMIN NOSCRIPT CATCH_UP] [] local(ClientList)
-            => "[ID id ...] [TYPE type] [USER name] [ADDR address] \
+            => "[ID id ...] [TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [USER name] [ADDR address] \
                 [LADDR address] [SKIPME <YES|NO>] [MAXAGE seconds] [IDLE seconds] [NAME name] \
                 [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB db] [CAPA capa] [IP ip] \
                 [NOT-ID id ...] [NOT-TYPE type] [NOT-USER name] [NOT-ADDR address] \

@@ -46,7 +46,7 @@ impl TrackingOptions {
                     parsed.redirect = front.clients().get(options.integer()? as u64);
                     ensure!(
                         parsed.redirect.is_some(),
-                        "ERR The client ID you want redirect to does not exist on this node"
+                        "ERR The client ID you want redirect to does not exist"
                     );
                 }
                 "PREFIX" => parsed.prefixes.push(Bytes::copy_from_slice(options.value()?)),
@@ -61,10 +61,13 @@ impl TrackingOptions {
     }
 
     fn choose(&mut self, mode: TrackingMode) -> Parsed<()> {
-        ensure!(
-            self.mode == TrackingMode::AllReads || self.mode == mode,
-            "ERR OPTIN, OPTOUT and BCAST are not compatible with each other"
-        );
+        if self.mode != TrackingMode::AllReads && self.mode != mode {
+            return Err(Frame::error(if [self.mode, mode].contains(&TrackingMode::Broadcast) {
+                "ERR OPTIN and OPTOUT are not compatible with BCAST"
+            } else {
+                "ERR You can't specify both OPTIN mode and OPTOUT mode"
+            }));
+        }
         self.mode = mode;
         Ok(())
     }
@@ -89,15 +92,20 @@ fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
         mode == TrackingMode::Broadcast || prefixes.is_empty(),
         "ERR PREFIX option requires BCAST mode to be enabled"
     );
-    ensure!(
-        connection.caching.mode.is_none_or(|old| old.may_become(mode)),
-        "ERR You can't switch BCAST or OPTIN/OPTOUT mode before disabling tracking for this client"
-    );
+    if let Some(old) = connection.caching.mode.filter(|old| !old.may_become(mode)) {
+        let is_broadcast = [old, mode].contains(&TrackingMode::Broadcast);
+        let switch = if is_broadcast { "BCAST mode on/off" } else { "OPTIN/OPTOUT mode" };
+        return Err(error!(
+            "ERR You can't switch {switch} before disabling tracking for this client, and then \
+             re-enabling it with a different mode."
+        ));
+    }
     if let Some(target) = &redirect {
         check_redirect(connection, target)?;
     }
+    let provided = prefixes.len();
     let prefixes = all_prefixes(connection, mode, prefixes);
-    check_prefixes(&prefixes)?;
+    check_prefixes(&prefixes, provided)?;
     // Tracking has the same feature level as users.
     if !front.cluster.store_stats().has_users {
         // An empty write of that level waits for it, or explains its lack.
@@ -151,13 +159,16 @@ fn all_prefixes(
     prefixes
 }
 
-fn check_prefixes(prefixes: &[Bytes]) -> Parsed<()> {
+/// The first `provided` prefixes are from this command.
+fn check_prefixes(prefixes: &[Bytes], provided: usize) -> Parsed<()> {
     ensure!(prefixes.len() <= PREFIXES_MAX, "ERR a client has at most {PREFIXES_MAX} prefixes");
     for (index, prefix) in prefixes.iter().enumerate() {
-        for other in &prefixes[index + 1..] {
+        for (other_index, other) in prefixes.iter().enumerate().skip(index + 1) {
             if other.starts_with(prefix) || prefix.starts_with(other) {
+                let which = if other_index < provided { "another provided" } else { "an existing" };
                 return Err(error!(
-                    "ERR Prefix '{}' overlaps with the client's prefix '{}'",
+                    "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single \
+                     client must not overlap.",
                     text(prefix),
                     text(other)
                 ));
@@ -170,6 +181,11 @@ fn check_prefixes(prefixes: &[Bytes]) -> Parsed<()> {
 /// `CLIENT CACHING YES | NO`
 pub fn caching(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mode = connection.caching.mode;
+    ensure!(
+        mode.is_some(),
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
+         OPTOUT mode enabled"
+    );
     match &*keyword(&args[2]) {
         "YES" => ensure!(
             mode == Some(TrackingMode::OptIn),
