@@ -184,8 +184,8 @@ impl Call {
         if self.has_newer_arity() || has_newer_option(&self.args) {
             SAFEGUARDS
         } else if self.spec.is(Local::ConfigSet) {
-            let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, value]| {
-                Some(Setting::named(&text(name).to_ascii_lowercase())?.level_of(value))
+            let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, _]| {
+                Some(Setting::named(&text(name).to_ascii_lowercase())?.level())
             });
             settings.fold(LEVEL_FIRST, u32::max)
         } else if self.is_transaction() && transaction::names_database(self) {

@@ -140,7 +140,10 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         if spec.has(flag::DENYOOM) {
             self.check_growth()?;
         }
-        if !follows_redis_8 && spec.group == Group::Stream && call.may_block_at(self.db.store.level()) {
+        if !follows_redis_8
+            && spec.group == Group::Stream
+            && call.may_block_at(self.db.store.level())
+        {
             let name = text(&call.args[0]);
             return Err(error!("ERR {name} command is not allowed with BLOCK option from scripts"));
         }

@@ -1217,7 +1217,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "key groupname" "Deletes a group.";
         329 @4 "xgroup|help" 2 "stream" [] [] local(Help) => "" "Lists the subcommands.";
         330 @4 "xgroup|setid" -5 "stream" [WRITE] [one(2, EDIT)]
-            write(stream::xgroup_setid)
+            leveled_write(stream::xgroup_setid)
             => "key groupname <id|$> [ENTRIESREAD entries-read]" "Sets where a group continues.";
     };
     443 @6 "xidmprecord" 5 "stream" [WRITE DENYOOM FAST] [one(1, EDIT)] write(stream::xidmprecord)

@@ -26,6 +26,20 @@ fn replies_change_only_with_the_level() {
         ("RPUSH l a; OBJECT ENCODING l", "quicklist", "listpack"),
         ("SADD s a; OBJECT ENCODING s", "hashtable", "listpack"),
         ("RPUSH l 77; SET w77 ''; SORT l BY w*", "77", "can't be converted"),
+        ("BITCOUNT absent a b", "0", "not an integer"),
+        (
+            "XGROUP CREATE x g $ MKSTREAM; XREADGROUP GROUP g ann STREAMS x >; \
+             XGROUP CREATECONSUMER x g ann",
+            "1",
+            "0",
+        ),
+        (
+            "XGROUP CREATE x g $ MKSTREAM; XAUTOCLAIM x g ann 0 0; XGROUP CREATECONSUMER x g ann",
+            "1",
+            "0",
+        ),
+        ("XADD x 1 a b; XGROUP CREATE x g 0 ENTRIESREAD 78; XINFO GROUPS x", "-77", "1"),
+        ("XADD x 2 a b; XDEL x 2; XSETID x 1", "OK", "max_deleted_entry_id"),
         ("ACL SETUSER app +waitaof", "Unknown command", "OK"),
     ] {
         let [old, new] = before_and_after(lines);
@@ -115,6 +129,19 @@ fn scan_of_a_small_collection_survives_its_growth() {
         assert_eq!(scan(&mut replicas, command, cursor, 100, &mut found), 0);
         assert_eq!((found.len(), BTreeSet::from_iter(&found).len()), (100, 100), "{command}");
     }
+}
+
+#[test]
+fn consumer_is_seen_at_each_attempt_and_active_when_it_gets_an_entry() {
+    let mut replicas = Replicas::at_level(features::REDIS_8);
+    replicas.run("XADD x 1 a b; XGROUP CREATE x g 0; XREADGROUP GROUP g ann STREAMS x >");
+    replicas.now_ms += 700;
+    replicas.block(1, "XREADGROUP GROUP g ann BLOCK 0 STREAMS x >");
+    replicas.now_ms += 50;
+    let consumers = replicas.run("XINFO CONSUMERS x g");
+    let numbers = consumers.split(|c: char| !c.is_ascii_digit()).filter(|word| !word.is_empty());
+    assert_eq!(Vec::from_iter(numbers), ["1", "50", "750"], "{consumers}");
+    assert_eq!(replicas.woken(), "");
 }
 
 #[test]

@@ -93,17 +93,23 @@ pub fn lacks_end(args: &[Bytes]) -> bool {
 
 /// `BITCOUNT key [start [end [BYTE|BIT]]]`
 pub fn bitcount(args: &[Bytes]) -> Parsed<impl Query> {
+    let parse_range = move |db: Reader| match &args[2..] {
+        [] => Ok((0, -1)),
+        [start] if db.store.has_safeguards() => Ok((integer(start)?, -1)),
+        [start, stop] | [start, stop, _] => Ok((integer(start)?, integer(stop)?)),
+        _ => Err(SYNTAX_ERROR),
+    };
     Ok(move |db: Reader| {
+        // Redis 7.0 looks at the key first.
+        if db.store.follows_redis_8() {
+            parse_range(db)?;
+            Unit::parse(args.get(4))?;
+        }
         let Some(string) = db.string(&args[1])?.map(Record::value_slice) else {
             return Ok(Frame::Integer(0));
         };
-        let (start, stop) = match &args[2..] {
-            [] => (0, -1),
-            [start] if db.store.has_safeguards() => (integer(start)?, -1),
-            [start, stop] | [start, stop, _] => (integer(start)?, integer(stop)?),
-            _ => return Err(SYNTAX_ERROR),
-        };
-        // Redis replies to this empty range before it parses the unit.
+        let (start, stop) = parse_range(db)?;
+        // Redis 7.0 replies to this empty range before it parses the unit.
         let unit = if start < 0 && stop < start { Unit::Byte } else { Unit::parse(args.get(4))? };
         let Aligned { leading_bits, bytes, trailing_bits } =
             Aligned::new(substring(start, stop, unit.len(string)), unit);
@@ -124,14 +130,22 @@ pub fn bitpos(args: &[Bytes]) -> Parsed<impl Query> {
         1 => true,
         _ => return Err(Frame::error("ERR The bit argument must be 1 or 0.")),
     };
-    Ok(move |db: Reader| {
-        let Some(string) = db.string(&args[1])?.map(Record::value_slice) else {
-            return Ok(if wanted { NOT_FOUND } else { Frame::Integer(0) });
-        };
+    let parse_range = move || {
         ensure!(args.len() <= 6, SYNTAX_ERROR);
         let start = args.get(3).map_or(Ok(0), |start| integer(start))?;
         let unit = Unit::parse(args.get(5))?;
         let stop = args.get(4).map(|stop| integer(stop)).transpose()?;
+        Ok((start, stop, unit))
+    };
+    Ok(move |db: Reader| {
+        // Redis 7.0 looks at the key first.
+        if db.store.follows_redis_8() {
+            parse_range()?;
+        }
+        let Some(string) = db.string(&args[1])?.map(Record::value_slice) else {
+            return Ok(if wanted { NOT_FOUND } else { Frame::Integer(0) });
+        };
+        let (start, stop, unit) = parse_range()?;
         let len = unit.len(string);
         // A `stop` before the string means its first element.
         let range = ranks(start, stop.unwrap_or(-1).max(-(len as i64)), len);

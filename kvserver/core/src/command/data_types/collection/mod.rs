@@ -6,7 +6,9 @@ mod random;
 mod scan;
 
 pub use compact::Compact;
-pub use pop::{Queue, blocking_multi_pop, blocking_pop, flatten, multi_pop, pop, timeout};
+pub use pop::{
+    Queue, TIMEOUT_MS_END, blocking_multi_pop, blocking_pop, flatten, multi_pop, pop, timeout,
+};
 pub use random::random;
 pub use scan::{Scan, scan};
 

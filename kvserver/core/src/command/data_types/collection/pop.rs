@@ -5,7 +5,7 @@ use crate::command::put_back::PopSource;
 use crate::store::types::{End, Typed};
 
 /// Adding a timeout below this to log time cannot overflow.
-const TIMEOUT_MS_END: f64 = (1_u64 << 62) as f64;
+pub const TIMEOUT_MS_END: u64 = 1 << 62;
 
 /// A collection that commands pop from.
 pub trait Queue: Typed {
@@ -33,7 +33,7 @@ pub fn timeout(argument: &[u8]) -> Parsed<u64> {
         parse_double(argument).ok_or(Frame::error("ERR timeout is not a float or out of range"))?;
     let timeout_ms = (seconds * 1000.0).ceil();
     ensure!(timeout_ms >= 0.0, "ERR timeout is negative");
-    ensure!(timeout_ms < TIMEOUT_MS_END, "ERR timeout is out of range");
+    ensure!(timeout_ms < TIMEOUT_MS_END as f64, "ERR timeout is out of range");
     Ok(timeout_ms as u64)
 }
 

@@ -102,8 +102,9 @@ impl<'a> Claim<'a> {
             }
         }
         ensure!(!db.read().is_excessive(reply_bytes.saturating_sub(stream.bytes())), TOO_LARGE);
+        let has_effect = !ids.is_empty() || db.store.follows_redis_8();
         let added_bytes =
-            if ids.is_empty() { 0 } else { group.growth_bytes(self.consumer, growing_entries) };
+            if has_effect { group.growth_bytes(self.consumer, growing_entries) } else { 0 };
         db.check_reserve(added_bytes)
     }
 
@@ -135,6 +136,15 @@ impl<'a> Claim<'a> {
         });
     }
 
+    /// Creates the consumer, even if it has claimed nothing, and updates its times.
+    fn record_attempt(&self, stream: &mut Stream, now_ms: u64, handled: &Handled) {
+        let group = stream.group_mut(self.group);
+        group.touch(self.consumer, now_ms);
+        if !handled.claimed.is_empty() {
+            group.mark_active(self.consumer, now_ms);
+        }
+    }
+
     /// Returns the first `count` pending ids from `start` on; none without the group.
     fn pending_ids(&self, db: Reader, start: Id, count: usize) -> Vec<Id> {
         let Ok(stream) = db.get::<Stream>(self.key) else { return Vec::new() };
@@ -153,7 +163,7 @@ pub fn xclaim(args: &[Bytes]) -> Parsed<impl Update> {
         let ids: Vec<Id> = args[5..].iter().map_while(|id| parse_id(id).ok()).collect();
         claim.parse_options(db.read(), &args[5 + ids.len()..])?;
         claim.check_memory(db, &ids)?;
-        let now_ms = db.now_ms;
+        let (now_ms, records_attempt) = (db.now_ms, db.store.follows_redis_8());
         edit_as_consumer(db, claim.key, claim.group, "xclaim", |stream| {
             if let Some(last_id) = claim.last_id
                 && last_id > group_last_id
@@ -163,6 +173,9 @@ pub fn xclaim(args: &[Bytes]) -> Parsed<impl Update> {
             let mut handled = Handled::default();
             for id in ids {
                 claim.take(stream, id, now_ms, &mut handled);
+            }
+            if records_attempt {
+                claim.record_attempt(stream, now_ms, &handled);
             }
             Frame::Array(handled.claimed)
         })
@@ -190,7 +203,7 @@ pub fn xautoclaim(args: &[Bytes]) -> Parsed<impl Update> {
         // One more id is the next cursor.
         let ids = claim.pending_ids(db.read(), start, attempts + 1);
         claim.check_memory(db, &ids)?;
-        let now_ms = db.now_ms;
+        let (now_ms, records_attempt) = (db.now_ms, db.store.follows_redis_8());
         edit_as_consumer(db, claim.key, claim.group, "xclaim", |stream| {
             find_group(stream, claim.key, claim.group)?;
             let mut handled = Handled::default();
@@ -201,6 +214,9 @@ pub fn xautoclaim(args: &[Bytes]) -> Parsed<impl Update> {
                     break;
                 }
                 claim.take(stream, id, now_ms, &mut handled);
+            }
+            if records_attempt {
+                claim.record_attempt(stream, now_ms, &handled);
             }
             Ok(array![cursor, Frame::Array(handled.claimed), Frame::Array(handled.deleted)])
         })?

@@ -53,6 +53,7 @@ pub fn claim_idle(
         let consumer = read.consumer;
         let group = stream.group_mut(read.group);
         group.touch(consumer, now_ms);
+        group.mark_active(consumer, now_ms);
         for (id, deliveries) in paced(claimed) {
             group.assign(Pending { id, delivered_ms: now_ms, deliveries, consumer });
         }

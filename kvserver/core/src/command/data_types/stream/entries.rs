@@ -185,6 +185,12 @@ pub fn xsetid(args: &[Bytes]) -> Parsed<impl Update> {
     let counters = NewCounters::parse(&args[2..])?;
     Ok(move |db: &mut Writer| {
         ensure!(db.read().record(&args[1]).is_some(), NO_SUCH_KEY);
+        if db.store.follows_redis_8() {
+            ensure!(
+                db.read().get::<Stream>(&args[1])?.counters().max_deleted_id <= counters.last_id,
+                "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
+            );
+        }
         db.edit(&args[1], "xsetid", |stream| counters.apply(stream))?
     })
 }

@@ -1,5 +1,7 @@
 //! `XGROUP`, and the lookup of a consumer group.
 
+use squall_api::features::REDIS_8;
+
 use super::id::parse_id;
 use crate::command::prelude::*;
 use crate::store::types::Stream;
@@ -95,9 +97,11 @@ impl GroupOptions {
         Ok(parsed)
     }
 
-    fn position(self, group: &mut Group, last_id: Id) {
+    fn position(self, stream: &mut Stream, group: &[u8], last_id: Id, level: u32) {
+        let read_max = if level >= REDIS_8 { stream.counters().entries_added } else { u64::MAX };
+        let group = stream.group_mut(group);
         group.last_id = last_id;
-        group.entries_read = self.entries_read;
+        group.entries_read = self.entries_read.map(|read| read.min(read_max));
     }
 }
 
@@ -113,17 +117,18 @@ pub fn xgroup_create(args: &[Bytes]) -> Parsed<impl Update> {
     let options = GroupOptions::parse(args, &["MKSTREAM", "ENTRIESREAD"])?;
     Ok(move |db: &mut Writer| {
         ensure!(options.makes_stream || db.read().record(key).is_some(), NO_STREAM);
+        let level = db.store.level();
         db.edit(key, "xgroup-create", |stream: &mut Stream| {
             let last_id = parse_last_id(stream, &args[4])?;
             ensure!(stream.group(name).is_none(), "BUSYGROUP Consumer Group name already exists");
-            options.position(stream.group_mut(name), last_id);
+            options.position(stream, name, last_id, level);
             Ok(Frame::OK)
         })?
     })
 }
 
 /// `XGROUP SETID key group <id|$> [ENTRIESREAD entries-read]`
-pub fn xgroup_setid(args: &[Bytes]) -> Parsed<impl Update> {
+pub fn xgroup_setid(args: &[Bytes], level: u32) -> Parsed<impl Update> {
     let options = GroupOptions::parse(args, &["ENTRIESREAD"])?;
     edit_existing(args, "xgroup-setid", move |stream, _| {
         group_of_subcommand(stream, args)?;
@@ -132,7 +137,7 @@ pub fn xgroup_setid(args: &[Bytes]) -> Parsed<impl Update> {
             b"+" => Id::MAX,
             id => parse_last_id(stream, id)?,
         };
-        options.position(stream.group_mut(&args[3]), last_id);
+        options.position(stream, &args[3], last_id, level);
         Ok(Frame::OK)
     })
 }

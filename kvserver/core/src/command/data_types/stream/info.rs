@@ -7,6 +7,8 @@ use crate::store::types::Stream;
 use crate::store::types::stream::{Group, Id, Pending};
 
 const FULL_DEFAULT_COUNT: usize = 10;
+/// The time of a consumer that has never been active.
+const NEVER: Frame = Frame::Integer(-1);
 
 /// `XINFO GROUPS key`
 pub fn xinfo_groups(args: &[Bytes]) -> Parsed<impl Query> {
@@ -19,7 +21,7 @@ pub fn xinfo_groups(args: &[Bytes]) -> Parsed<impl Query> {
                 ("pending", group.pending_len().into()),
                 ("last-delivered-id", group.last_id.into()),
                 ("entries-read", group.entries_read.into()),
-                ("lag", stream.lag(group).into()),
+                ("lag", stream.lag(group, db.store.level()).into()),
             ])
         })))
     })
@@ -31,11 +33,16 @@ pub fn xinfo_consumers(args: &[Bytes]) -> Parsed<impl Query> {
         let stream = db.find::<Stream>(&args[2])?.ok_or(NO_SUCH_KEY)?;
         let consumers = group_of_subcommand(&stream, args)?.consumers();
         Ok(Frame::array(consumers.iter().map(|(name, consumer)| {
-            Frame::fields([
+            let since = |at_ms| db.now_ms.saturating_sub(at_ms).into();
+            let mut fields = vec![
                 ("name", Frame::bulk(name)),
                 ("pending", consumer.pending_len().into()),
-                ("idle", db.now_ms.saturating_sub(consumer.seen_ms).into()),
-            ])
+                ("idle", since(consumer.seen_ms)),
+            ];
+            if db.store.follows_redis_8() {
+                fields.push(("inactive", consumer.active_ms.map_or(NEVER, since)));
+            }
+            Frame::fields(fields)
         })))
     })
 }
@@ -111,18 +118,20 @@ fn describe_group(db: Reader, stream: &Stream, name: &[u8], group: &Group, count
             .pending_in(Id::MIN..=Id::MAX, Some(name))
             .take(count)
             .map(|pending| array![pending.id, unix_ms(&pending), pending.deliveries]);
-        Frame::fields([
-            ("name", Frame::bulk(name)),
-            ("seen-time", db.store.to_unix_ms(consumer.seen_ms).into()),
-            ("pel-count", consumer.pending_len().into()),
-            ("pending", Frame::array(pending)),
-        ])
+        let time = |at_ms| db.store.to_unix_ms(at_ms).into();
+        let mut fields = vec![("name", Frame::bulk(name)), ("seen-time", time(consumer.seen_ms))];
+        if db.store.follows_redis_8() {
+            fields.push(("active-time", consumer.active_ms.map_or(NEVER, time)));
+        }
+        fields.push(("pel-count", consumer.pending_len().into()));
+        fields.push(("pending", Frame::array(pending)));
+        Frame::fields(fields)
     });
     let mut fields = vec![
         ("name", name.into()),
         ("last-delivered-id", group.last_id.into()),
         ("entries-read", group.entries_read.into()),
-        ("lag", stream.lag(group).into()),
+        ("lag", stream.lag(group, db.store.level()).into()),
         ("pel-count", group.pending_len().into()),
     ];
     if db.store.has_safeguards() {

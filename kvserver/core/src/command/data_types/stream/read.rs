@@ -3,7 +3,7 @@
 use super::id::parse_id;
 use crate::command::Blocking;
 use crate::command::budget::reply_bytes;
-use crate::command::data_types::collection::TOO_LARGE;
+use crate::command::data_types::collection::{TIMEOUT_MS_END, TOO_LARGE};
 use crate::command::prelude::*;
 use crate::store::types::Stream;
 use crate::store::types::stream::Id;
@@ -55,7 +55,10 @@ impl<'a> ReadOptions<'a> {
                     let parsed = timeout_ms(options.value()?);
                     // A malformed timeout counts for `names_timeout`, too.
                     self.timeout_ms = Some(0);
-                    self.timeout_ms = Some(parsed?);
+                    let parsed = parsed?;
+                    let is_in_range = level < SAFEGUARDS || parsed < TIMEOUT_MS_END;
+                    ensure!(is_in_range, "ERR timeout is out of range");
+                    self.timeout_ms = Some(parsed);
                 }
                 "GROUP" => {
                     let [group, consumer] = options.array()?;

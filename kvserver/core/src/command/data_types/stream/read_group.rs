@@ -2,6 +2,7 @@
 //!
 //! It checks all streams before it changes one: an error would lose what is delivered already.
 
+use squall_api::features::REDIS_8;
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::claim_idle::{self, claim_idle, entry_with_history, next_idle_ms};
@@ -9,7 +10,7 @@ use super::group::edit_as_consumer;
 use super::id::parse_id;
 use super::read::{ReadOptions, ReadReply};
 use crate::command::prelude::*;
-use crate::command::{Blocking, put_back};
+use crate::command::put_back;
 use crate::store::types::Stream;
 use crate::store::types::stream::{Entry, Group, Id, Pending};
 
@@ -68,7 +69,7 @@ fn check_streams<'a>(db: &Writer, read: &ReadOptions<'a>) -> Parsed<Vec<(&'a Byt
     let mut streams = Vec::new();
     let mut added_bytes = 0_usize;
     for (key, id) in read.streams().filter(|(key, _)| db.tries(key)) {
-        if matches!(db.blocking, Blocking::Woken(_)) {
+        if db.is_woken() && !db.store.follows_redis_8() {
             check_still_exists(db.read(), key, read.group)?;
         }
         let stream = db.read().get::<Stream>(key)?;
@@ -80,7 +81,7 @@ fn check_streams<'a>(db: &Writer, read: &ReadOptions<'a>) -> Parsed<Vec<(&'a Byt
             )
         })?;
         let wanted = Wanted::parse(db.read(), id)?;
-        added_bytes = added_bytes.saturating_add(growth_bytes(&stream, group, read, wanted));
+        added_bytes = added_bytes.saturating_add(growth_bytes(db, &stream, group, read, wanted));
         if let Wanted::New = wanted {
             added_bytes =
                 added_bytes.saturating_add(claim_idle::growth_bytes(group, read, db.now_ms));
@@ -91,7 +92,7 @@ fn check_streams<'a>(db: &Writer, read: &ReadOptions<'a>) -> Parsed<Vec<(&'a Byt
     Ok(streams)
 }
 
-/// A client that has waited gets other errors than one that has just arrived.
+/// In Redis 7.0, a client that has waited gets other errors than one that has just arrived.
 fn check_still_exists(db: Reader, key: &[u8], group: &[u8]) -> Parsed<()> {
     let Ok(Some(stream)) = db.find::<Stream>(key) else {
         return Err(Frame::error("UNBLOCKED the stream key no longer exists"));
@@ -103,13 +104,25 @@ fn check_still_exists(db: Reader, key: &[u8], group: &[u8]) -> Parsed<()> {
     Ok(())
 }
 
+/// Whether a read creates its consumer and counts as seen also if it finds nothing. That of a
+/// waiting client does not: the change would wake the client again.
+fn counts_attempt(db: &Writer) -> bool {
+    db.store.follows_redis_8() && !db.is_woken()
+}
+
 /// Estimates by how much a read lets its group grow.
-fn growth_bytes(stream: &Stream, group: &Group, read: &ReadOptions, wanted: Wanted) -> usize {
+fn growth_bytes(
+    db: &Writer,
+    stream: &Stream,
+    group: &Group,
+    read: &ReadOptions,
+    wanted: Wanted,
+) -> usize {
     if let Wanted::PendingAfter(_) = wanted {
         return group.growth_bytes(read.consumer, 0);
     }
     let unread = group.last_id.next().map_or(0, |next| stream.len() - stream.count_below(next));
-    if unread == 0 {
+    if unread == 0 && !counts_attempt(db) {
         return 0;
     }
     let newly_pending = if read.is_unacknowledged { 0 } else { unread.min(read.count) };
@@ -125,15 +138,19 @@ fn deliver(
 ) -> Parsed<Option<Frame>> {
     let now_ms = db.now_ms;
     let last_id = |stream: &Stream| stream.group(read.group).map(|group| group.last_id);
+    let (level, counts_attempt) = (db.store.level(), counts_attempt(db));
     let mut moved = None;
     let mut visited = 0;
     let entries = edit_as_consumer(db, key, read.group, "xreadgroup", |stream| {
         let before = last_id(stream);
+        if counts_attempt {
+            stream.group_mut(read.group).touch(read.consumer, now_ms);
+        }
         let entries = match wanted {
             Wanted::New => {
                 let mut entries = claim_idle(stream, read, now_ms, &mut visited);
                 let rest = ReadOptions { count: read.count - entries.len(), ..*read };
-                entries.extend(deliver_new(stream, &rest, now_ms).into_iter().flatten());
+                entries.extend(deliver_new(stream, &rest, now_ms, level).into_iter().flatten());
                 (!entries.is_empty()).then_some(Frame::Array(entries))
             }
             Wanted::PendingAfter(after) => Some(deliver_pending(stream, read, after, now_ms)),
@@ -150,24 +167,31 @@ fn deliver(
     Ok(entries)
 }
 
-/// Delivers the entries that the group has not read. Without any it changes nothing, as in Redis
-/// 7.0: a client that keeps waiting would wake itself.
-fn deliver_new(stream: &mut Stream, read: &ReadOptions, now_ms: u64) -> Option<Vec<Frame>> {
-    let Group { last_id, entries_read, .. } = *stream.group(read.group)?;
+/// Delivers the entries that the group has not read. Without any it changes nothing.
+fn deliver_new(
+    stream: &mut Stream,
+    read: &ReadOptions,
+    now_ms: u64,
+    level: u32,
+) -> Option<Vec<Frame>> {
+    let group = stream.group(read.group)?;
     let reply = |entry: Entry| match read.claim_idle_ms {
         Some(_) => entry_with_history(entry, 0, 0),
         None => entry.into(),
     };
     let (ids, entries): (Vec<Id>, Vec<Frame>) =
-        stream.after(last_id).take(read.count).map(|entry| (entry.id, reply(entry))).unzip();
+        stream.after(group.last_id).take(read.count).map(|entry| (entry.id, reply(entry))).unzip();
     let last_id = *ids.last()?;
-    let entries_read = paced(&ids).fold(entries_read, |count, id| stream.count_read(count, *id));
+    let entries_read = stream.count_read(group, paced(&ids).copied(), level);
 
     let consumer = read.consumer;
     let group = stream.group_mut(read.group);
     group.last_id = if planted(Bug::GroupStopsAtFirstEntry) { ids[0] } else { last_id };
     group.entries_read = entries_read;
     group.touch(consumer, now_ms);
+    if level >= REDIS_8 && !read.is_unacknowledged {
+        group.mark_active(consumer, now_ms);
+    }
     for id in paced(ids) {
         if !read.is_unacknowledged {
             group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });

@@ -54,8 +54,10 @@ impl<'a> Pending<'a> {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Consumer {
-    /// In log time.
+    /// When it last tried to read or claim, in log time.
     pub seen_ms: u64,
+    /// When it last got a pending entry, in log time. Always `None` below feature level 6.
+    pub active_ms: Option<u64>,
     /// Invariant: the ids of the group's pending entries that name this consumer, sorted.
     pending: Tree,
 }
@@ -96,6 +98,30 @@ impl Group {
             self.name_bytes += consumer.len();
         }
         is_new
+    }
+
+    /// Updates the `active_ms` of a known consumer.
+    pub fn mark_active(&mut self, consumer: &[u8], now_ms: u64) {
+        if let Some(consumer) = self.consumers.get_mut(consumer) {
+            consumer.active_ms = Some(now_ms);
+        }
+    }
+
+    pub(super) fn has_activity(&self) -> bool {
+        self.consumers.values().any(|consumer| consumer.active_ms.is_some())
+    }
+
+    pub(super) fn encode_activity(&self, out: &mut Sink<'_>) {
+        for consumer in self.consumers.values() {
+            out(&Varint::new(codec::optional(consumer.active_ms)));
+        }
+    }
+
+    pub(super) fn decode_activity(&mut self, input: &mut &[u8]) -> Option<()> {
+        for consumer in self.consumers.values_mut() {
+            consumer.active_ms = codec::take_optional(input)?;
+        }
+        Some(())
     }
 
     /// Estimates by how much the group grows if a consumer gets `entries` more pending entries.
@@ -261,7 +287,7 @@ impl Group {
         let pending = Tree::decode(input)?;
         let consumers = decode_named(input, |input| {
             let seen_ms = codec::take_varint(input)?;
-            Some(Consumer { seen_ms, pending: Tree::decode(input)? })
+            Some(Consumer { seen_ms, active_ms: None, pending: Tree::decode(input)? })
         })?;
         let name_bytes = consumers.keys().map(|name| name.len()).sum();
         Some(Self { last_id, entries_read, pending, consumers, name_bytes, ..Self::default() })

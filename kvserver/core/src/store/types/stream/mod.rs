@@ -3,6 +3,7 @@
 mod group;
 mod id;
 mod producers;
+mod progress;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crate::codec::{self, Varint};
 // The tags of the sections that may end an encoding, from feature level 6 on.
 const PRODUCERS_SECTION: u8 = 1;
 const DELIVERY_ORDER_SECTION: u8 = 2;
+const ACTIVITY_SECTION: u8 = 3;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
@@ -204,46 +206,6 @@ impl Stream {
         }
         existed
     }
-
-    /// Whether an entry from `id` on may have been deleted from the middle.
-    fn has_gap_from(&self, id: Id) -> bool {
-        let deleted = self.counters.max_deleted_id;
-        self.first().is_some_and(|first| first.id <= deleted && id <= deleted)
-    }
-
-    /// Returns how many entries were ever added up to `id`, if the counters determine that.
-    fn added_up_to(&self, id: Id) -> Option<u64> {
-        let Counters { last_id, entries_added, .. } = self.counters;
-        if entries_added == 0 || id == last_id || (self.len() == 0 && id < last_id) {
-            return Some(entries_added);
-        }
-        // Without a gap, all entries that are gone precede the first one.
-        let first = self.first()?;
-        if id > first.id || self.has_gap_from(Id::MIN) {
-            return None;
-        }
-        let before_first = entries_added.saturating_sub(self.len() as u64);
-        Some(if id == first.id { before_first + 1 } else { before_first })
-    }
-
-    /// Returns a group's count of read entries after it has read `id`, too.
-    pub fn count_read(&self, read: Option<u64>, id: Id) -> Option<u64> {
-        match read {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
-            _ => self.added_up_to(id),
-        }
-    }
-
-    /// Returns how many entries a group has yet to read, if the counters determine that.
-    pub fn lag(&self, group: &Group) -> Option<i64> {
-        let added = self.counters.entries_added;
-        let read = match group.entries_read {
-            Some(read) if added > 0 && !self.has_gap_from(group.last_id) => read,
-            _ => self.added_up_to(group.last_id)?,
-        };
-        // A client can set a count above the entries, and the lag is then negative.
-        Some(added.wrapping_sub(read) as i64)
-    }
 }
 
 impl Contents for Stream {
@@ -278,6 +240,10 @@ impl Contents for Stream {
             out(&[DELIVERY_ORDER_SECTION]);
             self.groups.values().for_each(|group| group.by_delivery.encode(out));
         }
+        if self.groups.values().any(|group| group.has_activity()) {
+            out(&[ACTIVITY_SECTION]);
+            self.groups.values().for_each(|group| group.encode_activity(out));
+        }
     }
 
     fn decode(input: &mut &[u8], _seed: u64) -> Option<Self> {
@@ -295,6 +261,11 @@ impl Contents for Stream {
                 DELIVERY_ORDER_SECTION => {
                     for group in stream.groups.values_mut() {
                         Arc::make_mut(group).by_delivery = Tree::decode(input)?;
+                    }
+                }
+                ACTIVITY_SECTION => {
+                    for group in stream.groups.values_mut() {
+                        Arc::make_mut(group).decode_activity(input)?;
                     }
                 }
                 _ => return None,
