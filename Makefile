@@ -105,7 +105,7 @@ transcripts:
 
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
-.PHONY: redis-failover
+.PHONY: redis-failover redis-table
 redis-suite: all
 	compat/redis/tcl_suite.py $(REDIS)
 
@@ -114,6 +114,9 @@ redis-py-suite: all
 
 redis-differential: all
 	compat/redis/differential.py --seed $$(date +%s) --seconds 300 $(REDIS)
+
+redis-table: all
+	compat/redis/table.py $(REDIS)
 
 redis-applications: all
 	compat/redis/applications.py $(REDIS)

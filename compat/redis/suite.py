@@ -1,4 +1,4 @@
-"""Runs a third-party test suite and scores it against the tests that pass on redis-server.
+"""Runs a third-party test suite and scores it against the tests that pass on Redis 8.
 
 A driver inside the suite's process skips the tests in the file `skip`, one name per line. It
 appends lines of the form EVENT, tab, NAME, tab, TEXT to the file `events`:
@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import judges
 import tool
 from downloads import CACHE, digest
 from servers import Server, Setup
@@ -115,6 +116,7 @@ class Suite(ABC):
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.setup = Setup.from_options(options)
+        self.judge = judges.find("redis")
         self.exceptions = read_exceptions(options.exceptions, self.heading)
         self.aborted: list[str] = []
 
@@ -166,10 +168,11 @@ class Suite(ABC):
 
     def baseline(self, unit: str) -> tuple[list[str], list[str]]:
         """Returns the tests that pass on redis-server, and the names of those that fail."""
-        folder = CACHE / f"baseline-{self.source.name}-{digest(self.driver.read_text())}"
-        path = folder / f"{unit}.json"
+        version = digest(self.judge.version, self.driver.read_text())
+        path = CACHE / f"baseline-{self.source.name}-{version}" / f"{unit}.json"
         if self.options.new_baseline or not path.exists():
-            outcome = self.run_unit(unit, Setup("redis", data=self.setup.data), set())
+            setup = Setup("redis", data=self.setup.data, redis_program=self.judge.program)
+            outcome = self.run_unit(unit, setup, set())
             if outcome.abort:
                 raise SetupError(f"{unit} aborts on redis-server: {outcome.abort}")
             result = {"passed": outcome.passed, "failed": outcome.failed}

@@ -56,6 +56,15 @@ proc start_server {options code} {
     tailcall suite_start_server $options $code
 }
 
+# The suite is that of Redis 7.0. Redis 8 keeps small lists and sets in a listpack.
+rename assert_encoding suite_assert_encoding
+proc assert_encoding {encoding key} {
+    if {"[r type $key] $encoding [r object encoding $key]" ni
+        {"list quicklist listpack" "set hashtable listpack"}} {
+        suite_assert_encoding $encoding $key
+    }
+}
+
 rename test suite_test
 proc test {name args} {
     set id [driver::printable $name]
