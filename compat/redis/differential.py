@@ -97,7 +97,9 @@ class Round(contextlib.ExitStack):
         subject = self.enter_context(Connection(self.nodes[node], timeout=15))
         for connection in reference, subject:
             connection("HELLO", str(protocol))
-        return Twin(f"node {node} RESP{protocol}", self.judge.name, reference, subject, self.history)
+        return Twin(
+            f"node {node} RESP{protocol}", self.judge.name, reference, subject, self.history
+        )
 
     def run(self, steps: int) -> None:
         self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
@@ -232,7 +234,9 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
         deadline = time.monotonic() + options.seconds
         for rounds, seed in enumerate(itertools.count(options.seed), 1):
             nodes = chosen_nodes(server, options.at)
-            with Round(Generator(seed, templates, is_sent), judge, reference.port(), nodes) as current:
+            with Round(
+                Generator(seed, templates, is_sent), judge, reference.port(), nodes
+            ) as current:
                 try:
                     current.run(options.steps)
                 except DifferenceError as error:

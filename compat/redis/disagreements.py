@@ -64,7 +64,10 @@ def common_stream_info(reply: Reply) -> Reply:
     def common_fields() -> Iterator[Reply]:
         for name, value in pairs(reply):
             if not NOT_IN_VALKEY.fullmatch(name.text):
-                yield from (name, shape(name) if name.text in ESTIMATED else common_stream_info(value))
+                yield from (
+                    name,
+                    shape(name) if name.text in ESTIMATED else common_stream_info(value),
+                )
 
     has_fields = reply.items and reply.items[0].text in ("length", "name")
     return rebuild(reply, common_fields() if has_fields else map(common_stream_info, reply.items))

@@ -184,8 +184,8 @@ impl Call {
         if self.has_newer_arity() || has_newer_option(&self.args) {
             SAFEGUARDS
         } else if self.spec.is(Local::ConfigSet) {
-            let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, _]| {
-                Some(Setting::named(&text(name).to_ascii_lowercase())?.level())
+            let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, value]| {
+                Some(Setting::named(&text(name).to_ascii_lowercase())?.level_of(value))
             });
             settings.fold(LEVEL_FIRST, u32::max)
         } else if self.is_transaction() && transaction::names_database(self) {
@@ -199,13 +199,6 @@ impl Call {
     pub(super) fn has_newer_arity(&self) -> bool {
         self.spec.has(flag::ARITY_WAS_EXACT)
             && self.args.len() > self.spec.arity.unsigned_abs() as usize
-    }
-
-    fn names_array_events(&self) -> bool {
-        let names = |[name, letters]: &[Bytes; 2]| {
-            is(name, "notify-keyspace-events") && letters.contains(&crate::store::ARRAY_CLASS)
-        };
-        self.spec.is(Local::ConfigSet) && self.args[2..].as_chunks().0.iter().any(names)
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].

@@ -88,7 +88,10 @@ pub fn config_set(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         for [name, value] in args[2..].as_chunks().0 {
             let setting = Setting::named(&text(name).to_ascii_lowercase()).ok_or(SYNTAX_ERROR)?;
-            ensure!(setting.level() < SAFEGUARDS || db.store.has_safeguards(), SYNTAX_ERROR);
+            ensure!(
+                setting.level_of(value) < SAFEGUARDS || db.store.has_safeguards(),
+                SYNTAX_ERROR
+            );
             db.store.settings.set(setting, setting.parse(value).map_err(|_| SYNTAX_ERROR)?);
         }
         Ok(Frame::OK)

@@ -957,7 +957,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Reads keys in the order of their bytes.";
     259 @4 "readonly" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::ReadOnly))
         => "" "Lets a follower serve reads at the cluster port.";
-    260 @4 "readwrite" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::ReadWrite))
+    260 @4 "readwrite" 1 "cluster" [FAST ACL_CONNECTION] []
+        local(Cluster(ClusterCommand::ReadWrite))
         => "" "Ends `READONLY`.";
     261 @4 "rename" 3 "generic" [WRITE] [one(1, POP), one(2, PUT)]
         write(key::rename, IfPresent::Replace)

@@ -3,14 +3,15 @@
 use alloc::string::String;
 
 /// The setting has a bit for each letter, the first one lowest.
-const CLASSES: &[u8] = b"g$lshzxetdnKEma";
+const CLASSES: &[u8] = b"g$lshzxetdnKEmaoc";
 /// The order in which `CONFIG GET` shows them.
-const SHOWN: &[u8] = b"g$lshzxetdanKEm";
+const SHOWN: &[u8] = b"g$lshzxetdanocKEm";
 /// The letter `A` stands for the first ten. They imply [`ARRAY_CLASS`], so that an `A` from before
 /// there were arrays covers them.
 const ALL_CLASSES: u64 = (1 << 10) - 1;
+const ARRAY_CLASS: u8 = b'a';
 /// Known from feature level 6 on.
-pub(crate) const ARRAY_CLASS: u8 = b'a';
+const LATER_CLASSES: &[u8] = b"aoc";
 /// Turns on the channels that are named after keys.
 pub(super) const KEYSPACE_CLASS: u8 = b'K';
 /// Turns on the channels that are named after events.
@@ -23,6 +24,10 @@ fn class_bit(class: u8) -> Option<u64> {
 pub(super) fn has_class(classes: u64, class: u8) -> bool {
     class_bit(class).is_some_and(|bit| classes & bit != 0)
         || (class == ARRAY_CLASS && classes & ALL_CLASSES == ALL_CLASSES)
+}
+
+pub(super) fn names_later_class(letters: &[u8]) -> bool {
+    letters.iter().any(|letter| LATER_CLASSES.contains(letter))
 }
 
 /// Returns `None` if a letter is unknown.

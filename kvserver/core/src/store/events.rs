@@ -33,6 +33,8 @@ impl Event {
     pub const EXPIRED: Event = Event { class: Some(b'x'), name: "expired" };
     pub const EVICTED: Event = Event { class: Some(b'e'), name: "evicted" };
     pub const NEW: Event = Event { class: Some(b'n'), name: "new" };
+    const OVERWRITTEN: Event = Event { class: Some(b'o'), name: "overwritten" };
+    const TYPE_CHANGED: Event = Event { class: Some(b'c'), name: "type_changed" };
 
     /// Names a change that applies to keys of any type.
     pub const fn generic(name: &'static str) -> Self {
@@ -59,6 +61,25 @@ impl Store {
     pub(crate) fn notify(&mut self, key: &[u8], event: Event) {
         if self.settings.get(Setting::KeyspaceEvents) != 0 {
             self.publish_event(key, event);
+        }
+    }
+
+    /// Returns the type of the value that `event` is about to overwrite, if events are on. `INCR`
+    /// and the like replace a string, too, but count as changes of it.
+    #[inline]
+    pub(super) fn overwritten_type(&self, key: &[u8], event: Event) -> Option<Type> {
+        if self.settings.get(Setting::KeyspaceEvents) == 0 {
+            return None;
+        }
+        let overwrites = event.class? != Type::String.event_class() || event.name == "set";
+        Some(self.selected().stored(key).filter(|_| overwrites)?.value_type())
+    }
+
+    /// Follows the overwriting of a value of `old_type`.
+    pub(super) fn notify_overwritten(&mut self, key: &[u8], old_type: Type) {
+        self.notify(key, Event::OVERWRITTEN);
+        if self.selected().stored(key).is_some_and(|new| new.value_type() != old_type) {
+            self.notify(key, Event::TYPE_CHANGED);
         }
     }
 

@@ -68,7 +68,6 @@ pub use self::database::{Database, ScanPage};
 #[doc(hidden)]
 pub use self::database_stats::DatabaseStats;
 pub use self::error::{SnapshotError, WrongType};
-pub(crate) use self::event_classes::ARRAY_CLASS;
 pub(crate) use self::events::Event;
 pub use self::events::Message;
 use self::hash::Order;

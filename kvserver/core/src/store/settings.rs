@@ -111,9 +111,10 @@ impl Setting {
         Self::ALL.iter().find(|(_, known)| *known == name).map(|(setting, _)| *setting)
     }
 
-    /// Returns the feature level from which on all members know it.
-    pub(crate) fn level(self) -> u32 {
+    /// Returns the feature level from which on all members know it, and this value.
+    pub(crate) fn level_of(self, value: &[u8]) -> u32 {
         match self {
+            Setting::KeyspaceEvents if event_classes::names_later_class(value) => SAFEGUARDS,
             Setting::EvictionPolicy => USERS,
             _ if self as usize > Setting::EvictionPolicy as usize => SAFEGUARDS,
             _ => LEVEL_FIRST,
@@ -127,7 +128,7 @@ impl Setting {
     pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
         match self {
             Setting::KeyspaceEvents => event_classes::parse_classes(text)
-                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdna'."),
+                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'."),
             Setting::EvictionPolicy => {
                 let is_named = |policy: &Policy| text.eq_ignore_ascii_case(policy.name.as_bytes());
                 POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(

@@ -69,8 +69,12 @@ impl Store {
         };
         // The change is logged first, because it borrows the value that the record takes.
         self.push_change(change);
+        let old_type = self.overwritten_type(key, event);
         self.put_record(self.selected().order.position(key), key, value, expires_at_ms);
         self.revision += 1;
+        if let Some(old_type) = old_type {
+            self.notify_overwritten(key, old_type);
+        }
         self.notify(key, event);
     }
 
