@@ -156,6 +156,8 @@ fn shell_keeps_its_database_but_no_transaction_on_a_new_connection() {
         "\"OK\"\n\"OK\"\n\"QUEUED\"\n\"QUEUED\"\n[1,2]\n\"3\"\n"
     );
 
+    assert_eq!(finish(&mut command(&file(&cluster), "shell"), b"MULTI\nINCR n\n").0, 2);
+
     let [mut shell, mut in_transaction] = [(); 2].map(|()| Kvctl::start(&file(&cluster), "shell"));
     assert_eq!(shell.call("SELECT 2"), "OK");
     assert_eq!(shell.call("MONITOR"), "OK");

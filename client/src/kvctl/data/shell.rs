@@ -77,6 +77,10 @@ fn run_script(session: &mut Session) -> anyhow::Result<ExitCode> {
             Outcome::Exit => break,
         }
     }
+    anyhow::ensure!(
+        !session.is_queueing(),
+        "the input ends before EXEC; the transaction is discarded"
+    );
     Ok(ExitCode::SUCCESS)
 }
 

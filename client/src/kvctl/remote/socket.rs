@@ -82,7 +82,12 @@ fn explain_handshake(error: io::Error) -> io::Error {
         Some(_) => "",
     };
     let cause = if is_timeout(&error) { ErrorKind::TimedOut.into() } else { error };
-    io::Error::new(cause.kind(), format!("the TLS handshake failed: {cause}{advice}"))
+    // `BrokenPipe` is left to standard output, where it is no failure.
+    let kind = match cause.kind() {
+        ErrorKind::BrokenPipe => ErrorKind::ConnectionReset,
+        kind => kind,
+    };
+    io::Error::new(kind, format!("the TLS handshake failed: {cause}{advice}"))
 }
 
 impl Read for Socket {

@@ -1,7 +1,7 @@
 //! The 80-bit numbers of `INCRBYFLOAT` and `AROP`, in software: ARM must reply as Redis on x86.
 
-use rustc_apfloat::ieee::X87DoubleExtended;
-use rustc_apfloat::{Float, Round, Status};
+use rustc_apfloat::ieee::{Double, X87DoubleExtended};
+use rustc_apfloat::{Float, FloatConvert, Round, Status};
 
 use crate::command::prelude::*;
 
@@ -30,6 +30,12 @@ pub struct LongDouble(X87DoubleExtended);
 impl From<i64> for LongDouble {
     fn from(number: i64) -> Self {
         Self(X87DoubleExtended::from_i128(number.into()).value)
+    }
+}
+
+impl From<f64> for LongDouble {
+    fn from(number: f64) -> Self {
+        Self(Double::from_bits(number.to_bits().into()).convert(&mut false).value)
     }
 }
 

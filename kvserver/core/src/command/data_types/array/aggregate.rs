@@ -70,5 +70,19 @@ pub fn arop(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 fn number(value: &[u8]) -> Option<LongDouble> {
-    parse_integer(value).map(LongDouble::from).or_else(|| LongDouble::parse(value).ok())
+    let exact = parse_integer(value).map(LongDouble::from);
+    exact
+        .or_else(|| packed_double(value).map(LongDouble::from))
+        .or_else(|| LongDouble::parse(value).ok())
+}
+
+/// Redis packs a double into a pointer if two bits are free, and if it prints as the same text
+/// without an exponent. It then computes with that double, and not with a closer long double.
+fn packed_double(value: &[u8]) -> Option<f64> {
+    let text = core::str::from_utf8(value).ok()?;
+    let (_, decimals) = text.split_once('.')?;
+    let number: f64 = text.parse().ok()?;
+    let has_no_exponent = decimals.len() < 7 || (1e-3..1e4).contains(&number.abs());
+    (number.to_bits() & 0b11 == 0 && has_no_exponent && number.to_string() == text)
+        .then_some(number)
 }

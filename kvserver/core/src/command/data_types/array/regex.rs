@@ -244,7 +244,11 @@ impl Parser<'_> {
         let look = |look| Ok(Regex::atom(Hir::look(look)));
         let letter = self.next().ok_or_else(|| invalid("Trailing backslash"))?;
         let byte = match letter {
-            b'b' => return look(Look::WordAscii),
+            b'b' => {
+                // In Redis both ends of a value are boundaries.
+                let boundaries = [Look::WordAscii, Look::Start, Look::End].map(Hir::look);
+                return Regex::join(boundaries.map(Regex::atom).into(), Hir::alternation);
+            }
             b'B' => return look(Look::WordAsciiNegate),
             b'<' => return look(Look::WordStartAscii),
             b'>' => return look(Look::WordEndAscii),
