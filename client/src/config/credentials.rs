@@ -2,7 +2,7 @@
 //!
 //! Credentials change in three rolling restarts: the nodes accept the new form, then send it, then
 //! refuse the old one. [`Settings`] has what a node or client sends, and [`Transition`] what else
-//! a node accepts.
+//! a node accepts. `Tls` has its own mode, which holds for every port.
 
 use std::fs::File;
 use std::io::Read;

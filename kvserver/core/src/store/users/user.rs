@@ -111,7 +111,7 @@ impl User {
         }
     }
 
-    /// Returns this user with the passwords of the configuration file, which differ from each other.
+    /// Returns this user with the passwords of the configuration file, which must be distinct.
     pub fn inheriting(&self, passwords: &[PasswordHash]) -> Self {
         Self { passwords: Passwords::OneOf(passwords.to_vec()), ..self.clone() }
     }

@@ -89,8 +89,8 @@ impl Search<'_> {
     fn check_values(&mut self, ConfigFile { cluster, server, .. }: &ConfigFile) {
         let settings = &cluster.settings;
         for key in &server.transition.keys {
-            let message = "nodes also accept former or missing credentials; remove the key when \
-                the change is complete";
+            let message = "nodes also accept former or missing credentials; complete the change, \
+                whose last step removes the key";
             self.warn_of(key, message);
         }
         if let bytes @ 1..MEMORY_BYTES_MIN = settings.memory_bytes_max {
