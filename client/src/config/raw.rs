@@ -270,7 +270,7 @@ fn without_broken_lines(
         if as_line.node.is_some() {
             message +=
                 "; a .toml file is read as TOML: for `node0ip=…` lines, rename it to end in .conf";
-        } else if message.contains("quoted") && as_line.value.starts_with(char::is_numeric) {
+        } else if !message.contains("duplicate") && as_line.value.starts_with(char::is_numeric) {
             message += "; TOML needs quotes around an address or a number with a unit";
         } else if as_line.flaw == Some(Flaw::NoEquals) && content.starts_with(char::is_alphabetic) {
             settings.push(as_line);
