@@ -76,7 +76,7 @@ fn url(text: String) -> [String; 2] {
 fn url_names_the_server_the_user_and_the_database() {
     let cluster = Cluster::start_with_all_features();
     let address = cluster.redis_address(2);
-    cluster.kvctl_ok(&["exec", "ACL", "SETUSER", "ann", "on", ">se/cr@t", "~ann:*", "+@all"]);
+    done(&file(&cluster), "exec ACL SETUSER ann on >se/cr@t ~ann:* +@all", "");
     cluster.wait_until_replicas_agree();
     let ann = &url(format!("redis://ann:se%2Fcr%40t@{address}/3"));
     let anyone = &url(format!("redis://{address}/3"));
