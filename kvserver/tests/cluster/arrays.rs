@@ -4,7 +4,8 @@
 use crate::harness::Cluster;
 
 /// The large array exceeds one piece of an import.
-const FILL: &str = "for i = 1, 9000 do redis.call('ARSET', 'large', i * 5000, 'value ' .. i) end";
+const FILL: &str =
+    "for i = 1, 900 do redis.call('ARSET', 'large', i * 5000, ('v'):rep(400) .. i) end";
 const DIGEST: &str = "DEBUG DIGEST-VALUE large ring; ARNEXT large; ARLASTITEMS ring 3";
 
 #[test]
@@ -13,7 +14,7 @@ fn arrays_survive_a_snapshot_a_restart_and_an_rdb_file() {
     let mut redis = cluster.redis(1);
     redis.call(&["EVAL", FILL, "0"]);
     assert_eq!(redis.run("ARSEEK large 77; ARRING ring 3 a 2 3.5 d; SAVE"), "1, 0, OK");
-    assert_eq!(redis.run("ARSET large 18446744073709551614 last; ARCOUNT large"), "1, 9001");
+    assert_eq!(redis.run("ARSET large 18446744073709551614 last; ARCOUNT large"), "1, 901");
     let expected = redis.run(DIGEST);
     assert!(expected.ends_with("77, [2 3.5 d]"), "{expected}");
 
