@@ -27,7 +27,6 @@ impl Remote {
     /// Connects, authenticates and selects the database. `timeout` applies to each step of I/O.
     ///
     /// The cause of an error is an `io::Error` if a retry may succeed.
-    #[allow(dead_code, reason = "for import and export")]
     pub fn connect(&self, timeout: Duration) -> Result<Connection> {
         self.connect_as(&self.url.login, timeout)
     }
