@@ -35,6 +35,7 @@ mod health;
 mod kvctl;
 mod kvctl_sessions;
 mod late_readers;
+mod later_commands;
 mod launch;
 mod leaving;
 mod limits;

@@ -30,7 +30,12 @@ struct Replay<'a> {
 /// Returns the state after all `parts`, and what it omits.
 pub fn convert(parts: &[Input], loader: &Loader, server: &dyn Server) -> Result<(Input, Skipped)> {
     // As while Redis loads, no key expires: a later command may extend its life.
-    let options = LoadOptions { limits: NO_LIMITS, holds_expiries: true, ..loader.options };
+    let options = LoadOptions {
+        limits: NO_LIMITS,
+        holds_expiries: true,
+        feature_level: features::LEVEL,
+        ..loader.options
+    };
     let mut replay = Replay {
         loader: Loader::new(options, loader.progress),
         store: server.scratch_store(features::LEVEL, NO_LIMITS, unix_ms())?,

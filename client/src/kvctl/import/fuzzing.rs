@@ -11,8 +11,12 @@ use crate::kvctl::output::{OutputFormat, Progress};
 /// If an offset is wrong, or a translation is an empty command.
 pub fn follow_stream(stream: &[u8]) {
     let progress = Progress::new(OutputFormat::Text);
-    let options =
-        LoadOptions { limits: Default::default(), holds_expiries: true, skips_modules: false };
+    let options = LoadOptions {
+        limits: Default::default(),
+        holds_expiries: true,
+        skips_modules: false,
+        feature_level: crate::features::LEVEL,
+    };
     let loader = Loader::new(options, &progress);
     let mut rest = stream;
     let mut cursor = Cursor::default();

@@ -6,13 +6,17 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::json;
-use squall_rdb::{ArrayPart, Cause, Element, Encoder, Item, Kind, Payload, Reader, Record};
+use squall_rdb::{
+    ArrayPart, Cause, Element, Encoder, Item, Kind, Payload, Producers, Reader, Record,
+};
 
 use super::expiry::{hold, unix_ms};
 use super::input::{Content, Input};
+use super::producers;
 use super::target::{Target, check_database};
 use super::words::excerpt;
 use super::{Command, DEFAULT_DATABASE, Progress};
+use crate::features;
 use crate::limits::Limits;
 
 /// A command carries about this much of a collection.
@@ -56,6 +60,15 @@ pub struct LoadOptions {
     pub holds_expiries: bool,
     /// Whether the data of modules is omitted. Otherwise it is an error.
     pub skips_modules: bool,
+    /// That of the cluster, or a lower one.
+    pub feature_level: u32,
+}
+
+impl LoadOptions {
+    /// Whether the cluster has the commands of Redis 8.
+    pub fn has_later_commands(&self) -> bool {
+        self.feature_level >= features::SAFEGUARDS
+    }
 }
 
 pub struct Loader<'a> {
@@ -129,11 +142,12 @@ impl<'a> Loader<'a> {
                     Some(_) => reader.read_value(|element| writer.push(element)),
                     None => reader.read_array(|part| writer.push_part(part)),
                 };
+                let key = Destination { database, name, expiry_ms };
                 let exists = self
-                    .load_key(&Destination { database, name, expiry_ms }, kind, read, emit)
+                    .load_key(&key, kind, read, emit)
                     .with_context(|| format!("at key {}", excerpt(name)))?;
                 totals.keys += u64::from(exists);
-                Ok(())
+                self.load_producers(&key, reader.take_producers(), emit)
             };
             let item = match record {
                 Record::Item(item) => item,
@@ -183,11 +197,27 @@ impl<'a> Loader<'a> {
     /// Emits the commands that replace a key by the value of a payload.
     pub fn load_payload(&self, key: &Destination, payload: &Payload, emit: Emit) -> Result<()> {
         let kind = if payload.is_array() { None } else { Some(payload.kind()?) };
+        let mut producers = None;
         let read = |writer: &mut KeyWriter| match kind {
-            Some(_) => payload.read_value(|element| writer.push(element)),
+            Some(_) => payload
+                .read_value_and_producers(|element| writer.push(element))
+                .map(|read| producers = read),
             None => payload.read_array(|part| writer.push_part(part)),
         };
-        self.load_key(key, kind, read, emit).map(drop)
+        self.load_key(key, kind, read, emit)?;
+        self.load_producers(key, producers, emit)
+    }
+
+    fn load_producers(
+        &self,
+        key: &Destination,
+        producers: Option<Producers>,
+        emit: Emit,
+    ) -> Result<()> {
+        let Some(producers) = producers.filter(|_| self.options.has_later_commands()) else {
+            return Ok(());
+        };
+        producers::restore(key.name, &producers).try_for_each(|command| emit(key.database, command))
     }
 
     /// Emits the commands that replace a key by what `read_value` supplies. An array has no `kind`.

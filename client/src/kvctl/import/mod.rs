@@ -19,6 +19,7 @@ mod load;
 mod manifest;
 mod memory;
 mod metrics;
+mod producers;
 mod rehearsal;
 mod scan;
 mod settings;
@@ -161,6 +162,8 @@ impl Import {
             limits: cluster.config.settings.limits(),
             holds_expiries: self.from.is_some(),
             skips_modules: self.skip_modules,
+            // The commands for an earlier level work at every later one.
+            feature_level: metrics::feature_level(cluster).unwrap_or(0),
         };
         let loader = &Loader::new(options, progress);
         if let Some(path) = &self.input {

@@ -193,17 +193,28 @@ fn list_keys(command: &[Bytes], describe: fn(&Bytes, &str) -> Frame) -> Outcome 
         spec.check_arity(command.len()).is_ok(),
         "ERR Invalid number of arguments specified for command"
     );
-    // The options of `SET` follow its key and value.
-    let only_overwrites =
-        spec.has(flag::GET_OPTION) && !command[3..].iter().any(|option| is(option, "GET"));
+    let narrowed = narrowed_access(spec, command);
     let keys = spec.keys.iter().flat_map(|keys| {
-        let access = if only_overwrites { "OW update" } else { keys.access };
+        let access = narrowed.unwrap_or(keys.access);
         keys.positions(command).map(move |at| describe(&command[at], access))
     });
     let keys: Vec<Frame> = paced(keys).collect();
     // Only a script may have none.
     ensure!(!keys.is_empty() || spec.has(flag::LUA), "ERR Invalid arguments specified for command");
     Ok(Frame::Array(keys))
+}
+
+/// Returns the access of a command that does less without its options.
+fn narrowed_access(spec: &Spec, command: &[Bytes]) -> Option<&'static str> {
+    if spec.name == "delex" {
+        return (command.len() == 2).then_some("RM delete");
+    }
+    // The options of `SET` follow its key and value.
+    let has = |words: &[&str]| command[3..].iter().any(|word| words.contains(&&*keyword(word)));
+    if !spec.has(flag::GET_OPTION) || has(&["GET"]) {
+        return None;
+    }
+    Some(if has(&["IFEQ", "IFNE", "IFDEQ", "IFDNE"]) { "RW update" } else { "OW update" })
 }
 
 /// `COMMAND DOCS [name...]`

@@ -112,12 +112,14 @@ fn commands_of_redis_8_have_their_effect() {
         (Cluster::start_with_all_features(), tempfile::NamedTempFile::new().unwrap());
     let lines = "MSET a 1 b 1 c 1 x 3 y 5 z 9;DELEX a;VADD v VALUES 1 0 e;RENAME v b;RENAME c d;\
         BITOP ONE one x y z;BITOP DIFF x x y;XADD s 1 a 1;XADD s 2 a 1;XGROUP CREATE s g 0;\
-        XCLAIM s g c 0 1 RETRYCOUNT 3 FORCE;XNACK s g SILENT IDS 2 1 2";
+        XCLAIM s g c 0 1 RETRYCOUNT 3 FORCE;XNACK s g SILENT IDS 2 1 2;\
+        XTRIM s MAXLEN 0 ACKED";
     fs::write(&file, commands(lines)).unwrap();
     cluster.kvctl_ok(&["import", file.path().to_str().unwrap(), "--skip-modules"]);
     let mut redis = cluster.redis(1);
     assert_eq!(redis.run("MGET a b c d;DBSIZE"), "[nil nil nil 1], 6");
     assert_eq!(redis.run("BITFIELD_RO one GET u8 0;BITFIELD_RO x GET u8 0"), "[14], [2]");
+    assert_eq!(redis.run("XLEN s"), "2");
     let pending = redis.run("XPENDING s g - + 9");
     assert!(pending.starts_with("[[1-0 ") && pending.ends_with(" 2]]") && !pending.contains('c'));
 }

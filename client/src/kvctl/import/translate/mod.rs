@@ -12,6 +12,7 @@ use bytes::Bytes;
 use squall_rdb::Payload;
 
 use super::load::{Destination, Loader};
+use super::producers::record_message;
 use super::words::{MALFORMED, describe, keyword};
 use super::{Command, DEFAULT_DATABASE};
 use options::{Counted, Expiry, TimeUnit};
@@ -30,7 +31,18 @@ pub fn translate(loader: &Loader, command: &Command) -> Result<Vec<Command>> {
 fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
     let (name, args) = command.split_first().context(MALFORMED)?;
     let name = &*keyword(name);
+    let has_later_commands = loader.options.has_later_commands();
     Ok(match (name, args) {
+        // The cluster has these, and they have no times.
+        ("BITOP" | "HGETDEL" | "XACKDEL" | "XCFGSET" | "XDELEX" | "XNACK", _)
+            if has_later_commands =>
+        {
+            vec![command.to_vec()]
+        }
+        ("XIDMPRECORD", [key, producer, message, id]) if has_later_commands => {
+            vec![record_message(key, producer, message, id)]
+        }
+
         // Commands without an effect on the cluster.
         ("PING" | "REPLCONF" | "XCFGSET" | "XIDMPRECORD", _) => Vec::new(),
         ("PUBLISH", [channel, _]) if channel == "__sentinel__:hello" => Vec::new(),
@@ -80,7 +92,7 @@ fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
 
         // Hashes.
         ("HPEXPIREAT", [key, time, rest @ ..]) => vec![expire_fields(key, time, rest)?],
-        ("HSETEX", [key, rest @ ..]) => set_fields(key, rest)?,
+        ("HSETEX", [key, rest @ ..]) => set_fields(loader, key, rest)?,
         ("HGETDEL", [key, rest @ ..]) => {
             let fields = Counted::<1>::after("FIELDS", rest)?.items;
             vec![[&command!["HDEL", key], fields.as_flattened()].concat()]
@@ -88,7 +100,7 @@ fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
 
         // Streams.
         ("XADD" | "XTRIM", [key, rest @ ..]) => {
-            vec![[command![name, key], streams::without_options(rest)?].concat()]
+            streams::add_or_trim(name, key, rest, has_later_commands)?
         }
         ("XCLAIM", [_key, _group, _consumer, _idle_ms, id, .., option, last_id])
             if keyword(option) == "LASTID" && id == last_id =>
@@ -123,11 +135,7 @@ fn expire(key: &Bytes, unit: TimeUnit, time: &[u8]) -> Result<Vec<Command>> {
 fn set(key: &Bytes, value: &Bytes, expiry: &Expiry) -> Command {
     // Not `command!`, which would copy the value.
     let mut command = vec!["SET".into(), key.clone(), value.clone()];
-    match expiry {
-        Expiry::Remove => {}
-        Expiry::Keep => command.extend(command!["KEEPTTL"]),
-        Expiry::At { held_ms } => command.extend(command!["PXAT", held_ms]),
-    }
+    command.extend(expiry.words());
     command
 }
 
@@ -143,9 +151,15 @@ fn expire_fields(key: &Bytes, time: &[u8], args: &[Bytes]) -> Result<Command> {
 }
 
 /// `HSETEX key [option...] FIELDS count field value...`
-fn set_fields(key: &Bytes, args: &[Bytes]) -> Result<Vec<Command>> {
+fn set_fields(loader: &Loader, key: &Bytes, args: &[Bytes]) -> Result<Vec<Command>> {
     let Counted { items: pairs, options } = Counted::after("FIELDS", args)?;
     let expiry = Expiry::parse(&options)?;
+    if loader.options.has_later_commands() {
+        let list = command!["FIELDS", pairs.len().to_string()];
+        return Ok(vec![
+            [&command!["HSETEX", key], &expiry.words(), &list, pairs.as_flattened()].concat(),
+        ]);
+    }
     let mut commands = Vec::new();
     for [field, value] in pairs {
         match &expiry {
@@ -194,16 +208,21 @@ fn restore(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::features::{SAFEGUARDS, USERS};
     use crate::kvctl::import::expiry::hold;
     use crate::kvctl::import::load::LoadOptions;
     use crate::kvctl::output::{OutputFormat, Progress};
 
     /// `T` is a time in the input, and that time held back in the output.
-    fn translated(line: &str) -> Result<String> {
+    fn translated(line: &str, feature_level: u32) -> Result<String> {
         let at_ms = 4_000_000_000_000_u64;
         let progress = Progress::new(OutputFormat::Text);
-        let options =
-            LoadOptions { limits: Default::default(), holds_expiries: true, skips_modules: true };
+        let options = LoadOptions {
+            limits: Default::default(),
+            holds_expiries: true,
+            skips_modules: true,
+            feature_level,
+        };
         let loader = Loader::new(options, &progress);
         let argument =
             |word: &str| if word == "T" { at_ms.to_string() } else { word.into() }.into();
@@ -227,10 +246,24 @@ mod tests {
             ("RESTORE k 0 \x07module REPLACE", "DEL k"),
             ("delex k", "DEL k"),
         ] {
-            assert_eq!(translated(sent).unwrap(), applied);
+            assert_eq!(translated(sent, USERS).unwrap(), applied);
         }
         for unknown in ["SET k v PX", "SET k v NEW", "MSETEX 9 a 1", "XTRIM s MAXLEN 1 ACKED"] {
-            assert!(translated(unknown).is_err(), "{unknown}");
+            assert!(translated(unknown, USERS).is_err(), "{unknown}");
         }
+    }
+
+    #[test]
+    fn later_commands_pass_if_the_cluster_has_them() {
+        let translated = |line| translated(line, SAFEGUARDS).unwrap();
+        for line in ["BITOP ONE d a b", "XTRIM s MAXLEN = 1 ACKED", "XNACK s g FAIL IDS 1 1-1"] {
+            assert_eq!(translated(line), line);
+        }
+        assert_eq!(translated("HSETEX h FIELDS 1 a 1 FNX PXAT T"), "HSETEX h PXAT T FIELDS 1 a 1");
+        assert_eq!(
+            translated("XADD s DELREF IDMP p i 1-1 f v"),
+            "XADD s DELREF 1-1 f v;\
+             EVAL redis.pcall('XIDMPRECORD', KEYS[1], unpack(ARGV)) 1 s p i 1-1"
+        );
     }
 }

@@ -67,6 +67,15 @@ impl Expiry {
         }
         Ok(expiry)
     }
+
+    /// Returns it as options of `SET` or `HSETEX`.
+    pub fn words(&self) -> Vec<Bytes> {
+        match self {
+            Self::Remove => Vec::new(),
+            Self::Keep => command!["KEEPTTL"],
+            Self::At { held_ms } => command!["PXAT", held_ms],
+        }
+    }
 }
 
 /// A list that starts with the number of its items, each of `WORDS` words.

@@ -6,16 +6,24 @@ use bytes::Bytes;
 use super::options::Counted;
 use super::scripts::{DELETE_ENTRY, RELEASE_ENTRY};
 use crate::kvctl::Command;
+use crate::kvctl::import::producers::record_message;
 use crate::kvctl::import::words::{MALFORMED, keyword};
 
-/// Returns the arguments of `XADD` or `XTRIM` after the key, without the options that have no
-/// effect. The primary has made the threshold of a trim exact.
-pub fn without_options(mut rest: &[Bytes]) -> Result<Vec<Bytes>> {
+/// `XADD` or `XTRIM`, without the options that have no effect. The primary has made the threshold
+/// of a trim exact, and has chosen the id, which `IDMP` does not accept.
+pub fn add_or_trim(
+    name: &str,
+    key: &Bytes,
+    mut rest: &[Bytes],
+    has_later_commands: bool,
+) -> Result<Vec<Command>> {
     enum Step {
         Keep { words: usize },
         Drop { words: usize },
     }
-    let mut kept = Vec::new();
+    let mut kept = command![name, key];
+    let mut message = None;
+    let mut record = None;
     while let Some(option) = rest.first() {
         let has_operator = rest.get(1).is_some_and(|next| next == "=" || next == "~");
         let step = match &*keyword(option) {
@@ -23,10 +31,17 @@ pub fn without_options(mut rest: &[Bytes]) -> Result<Vec<Bytes>> {
             "MAXLEN" | "MINID" => Step::Keep { words: 2 },
             "NOMKSTREAM" | "KEEPREF" => Step::Drop { words: 1 },
             "LIMIT" | "IDMPAUTO" => Step::Drop { words: 2 },
-            "IDMP" => Step::Drop { words: 3 },
-            policy @ ("DELREF" | "ACKED") => bail!("the cluster cannot trim with {policy}"),
+            "IDMP" => {
+                message = rest.get(1..3).filter(|_| has_later_commands);
+                Step::Drop { words: 3 }
+            }
+            "DELREF" | "ACKED" if has_later_commands => Step::Keep { words: 1 },
+            policy @ ("DELREF" | "ACKED") => bail!("{policy} needs feature level 6"),
             // The id, and then fields that may have the names of options.
-            _ => Step::Keep { words: rest.len() },
+            _ => {
+                record = message.map(|names| record_message(key, &names[0], &names[1], option));
+                Step::Keep { words: rest.len() }
+            }
         };
         match step {
             Step::Keep { words } => {
@@ -35,7 +50,7 @@ pub fn without_options(mut rest: &[Bytes]) -> Result<Vec<Bytes>> {
             Step::Drop { words } => rest = rest.get(words..).context(MALFORMED)?,
         }
     }
-    Ok(kept)
+    Ok([kept].into_iter().chain(record).collect())
 }
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id...`, and `XACKDEL` with a group.
