@@ -211,6 +211,10 @@ await scenario("collections of every type are created, changed and paged", {}, a
   await page.keyboard.press("Enter");
   await idle();
   assert.deepEqual(await texts("td bdi"), ["f598", "f599"]);
+  redis("-n", 3, "XADD", "stream", "9999999999999-0", "latest", 1);
+  await press("stream");
+  await page.getByLabel("Order").selectOption("Newest first");
+  await page.locator("tbody tr:first-child", { hasText: "latest" }).waitFor();
 });
 
 await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {

@@ -160,5 +160,5 @@ impl ConsoleRequest<'_> {
 }
 
 fn first_reply(mut output: Bytes) -> Result<Frame, Frame> {
-    Frame::decode(&mut output).map_err(|_| error!("ERR the connection has ended without a reply"))
+    Frame::decode(&mut output).map_err(|error| error!("ERR cannot read the reply: {error}"))
 }

@@ -211,4 +211,7 @@ const CHINESE = {
   "Last page": "最后一页",
   Text: "文本",
   Hex: "十六进制",
+  "Oldest first": "从旧到新",
+  "Newest first": "从新到旧",
+  Order: "顺序",
 };

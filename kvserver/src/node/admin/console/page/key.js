@@ -3,6 +3,7 @@
 /** A save sends the old and the new value, and a request has up to 1 MiB. */
 const EDIT_BYTES_MAX = 65_536;
 const CUT_BYTES = 1024;
+const PIECES_BYTES = 2 << 20;
 /** A table shows this much of an element, and has a button for the rest. */
 const CELL_BYTES = 200;
 /** One entry of a stream can have more fields than a browser can draw. */
@@ -15,25 +16,33 @@ const PAGE_SIZES = [
   { count: 1, bytesMax: CUT_BYTES },
 ];
 
+/** @typedef {object} Position
+ * @property {number} at The page, from 0.
+ * @property {any[]} starts Where each page that was reached begins.
+ * @property {string} match
+ * @property {boolean} [isNewestFirst] */
+
 /** @typedef {object} OpenKey
  * @property {number} database
  * @property {string} key
  * @property {string} name Of its type.
  * @property {number} [length] If the user may read it.
- * @property {{ starts: any[], at: number, match: string }} position Where each page seen begins.
+ * @property {Position} position
  * @property {(label: string, prompt: () => Promise<any>, apply: (input: any) => unknown,
  *   attributes?: object) => HTMLElement} change Makes a button that asks, writes and redraws. */
 
 /** Reads as much of a collection as a reply can hold. Cells of `bytesMax` are incomplete.
  * @param {OpenKey} open @param {unknown} from */
-async function readPage({ database, key, name, position: { match } }, from) {
+async function readPage({ database, key, name, position: { match, isNewestFirst } }, from) {
   const endMs = performance.now() + SEARCH_MS;
   for (let size = 0; ;) {
     const { count, bytesMax } = PAGE_SIZES[size];
     /** @type {(bytesMax?: number, offset?: number) => ReturnType<Read>} */
     const read = (...part) => {
       const type = types(commandsOn(database, key, ...part))[name];
-      const reader = /** @type {Read} */ (match ? type.search : type.read);
+      const reader = /** @type {Read} */ (
+        match ? type.search : isNewestFirst ? type.readNewest : type.read
+      );
       return reader(match && size === 0 ? SCAN_COUNT_MAX : count, from, match || "*");
     };
     try {
@@ -63,8 +72,17 @@ function elementRows({ database, key, name, change }, { rows, bytesMax, read }, 
       const row = rows[at];
       const type = types(commandsOn(database, key, bytes, offset))[name];
       const hasOwnCommand = get && column === row.length - 1 && !isCut(row[0]);
-      const part = hasOwnCommand ? type.get?.(row) : (await read(bytes, offset))[0][at]?.[column];
-      return (await part) ?? "";
+      if (hasOwnCommand) return (await type.get?.(row)) ?? "";
+      // The page is read again, and a piece of each long cell must fit into the reply.
+      const pieceBytes = Math.ceil(PIECES_BYTES / rows.flat().filter(isCut).length);
+      let part = "";
+      while (part.length < bytes) {
+        const wanted = Math.min(pieceBytes, bytes - part.length);
+        const piece = (await read(wanted, offset + part.length))[0][at]?.[column] ?? "";
+        part += piece;
+        if (piece.length < wanted) break;
+      }
+      return part;
     },
   });
   const removal = {
@@ -114,6 +132,7 @@ async function collectionPanel(open) {
     columns,
     inputs = columns,
     isRanked,
+    readNewest,
     search,
     add,
   } = types(commandsOn(database, key))[name];
@@ -155,9 +174,24 @@ async function collectionPanel(open) {
     Object.assign(position, { starts: [], match: toBinary(filter.value) });
     return draw(0);
   });
+  const order = select(
+    [
+      ["", t("Oldest first")],
+      ["newest", t("Newest first")],
+    ],
+    position.isNewestFirst && "newest",
+  );
+  order.ariaLabel = t("Order");
+  order.onchange = () => {
+    Object.assign(position, { starts: [], isNewestFirst: Boolean(order.value) });
+    whileBusy(order, () => draw(0));
+  };
   await draw(position.at);
   const adding = change(t("Add"), () => askFor(t("Add"), inputs), add);
-  return [h("form", { class: "bar", onsubmit }, adding, search && filter), area];
+  return [
+    h("form", { class: "bar", onsubmit }, adding, search && filter, readNewest && order),
+    area,
+  ];
 }
 
 /** @param {OpenKey} open */
@@ -188,12 +222,18 @@ function keySummary({ type, ttl_ms, bytes }, length) {
   return h("p", { class: "facts" }, badge(type ?? "?"), shown);
 }
 
+/** Returns the field, or false if the user cancels. 0 is refused: it would delete the key. */
+async function askForLifetime() {
+  const seconds = h("input", { type: "number", min: 1 });
+  return (await ask(t("Set expiry"), field(t("Seconds; empty for never"), seconds))) && seconds;
+}
+
 /** @typedef {object} KeyEvents
  * @property {(key: string, facts: Facts) => void} read
  * @property {(old: string, key: string) => Promise<void>} renamed */
 
 /** @param {HTMLElement} panel @param {number} database @param {string} key @param {KeyEvents} on
- * @param {OpenKey["position"]} position */
+ * @param {Position} position */
 async function showKey(panel, database, key, on, position = { starts: [], at: 0, match: "" }) {
   const run = commandsOn(database, key);
   const title = h("h2", { tabindex: -1 }, isolated(shortened(key, CUT_BYTES) || '""'));
@@ -230,10 +270,8 @@ async function showKey(panel, database, key, on, position = { starts: [], at: 0,
   if (!title.isConnected) return;
   const buttons = [
     button(t("Refresh"), reload),
-    change(
-      t("Set expiry"),
-      () => askFor(t("Set expiry"), [t("Seconds; empty for never")]),
-      ([text]) => (text.trim() ? run("EXPIRE", text.trim()) : run("PERSIST")),
+    change(t("Set expiry"), askForLifetime, ({ value }) =>
+      value ? run("EXPIRE", Number(value)) : run("PERSIST"),
     ),
     change(
       t("Rename"),

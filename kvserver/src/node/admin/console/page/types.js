@@ -11,6 +11,7 @@ const ARRAY_INDEX_MAX = 2n ** 64n - 2n;
  * @property {number} [nameColumn] What `remove` needs, if not the first.
  * @property {boolean} [isRanked] Whether `read` takes any position.
  * @property {Read} [read]
+ * @property {Read} [readNewest] Begins at the end.
  * @property {Read} [search] Reads only the elements that match.
  * @property {(row: string[]) => Promise<string | null>} [get] Reads only the last column.
  * @property {(values: string[]) => Promise<unknown>} add
@@ -43,6 +44,16 @@ const scanner =
   async (count, from = 0, match = "*") => {
     const [next, flat] = await run(command, from, "MATCH", match, "COUNT", count);
     return [toRows(flat), next !== "0" && next];
+  };
+
+/** Gives a row for each field of an entry.
+ * @type {(run: Run, command: string, first: string, last: string) => Read} */
+const streamReader =
+  (run, command, first, last) =>
+  async (count, from = first) => {
+    const entries = [...(await run(command, from, last, "COUNT", count))];
+    const rows = entries.flatMap(([id, flat]) => pairs(flat).map((pair) => [id, ...pair]));
+    return [rows, entries.length === count && `(${entries[count - 1][0]}`];
   };
 
 const changedError = () => new Error(t("Not saved: the value has changed."));
@@ -115,11 +126,8 @@ function types(run) {
       length: "XLEN",
       columns: ["ID", t("Field"), t("Value")],
       inputs: [t("Field"), t("Value")],
-      async read(count, from = "-") {
-        const entries = [...(await run("XRANGE", from, "+", "COUNT", count))];
-        const rows = entries.flatMap(([id, flat]) => pairs(flat).map((pair) => [id, ...pair]));
-        return [rows, entries.length === count && `(${entries[count - 1][0]}`];
-      },
+      read: streamReader(run, "XRANGE", "-", "+"),
+      readNewest: streamReader(run, "XREVRANGE", "+", "-"),
       add: (pair) => run("XADD", "*", ...pair),
       remove: ([id]) => run("XDEL", id),
     },

@@ -53,7 +53,7 @@ function redraw(area, ...children) {
 async function viewer(source) {
   const element = h("div", { class: "viewer" });
   const start = await source.read(0, 64);
-  const mayBeJson = /^\s*[{[]/.test(start) && (source.length ?? Infinity) <= JSON_BYTES_MAX;
+  const mayBeJson = /^\s*[{[]/.test(start) && (source.length ?? 0) <= JSON_BYTES_MAX;
   const json = mayBeJson && toJson(await source.read(0, JSON_BYTES_MAX));
   const lines = json ? jsonLines(json) : [];
   /** @param {number} bytes */
