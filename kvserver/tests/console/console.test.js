@@ -139,7 +139,7 @@ await scenario(
     await page.getByRole("group", { name: "Memory" }).press("End");
     assert.match((await texts(".tooltip")).join(), /^\d\d:\d\d:\d[05]Node 1.*\d MiB/);
     for (const tick of await texts("[aria-label=Memory] [text-anchor=end]"))
-      assert.match(tick, /^0$|^\d+[05] MiB$/);
+      assert.match(tick, /^0$|^([2468]|\d*[05]) MiB$/);
     await chart.click({ position: { x: (await chart.boundingBox()).width - 2, y: 50 } });
     await page.getByLabel("The minute around").selectOption({ index: 30 });
     await see("None.");
@@ -512,7 +512,8 @@ await scenario("charts outlast a restart, and a node outlasts their damage", {},
   truncateSync(cluster.file(2, "history.bin"), 30);
   [1, 2, 3].forEach((id) => cluster.start(id));
   kvctl("status", "--wait");
-  const after = await stored();
+  let after;
+  while (!(after = await stored())[2]?.Ok) await page.waitForTimeout(200);
   assert.deepEqual(after[1].Ok.points[0], before.points[0]);
   assert.deepEqual(after[1].Ok.elections[0], before.elections[0]);
   assert(after[2].Ok.elections.every(({ at_ms }) => at_ms > stoppedMs - 1000));

@@ -1,4 +1,5 @@
 // Renews docs/images/ with a real cluster under load: `node screenshots.js`. Takes two minutes.
+// It needs release builds, and a font for Chinese.
 
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
