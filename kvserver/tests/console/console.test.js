@@ -178,6 +178,7 @@ await scenario("collections of every type are created, changed and paged", {}, a
     set: ["SMEMBERS"],
     zset: ["ZRANGE", 0, -1, "WITHSCORES"],
     stream: ["XRANGE", "-", "+"],
+    array: ["ARSCAN", 0, 9],
   };
   for (const [type, [read, ...range]] of Object.entries(reads)) {
     const values = (value) => (["list", "set"].includes(type) ? [value] : [value, value]);
@@ -195,6 +196,7 @@ await scenario("collections of every type are created, changed and paged", {}, a
       set: /^\d$/,
       zset: /^2\n7$/,
       stream: /^.*\n2\n2$/,
+      array: /^2\n7$/,
     };
     assert.match(redis("-n", 3, read, type, ...range), expected[type]);
   }
@@ -215,6 +217,12 @@ await scenario("collections of every type are created, changed and paged", {}, a
   await press("stream");
   await page.getByLabel("Order").selectOption("Newest first");
   await page.locator("tbody tr:first-child", { hasText: "latest" }).waitFor();
+  redis("-n", 3, "ARSET", "array", "9007199254740993", ...Array(100).fill("x"));
+  redis("-n", 3, "ARSET", "array", "18446744073709551614", "end");
+  await press("array");
+  await row("9007199254740993 x");
+  await press("Next page");
+  await row("18446744073709551614 end");
 });
 
 await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {
@@ -473,7 +481,7 @@ await scenario("members change and a backup is saved, each after a question", {}
     [1, 2, 3],
   );
   const [download] = await Promise.all([page.waitForEvent("download"), change("Save a snapshot")]);
-  assert.equal(JSON.parse(kvctl("snapshot", "status", await download.path(), "--json")).keys, 7);
+  assert.equal(JSON.parse(kvctl("snapshot", "status", await download.path(), "--json")).keys, 8);
 });
 
 await scenario(
