@@ -34,6 +34,7 @@ const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("sentinel_name", set_sentinel_name),
     ("log_format", set_log_format),
     ("log_level", set_log_level),
+    ("unix_socket_permissions", set_unix_socket_permissions),
 ];
 
 /// The defaults of the keys that are no numbers, unless that is none.
@@ -46,6 +47,7 @@ const TEXT_DEFAULTS: &[(&str, &str)] = &[
     ("read_mode", "quorum"),
     ("sentinel_name", SENTINEL_NAME_DEFAULT),
     ("tls_mode", "require"),
+    ("unix_socket_permissions", "by the umask"),
 ];
 
 /// The keys of a node, as TOML spells them. The other form omits the underscores.
@@ -60,6 +62,7 @@ pub(super) const NODE_KEYS: &[&str] = &[
     "announce_redis_port",
     "announce_sentinel_port",
     "announce_cluster_port",
+    "unix_socket",
 ];
 
 /// Old keys that files may still use, each with its current name.
@@ -171,6 +174,15 @@ fn set_cluster_id(settings: &mut Settings, value: &str) -> Result<(), String> {
         }
         _ => Err(format!("`{value}` is not an id of {CLUSTER_ID_DIGITS} hexadecimal digits")),
     }
+}
+
+fn set_unix_socket_permissions(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+    // As in Redis, 0 leaves them to the umask.
+    match u32::from_str_radix(value, 8) {
+        Ok(mode @ ..=0o777) => server.unix_socket_permissions = (mode > 0).then_some(mode),
+        _ => return Err(format!("`{value}` is not a mode of octal digits, such as 770")),
+    }
+    Ok(())
 }
 
 fn set_listen(settings: &mut Settings, value: &str) -> Result<(), String> {

@@ -137,6 +137,8 @@ pub struct NodeSettings {
     pub announce_sentinel_port: Option<u16>,
     /// The port at which clients reach the cluster port, if it differs.
     pub announce_cluster_port: Option<u16>,
+    /// The path of a Unix socket that serves what the Redis port does, if it is to be open.
+    pub unix_socket: Option<PathBuf>,
 }
 
 /// A validated configuration.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use super::address::{UNRESOLVED, is_host_name};
 use super::keys::{NODE_KEYS, parse_ip};
@@ -31,8 +32,15 @@ struct Port<'a> {
     source: &'a RawSetting,
 }
 
-/// The key of each port so far, by host and number.
-type TakenPorts = BTreeMap<(String, u16), String>;
+/// Where a node listens on its host.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Port(u16),
+    Socket(String),
+}
+
+/// The key of each port and socket so far, by host.
+type TakenPorts = BTreeMap<(String, Place), String>;
 
 impl<'a> RawNodes<'a> {
     pub fn new(format: Format) -> Self {
@@ -130,6 +138,18 @@ impl<'a> RawNodes<'a> {
                 .malformed(format!("the node has no such port; set {}", key(bound_name)))),
             (port, _) => Ok(port.map(|port| port.number)),
         };
+        let reserve_socket = |setting: &&RawSetting| {
+            if setting.value.is_empty() {
+                return Err(setting.malformed("empty; remove the line to have no socket"));
+            }
+            let place = (host.clone(), Place::Socket(setting.value.clone()));
+            match taken.insert(place, key("unix_socket")) {
+                Some(other) => {
+                    Err(setting.malformed(format!("{other} has this path, too; give each its own")))
+                }
+                None => Ok(PathBuf::from(&setting.value)),
+            }
+        };
         let settings = NodeSettings {
             announce_ip: raw.get("announce_ip").copied().map(parse_announced_host).transpose()?,
             announce_redis_port: announced("announce_redis_port", "redis_port", Some(&redis))?,
@@ -145,6 +165,7 @@ impl<'a> RawNodes<'a> {
             )?,
             sentinel_port: sentinel.map(|port| port.number),
             cluster_port: cluster.map(|port| port.number),
+            unix_socket: raw.get("unix_socket").map(reserve_socket).transpose()?,
         };
         Ok((MemberAddress { node, name }, settings))
     }
@@ -194,7 +215,7 @@ impl<'a> Port<'a> {
 
     fn reserve(&self, host: &str, taken: &mut TakenPorts) -> Result<(), Problem> {
         let Port { number, key, source } = self;
-        match taken.insert((host.to_owned(), *number), key.clone()) {
+        match taken.insert((host.to_owned(), Place::Port(*number)), key.clone()) {
             None => Ok(()),
             Some(other) => Err(source.malformed(format!(
                 "{key} is {number}, and so is {other} at {host}; give each its own port"

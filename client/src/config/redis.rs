@@ -37,6 +37,9 @@ const ROWS: &[(&str, Equivalent)] = &[
     ("tls-ca-cert-file", Key("tls_ca_certificate")),
     ("loglevel", Key("log_level")),
     ("log-format", Instead("set log_format to text or json")),
+    ("unixsocket", NodeKey("unix_socket")),
+    ("unixsocketperm", Key("unix_socket_permissions")),
+    ("unixsocketgroup", Instead("give the socket's directory that group and the setgid bit")),
     ("port tls-port", NodeKey("redis_port")),
     (
         "maxmemory-policy notify-keyspace-events stream-node-max-entries hll-sparse-max-bytes \

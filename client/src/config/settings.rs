@@ -101,6 +101,8 @@ macro_rules! settings {
             pub log_format: LogFormat,
             /// The levels of the log at the start, such as `info,squall_raft=debug`.
             pub log_level: String,
+            /// The mode of each node's Unix socket. Without one, the umask decides.
+            pub unix_socket_permissions: Option<u32>,
             /// The settings of each node of the file, by id.
             pub nodes: BTreeMap<u64, NodeSettings>,
             /// What the node also accepts while the password or the use of TLS changes.
@@ -115,6 +117,7 @@ macro_rules! settings {
                     sentinel_name: SENTINEL_NAME_DEFAULT.to_owned(),
                     log_format: LogFormat::default(),
                     log_level: LOG_LEVEL_DEFAULT.to_owned(),
+                    unix_socket_permissions: None,
                     nodes: BTreeMap::new(),
                     transition: Transition::default(),
                     $($server_field: $server_default,)+

@@ -57,7 +57,8 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
         credentials::Reader { given: &given, folder, problems: &mut problems }.read(&mut settings);
 
     let mut config = ClusterConfig { nodes: Vec::new(), settings };
-    for (address, node_settings) in raw_nodes.validate(&mut problems) {
+    for (address, mut node_settings) in raw_nodes.validate(&mut problems) {
+        node_settings.unix_socket = node_settings.unix_socket.map(|path| folder.join(path));
         server.nodes.insert(address.node.id, node_settings);
         if let Some(name) = address.name {
             config.settings.host_names.insert(address.node.id, name);

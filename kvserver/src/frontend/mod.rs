@@ -12,6 +12,7 @@
 //! | `shared` | The state that connections share, also with the applier and the other nodes. |
 //! | `clients` | Each client's socket, buffers and mailbox. |
 //! | `cluster`, `server_info`, `topology` | The interface to the node; what the node reports. |
+//! | `unix_socket` | The listener for clients on this host, and its file. |
 //! | `parser` | Decodes requests. |
 
 mod clients;
@@ -29,6 +30,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod unix_socket;
 
 pub(crate) use self::clients::Addresses;
 pub use self::clients::{Clients, OutputBuffer};
@@ -45,6 +47,7 @@ pub use self::settings::FrontEndOptions;
 pub(crate) use self::settings::NodeLimits;
 pub(crate) use self::shared::{ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState};
 pub(crate) use self::topology::{ClientAddresses, Member, Port, Topology};
+pub(crate) use self::unix_socket::UnixSocket;
 
 /// Returns this node's wall clock.
 fn unix_time() -> std::time::Duration {

@@ -13,7 +13,7 @@ use squall_rpc::tls::{Admission, Stream};
 use super::clients::Dismissal;
 use super::serve::serve;
 use super::settings::Tunable;
-use super::{Addresses, Connection, FrontEnd, Port};
+use super::{Addresses, Connection, FrontEnd, Port, UnixSocket};
 use crate::sync::{Condvar, StdMutex};
 
 /// The pause after a failed accept. The usual cause, too many open files, persists for a while.
@@ -34,8 +34,14 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct RedisServer {
     address: SocketAddr,
+    /// Its clients are served like those of the port.
+    unix_socket: Option<Arc<UnixSocket>>,
     tasks: Arc<Tasks>,
 }
+
+/// Waits for the next client of a listener.
+trait Accept: Fn() -> io::Result<(TcpStream, Addresses)> {}
+impl<F: Fn() -> io::Result<(TcpStream, Addresses)>> Accept for F {}
 
 /// The tasks that [`RedisServer::stop`] waits for.
 #[derive(Debug, Default)]
@@ -47,7 +53,7 @@ struct Tasks {
 #[derive(Debug, Default)]
 struct TaskState {
     is_stopping: bool,
-    is_accepting: bool,
+    acceptors: usize,
     /// Also those that are being refused, or are in their handshake or their close.
     connections: BTreeMap<u64, Arc<Stream>>,
     next_key: u64,
@@ -55,7 +61,7 @@ struct TaskState {
 
 impl TaskState {
     fn is_busy(&mut self) -> bool {
-        self.is_accepting || !self.connections.is_empty()
+        self.acceptors > 0 || !self.connections.is_empty()
     }
 
     fn shut_down_connections(&self, how: Shutdown) {
@@ -81,17 +87,36 @@ impl RedisServer {
         listener: TcpListener,
         front_end: Arc<FrontEnd>,
     ) -> io::Result<Self> {
-        let server = Self { address: listener.local_addr()?, tasks: Arc::default() };
-        let tasks = Arc::clone(&server.tasks);
-        tasks.state.lock().is_accepting = true;
-        squall_hook::spawn_named("redis-accept", move || {
-            accept_all(&listener, port, &front_end, &tasks);
-            // Close first, so that no client can connect after `stop` returns.
-            drop(listener);
-            tasks.state.lock().is_accepting = false;
-            tasks.ended.notify_all();
+        let local = listener.local_addr()?;
+        let server = Self { address: local, unix_socket: None, tasks: Arc::default() };
+        server.spawn_acceptor(front_end, move || {
+            let (socket, peer) = listener.accept()?;
+            Ok((socket, Addresses { peer, local, port, socket_path: None }))
         });
         Ok(server)
+    }
+
+    /// Starts to accept connections on `listener`, too.
+    pub(crate) fn add_unix_socket(&mut self, listener: UnixSocket, front_end: Arc<FrontEnd>) {
+        let listener = Arc::clone(self.unix_socket.insert(Arc::new(listener)));
+        let addresses = Addresses {
+            peer: (Ipv4Addr::LOCALHOST, 0).into(),
+            local: self.address,
+            port: Port::Redis,
+            socket_path: Some(Arc::clone(&listener.path)),
+        };
+        self.spawn_acceptor(front_end, move || Ok((listener.accept()?, addresses.clone())));
+    }
+
+    fn spawn_acceptor(&self, front: Arc<FrontEnd>, accept: impl Accept + Send + 'static) {
+        let tasks = Arc::clone(&self.tasks);
+        tasks.state.lock().acceptors += 1;
+        squall_hook::spawn_named("redis-accept", move || {
+            // This closes the listener, so that no client can connect after `stop` returns.
+            accept_all(accept, &front, &tasks);
+            tasks.state.lock().acceptors -= 1;
+            tasks.ended.notify_all();
+        });
     }
 
     /// Returns the address that it listens on.
@@ -135,13 +160,16 @@ impl RedisServer {
         let mut tasks = self.tasks.state.lock();
         tasks.is_stopping = true;
         tasks.shut_down_connections(Shutdown::Read);
-        if tasks.is_accepting {
+        if tasks.acceptors > 0 {
             drop(tasks);
-            self.wake_acceptor();
+            self.wake_acceptors();
         }
     }
 
-    fn wake_acceptor(&self) {
+    fn wake_acceptors(&self) {
+        if let Some(listener) = &self.unix_socket {
+            listener.close();
+        }
         let ip = match self.address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -168,7 +196,7 @@ impl FrontEnd {
         peer: SocketAddr,
         local: SocketAddr,
     ) -> io::Result<()> {
-        let addresses = Addresses { peer, local, port: Port::Redis };
+        let addresses = Addresses { peer, local, port: Port::Redis, socket_path: None };
         serve(&mut Connection::without_socket(self, &mut writer, addresses), reader)
     }
 }
@@ -186,17 +214,17 @@ pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'stat
     )
 }
 
-fn accept_all(listener: &TcpListener, port: Port, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>) {
+fn accept_all(accept: impl Accept, front: &Arc<FrontEnd>, tasks: &Arc<Tasks>) {
     let mut is_failing = false;
     loop {
-        let accepted = listener.accept();
+        let accepted = accept();
         if tasks.state.lock().is_stopping {
             return;
         }
         match accepted {
-            Ok((stream, peer)) => {
+            Ok((stream, addresses)) => {
                 is_failing = false;
-                spawn_connection(stream, peer, port, front, tasks);
+                spawn_connection(stream, addresses, front, tasks);
             }
             Err(error) => {
                 // Failures come in bursts: log only the first.
@@ -213,8 +241,7 @@ fn accept_all(listener: &TcpListener, port: Port, front: &Arc<FrontEnd>, tasks: 
 /// Starts the task that serves a connection, or refuses it with a message.
 fn spawn_connection(
     socket: TcpStream,
-    peer: SocketAddr,
-    port: Port,
+    addresses: Addresses,
     front: &Arc<FrontEnd>,
     tasks: &Arc<Tasks>,
 ) {
@@ -223,8 +250,11 @@ fn spawn_connection(
     let key = state.next_key;
     state.next_key += 1;
     state.connections.insert(key, Arc::clone(&stream));
-    let connections = state.connections.len();
+    let own_connections = state.connections.len();
     drop(state);
+    // The clients of the other ports count, too.
+    let connections = own_connections.max(front.clients().connected() + 1);
+    let peer = addresses.peer;
     let refusal = refusal(front, peer, connections);
     if refusal.is_some() {
         front.clients().dismissals().count(Dismissal::Rejected);
@@ -232,9 +262,9 @@ fn spawn_connection(
     let front = Arc::clone(front);
     let tasks = Arc::clone(tasks);
     squall_hook::spawn_named(format!("redis-{peer}"), move || {
-        let result = encrypt(&stream, &front).and_then(|()| match refusal {
+        let result = encrypt(&stream, &addresses, &front).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
-            None => serve_socket(&stream, peer, port, &front),
+            None => serve_socket(&stream, addresses, &front),
         });
         if let Err(error) = result {
             log::debug!("connection of Redis client {peer}: {error}");
@@ -257,9 +287,12 @@ fn refusal(front: &FrontEnd, peer: SocketAddr, connections: usize) -> Option<Str
     })
 }
 
-/// Runs the TLS handshake, if TLS is configured.
+/// Runs the TLS handshake, if TLS is configured and the connection can leave the host.
 #[inline(never)] // Its frame would deepen the stack of every connection.
-fn encrypt(stream: &Stream, front: &FrontEnd) -> io::Result<()> {
+fn encrypt(stream: &Stream, addresses: &Addresses, front: &FrontEnd) -> io::Result<()> {
+    if addresses.socket_path.is_some() {
+        return Ok(());
+    }
     let Some(tls) = &front.options().tls else { return Ok(()) };
     stream.accept(tls, Admission::Anybody, Instant::now() + HANDSHAKE_MAX)?;
     stream.socket().set_read_timeout(None)
@@ -267,21 +300,23 @@ fn encrypt(stream: &Stream, front: &FrontEnd) -> io::Result<()> {
 
 fn serve_socket(
     stream: &Arc<Stream>,
-    peer: SocketAddr,
-    port: Port,
+    mut addresses: Addresses,
     front: &FrontEnd,
 ) -> io::Result<()> {
     let socket = stream.socket();
-    // Replies are batched already, so Nagle's algorithm would only delay them.
-    socket.set_nodelay(true)?;
-    if let Some(idle_time) = duration_setting(front, Tunable::KeepaliveSeconds) {
-        enable_keepalive(socket, idle_time)?;
+    if addresses.socket_path.is_none() {
+        // Replies are batched already, so Nagle's algorithm would only delay them.
+        socket.set_nodelay(true)?;
+        if let Some(idle_time) = duration_setting(front, Tunable::KeepaliveSeconds) {
+            enable_keepalive(socket, idle_time)?;
+        }
+        // The listener may have any address of the host.
+        addresses.local = socket.local_addr()?;
     }
     let idle_timeout = duration_setting(front, Tunable::IdleTimeoutSeconds);
     if idle_timeout.is_some() {
         socket.set_read_timeout(idle_timeout)?;
     }
-    let addresses = Addresses { peer, local: socket.local_addr()?, port };
     let bytes_max = front.options().output_bytes_max;
     let clients = front.clients();
     let client = clients.register(addresses, Some(Arc::clone(stream)));

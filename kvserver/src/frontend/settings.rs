@@ -2,6 +2,7 @@
 //! until the node restarts. `store/settings.rs` has the replicated ones.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
@@ -70,6 +71,8 @@ pub(crate) struct NodeLimits {
     pub keepalive_seconds: u64,
     pub memory_bytes_max: u64,
     pub log_format: LogFormat,
+    pub unix_socket: Option<PathBuf>,
+    pub unix_socket_permissions: Option<u32>,
 }
 
 /// A setting of the node that takes effect while it runs. The values are Redis's, so 0 or -1 may

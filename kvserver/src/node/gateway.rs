@@ -210,7 +210,11 @@ impl Cluster for Gateway {
     }
 
     fn transfer_leadership(&self, to: Option<u64>) -> Result<(), BackendError> {
-        self.call_leader(Action::Transfer, to.unwrap_or(0)).map(drop)
+        let await_leader = || self.shared.group.wait_for_leader(MEMBERS_TIMEOUT);
+        await_leader().map_err(|_| BackendError::NoLeader)?;
+        self.call_leader(Action::Transfer, to.unwrap_or(0))?;
+        // The old leader responds when it has stepped down, which precedes the election's end.
+        await_leader().map(drop).map_err(|error| BackendError::Uncertain(error.to_string()))
     }
 
     fn store_stats(&self) -> StoreStats {

@@ -115,12 +115,19 @@ pub(super) fn rpc_server(settings: &Settings, metrics: Arc<RpcMetrics>) -> Serve
     }
 }
 
-pub(super) fn node_limits(settings: &Settings, server: &ServerSettings, dir: &Path) -> NodeLimits {
+pub(super) fn node_limits(
+    settings: &Settings,
+    server: &ServerSettings,
+    id: NodeId,
+    dir: &Path,
+) -> NodeLimits {
     NodeLimits {
         data_dir: dir.display().to_string(),
         idle_timeout_seconds: settings.timeout_seconds,
         keepalive_seconds: settings.tcp_keepalive_seconds,
         memory_bytes_max: settings.memory_bytes_max,
         log_format: server.log_format,
+        unix_socket: server.nodes.get(&id).and_then(|node| node.unix_socket.clone()),
+        unix_socket_permissions: server.unix_socket_permissions,
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use squall_client::config::{
-    ClusterConfig, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
+    ClusterConfig, ConfigError, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
 };
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::Owner;
@@ -32,7 +32,9 @@ use super::service::Service;
 use super::shared::Shared;
 use super::upkeep::{self, Comparisons};
 use crate::change_feed::ChangeFeed;
-use crate::frontend::{ApplyObserver, FrontEnd, FrontEndOptions, Port, RedisServer, SharedState};
+use crate::frontend::{
+    ApplyObserver, FrontEnd, FrontEndOptions, Port, RedisServer, SharedState, UnixSocket,
+};
 
 /// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
 /// those beyond std's 128 would stall for a second or more.
@@ -58,6 +60,7 @@ pub(super) fn start(
     // Bind first: a second start of the same node must fail before it touches the data.
     let redis_listeners = startup.listen_for_redis_clients(&config.server)?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
+    let unix_socket = listen_on_unix_socket(&config.server, id)?;
     let shared = Arc::new(startup.start_group(options)?);
     let admin = Arc::new(startup.build_upper_parts(&shared, config));
     let rpc =
@@ -75,6 +78,10 @@ pub(super) fn start(
         }
         redis_servers.push(server);
     }
+    if let Some(socket) = unix_socket {
+        log::info!("node {id} serves Redis clients on the socket {}", socket.path.display());
+        redis_servers[0].add_unix_socket(socket, admin.front_end.clone());
+    }
     let admin = AdminServer::start(admin_listener, admin).map_err(system_error)?;
     log::info!(
         "node {id} serves Redis clients on {}, its peers on {}, administration on {}",
@@ -83,6 +90,20 @@ pub(super) fn start(
         admin.address()
     );
     Ok(Parts { shared, rpc, redis_servers, admin, history })
+}
+
+fn listen_on_unix_socket(
+    settings: &ServerSettings,
+    id: NodeId,
+) -> Result<Option<UnixSocket>, ConfigError> {
+    let path = settings.nodes.get(&id).and_then(|node| node.unix_socket.as_ref());
+    let bind = |path: &PathBuf| {
+        UnixSocket::bind(path, settings.unix_socket_permissions, BACKLOG).map_err(|error| {
+            let problem = format!("node {id} cannot use it as its unix_socket: {error}");
+            ConfigError::Invalid { path: path.clone(), line: None, key: None, problem }
+        })
+    };
+    path.map(bind).transpose()
 }
 
 /// What the steps of a start have in common.
@@ -268,7 +289,7 @@ impl<'a> Startup<'a> {
             Arc::new(gateway),
             shared.front_state.clone(),
             FrontEndOptions::of_settings(settings),
-            options::node_limits(settings, &file.server, &self.dir),
+            options::node_limits(settings, &file.server, self.node.id, &self.dir),
         );
         Admin {
             config: self.config.clone(),

@@ -43,6 +43,29 @@ fn keys_that_a_follower_reads_survive() {
 }
 
 #[test]
+fn lrm_spares_the_keys_that_were_written_last() {
+    let cluster = Cluster::start_with_all_features();
+    let redis = &mut cluster.redis(1);
+    reset(redis, "allkeys-lrm");
+    for round in 0..12 {
+        write(redis, "fresh", 20, "");
+        write(redis, &format!("old{round}"), 40, "");
+    }
+    // A random choice would take about 4 in the last round.
+    assert!(count(redis, "fresh") >= 19 && count(redis, "old0") < 10);
+}
+
+#[test]
+fn lrm_waits_for_the_upgrade() {
+    let cluster = Cluster::start(&["feature_level_max=5"]);
+    let mut redis = cluster.redis(1);
+    let change = "CONFIG SET maxmemory-policy ALLKEYS-LRM";
+    assert!(redis.run(change).starts_with("ERR"));
+    assert!(redis.run(&format!("MULTI;{change};EXEC")).starts_with("OK, QUEUED, ERR"));
+    assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy noeviction]");
+}
+
+#[test]
 fn volatile_policies_spare_keys_without_an_expiry() {
     let cluster = Cluster::start_with_all_features();
     let redis = &mut cluster.redis(1);

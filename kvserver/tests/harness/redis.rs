@@ -56,6 +56,14 @@ impl Redis {
         Ok(Redis { stream: BufReader::new(stream) })
     }
 
+    pub fn connect_unix(path: &std::path::Path) -> io::Result<Redis> {
+        // Reads, writes and timeouts are the same for both kinds of socket.
+        let socket = std::os::unix::net::UnixStream::connect(path)?;
+        let stream = TcpStream::from(std::os::fd::OwnedFd::from(socket));
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Redis { stream: BufReader::new(stream) })
+    }
+
     pub fn connect_as(address: SocketAddr, password: Option<&str>) -> io::Result<Redis> {
         let mut redis = Redis::connect(address)?;
         match password.map(|password| redis.try_call(&["AUTH", password])).transpose()? {

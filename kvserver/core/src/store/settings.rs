@@ -62,6 +62,8 @@ pub enum EvictionOrder {
     Lru,
     /// The least frequently used.
     Lfu,
+    /// The least recently modified. From feature level 6 on.
+    Lrm,
     Random,
     /// Those that expire first.
     Ttl,
@@ -93,7 +95,7 @@ impl Policy {
 }
 
 /// Snapshots store an index of this list: add new policies at the end.
-const POLICIES: [Policy; 8] = [
+const POLICIES: [Policy; 10] = [
     Policy { name: "noeviction", eviction: None },
     Policy::all_keys("allkeys-lru", EvictionOrder::Lru),
     Policy::all_keys("allkeys-lfu", EvictionOrder::Lfu),
@@ -102,6 +104,8 @@ const POLICIES: [Policy; 8] = [
     Policy::volatile("volatile-lfu", EvictionOrder::Lfu),
     Policy::volatile("volatile-random", EvictionOrder::Random),
     Policy::volatile("volatile-ttl", EvictionOrder::Ttl),
+    Policy::all_keys("allkeys-lrm", EvictionOrder::Lrm),
+    Policy::volatile("volatile-lrm", EvictionOrder::Lrm),
 ];
 
 impl Setting {
@@ -115,6 +119,7 @@ impl Setting {
     pub(crate) fn level_of(self, value: &[u8]) -> u32 {
         match self {
             Setting::KeyspaceEvents if event_classes::names_later_class(value) => SAFEGUARDS,
+            Setting::EvictionPolicy if value.to_ascii_lowercase().ends_with(b"-lrm") => SAFEGUARDS,
             Setting::EvictionPolicy => USERS,
             _ if self as usize > Setting::EvictionPolicy as usize => SAFEGUARDS,
             _ => LEVEL_FIRST,
@@ -133,8 +138,8 @@ impl Setting {
                 let is_named = |policy: &Policy| text.eq_ignore_ascii_case(policy.name.as_bytes());
                 POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(
                     "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
-                     volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
-                     noeviction",
+                     volatile-random, volatile-ttl, volatile-lrm, allkeys-lru, allkeys-lfu, \
+                     allkeys-random, allkeys-lrm, noeviction",
                 )
             }
             Setting::ReadOnly => match &text.to_ascii_lowercase()[..] {

@@ -3,6 +3,7 @@
 
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -21,11 +22,13 @@ use crate::frontend::Port;
 use crate::sync::StdMutex;
 
 /// The two ends of a connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Addresses {
     pub peer: SocketAddr,
     pub local: SocketAddr,
     pub port: Port,
+    /// Set for a Unix socket. Its client counts as one that has reached the Redis port by loopback.
+    pub socket_path: Option<Arc<Path>>,
 }
 
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub(crate) struct Client {
     pub peer: SocketAddr,
     pub local: SocketAddr,
     pub port: Port,
+    /// See [`Addresses`].
+    pub socket_path: Option<Arc<Path>>,
     /// `None` if the connection is served over a plain reader and writer.
     pub stream: Option<Arc<Stream>>,
     pub mailbox: Mailbox,
@@ -128,23 +133,6 @@ impl ClientState {
         self.is_blocked || !self.subscriptions.is_empty() || self.redirect.is_some()
     }
 
-    /// Returns the letters of `CLIENT LIST`.
-    pub fn flags(&self) -> String {
-        let flags = [
-            (self.is_monitor, 'O'),
-            (!self.subscriptions.is_empty(), 'P'),
-            (self.queued.is_some(), 'x'),
-            (self.is_blocked, 'b'),
-            (self.redirect.is_some(), 't'),
-            (self.tracks_prefixes, 'B'),
-            (self.is_unevictable, 'e'),
-            (self.is_untouching, 'T'),
-        ];
-        let letters: String =
-            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
-        if letters.is_empty() { "N".to_owned() } else { letters }
-    }
-
     /// Returns the letters of `CLIENT CAPA`.
     pub fn capabilities(&self) -> &'static str {
         if self.follows_redirects { "r" } else { "" }
@@ -154,7 +142,7 @@ impl ClientState {
 impl Client {
     pub(super) fn new(
         id: u64,
-        Addresses { peer, local, port }: Addresses,
+        Addresses { peer, local, port, socket_path }: Addresses,
         stream: Option<Arc<Stream>>,
         memory: &Arc<ClientMemory>,
     ) -> Self {
@@ -163,6 +151,7 @@ impl Client {
             peer,
             local,
             port,
+            socket_path,
             stream,
             connected_at: Instant::now(),
             mailbox: Mailbox::default(),
@@ -180,6 +169,33 @@ impl Client {
     /// Returns the bytes that wait in its buffers, and how long it has read none of them.
     pub fn backlog(&self) -> (usize, Duration) {
         (self.account.bytes(), self.account.stalled_for())
+    }
+
+    /// Returns the letters of `CLIENT LIST`.
+    pub fn flags(&self) -> String {
+        let state = self.state();
+        let flags = [
+            (state.is_monitor, 'O'),
+            (!state.subscriptions.is_empty(), 'P'),
+            (state.queued.is_some(), 'x'),
+            (state.is_blocked, 'b'),
+            (state.redirect.is_some(), 't'),
+            (state.tracks_prefixes, 'B'),
+            (self.socket_path.is_some(), 'U'),
+            (state.is_unevictable, 'e'),
+            (state.is_untouching, 'T'),
+        ];
+        let letters: String =
+            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
+        if letters.is_empty() { "N".to_owned() } else { letters }
+    }
+
+    /// Returns an end of the connection, which is `peer` or `local`, as Redis shows it.
+    pub fn show(&self, address: SocketAddr) -> String {
+        match &self.socket_path {
+            Some(path) => format!("{}:0", path.display()),
+            None => address.to_string(),
+        }
     }
 
     pub fn is_on_this_host(&self) -> bool {
@@ -242,13 +258,18 @@ impl Client {
 
     /// Names this connection in the log.
     pub fn identity(&self) -> String {
-        format!("Redis client {} (id {}, {})", self.peer, self.id, self.label().escape_debug())
+        format!(
+            "Redis client {} (id {}, {})",
+            self.show(self.peer),
+            self.id,
+            self.label().escape_debug()
+        )
     }
 
     /// Returns the line of `CLIENT LIST`. As in Redis, -1 stands for none. The buffers that only
-    /// Redis has are 0.
+    /// Redis has are 0. The fields that Redis 7.0 lacks come last, which keeps its order intact.
     pub fn describe(&self) -> String {
-        let Self { id, peer, local, .. } = self;
+        let (id, peer, local) = (self.id, self.show(self.peer), self.show(self.local));
         let state = self.state().clone();
         let ClientState { name, library_name, library_version, .. } = &state;
         let ClientState { database, last_read_bytes, buffer_bytes, watched_keys, commands, .. } =
@@ -259,7 +280,7 @@ impl Client {
         let age = self.connected_at.elapsed().as_secs();
         let idle = self.idle_time().as_secs();
         let fd = self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd());
-        let flags = state.flags();
+        let flags = self.flags();
         let last_command = state.last_command.unwrap_or("NULL");
         let queued = state.queued.map_or(-1, |queued| queued.count as i64);
         let queued_bytes = state.queued.map_or(0, |queued| queued.bytes);
@@ -277,11 +298,11 @@ impl Client {
         format!(
             "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} \
              flags={flags} db={database} sub={channels} psub={patterns} ssub={shards} \
-             multi={queued} watch={watched_keys} qbuf={last_read_bytes} qbuf-free={buffer_bytes} \
-             argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll={messages} \
-             omem={output_bytes} omem-shared={message_bytes} omem-unshared={buffered_bytes} \
+             multi={queued} qbuf={last_read_bytes} qbuf-free={buffer_bytes} argv-mem=0 \
+             multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll={messages} omem={output_bytes} \
              tot-mem={total_bytes} events=r cmd={last_command} user={user} redir={redirect} \
-             resp={resp} lib-name={library_name} lib-ver={library_version} io-thread=0 \
+             resp={resp} lib-name={library_name} lib-ver={library_version} watch={watched_keys} \
+             omem-shared={message_bytes} omem-unshared={buffered_bytes} io-thread=0 \
              tot-net-in={received} tot-net-out={sent} tot-cmds={commands} read-events={reads} \
              avg-pipeline-len-sum={commands} avg-pipeline-len-cnt={reads} capa={capabilities}\n"
         )

@@ -75,7 +75,7 @@ impl Connection<'_> {
         stages: Option<Frame>,
     ) {
         let now = unix_time().as_secs().into();
-        let peer = self.client.peer.to_string().into();
+        let peer = self.client.show(self.client.peer).into();
         let name = self.client.state().name.clone().into();
         let fields = [now, amount, Frame::bulks(command), peer, name].into_iter().chain(stages);
         let entries_max = self.front.config.get(entries_max) as usize;

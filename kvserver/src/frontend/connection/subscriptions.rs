@@ -108,7 +108,11 @@ impl Connection<'_> {
         if call.spec.has(flag::ADMIN) {
             return;
         }
-        let line = monitor_line(self.database.into(), &self.session.peer, call);
+        let source = match &self.client.socket_path {
+            Some(path) => format!("unix:{}", path.display()),
+            None => self.session.peer.to_string(),
+        };
+        let line = monitor_line(self.database.into(), &source, call);
         let request = BroadcastRequest::ShowToMonitors(Cow::Owned(line));
         let broadcast = BroadcastRequest::encode_all([request]);
         self.front.shared.respond(&broadcast);

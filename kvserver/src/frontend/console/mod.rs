@@ -68,7 +68,8 @@ impl ConsoleRequest<'_> {
     /// must confirm the users first.
     pub fn permission(&self, needs: Permission) -> Result<Permission, Frame> {
         let mut replies = std::io::sink();
-        let mut connection = Connection::without_socket(self.front, &mut replies, self.addresses);
+        let mut connection =
+            Connection::without_socket(self.front, &mut replies, self.addresses.clone());
         if needs == Permission::Operate {
             connection.fetch_users(connection.identity.users_version)?;
         }
@@ -99,7 +100,8 @@ impl ConsoleRequest<'_> {
     /// Signs in, and returns the user.
     fn authenticate(&self) -> Result<Arc<User>, Frame> {
         let mut replies = std::io::sink();
-        let mut connection = Connection::without_socket(self.front, &mut replies, self.addresses);
+        let mut connection =
+            Connection::without_socket(self.front, &mut replies, self.addresses.clone());
         self.sign_in(&mut connection)?;
         Ok(Arc::clone(&connection.identity.user))
     }
@@ -122,7 +124,8 @@ impl ConsoleRequest<'_> {
             Some(part) => Box::new(Clip::new(&mut replies[..], part)),
             None => Box::new(&mut replies[..]),
         };
-        let mut connection = Connection::without_socket(self.front, &mut output, self.addresses);
+        let mut connection =
+            Connection::without_socket(self.front, &mut output, self.addresses.clone());
         self.sign_in(&mut connection)?;
         if database != 0 {
             let select = Call::of("select", &[database.to_string().into()]);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use squall_kvserver_core::command::acl::{self, describe_user, join_selectors};
-use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure, integer, is, text};
+use squall_kvserver_core::command::prelude::{Outcome, ensure, integer, is, text};
 use squall_kvserver_core::command::{Call, LONG_COST, Spec, size_cost};
 use squall_kvserver_core::host::offload_if;
 use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, Users, hash_password};
@@ -30,7 +30,7 @@ pub fn log(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             return Ok(Frame::OK);
         }
         [count] => integer(count)?,
-        _ => return Err(SYNTAX_ERROR),
+        _ => return Err(super::too_many_arguments(args)),
     };
     let count = count.clamp(0, connection.front.config.get(Tunable::DenialsMax));
     Ok(Frame::array(log.iter().take(count as usize).map(|entry| {
@@ -183,7 +183,7 @@ pub fn genpass(args: &[Bytes]) -> Outcome {
     let bits = match &args[2..] {
         [] => PASSWORD_BITS_DEFAULT,
         [bits] => integer(bits)?,
-        _ => return Err(SYNTAX_ERROR),
+        _ => return Err(super::too_many_arguments(args)),
     };
     ensure!(
         (1..=PASSWORD_BITS_MAX).contains(&bits),

@@ -127,7 +127,7 @@ pub fn list(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     if let [address] = &args[2..] {
         let mut clients = connection.front.clients().all();
-        clients.retain(|client| client.peer.to_string() == *address);
+        clients.retain(|client| client.show(client.peer) == *address);
         ensure!(!clients.is_empty(), "ERR No such client");
         disconnect(connection, &clients);
         return Ok(Frame::OK);
@@ -159,7 +159,7 @@ pub fn unblock(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             Frame::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
         }
         [_] => return Err(Frame::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-        _ => return Err(SYNTAX_ERROR),
+        _ => return Err(super::too_many_arguments(args)),
     };
     let id = integer(&args[2])? as u64;
     Ok(connection.front.shared.blocked.unblock(id, reply).into())

@@ -74,9 +74,11 @@ fn parse_property<'a>(connection: &Connection, filter: &str, value: &'a Bytes) -
     let is_name = move |name: &str| !name.is_empty() && name == value;
     Ok(match filter.strip_prefix("NOT-").unwrap_or(filter) {
         "TYPE" => parse_type(value)?,
-        "ADDR" => Box::new(move |client| client.peer.to_string() == *value),
-        "LADDR" => Box::new(move |client| client.local.to_string() == *value),
-        "IP" => Box::new(move |client| client.peer.ip().to_string() == *value),
+        "ADDR" => Box::new(move |client| client.show(client.peer) == *value),
+        "LADDR" => Box::new(move |client| client.show(client.local) == *value),
+        "IP" => Box::new(move |client| {
+            client.socket_path.is_none() && client.peer.ip().to_string() == *value
+        }),
         "NAME" => Box::new(move |client| is_name(&client.state().name)),
         "LIB-NAME" => Box::new(move |client| is_name(&client.state().library_name)),
         "LIB-VER" => Box::new(move |client| is_name(&client.state().library_version)),
@@ -95,7 +97,7 @@ fn parse_property<'a>(connection: &Connection, filter: &str, value: &'a Bytes) -
         }
         "FLAGS" => {
             let wanted = parse_letters(filter, value, "flags", FLAGS)?;
-            Box::new(move |client| has_all(&client.state().flags(), &wanted))
+            Box::new(move |client| has_all(&client.flags(), &wanted))
         }
         "CAPA" => {
             let wanted = parse_letters(filter, value, "capa", CAPABILITIES)?;
@@ -106,7 +108,7 @@ fn parse_property<'a>(connection: &Connection, filter: &str, value: &'a Bytes) -
 }
 
 fn parse_type(name: &[u8]) -> Parsed<Test<'static>> {
-    let has_flag = |client: &Client, letters: &[char]| client.state().flags().contains(letters);
+    let has_flag = |client: &Client, letters: &[char]| client.flags().contains(letters);
     Ok(match &*keyword(name) {
         "NORMAL" => Box::new(move |client| !has_flag(client, &['P', 'S'])),
         "PUBSUB" => Box::new(move |client| has_flag(client, &['P'])),

@@ -2,7 +2,7 @@
 //! `connection/slow_requests.rs` adds them.
 
 use bytes::Bytes;
-use squall_kvserver_core::command::prelude::{Outcome, Parsed, at_least, is, keyword, wrong_arity};
+use squall_kvserver_core::command::prelude::{Outcome, Parsed, at_least, is, keyword};
 use squall_resp::Frame;
 
 use crate::frontend::Connection;
@@ -33,7 +33,7 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         [] => GET_COUNT_DEFAULT,
         // -1 becomes the highest count, and so means all.
         [count] => at_least(-1, count, "ERR count should be greater than or equal to -1")?,
-        _ => return Err(wrong_arity("slowlog|get")),
+        _ => return Err(super::too_many_arguments(args)),
     };
     Ok(Frame::array(connection.front.command_logs.lock(kind).entries.iter().take(count).cloned()))
 }

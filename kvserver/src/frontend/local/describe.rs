@@ -64,10 +64,7 @@ pub fn list(args: &[Bytes]) -> Outcome {
 
 /// `ACL CAT [category]`
 pub fn categories(args: &[Bytes]) -> Outcome {
-    ensure!(
-        args.len() <= 3,
-        "ERR unknown subcommand or wrong number of arguments for 'CAT'. Try ACL HELP."
-    );
+    ensure!(args.len() <= 3, super::too_many_arguments(args));
     let all: BTreeSet<&str> = Spec::all().flat_map(Spec::categories).collect();
     let Some(category) = args.get(2) else { return Ok(Frame::bulks(all)) };
     ensure!(

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
-use squall_kvserver_core::command::Topic;
 use squall_kvserver_core::command::prelude::{Outcome, is};
+use squall_kvserver_core::command::{Local, Topic};
 use squall_kvserver_core::store::{DatabaseStats, Setting};
 use squall_resp::Frame;
 
@@ -24,6 +24,7 @@ use crate::frontend::{Connection, FrontEnd, Port, unix_time};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 const LRU_CLOCK_BITS: u32 = 24;
+const REPLID_DIGITS: usize = 40;
 
 /// The text so far, and the state that its sections show.
 struct Report<'a> {
@@ -130,6 +131,7 @@ fn server(report: &mut Report) {
         ("configured_hz", &hz),
         ("lru_clock", &(unix_time().as_secs() % (1 << LRU_CLOCK_BITS))),
         ("executable", &std::env::current_exe().unwrap_or_default().display()),
+        // Tools would send `CONFIG REWRITE` if it named one.
         ("config_file", &""),
         ("io_threads_active", &0),
     ]);
@@ -171,6 +173,7 @@ fn memory(report: &mut Report) {
     let peak = store.peak_bytes.max(store.used_bytes());
     let percent =
         |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
+    let excess_bytes = resident as i64 - store.used_bytes() as i64;
     let fragmentation = resident as f64 / store.used_bytes() as f64;
     for (name, bytes) in [
         ("used_memory", store.used_bytes()),
@@ -190,6 +193,12 @@ fn memory(report: &mut Report) {
         ("used_memory_dataset_perc", &percent(store.bytes, store.bytes + store.scripts.bytes)),
         ("used_memory_lua", &store.scripts.bytes),
         ("used_memory_lua_human", &human_size(store.scripts.bytes)),
+        // As in a Redis that uses libc's allocator.
+        ("allocator_allocated", &store.used_bytes()),
+        ("allocator_active", &resident),
+        ("allocator_resident", &resident),
+        ("allocator_frag_ratio", &format_args!("{fragmentation:.2}")),
+        ("allocator_frag_bytes", &excess_bytes),
         ("number_of_cached_scripts", &store.scripts.scripts),
         ("number_of_functions", &store.scripts.functions),
         ("number_of_libraries", &store.scripts.libraries),
@@ -197,7 +206,7 @@ fn memory(report: &mut Report) {
         ("mem_not_counted_for_evict", &0),
         ("mem_clients_normal", &report.front.clients().memory.bytes()),
         ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
-        ("mem_fragmentation_bytes", &(resident as i64 - store.used_bytes() as i64)),
+        ("mem_fragmentation_bytes", &excess_bytes),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(store.has_cleared)),
         ("lazyfreed_objects", &0),
@@ -254,7 +263,7 @@ fn persistence(report: &mut Report) {
     report.add_each(
         "aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync \
          rdb_last_cow_size aof_last_cow_size current_cow_size current_cow_peak \
-         module_fork_in_progress module_fork_last_cow_size",
+         current_cow_size_age current_fork_perc module_fork_in_progress module_fork_last_cow_size",
         &0,
     );
 }
@@ -268,6 +277,11 @@ fn stats(report: &mut Report) {
     let state = shared.stats.lock();
     let baseline = state.counters.baseline;
     let milliseconds = |time: Duration| format!("{:.2}", time.as_secs_f64() * 1e3);
+    let of_command = |local| state.counters.used().find(|(spec, _)| spec.is(local));
+    report.add(&[
+        ("sync_full", &of_command(Local::Sync).map_or(0, |(_, sync)| sync.calls - sync.failed)),
+        ("sync_partial_err", &of_command(Local::Psync).map_or(0, |(_, psync)| psync.calls)),
+    ]);
     report.add(&[
         ("total_connections_received", &(shared.clients.total() - baseline.connections)),
         ("total_commands_processed", &state.counters.processed),
@@ -300,7 +314,7 @@ fn stats(report: &mut Report) {
          sync_partial_ok active_defrag_hits active_defrag_misses active_defrag_key_hits \
          active_defrag_key_misses total_active_defrag_time current_active_defrag_time \
          unexpected_error_replies io_threaded_reads_processed io_threaded_writes_processed \
-         client_query_buffer_limit_disconnections",
+         client_query_buffer_limit_disconnections expired_time_cap_reached_count",
         &0,
     );
 }
@@ -349,6 +363,17 @@ fn replication(report: &mut Report) {
 fn add_role(report: &mut Report, role: &str) {
     let offset = report.info.raft_applied_index;
     report.add(&[("role", &role), ("connected_slaves", &0), ("master_repl_offset", &offset)]);
+    report.add(&[
+        ("master_failover_state", &"no-failover"),
+        // All nodes have one history.
+        ("master_replid", &format!("{:0<REPLID_DIGITS$}", report.info.cluster_id)),
+        ("master_replid2", &"0".repeat(REPLID_DIGITS)),
+        ("second_repl_offset", &-1),
+    ]);
+    report.add_each(
+        "repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen",
+        &0,
+    );
 }
 
 fn cluster(report: &mut Report) {

@@ -37,9 +37,20 @@ mod sync;
 mod syntax;
 mod tracking;
 
-use squall_resp::Frame;
+use bytes::Bytes;
+use squall_kvserver_core::command::prelude::text;
+use squall_resp::{Frame, error};
 
 /// Makes a set of status strings, in which `COMMAND` lists flags.
 fn status_set(words: impl IntoIterator<Item = impl Into<String>>) -> Frame {
     Frame::Set(words.into_iter().map(|word| Frame::Status(word.into().into())).collect())
+}
+
+/// Returns the error for a subcommand with more arguments than its options allow.
+fn too_many_arguments(args: &[Bytes]) -> Frame {
+    let (command, subcommand) = (text(&args[0]).to_ascii_uppercase(), text(&args[1]));
+    error!(
+        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} \
+         HELP."
+    )
 }

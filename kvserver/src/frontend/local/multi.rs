@@ -232,7 +232,9 @@ fn record(
     // A cluster that returns too few replies must not cause a panic.
     let count = calls.len().min(replies.len());
     for end in paced(stand_ins.range(..count)).copied().chain([count]) {
-        connection.record(&calls[start..end], &replies[start..end]);
+        if start < end {
+            connection.record(&calls[start..end], &replies[start..end]);
+        }
         start = end + 1;
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, is, timeout_ms};
+use squall_kvserver_core::command::prelude::{Outcome, is, timeout_ms};
 use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
@@ -20,7 +20,7 @@ pub fn pause(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         [mode] if is(mode, "ALL") => PauseMode::All,
         [mode] if is(mode, "WRITE") => PauseMode::Write,
         [_] => return Err(Frame::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
-        _ => return Err(SYNTAX_ERROR),
+        _ => return Err(super::too_many_arguments(args)),
     };
     let duration_ms = timeout_ms(&args[2])?;
     connection.front.broadcast([BroadcastRequest::Pause { mode, duration_ms }]);

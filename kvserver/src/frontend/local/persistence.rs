@@ -55,7 +55,8 @@ pub fn bgsave(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         return Err(Frame::error("ERR a snapshot cannot be cancelled; it delays no command"));
     }
     save_in_background(connection.front)?;
-    Ok(Frame::status("Background saving started"))
+    let progress = if connection.transaction.is_running { "scheduled" } else { "started" };
+    Ok(Frame::Status(format!("Background saving {progress}").into()))
 }
 
 /// `BGREWRITEAOF`

@@ -28,6 +28,7 @@ pub fn prepare(connection: &mut Connection, calls: &[Call]) -> BTreeMap<usize, P
     let mut preparations = BTreeMap::new();
     let mut used_keys = UsedKeys::default();
     let has = |local| calls.iter().any(|call| call.spec.is(local));
+    let uses_store = calls.iter().any(|call| call.spec.action.local.is_none());
     // A later `CONFIG SET` has changed the settings by the time that `CONFIG GET` runs.
     let mut settings = (has(Local::ConfigSet) && (has(Local::ConfigGet) || has(Local::ObjectFreq)))
         .then(|| config::current_settings(connection));
@@ -43,7 +44,8 @@ pub fn prepare(connection: &mut Connection, calls: &[Call]) -> BTreeMap<usize, P
                 }
                 Some(Call::of("exists", std::slice::from_ref(key)))
             }
-            Local::Info | Local::MemoryStats => Some(Call::of("info", &[])),
+            // Without other commands they need no leader.
+            Local::Info | Local::MemoryStats if uses_store => Some(Call::of("info", &[])),
             Local::FunctionStats => Some(call.clone()),
             Local::ConfigSet => config::replicated_part(connection, &call.args)
                 .inspect(|part| settings.iter_mut().for_each(|settings| apply(part, settings))),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::prelude::{Outcome, SYNTAX_ERROR, ensure};
+use squall_kvserver_core::command::prelude::{Outcome, ensure};
 use squall_kvserver_core::command::{LONG_COST, Topic};
 use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::{Frame, glob};
@@ -98,7 +98,7 @@ fn subscribed_names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
 
 /// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
 pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    ensure!(args.len() <= 3, SYNTAX_ERROR);
+    ensure!(args.len() <= 3, super::too_many_arguments(args));
     let names = subscribed_names(connection.front, topic);
     let pattern = args.get(2).map_or(&b"*"[..], |pattern| pattern);
     Ok(offload_if(names.len() * pattern.len() >= LONG_COST, || {

@@ -17,7 +17,7 @@ use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::integers;
 use crate::frontend::topology::Listener;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port, SyncedCopies};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port, SyncedCopies, unix_time};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -63,6 +63,7 @@ fn poll(
     mut count: impl FnMut(&FrontEnd) -> (Frame, bool),
 ) -> Outcome {
     let timeout = Duration::from_millis(timeout_ms(timeout)?);
+    ensure!((unix_time() + timeout).as_millis() <= i64::MAX as u128, "ERR timeout is out of range");
     let started = Instant::now();
     loop {
         let (reply, is_enough) = count(connection.front);
@@ -190,9 +191,8 @@ pub fn role(connection: &mut Connection) -> Outcome {
 
 /// `REPLICAOF host port`, of which only `REPLICAOF NO ONE` is accepted.
 pub fn replicaof(args: &[Bytes]) -> Outcome {
-    ensure!(
-        is(&args[1], "NO") && is(&args[2], "ONE"),
-        "ERR Raft replicates this store: add a node with `kvctl member add`"
-    );
+    let is_port = matches!(integer(&args[2]), Ok(0..=65_535));
+    ensure!(is_port || (is(&args[1], "NO") && is(&args[2], "ONE")), "ERR Invalid master port");
+    ensure!(!is_port, "ERR Raft replicates this store: add a node with `kvctl member add`");
     Ok(Frame::OK)
 }

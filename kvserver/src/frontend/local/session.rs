@@ -106,7 +106,8 @@ pub fn log_in(connection: &mut Connection, username: &[u8], password: &[u8]) -> 
     }
     let result = connection.log_in(username, hash);
     if result == Err(WRONG_PASSWORD) {
-        log::warn!("Redis client {} failed to authenticate", connection.session.peer);
+        let peer = connection.client.show(connection.client.peer);
+        log::warn!("Redis client {peer} failed to authenticate");
         access.log_failed_login(&connection.client, username);
     }
     result.map(|()| Frame::OK)

@@ -141,8 +141,8 @@ struct Candidate {
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Priority {
     frequency: i64,
-    /// The key's last use relative to now, or its expiry.
-    time_ms: i64,
+    /// The key's last use relative to now, its expiry, or its version.
+    time: i64,
 }
 
 impl Candidate {
@@ -170,11 +170,12 @@ impl Candidate {
     }
 
     fn priority(&self, order: EvictionOrder) -> Priority {
-        let by_use = |frequency| Priority { frequency, time_ms: self.idle_ms.saturating_neg() };
+        let by_use = |frequency| Priority { frequency, time: self.idle_ms.saturating_neg() };
         match order {
             EvictionOrder::Lru => by_use(0),
             EvictionOrder::Lfu => by_use(self.frequency),
-            EvictionOrder::Ttl => Priority { frequency: 0, time_ms: self.expiry_ms },
+            EvictionOrder::Ttl => Priority { frequency: 0, time: self.expiry_ms },
+            EvictionOrder::Lrm => Priority { frequency: 0, time: self.version },
             EvictionOrder::Random => Priority::default(),
         }
     }

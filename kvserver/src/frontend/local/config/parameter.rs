@@ -82,6 +82,8 @@ fn of_node(connection: &Connection) -> Parameters {
     let options = connection.front.options();
     let node = &connection.front.config.node;
     let (tls, tls_port) = if options.tls.is_some() { ("yes", address.port()) } else { ("no", 0) };
+    let socket_path = node.unix_socket.clone().unwrap_or_default();
+    let socket_mode = format!("{:o}", node.unix_socket_permissions.unwrap_or(0));
     let log_format = if node.log_format == LogFormat::Json { "json" } else { "legacy" };
     let fixed =
         |value: &dyn ToString, remedy| Parameter::Fixed { value: value.to_string(), remedy };
@@ -108,8 +110,8 @@ fn of_node(connection: &Connection) -> Parameters {
         ("tls-cluster", fixed(&tls, Some(remedy::TLS))),
         ("tls-port", fixed(&tls_port, Some(remedy::TLS))),
         ("tls-replication", fixed(&tls, Some(remedy::TLS))),
-        ("unixsocket", fixed(&"", None)),
-        ("unixsocketperm", fixed(&0, None)),
+        ("unixsocket", fixed(&socket_path.display(), Some(remedy::ADDRESSES))),
+        ("unixsocketperm", fixed(&socket_mode, Some(remedy::ADDRESSES))),
     ])
 }
 

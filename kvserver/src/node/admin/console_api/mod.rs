@@ -88,7 +88,12 @@ pub(super) fn serve(
         .map_err(|error| Response::text(Status::BadRequest, error.to_string()))?;
     let request = ConsoleRequest {
         front: &admin.front_end,
-        addresses: Addresses { peer, local: admin.node.admin_address(), port: Port::Redis },
+        addresses: Addresses {
+            peer,
+            local: admin.node.admin_address(),
+            port: Port::Redis,
+            socket_path: None,
+        },
         user,
         password,
     };
