@@ -18,6 +18,7 @@ NOT_SENT = {
     },
     "valkey": {
         "Valkey reads no hexadecimal weight, which this would store.": r"^(?!H?INCRBYFL).*,0x10\b",
+        "Valkey finds no entry for + if the last one was deleted.": r"^XREAD,.*,\+(,|$)",
         "Valkey ends a weight at a zero byte.": r"^SORT,TMP,BY,string:",
         "Valkey reads no score with a leading space.": r"^Z.*, 1(,|$)",
         "Valkey ignores a negative offset in a large sorted set.": r"^Z(REV)?RANGE.*,LIMIT,-",
@@ -36,8 +37,8 @@ VALKEY_ERRORS = (
     (r"ERR Command arguments must be .*", r"ERR Lua redis lib command arguments must be .*"),
     (r"ERR Unbalanced 'xread' .* or '\$' must .*", r"ERR Unbalanced 'xread' .* or '\$' must .*"),
 )
-# Valkey omits the hash of the script from the place of an error.
-PLACE = re.compile(r" script: (?:[0-9a-f]{40}, )?(on @user_script:\d+\.)$")
+# Valkey omits the script's hash or the function's name from the place of an error.
+PLACE = re.compile(r" script: (?:\w+, )?(on @user_\w+:\d+\.)$")
 # Fields of XINFO that belong to features of Redis.
 NOT_IN_VALKEY = re.compile(r"idmp-.*|pids-.*|iids-.*|nacked-count")
 # After deletions, trimming and ENTRIESREAD, the two servers estimate these differently.
@@ -73,20 +74,10 @@ def common_stream_info(reply: Reply) -> Reply:
     return rebuild(reply, common_fields() if has_fields else map(common_stream_info, reply.items))
 
 
-def with_short_scores(scanned: Reply, actual: Reply) -> Reply:
-    """ZSCAN of Redis prints 17 digits if a sorted set has ever been large. Valkey never does."""
-    short = {f"{float(score.text):.17g}": score for _, score in pairs(actual)}
-    shortened = ((member, short.get(score.text, score)) for member, score in pairs(scanned))
-    return rebuild(scanned, (item for pair in shortened for item in pair))
-
-
 def reconcile(judge: str, command: Command, expected: Reply, actual: Reply) -> tuple[Reply, Reply]:
     """Returns both replies without the differences that this judge is known for."""
-    if expected == actual:
+    if judge != "valkey" or expected == actual:
         return expected, actual
-    if judge == "redis":
-        has_scores = command[0] == "ZSCAN" and "NOSCORES" not in command
-        return (with_short_scores(expected, actual) if has_scores else expected), actual
     if expected.kind == actual.kind == "-" and is_same_error(expected, actual):
         return actual, actual
     if command[0] == "XINFO":

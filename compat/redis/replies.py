@@ -14,6 +14,10 @@ TOLERANCE_SECONDS = 30
 VARYING_FIELDS = {"idle", "seen-time", "radix-tree-keys", "radix-tree-nodes"}
 
 
+def has_pairs(command: Command) -> bool:
+    return command[0] in UNORDERED_PAIRS and not {"NOVALUES", "NOSCORES"}.intersection(command[3:])
+
+
 def rebuild(reply: Reply, items: Iterable[Reply]) -> Reply:
     return reply._replace(items=tuple(items))
 
@@ -55,9 +59,15 @@ def mask_stream_info(reply: Reply, field: str = "") -> Reply:
 
 def by_value(reply: Reply) -> Reply:
     """Rounds numbers to 10 digits: the last bit of a distance depends on the C library."""
-    if reply.kind in ",$" and re.fullmatch(r"-?\d+\.\d+(e-\d+)?", reply.text):
+    if reply.kind in ",$" and re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", reply.text):
         return reply._replace(text=f"{float(reply.text):.10g}")
     return rebuild(reply, map(by_value, reply.items))
+
+
+def scores_by_value(page: Reply) -> Reply:
+    """ZSCAN of the judges prints 17 digits if a sorted set has ever been large."""
+    scored = ((member, Reply(score.kind, repr(float(score.text)))) for member, score in pairs(page))
+    return rebuild(page, (item for pair in scored for item in pair))
 
 
 def unsigned_zero(reply: Reply) -> Reply:
@@ -75,13 +85,17 @@ def normalise(command: Command, reply: Reply) -> Reply:
         reply = by_value(reply)
     if name.startswith(("Z", "BZ")):
         reply = unsigned_zero(reply)
+    if name == "ZSCAN" and has_pairs(command):
+        reply = scores_by_value(reply)
     if name in RANDOM:
         return shape(reply)
     is_sorted = "ASC" in command or "DESC" in command or ("COUNT" in command) > ("ANY" in command)
     if name in UNORDERED or (name.startswith(("GEORADIUS", "GEOSEARCH")) and not is_sorted):
         return rebuild(reply, sorted(reply.items))
-    if name in UNORDERED_PAIRS:
+    if has_pairs(command):
         return rebuild(reply, (item for pair in sorted(pairs(reply)) for item in pair))
+    if name in UNORDERED_PAIRS:
+        return rebuild(reply, sorted(reply.items))
     if name == "XINFO":
         return mask_stream_info(reply)
     if name == "XPENDING" and len(command) > 3:

@@ -146,8 +146,7 @@ def scan(connection: Connection, command: Command) -> Reply:
         if [reply.kind, *(item.kind for item in reply.items)] != ["*", "$", "*"]:
             return reply
         cursor, page = reply.items
-        has_pairs = command[0] in replies.UNORDERED_PAIRS
-        found.update(replies.pairs(page) if has_pairs else zip(page.items))
+        found.update(replies.pairs(page) if replies.has_pairs(command) else zip(page.items))
         if cursor.text == "0":
             return replies.rebuild(page, (item for element in found for item in element))
         words[1 if command[0] == "SCAN" else 2] = cursor.text

@@ -49,7 +49,7 @@ fn elements_return_in_their_order_and_with_their_expiry() {
 
     let pops = ["BZPOPMIN set 0", "BZMPOP 0 1 set MAX COUNT 2"];
     let mut redis = abandon(&cluster, &pops, "ZADD set -inf a 0.1 b 3 c");
-    assert_eq!(redis.run("ZRANGE set 0 -1 WITHSCORES"), "[a -inf b 0.10000000000000001 c 3]");
+    assert_eq!(redis.run("ZRANGE set 0 -1 WITHSCORES"), "[a -inf b 0.1 c 3]");
     cluster.wait_until_replicas_agree();
 }
 

@@ -93,8 +93,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "0528834d094a8abf223b618eb6894f436c596894",
-                "7e1173d7e138086f4e2b406e559d0b81c51af4a6"
+                "2c8c2d49d263acf51bd58d9cc7d0d8b769b64db2",
+                "f3abc9cbab3bc2988d0bcbb5b6b6f84524a78e6d"
             ]
         );
     }

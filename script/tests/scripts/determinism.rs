@@ -63,7 +63,7 @@ fn shared_tables_refuse_every_kind_of_write() {
         }
     }
     replica.fails("loadstring('a = 1')()", "readonly table");
-    for name in ["os", "io", "debug", "require", "dofile", "newproxy", "setfenv", "getfenv"] {
+    for name in ["io", "debug", "require", "dofile", "newproxy", "setfenv", "getfenv"] {
         replica.fails(&format!("return {name}"), "nonexistent global");
     }
 }

@@ -4,7 +4,7 @@ use squall_resp::{Frame, Protocol, array};
 
 use crate::Replica;
 
-/// `replies.txt` has pairs of lines: a script, and the escaped reply of redis-server 7.0.15.
+/// `replies.txt` has pairs of lines: a script, and the escaped reply of redis-server 8.8.
 #[test]
 fn replies_equal_those_of_redis() {
     let mut replica = Replica::new();

@@ -724,7 +724,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         479 @6 "hotkeys|stop" 2 "server" [ADMIN NOSCRIPT] [] local(HotkeysStop)
             => "" "Stops measuring.";
     };
-    185 @4 "hpersist" -5 "hash" [WRITE FAST] [one(1, DEL)] write(hash::hpersist)
+    185 @4 "hpersist" -5 "hash" [WRITE FAST] [one(1, EDIT)] write(hash::hpersist)
         => "key FIELDS count field ..." "Removes the expiry of fields.";
     186 @4 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, EDIT)]
         newer(hash::has_trailing_condition) write(hash::hexpire, PX)
