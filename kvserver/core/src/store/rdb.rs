@@ -185,7 +185,13 @@ impl Load for Stream {
             Element::Consumer { name, seen_ms } => {
                 loader.releases = loader.has_later_streams && name.is_empty() && seen_ms == 0;
                 if !loader.releases {
-                    self.group_mut(&loader.group).touch(name, loader.log_time_ms(seen_ms));
+                    let seen_ms = loader.log_time_ms(seen_ms);
+                    let group = self.group_mut(&loader.group);
+                    group.touch(name, seen_ms);
+                    // Redis assumes the same for a payload without a time of activity.
+                    if loader.has_later_streams {
+                        group.mark_active(name, seen_ms);
+                    }
                 }
                 name.clone_into(&mut loader.consumer);
             }
