@@ -159,7 +159,7 @@ fn snapshot(store: &Store) -> Vec<u8> {
 
 #[test]
 fn snapshot_of_each_level_round_trips_and_migrates() {
-    let no_commands: users::FindCommands = |_, _| Err(users::RuleError::UnknownCommand);
+    let no_commands: users::FindCommands = |_, _, _| Err(users::RuleError::UnknownCommand);
     let mut store = Store::at_level(7, LEVEL_FIRST);
     for level in LEVEL_FIRST..=LEVEL {
         store.raise_level(level);
