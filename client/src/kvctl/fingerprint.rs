@@ -35,9 +35,11 @@ impl Fingerprint {
                 Element::Field { expiry_ms: Some(at_ms), .. } if at_ms <= now_ms => return Ok(()),
                 Element::Field { name, value, expiry_ms } => hash((name, value, expiry_ms)),
                 Element::Entry { id, fields } => hash((id, fields)),
-                Element::Counters { last_id, max_deleted_id, entries_added } => {
+                // An export deletes what the cluster has trimmed from the middle of a stream, which
+                // raises the highest deleted id.
+                Element::Counters { last_id, entries_added, .. } => {
                     added = entries_added;
-                    hash((last_id, max_deleted_id, entries_added))
+                    hash((last_id, entries_added))
                 }
                 Element::Group { name, last_id, entries_read } => {
                     // Redis 8 limits the count so.
@@ -46,6 +48,10 @@ impl Fingerprint {
                 }
                 Element::Consumer { name, .. } => {
                     consumer = hash((group, name));
+                    // It stands for the entries that `XNACK` has released, and may outlive them.
+                    if name.is_empty() {
+                        return Ok(());
+                    }
                     consumer
                 }
                 Element::Pending { id, deliveries, .. } => hash((consumer, id, deliveries)),

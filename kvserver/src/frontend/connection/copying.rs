@@ -26,8 +26,6 @@ pub(crate) struct Copying {
     pub is_replica: bool,
     /// What `REPLCONF` has chosen for the file.
     pub content: Content,
-    /// `REPLCONF` has named a version of Valkey.
-    pub is_valkey: bool,
     /// The view up to which `EXPORT CHANGES` has sent the commands.
     pub sent: Option<ExportView>,
     /// The view up to which `EXPORT DUMPS` has sent the keys.

@@ -35,7 +35,6 @@ pub fn replconf(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     for [option, value] in pairs {
         match &*keyword(option) {
             "LISTENING-PORT" => connection.copying().is_replica = true,
-            "VERSION" => connection.copying().is_valkey = true,
             "RDB-FILTER-ONLY" => match &*keyword(value) {
                 "FUNCTIONS" => connection.copying().content = Content::Functions,
                 // `redis-cli --replica` requests the stream without the data.
@@ -44,7 +43,8 @@ pub fn replconf(connection: &mut Connection, args: &[Bytes]) -> Outcome {
                     return Err(error!("ERR Unrecognized rdb-filter-only option: {}", text(value)));
                 }
             },
-            "CAPA" | "IP-ADDRESS" | "RDB-ONLY" | "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM" => {}
+            "CAPA" | "IP-ADDRESS" | "RDB-ONLY" | "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM"
+            | "VERSION" => {}
             // These have no reply.
             "ACK" | "GETACK" => {
                 connection.replies.skip_next();
@@ -75,7 +75,8 @@ pub fn sync(connection: &mut Connection) -> Outcome {
 /// Encodes the file twice, since every client takes a file that follows its length.
 fn send_file(connection: &mut Connection, view: &ExportView) -> io::Result<u64> {
     let content = connection.copying().content;
-    let newer = if connection.copying().is_valkey { Format::Valkey9 } else { Format::Redis74 };
+    // Nothing tells `valkey-cli` from `redis-cli`.
+    let newer = Format::Redis74;
     let out = &mut connection.paced_writer();
     let mut meter = Meter { client: out, bytes: 0, signalled_at: Instant::now() };
     view.write_rdb(content, newer, &mut meter)?;

@@ -79,7 +79,8 @@ fn target_follows_every_kind_of_change() {
         "SELECT 4;FLUSHDB;SELECT 0",
         "FUNCTION FLUSH",
         "DEL stream;XADD stream 1-1 another stream",
-        "RENAME large:hash moved",
+        "XADD odd 1 a b;XGROUP CREATE odd g 0;XREADGROUP GROUP g c STREAMS odd >",
+        "XTRIM odd MAXLEN 0;XSETID odd 0-1;RENAME large:hash moved",
     ] {
         change_at_random(&mut redis, rng, 300);
         redis.run(step);

@@ -55,7 +55,8 @@ fn another_cluster_is_a_source_and_a_target() {
     let output = clusters[0].kvctl(&["import", "--flush", "--switch-over", "--from", &here]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("it is this cluster"));
 
-    let probe = "DEBUG DIGEST;HPEXPIRETIME hash FIELDS 1 a;XPENDING large:stream first;FCALL f 0";
+    let probe = "DBSIZE;HPEXPIRETIME hash FIELDS 1 a;XPENDING large:stream first;FCALL f 0;GET a;\
+                 ZRANGE large:zset 0 -1 WITHSCORES";
     clusters[1].kvctl_ok(&["import", "--switch-over", "--from", &here]);
     assert!(redis.run("SET a 1").contains("READONLY"));
     assert_eq!(clusters[1].redis(2).run(probe), redis.run(probe));

@@ -3,12 +3,11 @@
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
+use super::ExportView;
 use super::commands::{KeyCommands, Output, word};
-use super::{ExportView, LONG_VALUE_BYTES};
-use crate::host::{io, offload_if, thread};
+use crate::host::{io, thread};
 use crate::store::Record;
 use crate::store::bucket::Bucket;
-use crate::store::database::BEFORE_EXPIRIES_MS;
 use crate::store::hash::{HASH_BITS, SLOTS};
 
 /// Other fibers run after this many records were compared.
@@ -87,17 +86,13 @@ impl ExportView {
     /// Writes `database key payload [expiry]` for each key that differs from `old`, and
     /// `database key` for each that is gone.
     pub fn write_dumps(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
-        let dumper = self.dumper;
         self.compare(old, &mut |database, difference| {
             let Difference::Written { new, .. } = difference else {
                 return out(&[&word(database), difference.key()]);
             };
-            let payload = offload_if(new.bytes() >= LONG_VALUE_BYTES, || {
-                dumper.dump(new, BEFORE_EXPIRIES_MS).map(|mut value| value.take_payload())
-            });
-            let payload = payload.map_err(|_| io::ErrorKind::InvalidData)?;
+            let payload = self.payload(new)?;
             let database = word(database);
-            let expiry = new.expires_at_ms().map(|at_ms| word(dumper.to_unix_ms(at_ms)));
+            let expiry = new.expires_at_ms().map(|at_ms| word(self.dumper.to_unix_ms(at_ms)));
             let words = [&database[..], new.key(), &payload].into_iter().chain(expiry.as_deref());
             out(&Vec::from_iter(words))
         })

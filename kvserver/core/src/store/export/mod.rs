@@ -26,10 +26,10 @@ use squall_script::Catalog;
 
 pub use self::commands::Output;
 pub use self::file::Content;
-use super::database::DatabaseView;
+use super::database::{BEFORE_EXPIRIES_MS, DatabaseView};
 use super::rdb::Dumper;
-use super::{Database, Store};
-use crate::host::offload_if;
+use super::{Database, Record, Store};
+use crate::host::{io, offload_if};
 
 /// Encoding a value of this size takes too long for a fiber.
 const LONG_VALUE_BYTES: u64 = 64 << 10;
@@ -76,6 +76,15 @@ impl ExportView {
             Frame::Bulk(payload) => payload,
             _ => Bytes::new(),
         }
+    }
+
+    /// Returns the reply of `DUMP`, with the fields that await a purge.
+    fn payload(&self, record: &Record) -> io::Result<Vec<u8>> {
+        let dumper = self.dumper;
+        offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
+            let value = dumper.dump(record, BEFORE_EXPIRIES_MS);
+            Ok(value.map_err(|_| io::ErrorKind::InvalidData)?.take_payload())
+        })
     }
 }
 

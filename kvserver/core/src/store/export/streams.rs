@@ -28,6 +28,15 @@ fn claims<'a>(old: &'a Group, new: &'a Group) -> impl Iterator<Item = Pending<'a
         .filter(move |pending| old.pending(pending.id).map(state) != Some(state(*pending)))
 }
 
+/// Whether `XSETID` accepts the stream's counters. `RESTORE` and older servers accept more.
+pub(super) fn has_valid_counters(stream: &Stream) -> bool {
+    let counters = stream.counters();
+    let mut pending = stream.groups().filter_map(|(_, group)| group.pending_bounds());
+    counters.entries_added >= stream.len() as u64
+        && counters.max_deleted_id <= counters.last_id
+        && pending.all(|(_, highest)| highest <= counters.last_id)
+}
+
 impl<'a> StreamChange<'a> {
     pub fn create(new: &Stream, dumper: Dumper, out: &mut KeyCommands) -> io::Result<()> {
         if new.len() == 0 {
@@ -42,7 +51,8 @@ impl<'a> StreamChange<'a> {
         let (before, after) = (old.counters(), new.counters());
         let mut earlier = new.unshared(old).take_while(|entry| entry.id <= before.last_id);
         let change = Self::new(old, new, dumper);
-        let continues = before.last_id <= after.last_id
+        let continues = has_valid_counters(new)
+            && before.last_id <= after.last_id
             && before.max_deleted_id <= after.max_deleted_id
             && change.placeholders.first().is_none_or(|id| *id > before.last_id)
             && earlier

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::ExportView;
 use super::commands::{KeyCommands, word};
 use super::lists::{self, ListChange};
-use super::streams::StreamChange;
+use super::streams::{StreamChange, has_valid_counters};
 use crate::host::{io, paced};
 use crate::store::Record;
 use crate::store::types::{
@@ -36,8 +36,13 @@ impl ExportView {
             Type::Set => change_set(&Set::new(seed), &*self.open(new)?, out),
             Type::SortedSet => change_sorted_set(&SortedSet::new(seed), &*self.open(new)?, out),
             Type::Hash => self.change_hash(&Hash::new(seed), &*self.open(new)?, out),
+            Type::Stream => match &*self.open::<Stream>(new)? {
+                stream if has_valid_counters(stream) => {
+                    StreamChange::create(stream, self.dumper, out)
+                }
+                _ => out.send("RESTORE", &[b"0", &self.payload(new)?]),
+            },
             Type::Array => change_array(&Array::new(seed), &*self.open(new)?, out),
-            Type::Stream => StreamChange::create(&*self.open::<Stream>(new)?, self.dumper, out),
         }?;
         self.set_expiry(new, out)
     }
