@@ -16,7 +16,7 @@ use crate::kvctl::Command;
 use crate::kvctl::fingerprint::Fingerprint;
 use crate::kvctl::output::Progress;
 use crate::kvctl::replies::{integer, text};
-use crate::kvctl::words::{excerpt, number};
+use crate::kvctl::words::{MALFORMED, excerpt, number};
 
 /// A batch of either size is full.
 const BATCH_BYTES: usize = 1 << 20;
@@ -27,23 +27,42 @@ const ADVICE: &str = "another client has written to the target, or it has lost d
 struct Expected {
     database: u64,
     key: Bytes,
-    /// `None` if the key was deleted.
-    payload: Option<Bytes>,
     expiry_ms: Option<u64>,
+    value: Value,
+}
+
+enum Value {
+    /// The reply of `DUMP`; `None` if the key was deleted.
+    Payload(Option<Bytes>),
+    /// Of a large value that an earlier comparison has covered.
+    Length { command: Bytes, len: i64 },
 }
 
 impl Expected {
     fn parse(words: &Command) -> Result<Self> {
+        let [database, key, expiry, command, reply] = &words[..] else { bail!(MALFORMED) };
         Ok(Self {
-            database: number(&words[0])?,
-            key: words[1].clone(),
-            payload: words.get(2).cloned(),
-            expiry_ms: words.get(3).map(|word| number(word)).transpose()?,
+            database: number(database)?,
+            key: key.clone(),
+            expiry_ms: (!expiry.is_empty()).then(|| number(expiry)).transpose()?,
+            value: match &command[..] {
+                b"DUMP" => Value::Payload((!reply.is_empty()).then(|| reply.clone())),
+                _ => Value::Length { command: command.clone(), len: number(reply)? },
+            },
         })
     }
 
-    /// Compares the replies to `DUMP` and `PEXPIRETIME`, which the target gave before `now_ms`.
-    fn check(&self, dump: &Reply, expiry: &Reply, now_ms: u64) -> Result<()> {
+    /// Returns the commands that read the value and the expiry.
+    fn commands(&self) -> [Command; 2] {
+        let name = match &self.value {
+            Value::Payload(_) => b"DUMP",
+            Value::Length { command, .. } => &command[..],
+        };
+        [command![name, self.key], command!["PEXPIRETIME", self.key]]
+    }
+
+    /// Compares the replies to those commands, which the target gave before `now_ms`.
+    fn check(&self, [value, expiry]: &[Reply; 2], now_ms: u64) -> Result<()> {
         if self.expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             return Ok(());
         }
@@ -51,15 +70,22 @@ impl Expected {
             Some(payload) => Fingerprint::of(&Payload::new(payload, u64::MAX)?, now_ms),
             None => Ok(Fingerprint::default()),
         };
-        let found = if let Reply::Bulk(payload) = dump { Some(payload) } else { None };
-        let value = fingerprint(self.payload.as_ref())?;
-        if fingerprint(found)? != value {
-            let problem = if found.is_some() { "has another value" } else { "lacks it" };
-            bail!("the target {problem}; {ADVICE}");
+        match &self.value {
+            Value::Length { len, .. } => {
+                ensure!(integer(value) == Some(*len), "its length differs; {ADVICE}");
+            }
+            Value::Payload(payload) => {
+                let found = if let Reply::Bulk(payload) = value { Some(payload) } else { None };
+                let expected = fingerprint(payload.as_ref())?;
+                let problem = if found.is_some() { "has another value" } else { "lacks it" };
+                ensure!(fingerprint(found)? == expected, "the target {problem}; {ADVICE}");
+                if expected == Fingerprint::default() {
+                    return Ok(());
+                }
+            }
         }
         let expiry_ms = integer(expiry).and_then(|at_ms| u64::try_from(at_ms).ok());
-        let is_absent = value == Fingerprint::default();
-        ensure!(is_absent || expiry_ms == self.expiry_ms, "its expiry differs; {ADVICE}");
+        ensure!(expiry_ms == self.expiry_ms, "its expiry differs; {ADVICE}");
         Ok(())
     }
 }
@@ -70,7 +96,7 @@ pub fn compare(node: &mut Node, target: &mut Target, progress: &Progress) -> Res
     let mut batch = Vec::new();
     let mut batch_bytes = 0;
     let mut keys = 0;
-    let view = node.export(&["DUMPS"], |words| {
+    let view = node.export(&["CHECKS"], |words| {
         batch_bytes += words.iter().map(Bytes::len).sum::<usize>();
         batch.push(Expected::parse(&words)?);
         keys += 1;
@@ -97,13 +123,11 @@ pub fn compare(node: &mut Node, target: &mut Target, progress: &Progress) -> Res
 fn compare_batch(target: &mut Target, batch: &[Expected]) -> Result<()> {
     for keys in batch.chunk_by(|a, b| a.database == b.database) {
         let mut commands = vec![command!["SELECT", keys[0].database.to_string()]];
-        for Expected { key, .. } in keys {
-            commands.extend([command!["DUMP", key], command!["PEXPIRETIME", key]]);
-        }
+        commands.extend(keys.iter().flat_map(Expected::commands));
         let replies = target.execute(&commands)?;
         let now_ms = target_time_ms(target)?;
-        for (expected, [dump, expiry]) in keys.iter().zip(replies[1..].as_chunks().0) {
-            expected.check(dump, expiry, now_ms).with_context(|| {
+        for (expected, replies) in keys.iter().zip(replies[1..].as_chunks().0) {
+            expected.check(replies, now_ms).with_context(|| {
                 format!("at key {} of database {}", excerpt(&expected.key), expected.database)
             })?;
         }

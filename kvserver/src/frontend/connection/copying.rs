@@ -28,8 +28,8 @@ pub(crate) struct Copying {
     pub content: Content,
     /// The view up to which `EXPORT CHANGES` has sent the commands.
     pub sent: Option<ExportView>,
-    /// The view up to which `EXPORT DUMPS` has sent the keys.
-    pub dumped: Option<ExportView>,
+    /// The view up to which `EXPORT CHECKS` has sent the checks.
+    pub checked: Option<ExportView>,
 }
 
 /// Writes to the client at its pace. After an error the connection is closing.

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `CHANGES` | a new one | The commands that lead to it from the previous one, or from no keys. |
 //! | `RESUME revision` | a new one | The commands that replace each key that changed since. |
-//! | `DUMPS` | the last one | The keys that changed since the previous `DUMPS`, or all. |
+//! | `CHECKS` | the last one | A check of each key that changed since the previous `CHECKS`. |
 //!
 //! The connection retains its views, and with them the values that have since been overwritten.
 //! `RESUME` works at any node whose change feed reaches back to the revision.
@@ -26,14 +26,14 @@ use squall_resp::{Frame, array, error};
 use crate::change_feed::Filter;
 use crate::frontend::Connection;
 
-/// `EXPORT CHANGES | RESUME revision | DUMPS`
+/// `EXPORT CHANGES | RESUME revision | CHECKS`
 pub fn export(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let view = match &args[1..] {
         [step] if is(step, "CHANGES") => changes(connection),
         [step, revision] if is(step, "RESUME") => {
             resume(connection, integer(revision)?.try_into().map_err(|_| SYNTAX_ERROR)?)
         }
-        [step] if is(step, "DUMPS") => dumps(connection),
+        [step] if is(step, "CHECKS") => checks(connection),
         _ => Err(SYNTAX_ERROR),
     }?;
     let lens = Frame::array(view.lens().map(Frame::from));
@@ -76,11 +76,11 @@ fn resume(connection: &mut Connection, seen: u64) -> Parsed<ExportView> {
     Ok(view)
 }
 
-fn dumps(connection: &mut Connection) -> Parsed<ExportView> {
+fn checks(connection: &mut Connection) -> Parsed<ExportView> {
     let copying = connection.copying();
-    let view = copying.sent.take().ok_or(Frame::error("ERR EXPORT DUMPS needs EXPORT CHANGES"))?;
-    let old = copying.dumped.replace(view.clone());
-    send(connection, |out| view.write_dumps(old.as_ref(), out))?;
+    let view = copying.sent.take().ok_or(Frame::error("ERR EXPORT CHECKS needs EXPORT CHANGES"))?;
+    let old = copying.checked.replace(view.clone());
+    send(connection, |out| view.write_checks(old.as_ref(), out))?;
     Ok(view)
 }
 

@@ -105,7 +105,7 @@ fn large_queue_costs_only_its_traffic() {
     let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.call(&["EVAL", "for i = 1, 50000 do redis.call('RPUSH', 'queue', i) end", "0"]);
-    let _export = start_export(&cluster, target.address, &[]);
+    let mut export = start_export(&cluster, target.address, &[]);
     target.client.run("CONFIG RESETSTAT");
     redis.run("LPOP queue 100;RPUSH queue a b;LREM queue 1 30000;LINSERT queue AFTER 20000 c");
     wait_for_round(&mut redis, &mut target);
@@ -114,16 +114,23 @@ fn large_queue_costs_only_its_traffic() {
     // The test's own polls count too. The queue has more than 500 kB.
     assert!(received.unwrap().parse::<u64>().unwrap() < 100_000, "{stats}");
     assert_eq!(target.client.run("LRANGE queue 0 -1"), redis.run("LRANGE queue 0 -1"));
+
+    let node = cluster.redis_address(1);
+    let writer = thread::spawn(move || write_until_read_only(&[node], "queue", &AtomicU64::new(0)));
+    export.signal(Signal::SIGUSR1);
+    export.expect("verified");
+    writer.join().unwrap();
+    assert_eq!(target.client.run("LRANGE queue 0 -1"), redis.run("LRANGE queue 0 -1"));
 }
 
 /// Appends numbers to a list at any node, until the cluster is read-only. Returns the acknowledged.
-fn write_until_read_only(nodes: &[SocketAddr], progress: &AtomicU64) -> Vec<u64> {
+fn write_until_read_only(nodes: &[SocketAddr], key: &str, progress: &AtomicU64) -> Vec<u64> {
     let mut acknowledged = Vec::new();
     let mut numbers = 0_u64..;
     for node in nodes.iter().cycle() {
         let Ok(mut redis) = Redis::connect(*node) else { continue };
         for number in numbers.by_ref() {
-            match redis.try_call(&["RPUSH", "log", &number.to_string()]) {
+            match redis.try_call(&["RPUSH", key, &number.to_string()]) {
                 Ok(Reply::Integer(_)) => acknowledged.push(number),
                 Ok(Reply::Error(text)) if text.starts_with("READONLY") => return acknowledged,
                 _ => break,
@@ -143,7 +150,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
     let nodes = [1, 2, 3].map(|id| cluster.redis_address(id));
     let progress = Arc::new(AtomicU64::new(0));
     let counter = progress.clone();
-    let writer = thread::spawn(move || write_until_read_only(&nodes, &counter));
+    let writer = thread::spawn(move || write_until_read_only(&nodes, "log", &counter));
     let mut export = start_export(&cluster, target.address, &[]);
     let wait_for_writes = |target: &mut RedisServer| {
         let goal = progress.load(Relaxed) as i64 + 100;

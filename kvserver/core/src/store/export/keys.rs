@@ -1,6 +1,5 @@
-//! Finds the keys in which two views differ, and writes commands or dumps for them.
+//! Finds the keys in which two views differ, and writes commands or checks for them.
 
-use alloc::vec::Vec;
 use core::cmp::Ordering;
 
 use super::ExportView;
@@ -9,9 +8,12 @@ use crate::host::{io, thread};
 use crate::store::Record;
 use crate::store::bucket::Bucket;
 use crate::store::hash::{HASH_BITS, SLOTS};
+use crate::store::types::Type;
 
 /// Other fibers run after this many records were compared.
 const RECORDS_PER_YIELD: usize = 1024;
+/// From this size on, only the first comparison has the whole value.
+const LARGE_BYTES_MIN: u64 = 256 << 10;
 
 /// A key in which two views differ.
 #[derive(Clone, Copy)]
@@ -83,18 +85,22 @@ impl ExportView {
         Ok(())
     }
 
-    /// Writes `database key payload [expiry]` for each key that differs from `old`, and
-    /// `database key` for each that is gone.
-    pub fn write_dumps(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
+    /// Writes `database key expiry command reply` for each key that differs from `old`: what a copy
+    /// must reply to `PEXPIRETIME` and to one more command. An empty word stands for nil.
+    ///
+    /// That command is `DUMP`. For a large value that `old` has too, it gives only the length, so
+    /// that a busy queue does not take as long in each comparison as in the first.
+    pub fn write_checks(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
         self.compare(old, &mut |database, difference| {
-            let Difference::Written { new, .. } = difference else {
-                return out(&[&word(database), difference.key()]);
+            let (database, key) = (word(database), difference.key());
+            let Difference::Written { old, new } = difference else {
+                return out(&[&database, key, b"", b"DUMP", b""]);
             };
-            let payload = self.payload(new)?;
-            let database = word(database);
-            let expiry = new.expires_at_ms().map(|at_ms| word(self.dumper.to_unix_ms(at_ms)));
-            let words = [&database[..], new.key(), &payload].into_iter().chain(expiry.as_deref());
-            out(&Vec::from_iter(words))
+            let expiry = self.expiry_word(new.expires_at_ms()).unwrap_or_default();
+            match length_check(new).filter(|_| old.is_some() && new.bytes() >= LARGE_BYTES_MIN) {
+                Some((name, len)) => out(&[&database, key, &expiry, name.as_bytes(), &word(len)]),
+                None => out(&[&database, key, &expiry, b"DUMP", &self.payload(new)?]),
+            }
         })
     }
 
@@ -125,6 +131,20 @@ impl ExportView {
         }
         Ok(())
     }
+}
+
+/// Returns the command that gives the length of a value, and its reply, unless time changes that.
+fn length_check(record: &Record) -> Option<(&'static str, usize)> {
+    let name = match record.value_type() {
+        Type::String => return Some(("STRLEN", record.value_slice().len())),
+        Type::List => "LLEN",
+        Type::Set => "SCARD",
+        Type::SortedSet => "ZCARD",
+        Type::Stream => "XLEN",
+        Type::Hash if record.field_expiry_ms().is_none() => "HLEN",
+        _ => return None,
+    };
+    Some((name, record.large()?.len()))
 }
 
 /// Visits each key of two sorted sequences; with `None` if both have the same record.

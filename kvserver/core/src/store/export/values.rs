@@ -111,7 +111,7 @@ impl ExportView {
         record.collection(self.dumper.seed()).map_err(|_| io::ErrorKind::InvalidData.into())
     }
 
-    fn expiry_word(&self, log_time_ms: Option<u64>) -> Option<Vec<u8>> {
+    pub(super) fn expiry_word(&self, log_time_ms: Option<u64>) -> Option<Vec<u8>> {
         // Redis refuses 0, and what overflows its signed numbers.
         log_time_ms.map(|at_ms| word(self.dumper.to_unix_ms(at_ms).clamp(1, i64::MAX as u64)))
     }
