@@ -224,8 +224,12 @@ impl Follower<'_> {
         let functions = link.target.libraries()?.len();
         let seconds = started.elapsed().as_secs_f64();
         self.progress.report(
-            json!({ "event": "exported", "keys": keys, "functions": functions, "seconds": seconds }),
-            format_args!("exported {keys} keys and {functions} function libraries in {seconds:.1} s"),
+            json!({
+                "event": "exported", "keys": keys, "functions": functions, "seconds": seconds,
+            }),
+            format_args!(
+                "exported {keys} keys and {functions} function libraries in {seconds:.1} s"
+            ),
         );
         Ok(view)
     }

@@ -12,8 +12,9 @@ use super::{Flags, Group, Internal, Local, Search, Spec, flag, size_cost};
 use super::{panics, transaction, unlogged};
 use crate::store::Store;
 
-const READ_ONLY: Frame =
-    Frame::error("READONLY You can't write against a read only cluster (the setting read-only).");
+const READ_ONLY: Frame = Frame::error(
+    "READONLY You can't write against a read only cluster; CONFIG SET read-only no allows it.",
+);
 
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
 const SLOW_COST: usize = 4;

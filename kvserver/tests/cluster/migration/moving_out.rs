@@ -239,3 +239,14 @@ fn target_that_cannot_hold_the_data_is_named() {
     assert_fails(&cluster, &[address, "--flush"], 2, "Redis 7.4 or Valkey 9");
     assert_eq!(redis.run("SET writable 1"), "OK");
 }
+
+#[test]
+fn cluster_with_old_members_gives_a_file_and_refuses_a_live_export() {
+    let (cluster, target) = (Cluster::start(&["feature_level_max=5"]), RedisServer::start());
+    assert_fails(&cluster, &[&target.address.to_string()], 2, "upgrade all members");
+    let mut redis = cluster.redis(1);
+    assert!(redis.run("CONFIG SET READ-ONLY yes").starts_with("ERR"));
+    assert_eq!(redis.run("SET writable 1"), "OK");
+    redis.send(b"SYNC\r\n").unwrap();
+    assert!(redis.rest().contains("writable"));
+}

@@ -7,7 +7,7 @@
 //! | file | job |
 //! |---|---|
 //! | `file.rs` | Writes a view as an RDB file. |
-//! | `keys.rs` | Finds the keys in which two views differ, and writes commands or checks for them. |
+//! | `keys.rs` | Finds the keys in which two views differ; writes commands or checks for them. |
 //! | `values.rs`, `lists.rs`, `streams.rs` | The commands that turn one value into another. |
 //! | `commands.rs` | Forms those commands. |
 
