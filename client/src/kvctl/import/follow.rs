@@ -97,7 +97,7 @@ fn check_source(control: &mut Control) -> Result<()> {
     control.offset()?;
     ensure!(
         Fence::is_possible(control)?,
-        NoReplicas("the source cannot stop its writes for a replica".into())
+        NoReplicas("the source gives a replica no way to stop its writes".into())
     );
     Ok(())
 }

@@ -176,15 +176,16 @@ pub fn run(
     switch: &SwitchRequest,
 ) -> Result<()> {
     let started = Some(Instant::now());
-    let control = &mut Control::connect(endpoint)?;
+    let mut control = Control::connect(endpoint)?;
     control.check_is_primary()?;
-    let fence = Fence::is_possible(control)?.then(Fence::default);
+    let fence = Fence::is_possible(&mut control)?.then(Fence::default);
     if fence.is_none() {
         loader.progress.warn(format_args!("{STOP_THE_APPLICATIONS}"));
     }
     let run_id = control.run_id()?;
     ensure!(run_id != own_run_id(cluster)?, "it is this cluster");
-    verify(&mut Scanner::new(control)?, &Rehearsal::new(cluster, target)?, loader)?;
+    verify(&mut Scanner::new(&mut control)?, &Rehearsal::new(cluster, target)?, loader)?;
+    drop(control);
 
     target.begin(ExistingKeys::Delete)?;
     let mut follower = Follower {
