@@ -34,12 +34,14 @@ end
 call('SADD', 'int16', -1, 2) call('SADD', 'int32', 70000) call('SADD', 'int64', '-5000000000')
 call('ZADD', 'zset', 'inf', 'top', '-inf', 'bottom') call('GEOADD', 'geo', 13.3, 38.1, 'Palermo')
 call('PFADD', 'sparse', 'a') call('SETBIT', 'bits', 100000, 1)
+local many = {}
 for i = 1, 2500 do
   local item = string.rep('x', 30) .. i
-  call('RPUSH', 'large:list', item) call('SADD', 'large:set', item) call('PFADD', 'dense', item)
+  call('RPUSH', 'large:list', item) call('SADD', 'large:set', item) many[i] = item
   call('HSET', 'large:hash', item, i) call('ZADD', 'large:zset', i / 3, item)
   call('XADD', 'large:stream', i .. '-' .. 9 - i % 9, i % 5 == 0 and 'other' or 'name', item)
 end
+call('PFADD', 'dense', unpack(many))
 for _, length in ipairs({63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379, 20000}) do
   call('RPUSH', 'list', string.rep('y', length))
   call('XADD', 'stream', length, 'name', string.rep('y', length))
@@ -55,6 +57,14 @@ call('EXPIRE', 'large:hash', 9000) call('EXPIRE', 'string:2', 9000)
 call('SELECT', 15) call('SET', 'last', 'database')";
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('f', function() return 42 end)";
 const SMALL_LIMITS: &[&str] = &["value_bytes_max=65536"];
+
+/// Saves the time of two nodes, where replication does not matter.
+fn single_node(settings: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
+    cluster.start_all();
+    cluster.wait_for_all_features();
+    cluster
+}
 
 fn fill(server: &mut Redis) {
     assert_eq!(server.call(&["EVAL", FILL, "0"]), Reply::Nil);

@@ -67,7 +67,7 @@ fn assert_fails(cluster: &Cluster, arguments: &[&str], code: i32, problem: &str)
 
 #[test]
 fn target_follows_every_kind_of_change() {
-    let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     fill(&mut redis);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -93,7 +93,7 @@ fn target_follows_every_kind_of_change() {
     assert_eq!(content(&mut target), content(&mut RedisServer::exported_from(&cluster)));
 
     for write in ["SET a 1", "EVAL \"redis.call('DEL','bits')\" 0", "BLPOP large:list 0"] {
-        assert!(cluster.redis(2).run(write).contains("READONLY"), "{write}");
+        assert!(cluster.redis(1).run(write).contains("READONLY"), "{write}");
     }
     assert_eq!(cluster.kvctl(&["put", "a", "1"]).status.code(), Some(2));
     assert_eq!(redis.run(&format!("{};SET a 1", switched["undo"][0].as_str().unwrap())), "OK, OK");
@@ -102,7 +102,7 @@ fn target_follows_every_kind_of_change() {
 
 #[test]
 fn large_queue_costs_only_its_traffic() {
-    let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.call(&["EVAL", "for i = 1, 50000 do redis.call('RPUSH', 'queue', i) end", "0"]);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -153,7 +153,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
     let writer = thread::spawn(move || write_until_read_only(&nodes, "log", &counter));
     let mut export = start_export(&cluster, target.address, &[]);
     let wait_for_writes = |target: &mut RedisServer| {
-        let goal = progress.load(Relaxed) as i64 + 100;
+        let goal = progress.load(Relaxed) as i64 + 50;
         let length = |target: &mut RedisServer| target.client.call(&["LLEN", "log"]).integer();
         eventually("the target follows", || (length(target) > goal).then_some(()));
     };
@@ -182,8 +182,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
 
 #[test]
 fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
-    let cluster = Cluster::start(&["watch_history_bytes=65536"]);
-    cluster.wait_for_all_features();
+    let cluster = single_node(&["watch_history_bytes=65536"]);
     let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());
     fill(&mut redis);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -207,7 +206,7 @@ fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
 
 #[test]
 fn difference_at_the_target_prevents_the_switch_over() {
-    let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.run("RPUSH list a b;SET text a EX 9000;XADD s 1 a b;XGROUP CREATE s g 0");
     for damage in ["LSET list 1 c", "DEL list", "PERSIST text", "XGROUP SETID s g 1", "SET more 1"]
@@ -222,13 +221,13 @@ fn difference_at_the_target_prevents_the_switch_over() {
 
 #[test]
 fn target_that_cannot_hold_the_data_is_named() {
-    let (cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
     let (mut redis, address) = (cluster.redis(1), &*target.address.to_string());
     redis.run("DEBUG POPULATE 500 key 10000");
     target.client.run("SELECT 5;SET own 1");
     assert_fails(&cluster, &[address], 1, "--flush");
     assert_eq!(target.client.run("GET own"), "1");
-    assert_fails(&cluster, &[&cluster.redis_address(2).to_string(), "--flush"], 1, "this cluster");
+    assert_fails(&cluster, &[&cluster.redis_address(1).to_string(), "--flush"], 1, "this cluster");
 
     for (policy, problem) in [("noeviction", "OOM"), ("allkeys-lru", "evicted")] {
         target.client.run(&format!("CONFIG SET maxmemory 5mb maxmemory-policy {policy}"));

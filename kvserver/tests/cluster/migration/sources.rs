@@ -32,7 +32,7 @@ fn import_by_scans_loses_nothing_through_failover_and_reconnection() {
 
 #[test]
 fn import_from_a_locked_service_says_that_writes_continue() {
-    let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (cluster, mut source) = (single_node(&[]), RedisServer::start());
     source.client.call(&["FUNCTION", "LOAD", LIBRARY]);
     source.client.run("SET gone 1;SET lease 1 EX 9000");
     let mut import = start_scan(&cluster, &mut source, "-pexpiretime");
@@ -47,7 +47,7 @@ fn import_from_a_locked_service_says_that_writes_continue() {
 
 #[test]
 fn another_cluster_is_a_source_and_a_target() {
-    let clusters = [(); 2].map(|()| Cluster::start_with_all_features());
+    let clusters = [(); 2].map(|()| single_node(&[]));
     let [here, there] = clusters.each_ref().map(|cluster| cluster.redis_address(1).to_string());
     let mut redis = clusters[0].redis(1);
     fill(&mut redis);
@@ -59,10 +59,10 @@ fn another_cluster_is_a_source_and_a_target() {
                  ZRANGE large:zset 0 -1 WITHSCORES";
     clusters[1].kvctl_ok(&["import", "--switch-over", "--from", &here]);
     assert!(redis.run("SET a 1").contains("READONLY"));
-    assert_eq!(clusters[1].redis(2).run(probe), redis.run(probe));
+    assert_eq!(clusters[1].redis(1).run(probe), redis.run(probe));
     redis.run("CONFIG SET read-only no;SET a 1");
     clusters[0].kvctl_ok(&["export", "--switch-over", "--flush", "--to", &there]);
-    assert_eq!(clusters[1].redis(2).run(probe), redis.run(probe));
+    assert_eq!(clusters[1].redis(1).run(probe), redis.run(probe));
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn data_moves_in_and_out_over_tls() {
     }
     let [ca, certificate, key] =
         ["ca.pem", "pem", "key"].map(|name| dir.path().join(name).display().to_string());
-    let (cluster, mut server) = (Cluster::start_with_all_features(), RedisServer::filled());
+    let (cluster, mut server) = (single_node(&[]), RedisServer::filled());
     let port = free_ports(1)[0];
     let enable = format!(
         "CONFIG SET tls-ca-cert-file {ca} tls-cert-file {certificate} tls-key-file {key} \
