@@ -141,8 +141,9 @@ fn length_check(record: &Record) -> Option<(&'static str, usize)> {
         Type::Set => "SCARD",
         Type::SortedSet => "ZCARD",
         Type::Stream => "XLEN",
+        Type::Array => "ARCOUNT",
         Type::Hash if record.field_expiry_ms().is_none() => "HLEN",
-        _ => return None,
+        Type::Hash => return None,
     };
     Some((name, record.large()?.len()))
 }
