@@ -181,6 +181,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
     let cluster = single_node(&["watch_history_bytes=65536"]);
     let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());

@@ -9,6 +9,7 @@ fn start_scan(cluster: &Cluster, source: &mut RedisServer, rules: &str) -> Migra
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn import_by_scans_loses_nothing_through_failover_and_reconnection() {
     let (mut cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::filled());
     let (address, rounds) = (source.address, Arc::new(AtomicU64::new(0)));
@@ -46,6 +47,7 @@ fn import_from_a_locked_service_says_that_writes_continue() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn another_cluster_is_a_source_and_a_target() {
     let clusters = [(); 2].map(|()| single_node(&[]));
     let [here, there] = clusters.each_ref().map(|cluster| cluster.redis_address(1).to_string());
@@ -66,6 +68,7 @@ fn another_cluster_is_a_source_and_a_target() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn data_moves_in_and_out_over_tls() {
     let dir = tempfile::tempdir().unwrap();
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
