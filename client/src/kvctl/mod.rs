@@ -157,7 +157,10 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
             snapshot::restore(server, &config()?, &input, &data_dir, id, format)
         }
         Action::Import(import) => import.run(&running_cluster()?, &target),
-        Action::Export(export) => export.run(&running_cluster()?, &target),
+        Action::Export(export) => match target.remote()? {
+            Some(remote) => export.download(&remote, timeout, format),
+            None => export.run(&running_cluster()?, &target),
+        },
         Action::Compact(compact) => compact.run(&running_cluster()?),
         Action::LogLevel(log_level) => log_level.run(&running_cluster()?),
         Action::Wal(wal) => wal.run(format),

@@ -87,6 +87,12 @@ fn url_names_the_server_the_user_and_the_database() {
     assert_eq!(done(&file(&cluster), "list", ""), "");
     assert_eq!(done(&file(&cluster), "get ann:1 --db 3", ""), "one\n");
 
+    let dump = cluster.config_file().with_file_name("dump.rdb");
+    let export = format!("--json export {}", dump.display());
+    assert!(done(anyone, &export, "").contains("\"keys\":1"));
+    assert!(std::fs::read(&dump).unwrap().starts_with(b"REDIS0010"));
+    assert_eq!(finish(&mut command(ann, &export), b"").0, 2, "ann may not read all keys");
+
     for target in [file(&cluster), url(format!("redis://{address}"))] {
         let mut other_key = command(&target, "--user ann set other 1");
         let (code, _, messages) = finish(other_key.env("KVCTL_PASSWORD", "se/cr@t"), b"");

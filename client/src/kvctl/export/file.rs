@@ -68,10 +68,10 @@ impl ExportFile {
 }
 
 /// A file that shows how much is written to it. A write fails after an interruption.
-struct ProgressWriter<'a> {
-    file: File,
-    bytes: usize,
-    progress: &'a Progress,
+pub(super) struct ProgressWriter<'a> {
+    pub file: File,
+    pub bytes: usize,
+    pub progress: &'a Progress,
 }
 
 impl Write for ProgressWriter<'_> {

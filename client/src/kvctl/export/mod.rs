@@ -1,9 +1,12 @@
 //! `kvctl export`: its options and exit codes.
 //!
-//! `file.rs` writes an RDB file. `follow.rs` directs the export to a running server: `node.rs`
+//! `file.rs` writes an RDB file; with `--url`, `download.rs` receives one.
+//!
+//! `follow.rs` directs the export to a running server: `node.rs`
 //! receives commands from the cluster, and `target.rs` sends them on. `verify.rs` compares both
 //! sides, and `fence.rs` stops the cluster's writes.
 
+mod download;
 mod fence;
 mod file;
 mod follow;
@@ -18,7 +21,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::output::Progress;
+use super::output::{OutputFormat, Progress};
+use super::remote::Remote;
 use super::session::TargetOptions;
 use super::switch::SwitchOver;
 use super::{Cluster, NOT_DONE};
@@ -52,7 +56,8 @@ const HELP: &str = "\
 FILE has the keys and functions of one moment, with every write that was acknowledged before. It
 replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
 if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs as much memory
-as a node, and disk space for a temporary backup next to the file.
+as a node, and disk space for a temporary backup next to the file. With --url, the server
+writes the file instead, for SYNC.
 
 With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`
 and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse all further writes,
@@ -92,6 +97,21 @@ pub struct Export {
 }
 
 impl Export {
+    /// Exports from the server of `--url`.
+    pub fn download(
+        self,
+        remote: &Remote,
+        timeout: Duration,
+        format: OutputFormat,
+    ) -> Result<ExitCode> {
+        let output =
+            self.output.context("--to must survive a failover, so it needs the nodes' file")?;
+        let export = file::ExportFile { output, valkey: self.valkey };
+        download::run(&export, remote, timeout, &Progress::interruptible(format)?)
+            .with_context(|| format!("cannot export to {}", export.output.display()))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
     pub fn run(self, cluster: &Cluster, login: &TargetOptions) -> Result<ExitCode> {
         if let Some(output) = self.output {
             return file::ExportFile { output, valkey: self.valkey }.run(cluster);
