@@ -66,7 +66,7 @@ const fn is_equal(left: &[u8], right: &[u8]) -> bool {
 }
 
 impl Spec {
-    /// Returns the ACL categories, without their `@`.
+    /// Returns the ACL categories, without their `@`, in Redis's order.
     #[doc(hidden)]
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
         self.categories_in(Edition::Redis8)
@@ -79,9 +79,11 @@ impl Spec {
         let of_group = self.category_of_group().filter(|_| follows_group);
         // As in Redis, `+@read` grants no scripts.
         let reads = self.has(flag::READONLY) && !self.has(flag::LUA);
-        let of_flags = [
+        let categories = [
+            ("keyspace", of_group == Some("keyspace")),
             ("read", reads),
             ("write", !reads && self.has(flag::WRITE)),
+            (of_group.unwrap_or_default(), of_group.is_some_and(|name| name != "keyspace")),
             ("set", gained(flag::ACL_COLLECTIONS)),
             ("sortedset", gained(flag::ACL_COLLECTIONS)),
             ("list", gained(flag::ACL_COLLECTIONS)),
@@ -92,8 +94,7 @@ impl Spec {
             ("dangerous", self.has(flag::ADMIN | flag::DANGEROUS)),
             ("connection", gained(flag::ACL_CONNECTION)),
         ];
-        let of_flags = of_flags.into_iter().filter_map(|(name, applies)| applies.then_some(name));
-        of_group.into_iter().chain(of_flags)
+        categories.into_iter().filter_map(|(name, applies)| applies.then_some(name))
     }
 
     /// Whether it is in the category of its group. A mere parent of subcommands is not.
