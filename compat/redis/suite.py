@@ -166,8 +166,8 @@ class Suite(ABC):
                 return outcome
             culprits[outcome.culprit] = outcome.failed[outcome.culprit]
 
-    def baseline(self, unit: str) -> tuple[list[str], list[str]]:
-        """Returns the tests that pass on redis-server, and the names of those that fail."""
+    def baseline(self, unit: str) -> list[str]:
+        """Returns the tests that pass on Redis. The others run too: later ones use their data."""
         version = digest(self.judge.version, self.driver.read_text())
         path = CACHE / f"baseline-{self.source.name}-{version}" / f"{unit}.json"
         if self.options.new_baseline or not path.exists():
@@ -178,16 +178,15 @@ class Suite(ABC):
             result = {"passed": outcome.passed, "failed": outcome.failed}
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(json.dumps(result, indent=1))
-        stored = json.loads(path.read_text())
-        return stored["passed"], list(stored["failed"])
+        return list(json.loads(path.read_text())["passed"])
 
     def score(self, unit: str) -> Score:
         """Runs a unit on the server under test, and prints its result."""
-        baseline, broken = self.baseline(unit)
+        baseline = self.baseline(unit)
         listed = {name for name in baseline if any(matches(e, name) for e in self.exceptions)}
         due = [name for name in baseline if name not in listed]
         start = time.monotonic()
-        outcome = self.run_unit(unit, self.setup, {*listed, *broken}) if due else Outcome()
+        outcome = self.run_unit(unit, self.setup, listed) if due else Outcome()
         failed = [name for name in due if name not in outcome.passed]
         score = Score(len(due) - len(failed), len(listed), len(failed))
         lines = [f"{unit}: {score}, {time.monotonic() - start:.0f} s"]
