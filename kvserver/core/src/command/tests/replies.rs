@@ -368,7 +368,7 @@ fn set_if_equal() {
          set a 3 ifeq 2 get => \"2\"
          set a 4 ifeq 2 get => \"3\"
          get a => \"3\"
-         set a 5 ifeq 3 nx => -ERR syntax error
+         set a 5 ifeq 3 nx => nil
          set a 5 xx ifeq 3 => -ERR syntax error
          set a 5 ifeq => -ERR syntax error
          delifeq a 2 => 0

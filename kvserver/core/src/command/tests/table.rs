@@ -21,8 +21,9 @@ fn rows_are_sorted_by_name() {
 #[test]
 fn names_are_found_in_any_case() {
     for spec in COMMANDS {
-        let is_plain = spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        assert!(is_plain, "write '{}' in table.rs with a to z and _ only", spec.name);
+        let is_plain =
+            spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-".contains(&byte));
+        assert!(is_plain, "write '{}' in table.rs with a to z, _ and - only", spec.name);
         assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
     }
 }

@@ -70,7 +70,7 @@ fn every_command_has_a_transcript() {
     assert!(
         faults.is_empty(),
         "\n{}\nAdd lines with the command to the file for its type, and run `make transcripts` to \
-         record their replies. Start a line with `@squall` if Redis 7.0 lacks the command. \
+         record their replies. Start a line with `@squall` if Redis 8 lacks the command. \
          docs/testing.md describes the format.",
         faults.join("\n")
     );
