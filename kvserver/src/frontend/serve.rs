@@ -106,7 +106,10 @@ fn admit(
          are allowed in this context"
     );
     let front = connection.front;
-    scripts::check_busy(front, spec)?;
+    // A Sentinel is a process of its own, so clients expect no `BUSY` from it.
+    if connection.client.port != Port::Sentinel {
+        scripts::check_busy(front, spec)?;
+    }
     replication::check_replicas(front, slice::from_ref(&call))?;
     call.check_limits(&front.options().limits)?;
     Ok(call)

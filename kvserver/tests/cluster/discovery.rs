@@ -129,6 +129,9 @@ fn each_port_has_only_its_commands_and_needs_the_password() {
         assert!(in_cluster_mode.run(command).ends_with("not allowed in cluster mode"), "{command}");
     }
     assert!(in_cluster_mode.run("CLUSTER MEET 127.0.0.1 1").contains("kvctl"));
+
+    assert_eq!(redis.run("CLIENT PAUSE 3600000"), "OK");
+    assert_eq!(nodes.sentinel(1).run("AUTH secret;ROLE"), "OK, [sentinel [jobs]]");
 }
 
 #[test]

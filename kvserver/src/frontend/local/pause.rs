@@ -8,7 +8,7 @@ use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use crate::frontend::shared::PauseMode;
-use crate::frontend::{BroadcastRequest, Connection};
+use crate::frontend::{BroadcastRequest, Connection, Port};
 
 /// A longer pause takes several waits, so that no deadline overflows.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -38,6 +38,7 @@ pub fn unpause(connection: &mut Connection) -> Outcome {
 pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
     !connection.front.shared.pauses.is_any_held()
         || call.spec.is(Local::ClientUnpause)
+        || connection.client.port == Port::Sentinel
         || wait_for_end_of_pause(connection, call)
 }
 
