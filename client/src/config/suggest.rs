@@ -105,7 +105,10 @@ fn closest(setting: &RawSetting, format: Format) -> Option<(String, usize)> {
         has_all_words.then_some(TYPOS_MAX + typos)
     };
     let of_redis = redis::renamed_keys().filter(|_| setting.node.is_none());
+    // As `sentinel_port` does, the key may lack its node.
+    let of_nodes = NODE_KEYS.iter().filter(|name| setting.node.is_none() && name.contains('_'));
     candidates(setting, format)
+        .chain(of_nodes.map(|name| ((*name).to_owned(), format.node_key(0, name))))
         .chain(of_redis.map(|(name, ours)| (name.to_owned(), ours.to_owned())))
         .filter_map(|(name, key)| Some((key, distance(&name)?)))
         .min_by_key(|(_, distance)| *distance)

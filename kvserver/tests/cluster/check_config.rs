@@ -47,6 +47,13 @@ fn settings_are_listed_with_their_source_and_without_secrets() {
 }
 
 #[test]
+fn key_without_its_node_gets_the_first_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = check(dir.path(), &format!("{NODE}sentinel_port=1\n"), &[]).1;
+    assert!(out.contains("did you mean `node0sentinelport`?"), "{out}");
+}
+
+#[test]
 fn errors_and_warnings_decide_the_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let (code, out) = check(dir.path(), &format!("maxmemory 2gb\n{NODE}timeout=1kb\n"), &[]);
