@@ -9,6 +9,8 @@ use super::ConfigError;
 
 /// A file with more is no configuration. All of `redis.conf` stays below.
 const ERRORS_MAX: usize = 500;
+/// Begins a private key that a user has pasted in place of its path.
+pub(super) const PEM_START: &str = "-----BEGIN";
 
 /// An error or a warning about a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -78,7 +80,8 @@ impl Problems {
 /// does, or a line that has swallowed the next one.
 pub(super) fn without_secret(message: String, value: &str) -> String {
     let may_be_secret = value.contains(|c: char| c.is_control() || "=@".contains(c))
-        || value.to_lowercase().contains("pass");
+        || value.to_lowercase().contains("pass")
+        || value.contains(PEM_START);
     if !may_be_secret {
         return message;
     }

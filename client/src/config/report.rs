@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::keys::{self, Key, NODE_KEYS};
-use super::problem::Problem;
+use super::problem::{PEM_START, Problem};
 use super::raw::{Format, RawSetting, SECRET_KEYS};
 use super::validate::{Validated, validate};
 use super::{ConfigError, ConfigFile, Unit, read_file};
@@ -83,6 +83,7 @@ fn cluster_settings(Validated { file, given, .. }: &Validated) -> Vec<Effective>
                 line = source.map(|source| source.line);
                 source.map_or(keys::text_default(name), |_| HIDDEN).to_owned()
             }
+            (_, Some(setting)) if setting.value.contains(PEM_START) => HIDDEN.to_owned(),
             (_, Some(setting)) => setting.value.clone(),
             (_, None) => keys::text_default(name).to_owned(),
         };

@@ -54,6 +54,17 @@ fn key_without_its_node_gets_the_first_node() {
 }
 
 #[test]
+fn private_key_in_place_of_a_path_is_hidden() {
+    let dir = tempfile::tempdir().unwrap();
+    let pasted = "-----BEGIN PRIVATE KEY----- S3CRET";
+    for certificate in ["missing.pem", pasted] {
+        let tls = format!("tls_certificate={certificate}\ntls_key={pasted}\ntls_ca_certificate=a");
+        let (code, out) = check(dir.path(), &format!("{NODE}{tls}\n"), &[]);
+        assert!(code == 2 && !out.contains("S3CRET"), "{out}");
+    }
+}
+
+#[test]
 fn errors_and_warnings_decide_the_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let (code, out) = check(dir.path(), &format!("maxmemory 2gb\n{NODE}timeout=1kb\n"), &[]);
