@@ -31,6 +31,8 @@ pub(super) fn unknown_key(setting: &RawSetting, format: Format) -> Problem {
         is_plain && (setting.node.is_none() || format == Format::Toml && redis_key != "port")
     });
     let exact = candidates(setting, format).find(|(name, _)| plain(name) == plain(&setting.name));
+    // Redis's `cluster-port` is that of its bus.
+    let equivalent = equivalent.filter(|_| setting.name != "cluster_port");
     if let (Some(equivalent), None) = (equivalent, &exact) {
         let advice = advise(&redis_key, equivalent, format);
         return setting.problem(format!("{cause}; this is a key of Redis: {advice}"));

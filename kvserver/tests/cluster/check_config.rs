@@ -49,7 +49,8 @@ fn settings_are_listed_with_their_source_and_without_secrets() {
 #[test]
 fn key_without_its_node_gets_the_first_node() {
     let dir = tempfile::tempdir().unwrap();
-    let out = check(dir.path(), &format!("{NODE}sentinel_port=1\n"), &[]).1;
+    let out = check(dir.path(), &format!("{NODE}sentinel_port=1\ncluster_port=2\n"), &[]).1;
+    assert!(out.contains("did you mean `node0clusterport`?"), "{out}");
     assert!(out.contains("did you mean `node0sentinelport`?"), "{out}");
 }
 
