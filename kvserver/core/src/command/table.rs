@@ -462,6 +462,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::Change))
             => "argument ..." "Fails: `kvctl` manages the cluster.";
     };
+    542 @6 "clusterscan" -2 "generic" [READONLY NOSCRIPT ALL_KEYS] [] read(slots::scan)
+        => "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]"
+        "Lists the keys of all slots, or of one, page by page.";
     109 @4 "command" -1 "server" [ACL_CONNECTION] [] local(CommandInfo)
         => "" "Describes all commands." {
         110 @4 "command|count" 2 "server" [] [] local(CommandCount) => "" "Counts the commands.";
@@ -1164,6 +1167,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         acl(Guards) write(transaction::guards)
         => "guards [key version ...] [count argument ...]"
         "Runs commands if keys have their versions.";
+    543 @6 "trimslots" -5 "server" [ADMIN NOSCRIPT] [] local(Cluster(ClusterCommand::Change))
+        => "RANGES numranges <startslot endslot> ..." "Fails: `kvctl` manages the cluster.";
     45 @1 "ttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, EX)
         => "key" "Reads the seconds that a key has left.";
     46 @1 "type" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, PEEK)] read(key::type_of)

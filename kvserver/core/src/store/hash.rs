@@ -81,11 +81,11 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the position within a slot that the lower bits of `hash` select.
-pub(super) fn position_in_slot(slot: usize, hash: u64) -> u64 {
+pub(crate) fn position_in_slot(slot: usize, hash: u64) -> u64 {
     (slot as u64) << HASH_BITS | (hash % (1 << HASH_BITS))
 }
 
-pub(super) fn slot_of(position: u64) -> usize {
+pub(crate) fn slot_of(position: u64) -> usize {
     (position >> HASH_BITS) as usize
 }
 

@@ -14,6 +14,7 @@ mod recover;
 mod signals;
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -190,6 +191,15 @@ fn supervise(config: &ConfigFile, ids: &[u64], files: &Files) -> anyhow::Result<
     for node in &config.nodes {
         let remark = if ids.contains(&node.id) { "" } else { " (start it on its own host)" };
         show(node::describe(config, node) + remark);
+        let own = server.nodes.get(&node.id).cloned().unwrap_or_default();
+        let modes = [("Sentinel", own.sentinel_port), ("cluster", own.cluster_port)];
+        let describe = |(mode, port): (&str, Option<u16>)| {
+            Some(format!("{mode} mode {}", SocketAddr::new(node.ip, port?)))
+        };
+        let further: Vec<_> = modes.into_iter().filter_map(describe).collect();
+        if !further.is_empty() {
+            show(format!("        {}", further.join(", ")));
+        }
     }
     show(format!("data in {data}, configuration in {}; Ctrl-C stops", files.config.display()));
     Ok(processes.supervise(ids, &files.config, &files.data, &sender, &events)?)

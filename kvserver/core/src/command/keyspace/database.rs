@@ -21,7 +21,7 @@ pub fn skipped_max(db: Reader) -> usize {
     if has_expired { db.database.expiring_len() } else { 0 }
 }
 
-fn is_long_scan(db: Reader, scan: &Scan) -> bool {
+pub fn is_long_scan(db: Reader, scan: &Scan) -> bool {
     let records = db.database.stored_len();
     let average_bytes = db.database.bytes() as usize / records.max(1);
     // Matching can take the product of the lengths of pattern and key.

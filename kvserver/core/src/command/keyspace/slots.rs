@@ -4,8 +4,11 @@
 use core::cmp::Reverse;
 use core::ops::RangeInclusive;
 
+use super::database::is_long_scan;
+use super::key::type_name;
+use crate::command::data_types::collection::Scan;
 use crate::command::prelude::*;
-use crate::store::hash::SLOTS;
+use crate::store::hash::{SLOTS, key_slot, position_in_slot, slot_of};
 
 const SLOT_STATS_DEFAULT: usize = 16;
 
@@ -15,7 +18,7 @@ fn keys_in_slot<'a>(db: Reader<'a>, slot: usize) -> impl Iterator<Item = &'a [u8
     records.filter(move |record| record.is_live(db.now_ms)).map(|record| record.key())
 }
 
-pub fn parse_slot(argument: &[u8]) -> Parsed<Option<usize>> {
+fn parse_slot(argument: &[u8]) -> Parsed<Option<usize>> {
     Ok(usize::try_from(integer(argument)?).ok().filter(|slot| *slot < SLOTS))
 }
 
@@ -32,6 +35,38 @@ pub fn get_keys(args: &[Bytes]) -> Parsed<impl Query> {
         return Err(Frame::error("ERR Invalid slot or number of keys"));
     };
     Ok(move |db: Reader| Ok(Frame::array(keys_in_slot(db, slot).take(count).map(Frame::bulk))))
+}
+
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
+///
+/// The cursor is opaque to clients. With one shard it needs no hash tag, and is a position.
+pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
+    let cursor: u64 = text(&args[1]).parse().map_err(|_| Frame::error("ERR Invalid cursor"))?;
+    let mut scan_args = vec![args[1].clone()];
+    let mut slot = None;
+    for option in args[2..].chunks(2) {
+        match option {
+            [name, number] if is(name, "SLOT") => {
+                slot = Some(parse_slot(number)?.ok_or(Frame::error("ERR Invalid slot"))?);
+            }
+            _ => scan_args.extend_from_slice(option),
+        }
+    }
+    Scan::parse(&scan_args, None)?;
+    Ok(move |db: Reader| {
+        let scan = Scan::parse(&scan_args, None)?;
+        let start = cursor.max(slot.map_or(0, |slot| position_in_slot(slot, 0)));
+        Ok(offload_if(is_long_scan(db, &scan), || {
+            let page = db.database.scan(start, scan.count, scan.pattern, db.now_ms);
+            let is_wanted = |key: &&Bytes| {
+                slot.is_none_or(|slot| key_slot(key) == slot)
+                    && scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)))
+            };
+            let has_left_slot = slot.is_some_and(|slot| slot_of(page.cursor) != slot);
+            let next = if has_left_slot { 0 } else { page.cursor };
+            array![next.to_string(), Frame::bulks(page.keys.iter().filter(is_wanted))]
+        }))
+    })
 }
 
 /// The slots that `CLUSTER SLOT-STATS` reports.
