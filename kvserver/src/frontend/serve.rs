@@ -91,7 +91,7 @@ fn admit(
     let call = Call::new(spec, args)?;
     connection.authorize(&call)?;
     match connection.client.port {
-        Port::Redis => {}
+        Port::Redis => cluster::refuse_slot_reads(spec)?,
         Port::Sentinel => sentinel::admit(&call)?,
         Port::Cluster => cluster::admit(connection, &call)?,
     }

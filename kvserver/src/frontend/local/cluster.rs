@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is, parse_integer, text};
-use squall_kvserver_core::command::{Call, ClusterCommand, flag};
+use squall_kvserver_core::command::{Call, ClusterCommand, Group, Spec, flag};
 use squall_kvserver_core::store::hash::{SLOTS, key_slot};
 use squall_resp::{Frame, array, error};
 
@@ -15,6 +15,14 @@ use crate::frontend::topology::Listener;
 use crate::frontend::{BackendError, Connection, Port, Topology};
 
 const LAST_SLOT: usize = SLOTS - 1;
+const NO_CLUSTER: Frame = Frame::error("ERR This instance has cluster support disabled");
+
+/// Keeps the subcommands that the store executes from the Redis port, which shows no cluster.
+#[inline]
+pub fn refuse_slot_reads(spec: &Spec) -> Parsed<()> {
+    ensure!(spec.group != Group::Cluster || spec.action.local.is_some(), NO_CLUSTER);
+    Ok(())
+}
 
 /// Refuses the use of other databases, and redirects a command for a key to the primary.
 pub fn admit(connection: &Connection, call: &Call) -> Parsed<()> {
@@ -54,10 +62,7 @@ fn refuse_other_databases(call: &Call) -> Parsed<()> {
 
 /// `CLUSTER subcommand`, `READONLY`, `READWRITE` and `ASKING`
 pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes]) -> Outcome {
-    ensure!(
-        connection.client.port == Port::Cluster,
-        "ERR This instance has cluster support disabled"
-    );
+    ensure!(connection.client.port == Port::Cluster, NO_CLUSTER);
     let cluster = &connection.front.cluster;
     let since = connection.session.received;
     let confirmed = || cluster.confirmed_topology(since);

@@ -51,7 +51,7 @@ impl Search<'_> {
 
     fn check_nodes(&mut self, config: &ClusterConfig) {
         let count = config.nodes.len();
-        if count % 2 == 0 {
+        if count.is_multiple_of(2) {
             self.warn(format!(
                 "{count} nodes survive no more failures than {}; use an odd number",
                 count - 1
