@@ -8,7 +8,7 @@ use squall_script::Host;
 
 use super::acl::Denial;
 use super::prelude::*;
-use super::{Call, Caller, Group, Random, Spec, flag, size_cost};
+use super::{Call, Caller, Group, Local, Random, Spec, flag, size_cost};
 use crate::store::users::Edition;
 use crate::store::{ELEMENT_BYTES, Store};
 
@@ -108,6 +108,16 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         spec.level <= self.db.store.level()
     }
 
+    /// Whether they would find its subcommand, and accept the number of its arguments.
+    fn knows_form(&self, call: &Call) -> bool {
+        let lists_keys =
+            call.spec.is(Local::CommandGetkeys) || call.spec.is(Local::CommandGetkeysandflags);
+        let is_newer = call.spec.level >= SAFEGUARDS
+            || call.has_newer_arity()
+            || (lists_keys && call.args.len() == 3);
+        !is_newer || self.db.store.has_safeguards()
+    }
+
     fn edition(&self) -> Edition {
         Edition::of_level(self.db.store.level())
     }
@@ -128,7 +138,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     ) -> Parsed<Call> {
         let spec = spec.ok_or(UNKNOWN_COMMAND)?;
         let call = Call::new(spec, args).map_err(|_| WRONG_ARITY)?;
-        ensure!(!call.has_newer_arity() || self.db.store.has_safeguards(), WRONG_ARITY);
+        ensure!(self.knows_form(&call), WRONG_ARITY);
         ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
         let follows_redis_8 = self.db.store.follows_redis_8();
         ensure!(follows_redis_8 || !spec.has(flag::WAS_NOSCRIPT), NOT_ALLOWED);
@@ -237,7 +247,9 @@ impl Host for StoreHost<'_, '_> {
 
     fn permits(&self, args: Vec<Bytes>) -> bool {
         let Some(client) = self.db.client else { return true };
-        Call::find(args).is_ok_and(|call| client.user.permit_in(self.edition(), &call).is_ok())
+        Call::find(args).is_ok_and(|call| {
+            self.knows_form(&call) && client.user.permit_in(self.edition(), &call).is_ok()
+        })
     }
 
     fn has_safeguards(&self) -> bool {

@@ -23,6 +23,7 @@ fn replies_change_only_with_the_level() {
         (r#"RPUSH l word; EVAL "return redis.call('blpop', 'l', 0)" 0"#, "not allowed", "word"),
         (r#"EVAL "return type(os.clock())" 0"#, "nonexistent global", "number"),
         (r#"EVAL "return tostring(redis.acl_check_cmd('get'))" 0"#, "true", "Wrong number"),
+        (r#"EVAL "return redis.call('command', 'getkeys', 'x')" 0"#, "Wrong number", "not allowed"),
         ("RPUSH l a; OBJECT ENCODING l", "quicklist", "listpack"),
         ("SADD s a; OBJECT ENCODING s", "hashtable", "listpack"),
         ("RPUSH l 77; SET w77 ''; SORT l BY w*", "77", "can't be converted"),
