@@ -153,3 +153,11 @@ fn clock_of_a_script_advances_equally_on_all_replicas() {
     let rounds = replicas.run(wait);
     assert!(rounds.len() > 2 && replicas.run(wait) == rounds, "{rounds}");
 }
+
+#[test]
+fn search_with_many_atoms_in_a_long_value_is_refused() {
+    let mut replicas = Replicas::at_level(features::REDIS_8);
+    replicas.run(&format!("ARSET a 0 {}", "b".repeat(60_000)));
+    let reply = replicas.run("ARGREP a - + RE (a{100}){100}");
+    assert!(reply.contains("would take too long"), "{reply}");
+}

@@ -16,6 +16,8 @@ const PREDICATES_MAX: usize = 250;
 const REGEX_SIZE_MAX: usize = 1 << 16;
 /// Bounds the time of one search: the bytes that it reads, times the weight of its predicates.
 const STEPS_MAX: usize = 1 << 32;
+/// The steps for each atom of a regular expression and each byte, if no automaton can be cached.
+const ATOM_STEPS: usize = 8;
 /// A search of up to this many steps is short enough for a fiber.
 const SHORT_STEPS_MAX: usize = 1 << 16;
 /// What a value costs besides its bytes, and what compiling costs, as bytes to read.
@@ -85,7 +87,7 @@ impl<'a> Predicate<'a> {
         match self {
             Self::Exact(_) | Self::Match(_) => 1,
             Self::Glob(pattern) => 1 + pattern.len() / VALUE_BYTES,
-            Self::Regex(regex) => regex.size(),
+            Self::Regex(regex) => regex.size() * ATOM_STEPS,
         }
     }
 
