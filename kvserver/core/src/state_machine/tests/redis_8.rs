@@ -161,3 +161,11 @@ fn search_with_many_atoms_in_a_long_value_is_refused() {
     let reply = replicas.run("ARGREP a - + RE (a{100}){100}");
     assert!(reply.contains("would take too long"), "{reply}");
 }
+
+#[test]
+fn sum_of_many_extreme_numbers_is_refused() {
+    let mut replicas = Replicas::at_level(features::REDIS_8);
+    replicas.run(&format!("ARSET a 0{}", " 1e-400".repeat(10_001)));
+    let reply = replicas.run("AROP a 0 10000 SUM");
+    assert!(reply.contains("10001 numbers"), "{reply}");
+}

@@ -11,6 +11,12 @@ use crate::store::types::Array;
 const LONG_VALUES: usize = 64;
 /// A script is charged this many elements for a number that is computed in software.
 const NUMBER_ELEMENTS: usize = 8;
+/// The same for a number that [`is_costly`].
+const COSTLY_NUMBER_ELEMENTS: usize = 4096;
+/// Bounds the time of one command.
+const COSTLY_NUMBERS_MAX: usize = 10_000;
+/// Above the length of every double in decimal notation.
+const CHEAP_NUMBER_BYTES_MAX: usize = 400;
 
 #[derive(Clone, Copy)]
 enum Operation<'a> {
@@ -54,6 +60,17 @@ pub fn arop(args: &[Bytes]) -> Parsed<impl Query> {
             values.inspect(|value| work.add_bytes(value.len()))
         };
         let is_long = count >= LONG_VALUES;
+        if matches!(operation, Operation::Numbers(_) | Operation::Bits(_)) {
+            let costly = offload_if(is_long, || {
+                walk.values(&array).filter(|(_, value)| is_costly(value)).count()
+            });
+            work.add_elements(count);
+            ensure!(
+                costly <= COSTLY_NUMBERS_MAX,
+                "ERR {costly} numbers are very long or beyond a double; use a smaller range"
+            );
+            work.add_elements(costly * COSTLY_NUMBER_ELEMENTS);
+        }
         Ok(match operation {
             Operation::Used => count.into(),
             Operation::Match(wanted) => values(1).filter(|value| *value == wanted).count().into(),
@@ -67,6 +84,16 @@ pub fn arop(args: &[Bytes]) -> Parsed<impl Query> {
             }),
         })
     })
+}
+
+/// Whether it is a number such as `1e-4900`, which is parsed with thousands of digits.
+fn is_costly(value: &[u8]) -> bool {
+    let double = || core::str::from_utf8(value).ok()?.parse::<f64>().ok();
+    if value.len() > CHEAP_NUMBER_BYTES_MAX {
+        return double().is_some();
+    }
+    value.iter().any(|byte| matches!(byte, b'e' | b'E'))
+        && double().is_some_and(|double| !double.is_normal())
 }
 
 fn number(value: &[u8]) -> Option<LongDouble> {
