@@ -146,6 +146,8 @@ impl Follower<'_> {
 
     /// Checks the target. Returns the revision from which to resume, or makes the target empty.
     fn claim_target(&mut self, Link { node, target, .. }: &mut Link) -> Result<Option<u64>> {
+        // A read comes first: the `INFO` of a Squall node that lags may show no keys.
+        let libraries = target.libraries()?.len();
         let info = target.info()?;
         let cluster_info = node.info()?;
         check_fit(&info, &cluster_info)?;
@@ -161,7 +163,6 @@ impl Follower<'_> {
                 return Ok(copy.revision);
             }
         } else {
-            let libraries = target.libraries()?.len();
             let restarted = if self.copy.is_some() { "has restarted, and " } else { "" };
             ensure!(
                 self.options.may_flush || (keys, libraries) == (0, 0),

@@ -101,9 +101,14 @@ impl Target {
         self.execute(&batch).map(drop)
     }
 
+    /// Fails while the target loads its data, because it then counts only a part of its keys.
     pub fn info(&mut self) -> Result<Info> {
         let replies = self.execute(&[command!["INFO"]])?;
-        Info::from_reply(&replies[0]).context("the target is not Redis")
+        let info = Info::from_reply(&replies[0]).context("the target is not Redis")?;
+        if info.number("loading") == Some(1) {
+            return Err(Setback::Target(io::Error::other("it is loading its data")).into());
+        }
+        Ok(info)
     }
 
     /// Returns `None` if the target forbids `CLIENT ID`.
@@ -113,8 +118,13 @@ impl Target {
 
     /// Returns the sources of its libraries, sorted; none if it forbids `FUNCTION`.
     pub fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
-        match self.try_call(command!["FUNCTION", "DUMP"])? {
+        let command = command!["FUNCTION", "DUMP"];
+        match self.try_call(command.clone())? {
             Reply::Bulk(dump) => sorted_libraries(&dump),
+            Reply::Error(text) => {
+                let error = refusal(&command, &text);
+                if error.is::<Setback>() { Err(error) } else { Ok(Vec::new()) }
+            }
             _ => Ok(Vec::new()),
         }
     }

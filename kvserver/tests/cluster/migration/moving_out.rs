@@ -241,6 +241,25 @@ fn target_that_cannot_hold_the_data_is_named() {
 }
 
 #[test]
+fn target_that_is_loading_does_not_count_as_empty() {
+    let cluster = single_node(&[]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    // As a Redis that loads its first key, for a user who may only run `INFO`.
+    let target = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut request = [0; 256];
+        while let Ok(bytes @ 1..) = std::io::Read::read(&mut stream, &mut request) {
+            let is_info = request[..bytes].ends_with(b"INFO\r\n");
+            let reply = if is_info { "$9\r\nloading:1\r\n" } else { "-NOPERM no\r\n" };
+            stream.write_all(reply.as_bytes()).unwrap();
+        }
+    });
+    assert_fails(&cluster, &[&address], 2, "loading its data");
+    target.join().unwrap();
+}
+
+#[test]
 fn cluster_with_old_members_gives_a_file_and_refuses_a_live_export() {
     let (cluster, target) = (Cluster::start(&["feature_level_max=5"]), RedisServer::start());
     assert_fails(&cluster, &[&target.address.to_string()], 2, "upgrade all members");
