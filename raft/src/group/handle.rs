@@ -560,6 +560,16 @@ impl<M: StateMachine> GroupHandle<M> {
         self.request(Event::Status)
     }
 
+    /// Returns whether the Raft loop runs, and responds within `timeout`.
+    ///
+    /// # Blocking
+    /// For up to `timeout`.
+    #[must_use]
+    pub fn responds_within(&self, timeout: Duration) -> bool {
+        let (reply, result) = mpsc::channel();
+        self.events.send(Event::Status(reply)).is_ok() && result.recv_timeout(timeout).is_ok()
+    }
+
     /// Waits for the Raft loop's reply. `None` if the group has stopped.
     fn request<T>(&self, event: impl FnOnce(Sender<T>) -> Event<M>) -> Option<T> {
         let (reply, result) = mpsc::channel();

@@ -30,7 +30,7 @@ const LIVE: &[Check] = &[Check::RaftLoop, Check::SerializableRead];
 const READY: &[Check] =
     &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::Shutdown];
 
-/// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`], or the Raft loop.
+/// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`].
 pub(super) fn get(shared: &Shared, router: &Router, path: &str) -> Option<Response> {
     let (page, query) = Query::split(path);
     let page = page.strip_prefix('/')?;
@@ -88,7 +88,10 @@ impl Check {
     /// Fails with the reason.
     fn run(self, shared: &Shared, router: &Router, deadline: Instant) -> Result<(), String> {
         let (passes, reason) = match self {
-            Self::RaftLoop => (shared.is_running(), "Raft has stopped"),
+            Self::RaftLoop => {
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                (shared.group.responds_within(time_left), "Raft has stopped or does not respond")
+            }
             Self::SerializableRead => (reads_own_state(shared, deadline), "the store is busy"),
             Self::LinearizableRead => {
                 return read_linearizably(shared, router, deadline).map_err(|why| why.to_string());
