@@ -172,7 +172,8 @@ fn set_cluster_id(settings: &mut Settings, value: &str) -> Result<(), String> {
             settings.cluster_id = id;
             Ok(())
         }
-        _ => Err(format!("`{value}` is not an id of {CLUSTER_ID_DIGITS} hexadecimal digits")),
+        // A mistyped id is nearly the real one, which admits a node to the cluster.
+        _ => Err(format!("not an id of {CLUSTER_ID_DIGITS} hexadecimal digits")),
     }
 }
 

@@ -139,7 +139,7 @@ fn errors_name_the_file_the_line_the_key_and_the_remedy() {
             "test.conf:5: value_bytes_max: `99999999999999999999` is not",
         ),
         ("password=", "test.conf:5: password: a password has 1 to 16384 bytes"),
-        ("cluster_id=xyz", "test.conf:5: cluster_id: `xyz` is not an id of 32 hexadecimal digits"),
+        ("cluster_id=xyz", "test.conf:5: cluster_id: not an id of 32 hexadecimal digits"),
         (
             "tls_key=node.key",
             "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, \
