@@ -230,6 +230,8 @@ fn buffer_limits(name: &str, front: &FrontEnd) -> String {
 fn set_tunable(front: &FrontEnd, tunable: Tunable, value: i64) {
     front.config.set(tunable, value);
     match tunable {
+        // Turning one of these logs off must not reveal values in the others.
+        Tunable::LargeRequestBytesMin | Tunable::LargeReplyBytesMin if value < 0 => {}
         Tunable::SlowLogThresholdUs
         | Tunable::LargeRequestBytesMin
         | Tunable::LargeReplyBytesMin => front.config.shows_values.store(true, Relaxed),
