@@ -64,7 +64,7 @@ fn invalid_configuration_is_refused_with_file_line_and_key() {
         ("node7ip=127.0.0.1", &["test.conf", "node3ip", "missing"]),
         ("node0ip=127.0.0.2", &["test.conf:3", "node0ip", "line 2"]),
         ("node0fax=1", &["test.conf:2", "node0fax"]),
-        ("what is this", &["test.conf:2", "what is this"]),
+        ("what is this", &["test.conf:2", "key=value"]),
     ] {
         cluster.write_config("127.0.0.1", &["# first line", setting]);
         assert_refuses(&cluster, 1, words);

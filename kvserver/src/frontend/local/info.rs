@@ -120,7 +120,7 @@ fn server(report: &mut Report) {
         ("redis_mode", &report.port.mode()),
         ("os", &format_args!("Linux {}", std::env::consts::ARCH)),
         ("arch_bits", &usize::BITS),
-        ("multiplexing_api", &"epoll"),
+        ("multiplexing_api", &"fibers"),
         ("process_id", &std::process::id()),
         ("run_id", &info.cluster_id),
         ("tcp_port", &info.redis_port),

@@ -125,7 +125,7 @@ impl SharedState {
         self.applied_index.load(Relaxed)
     }
 
-    /// Returns the subscribers among whom a client of `port` is.
+    /// Returns the subscribers that the clients of `port` join.
     pub fn subscribers_at(&self, port: Port) -> &StdMutex<Subscribers> {
         match port {
             Port::Redis | Port::Cluster => &self.subscribers,

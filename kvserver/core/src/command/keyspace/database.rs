@@ -34,7 +34,7 @@ pub fn is_long_scan(db: Reader, scan: &Scan) -> bool {
 /// Returns the next cursor and the keys.
 fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
     offload_if(is_long_scan(db, scan), || {
-        // Below feature level 6 a cursor is a whole position. A scan from then can go on.
+        // Below feature level 6 a cursor is a whole position. A scan from then can continue.
         let omitted_bits = if db.store.follows_redis_8() { OMITTED_BITS } else { 0 };
         let is_whole = scan.cursor >> CURSOR_BITS > 0;
         let start = if is_whole { scan.cursor } else { scan.cursor << omitted_bits };
