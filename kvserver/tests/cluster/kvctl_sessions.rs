@@ -82,6 +82,9 @@ fn url_names_the_server_the_user_and_the_database() {
     let anyone = &url(format!("redis://{address}/3"));
     done(ann, "set ann:1 one --ttl 100", "");
     assert_eq!(done(ann, "get ann:1", ""), "one\n");
+    for line in ["list ann:", "list ann: --from ann:1 --to ann:2", "list ann: --to b"] {
+        assert_eq!(done(ann, line, ""), "ann:1\n", "{line}");
+    }
     assert_eq!(done(anyone, "list --values", ""), "ann:1\tone\n");
     assert!(done(anyone, "watch --from 0 --count 1", "").contains("\tset\tann:1\tone\t"));
     assert_eq!(done(&file(&cluster), "list", ""), "");

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::Collection;
+use crate::kvctl::Command;
 use crate::kvctl::output::{OutputFormat, bytes_json, plain, quoted, reply_text};
 use crate::kvctl::session::Session;
 use crate::{Reply, prefix_end};
@@ -39,11 +40,11 @@ impl List {
     pub fn run(self, session: &mut Session) -> Result<ExitCode> {
         let mut out = std::io::BufWriter::new(std::io::stdout().lock());
         let mut start = self.start_bound();
-        let end = self.end_bound();
         let mut keys_left = self.limit.unwrap_or(usize::MAX);
         while keys_left > 0 {
             let limit = keys_left.min(PAGE_KEYS_MAX);
-            let mut command = command!["RANGE", start, end, "LIMIT", limit.to_string()];
+            let mut command = self.page_from(start);
+            command.extend(command!["LIMIT", limit.to_string()]);
             if !self.values {
                 command.push("KEYSONLY".into());
             }
@@ -77,12 +78,15 @@ impl List {
         format!("[{}", from.max(&self.prefix)).into()
     }
 
-    /// Returns the earlier of the prefix's end and `--to`, as an exclusive bound of `RANGE`.
-    fn end_bound(&self) -> Bytes {
-        let ends = [prefix_end(self.prefix.as_bytes()), self.to.clone().map(String::into_bytes)];
-        match ends.into_iter().flatten().min() {
-            Some(end) => [b"(", &end[..]].concat().into(),
-            None => "+".into(),
+    /// Returns the command that reads from `start` to the earlier of the prefix's end and `--to`.
+    fn page_from(&self, start: Bytes) -> Command {
+        let end = prefix_end(self.prefix.as_bytes());
+        match &self.to {
+            Some(to) if end.is_none_or(|end| to.as_bytes() < end.as_slice()) => {
+                command!["RANGE", start, format!("({to}")]
+            }
+            // `RANGE [app: (app;` would need the permission for all keys that begin with `app`.
+            _ => command!["PREFIX", self.prefix.as_bytes(), "FROM", start],
         }
     }
 }
