@@ -85,6 +85,11 @@ impl Planner<'_> {
         self.denials.push(rule);
         let text = format!("{name}: denied to the user default and the imported users");
         self.plan.add(directive, Outcome::Cluster, text);
+        if name == "config" {
+            let text = "`kvctl log-level` and `kvctl export --to` need CONFIG; to allow it, run \
+                        `kvctl exec ACL SETUSER default +config`";
+            self.plan.add(directive, Outcome::Open, text);
+        }
         if !new_name.is_empty() {
             let text = format!("{name} has no second name; give a user +{name} instead");
             self.plan.add(directive, Outcome::Open, text);
