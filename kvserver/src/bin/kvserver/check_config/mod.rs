@@ -2,6 +2,7 @@
 //!
 //! It only reads files and resolves names, so it can run beside a node.
 
+mod sockets;
 mod warnings;
 
 use std::io::{self, Write};
@@ -91,6 +92,7 @@ impl CheckConfig {
         if let (Some(Err(error)), []) = (self.id.map(|id| config.cluster.node(id)), &errors[..]) {
             errors.push(Problem::of_file(error.to_string()));
         }
+        errors.extend(sockets::errors(&config));
         Outcome { file, valid: errors.is_empty(), settings, errors, warnings }
     }
 }

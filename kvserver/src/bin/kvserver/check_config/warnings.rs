@@ -24,6 +24,7 @@ pub fn find(report: &ConfigReport, path: &Path, id: Option<u64>) -> Vec<Problem>
     }
     search.check_values(&report.file);
     search.check_secrets(path);
+    search.warnings.extend(super::sockets::warnings(&report.file, id));
     if let Some(tls) = &report.file.cluster.settings.tls {
         search.check_validity(tls);
         search.check_names(tls, &report.file, id);
