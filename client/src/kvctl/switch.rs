@@ -28,9 +28,12 @@ impl SwitchRequest {
         if when == SwitchOver::OnRequest {
             let is_made = Arc::clone(&is_made);
             std::thread::Builder::new().spawn(move || {
-                let mut lines = io::stdin().lines().map_while(Result::ok);
-                if lines.any(|line| line.trim() == "switch") {
-                    is_made.store(true, Relaxed);
+                for line in io::stdin().lines().map_while(Result::ok) {
+                    match line.trim() {
+                        "switch" => return is_made.store(true, Relaxed),
+                        "" => {}
+                        _ => eprintln!("kvctl: unknown input; to switch over, type `switch`"),
+                    }
                 }
             })?;
         }
