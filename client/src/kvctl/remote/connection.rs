@@ -44,7 +44,10 @@ impl Connection {
             && let Reply::Error(text) = connection.call(&auth)?
         {
             // The error for an unknown command quotes its arguments.
-            let text = text.split(", with args").next().unwrap_or_default().to_owned();
+            let mut text = text.split(", with args").next().unwrap_or_default().to_owned();
+            if password.is_none() {
+                text.push_str(" (no password was given; use --password-file)");
+            }
             return Err(LoginRefused { command: "AUTH", text }.into());
         }
         if let Some(index @ 1..) = login.database
