@@ -63,15 +63,17 @@ With --to, kvctl fills a running server, and then sends what changes. To switch 
 and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse all further writes,
 and sends the last ones. Then point the applications at the target; they must not use it earlier.
 Ctrl-C before the switch-over leaves the cluster as it was. Users and settings do not move.
---user, --password-file, --cacert, --cert and --sni apply to the target.
+--user, --password-file, --cacert, --cert and --sni apply to the target. Its password may also be in
+the URL or in REDISCLI_AUTH, but not in KVCTL_PASSWORD.
 
 Examples:
   kvctl export dump.rdb && redis-server --dbfilename dump.rdb --appendonly no
   kvctl export --to redis.example:6379 --user mover --password-file secret.txt
   kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
 
-Exit codes: 0 done; 1 nothing was written, because the target has keys or is unfit; 2 failed or
-interrupted.";
+Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, or is a replica,
+a shard or this cluster; 2 failed or interrupted. A type that the target lacks is found only during
+the copy, after --flush has emptied the target, and gives 2.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP, group = clap::ArgGroup::new("destination").required(true))]

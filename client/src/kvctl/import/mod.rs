@@ -68,7 +68,8 @@ With --from, kvctl copies the data as a replica does, and then applies each writ
 type `switch` and Enter, or send SIGUSR1. kvctl pauses the source's writes, applies the last ones,
 and makes the source refuse all further writes. Then point the applications at the cluster; they
 must not write to it earlier. Ctrl-C before the switch-over leaves the source as it was.
---user, --password-file, --cacert, --cert and --sni apply to the source.
+--user, --password-file, --cacert, --cert and --sni apply to the source. Its password may also be in
+the URL or in REDISCLI_AUTH, but not in KVCTL_PASSWORD.
 
 A source that allows no replicas, such as a managed service, is read by SCAN and DUMP, again and
 again. Its switch-over takes one such pass. If kvctl cannot stop the source's writes, it says so:

@@ -28,7 +28,7 @@ pub struct TargetOptions {
     #[arg(long, value_name = "NAME", global = true)]
     pub user: Option<String>,
     /// A file with the password for --url or --user; by default the variable KVCTL_PASSWORD or
-    /// REDISCLI_AUTH has it.
+    /// REDISCLI_AUTH has it. `import --from` and `export --to` ignore KVCTL_PASSWORD.
     #[arg(long, value_name = "FILE", global = true)]
     pub password_file: Option<PathBuf>,
     /// Use this database instead of 0.
