@@ -12,6 +12,7 @@ use super::state::State;
 use crate::Reply;
 use crate::kvctl::output::{OutputFormat, print_reply, say};
 use crate::kvctl::remote::Connection;
+use crate::kvctl::replies::error_code;
 
 /// How soon a wait notices a signal that has not interrupted its read.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -82,6 +83,7 @@ impl Exchange<'_> {
             }
             reply => print_reply(reply, self.format),
         }
+        explain_redirection(&reply);
         Ok(Ending::of(&reply))
     }
 
@@ -115,5 +117,12 @@ impl Exchange<'_> {
             }
         }
         Ok(false)
+    }
+}
+
+/// Prints a hint after `MOVED`, which the cluster port of a follower sends.
+pub fn explain_redirection(reply: &Reply) {
+    if error_code(reply) == Some("MOVED") {
+        eprintln!("kvctl: redirections are not followed; give --url the Redis port of any node");
     }
 }

@@ -20,7 +20,7 @@ use super::remote::{Connection, Remote};
 use super::{Cluster, Command, CommandKind, Server};
 use crate::Reply;
 pub use exchange::Ending;
-use exchange::Exchange;
+use exchange::{Exchange, explain_redirection};
 use interrupt::Interrupt;
 use kind::Answer;
 pub use kind::may_have_password;
@@ -105,6 +105,7 @@ impl Session {
         let mut connection = self.take_connection()?;
         let reply = connection.call(&command).map_err(|error| self.failure(&command, error))?;
         self.connection = Some(connection);
+        explain_redirection(&reply);
         Ok(reply)
     }
 
@@ -116,7 +117,9 @@ impl Session {
         let mut connection = self.take_connection()?;
         commands.iter().for_each(|command| connection.push(command));
         connection.flush()?;
-        let replies = commands.iter().map(|_| connection.receive()).collect::<Result<_, _>>()?;
+        let replies = commands.iter().map(|_| connection.receive());
+        let replies = replies.collect::<Result<Vec<_>, _>>()?;
+        replies.iter().take(1).for_each(explain_redirection);
         self.connection = Some(connection);
         Ok(replies)
     }
