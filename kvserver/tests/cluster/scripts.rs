@@ -113,7 +113,7 @@ fn script_outside_the_log_is_checked_tracked_and_killed() {
     let spin = admin.call(&["SCRIPT", "LOAD", "while true do end"]).text();
     admin.run("ACL SETUSER app on >secret +@all &* ~app:*;CONFIG SET script-steps-max 1000g");
     redis.run("AUTH app secret");
-    assert!(redis.run(&format!("EVALSHA_RO {get} 0 other")).contains("can't access"));
+    assert!(redis.run(&format!("EVALSHA_RO {get} 0 other")).contains("No permissions to access"));
 
     redis.send(format!("EVALSHA_RO {spin} 0\r\n").as_bytes()).unwrap();
     eventually("the script is killed", || (admin.run("SCRIPT KILL") == "OK").then_some(()));

@@ -31,7 +31,7 @@ fn permissions_hold_on_every_node_and_after_a_snapshot() {
             }
             let script = r#"EVAL "redis.call('INCR', 'app:n') redis.call('SET', 'other', 1)" 0"#;
             assert_refused(app, script, "ERR ACL failure in script: No permissions to access");
-            assert!(app.run(&format!("MULTI;{script};EXEC")).contains("can't access"));
+            assert!(app.run(&format!("MULTI;{script};EXEC")).contains("No permissions to access"));
             assert_refused(app, "users 0", "ERR unknown command");
         }
         assert_eq!(cluster.redis(1).run("EXISTS other"), "0");
