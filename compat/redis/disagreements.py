@@ -21,6 +21,7 @@ NOT_SENT = {
         "Valkey finds no entry for + if the last one was deleted.": r"^XREAD,.*,\+(,|$)",
         "Valkey ends a weight at a zero byte.": r"^SORT,TMP,BY,string:",
         "Valkey reads no score with a leading space.": r"^Z.*, 1(,|$)",
+        "Only Redis aggregates by COUNT, which is also a bad word.": r"^Z.*,AGGREGATE,COUNT(,|$)",
         "Valkey ignores a negative offset in a large sorted set.": r"^Z(REV)?RANGE.*,LIMIT,-",
         "Valkey checks the time before the key.": r"^GETEX,[^,]*,[EP]X(AT)?,(?![1-9]\d{,14}$)",
     },
