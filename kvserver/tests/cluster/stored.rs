@@ -2,15 +2,17 @@
 //!
 //! Each `stored/level-N.tar.gz` was written by the first release with that feature level; level 2
 //! by commit 3219032. It holds three data directories, each with a snapshot and a log after it, and
-//! a backup of the snapshot's state. Never write one again.
+//! a backup of the snapshot's state. Never write one again. `level-6-redis-8.tar.gz` has only data
+//! directories, with the types and settings that level 6 takes from Redis 8.
 
+use std::fmt::Display;
 use std::process::Command;
 
 use crate::harness::{Cluster, Redis, Reply};
 
 const CLUSTER_ID: &str = "cluster_id=5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
-fn unpack(cluster: &Cluster, level: u32, name: &str) {
+fn unpack(cluster: &Cluster, level: impl Display, name: &str) {
     let archive = format!("{}/tests/stored/level-{level}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     tar.args(["-xzf", &archive, name]).current_dir(cluster.data_dir().parent().unwrap());
@@ -99,6 +101,26 @@ fn data_directories_open_and_migrate() {
             cluster.kill_all();
         }
     }
+}
+
+/// Database 1 is in the snapshot, and 2 is in the log.
+#[test]
+fn types_and_settings_of_redis_8_open() {
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    unpack(&cluster, "6-redis-8", "data");
+    cluster.start_all();
+    let mut redis = cluster.redis(1);
+    for database in 1..=2 {
+        assert_eq!(redis.run(&format!("SELECT {database};GET score")), "OK, 0.1");
+        assert_eq!(redis.run("ARCOUNT array;ARGET array 4000000000"), "3, far");
+        assert_eq!(redis.run("HPEXPIRETIME hash FIELDS 1 field"), "[4102444800000]");
+        assert_eq!(redis.run("XPENDING stream group - + 1"), "[[1-0  -1 1]]");
+        let stream = redis.run("XINFO STREAM stream");
+        assert!(stream.contains("idmp-duration 86400") && stream.contains("iids-added 1"));
+    }
+    assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy allkeys-lrm]");
+    assert_eq!(redis.run("CONFIG GET set-max-listpack-entries"), "[set-max-listpack-entries 7]");
+    assert!(redis.run("SET key value").starts_with("READONLY"));
 }
 
 #[test]
