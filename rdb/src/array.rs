@@ -38,6 +38,7 @@ pub struct ArrayKey {
 /// A part of an array. The next index comes first, and once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "the names suffice")]
+#[non_exhaustive]
 pub enum ArrayPart<'a> {
     /// Where `ARINSERT` continues; beyond [`ARRAY_INDEX_MAX`] if it cannot.
     NextIndex(u64),

@@ -97,6 +97,7 @@ impl Loader {
             match part {
                 ArrayPart::NextIndex(index) => array.seek(index),
                 ArrayPart::Value { index, value } => refuse_repeated(array.set(index, value))?,
+                _ => return Err(LoadError::Malformed),
             }
             Ok(())
         })
