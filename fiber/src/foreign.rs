@@ -73,6 +73,18 @@ pub fn turns(scheduler: &Scheduler) -> impl Iterator<Item = Option<Turn>> {
     })
 }
 
+/// Waits until each worker of a new scheduler is in its loop.
+///
+/// # Blocking
+/// Blocks the thread.
+pub fn await_workers(scheduler: &Scheduler) {
+    for worker in &scheduler.shared.workers {
+        while worker.thread_id() == 0 && !scheduler.shared.is_finished() {
+            sys::yield_thread();
+        }
+    }
+}
+
 fn allocate(stack_bytes: usize) -> Option<FiberMemory> {
     // Used outside the lock, because a new block calls the program's allocator.
     static CACHES: Lock<heap::Vec<(StackCache, TlsCache)>> = Lock::new(heap::vec());

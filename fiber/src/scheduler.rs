@@ -41,7 +41,7 @@ impl Default for SchedulerConfig {
     fn default() -> Self {
         Self {
             name: "squall".into(),
-            threads: thread::available_parallelism().map_or(1, |n| n.get()),
+            threads: count_processors(),
             use_caller: false,
             driver: Box::new(|_| Ok(Box::<ThreadDriver>::default())),
             extension: None,
@@ -52,9 +52,17 @@ impl Default for SchedulerConfig {
 impl_debug!(SchedulerConfig, |this|
     name: this.name, threads: this.threads, use_caller: this.use_caller);
 
+/// Opens files in `/proc` and `/sys`, so a worker must not call it: that would briefly take the
+/// number that the program expects from its next `open`.
+fn count_processors() -> usize {
+    thread::available_parallelism().map_or(1, |processors| processors.get())
+}
+
 /// What the workers and fibers of one scheduler share.
 pub(crate) struct Shared {
     pub(crate) workers: Box<[Worker]>,
+    /// As of the start, within the affinity mask and the cgroup's quota.
+    pub(crate) processors: usize,
     extension: Option<&'static (dyn Any + Send + Sync)>,
     /// The injection queue: unpinned fibers that were spawned outside the workers.
     injected: Lock<Queue<Runnable>>,
@@ -422,6 +430,7 @@ impl Scheduler {
             .collect::<io::Result<_>>()?;
         let shared = Arc::new(Shared {
             workers,
+            processors: count_processors(),
             extension: config.extension,
             injected: Lock::new(Queue::new()),
             injected_len: AtomicUsize::new(0),

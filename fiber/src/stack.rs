@@ -23,6 +23,8 @@ const STACK_BYTES_MAX: usize = 1 << 30;
 const SLAB_BYTES: usize = 16 * 1024 * 1024;
 /// Linux 6.13: a guard that is a mark in the page table and costs no mapping.
 const MADV_GUARD_INSTALL: libc::c_int = 102;
+/// Linux 6.15. A real pidfd would take the number that the program expects from its next `open`.
+const PIDFD_SELF: i64 = -10_000;
 const CACHE_LINE_BYTES: usize = 64;
 /// Number of start offsets. They span half a page, so that most fibers fit in the other half.
 const COLOURS: usize = 32;
@@ -184,20 +186,11 @@ fn install_guards(bottoms: impl Iterator<Item = usize>) -> bool {
         iov_base: bottom as *mut libc::c_void,
         iov_len: page_bytes(),
     }));
+    let (first, count) = (pages.as_ptr() as i64, pages.len() as i64);
+    let arguments = [PIDFD_SELF, first, count, MADV_GUARD_INSTALL.into(), 0, 0];
     // SAFETY: the pages belong to new, unused stacks of this process.
-    unsafe {
-        let process =
-            sys::raw_syscall(libc::SYS_pidfd_open, [libc::getpid().into(), 0, 0, 0, 0, 0]);
-        if process < 0 {
-            return false;
-        }
-        let (first, count) = (pages.as_ptr() as i64, pages.len() as i64);
-        let advice = MADV_GUARD_INSTALL.into();
-        let advised =
-            sys::raw_syscall(libc::SYS_process_madvise, [process, first, count, advice, 0, 0]);
-        sys::raw_syscall(libc::SYS_close, [process, 0, 0, 0, 0, 0]);
-        advised == count * page_bytes() as i64
-    }
+    let advised = unsafe { sys::raw_syscall(libc::SYS_process_madvise, arguments) };
+    advised == count * page_bytes() as i64
 }
 
 fn install_guard(bottom: usize) -> GuardMethod {

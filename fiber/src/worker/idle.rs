@@ -68,10 +68,8 @@ pub(super) struct Spin {
 }
 
 impl Spin {
-    pub(super) fn new() -> Self {
-        let has_other_cpus =
-            std::thread::available_parallelism().is_ok_and(|processors| processors.get() > 1);
-        Self { sleeps_left: 0, backoff: 0, has_other_cpus }
+    pub(super) fn new(shared: &Shared) -> Self {
+        Self { sleeps_left: 0, backoff: 0, has_other_cpus: shared.processors > 1 }
     }
 
     fn should_spin(&mut self) -> bool {

@@ -176,7 +176,7 @@ impl Worker {
         context::set_worker(Arc::as_ptr(shared), self);
         self.switch.begin();
         let runs_left = &self.switch.runs_left;
-        let mut spin = Spin::new();
+        let mut spin = Spin::new(shared);
         // The worker was woken to search for work.
         let mut searching = false;
         loop {

@@ -131,6 +131,8 @@ fn start() -> Result<Runtime, Reason> {
     calls::catch_broken_pipes();
     // Sysmon needs the linker's lock to start, and a fiber that blocks a worker may hold it.
     sysmon::kernel_thread();
+    // A thread's first malloc may open a file in /sys, with a number that the program expects.
+    foreign::await_workers(&scheduler);
     Ok(Runtime { scheduler, descriptors, cgroup_threads_max: limits::cgroup_threads_max() })
 }
 

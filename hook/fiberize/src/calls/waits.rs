@@ -31,16 +31,10 @@ export! {
         _ => restartable(call),
     };
 
-    waitpid __waitpid wait4 => |call| {
-        let children = if call.int(0) > 0 { Children::One } else { Children::Any };
-        wait_for_child(call, children, call.int(2))
-    };
-    waitid => |call| {
-        let is_pid = call.int(0) == libc::P_PID as c_int;
-        wait_for_child(call, if is_pid { Children::One } else { Children::Any }, call.int(3))
-    };
+    waitpid __waitpid wait4 => |call| wait_for_child(call, call.int(2));
+    waitid => |call| wait_for_child(call, call.int(3));
     wait __wait => on_carrier;
-    wait3 => |call| wait_for_child(call, Children::Any, call.int(1));
+    wait3 => |call| wait_for_child(call, call.int(1));
     msgrcv msgsnd semop semtimedop => on_carrier;
 
     sched_yield __sched_yield thrd_yield
@@ -127,19 +121,9 @@ pub(super) fn unhooked(call: Call) -> Word {
     }
 }
 
-/// Which children a wait accepts.
-#[derive(PartialEq, Eq)]
-enum Children {
-    One,
-    /// All, or those of a group.
-    Any,
-}
-
-fn wait_for_child(call: Call, children: Children, options: c_int) -> Word {
-    // The reactor can wait only for the exit of one process.
-    let is_exit_only = (options & (libc::WSTOPPED | libc::WCONTINUED)) == 0;
-    let has_event = children == Children::One && is_exit_only;
-    if has_event || (options & libc::WNOHANG) != 0 { restartable(call) } else { on_carrier(call) }
+/// Waits on a carrier: the hook would hold a pidfd, with a number that the program may count on.
+fn wait_for_child(call: Call, options: c_int) -> Word {
+    if (options & libc::WNOHANG) != 0 { restartable(call) } else { on_carrier(call) }
 }
 
 /// Tries the lock, and waits for it on a carrier: the hook would poll. `try_command` is the variant

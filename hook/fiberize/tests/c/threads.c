@@ -1,5 +1,6 @@
 /* The pthread and C11 interfaces. */
 #include "scenario.h"
+#include <malloc.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <threads.h>
@@ -187,6 +188,34 @@ SCENARIO(cgroup_limit_fails_creation) {
     int most = atoi(getenv("PIDS_MAX") ?: "0");
     REPEAT(most - 1) start(await_proceed, 0);
     assert(!most || pthread_create(&thread, NULL, echo, NULL) == EAGAIN);
+}
+
+ROUTINE(start_many) {
+    REPEAT(200) start(await_proceed, 0);
+    count = 1;
+    return argument;
+}
+
+SCENARIO(new_threads_borrow_no_descriptor) {
+    /* Without a limit, malloc reads one from a file. */
+    assert(mallopt(M_ARENA_MAX, 8));
+    int lowest = dup(0);
+    close(lowest);
+    start(start_many, 0);
+    while (!count) assert(dup(0) == lowest && close(lowest) == 0);
+}
+
+ROUTINE(await_child) { return (void *)(long)status_of((long)argument); }
+
+SCENARIO(wait_for_a_child_borrows_no_descriptor) {
+    int lowest = dup(0);
+    close(lowest);
+    pid_t child = fork();
+    if (!child) _exit(close(ends[1]) || read_byte(NULL));
+    pthread_t thread = start(await_child, child);
+    settle();
+    assert(dup(0) == lowest);
+    OK(close(ends[1]) || join(thread));
 }
 
 SCENARIO(descriptors_stay_the_programs_own) {
