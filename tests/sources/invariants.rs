@@ -310,8 +310,9 @@ fn the_replicated_state_has_one_owner() {
     for folder in ["kvserver/core/src/state_machine", "kvserver/core/src/command"] {
         scanned.extend(sources(folder));
     }
-    // Neither holds replicated state: a counter with one user, and a test's observer.
-    let exceptions = ["store/counter.rs", "state_machine/tests/scripts.rs"];
+    // None holds replicated state: a counter with one user, the handover of an index that a thread
+    // builds from a view, and a test's observer.
+    let exceptions = ["store/counter.rs", "store/index/mod.rs", "state_machine/tests/scripts.rs"];
     scanned.retain(|(path, _)| !exceptions.iter().any(|file| path.ends_with(file)));
     report("the replicated state", &scanned, 8);
     for (path, code) in &scanned {

@@ -7,7 +7,6 @@ extern crate std;
 
 use core::time::Duration;
 pub(crate) use std::panic::{catch_unwind, resume_unwind};
-pub(crate) use std::sync::mpsc;
 
 pub use squall_fiber::offload_if;
 
@@ -18,9 +17,14 @@ pub(crate) mod io {
     };
 }
 
-/// Threads decode a snapshot in parallel, and only `DEBUG SLEEP` sleeps.
+/// For the threads that decode a snapshot or build an index.
+pub(crate) mod sync {
+    pub use super::std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+}
+
+/// Threads decode a snapshot and build an index. Only `DEBUG SLEEP` sleeps.
 pub(crate) mod thread {
-    pub use super::std::thread::{scope, sleep, yield_now};
+    pub use super::std::thread::{Builder, scope, sleep, yield_now};
 }
 
 /// How many items [`paced`] passes between two yields.

@@ -61,7 +61,7 @@ impl Store {
         to: Bound<&'a [u8]>,
         now_ms: u64,
     ) -> impl DoubleEndedIterator<Item = &'a Record> {
-        self.selected().range(from, to, now_ms)
+        self.selected().range((from, to), now_ms)
     }
 
     /// Returns all visible keys that match the glob `pattern`.

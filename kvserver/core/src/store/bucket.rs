@@ -7,12 +7,13 @@
 //! [`HASH_BITS`] for a slot, and [`PIECE_BITS`] fewer for each division.
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
+use triomphe::Arc;
+
 use super::Record;
-use super::hash::HASH_BITS;
+use super::hash::{HASH_BITS, SLOTS, slot_of};
 
 /// A vector of this length is divided before its next change.
 const RECORDS_MAX: usize = 1024;
@@ -152,6 +153,19 @@ impl Bucket {
         }
     }
 
+    /// Returns all records for a pass that reads them. They are scattered in memory, so each vector
+    /// is prefetched as a whole.
+    pub fn prefetched(&self) -> Records<'_> {
+        match self {
+            Bucket::Empty => Box::new(core::iter::empty()),
+            Bucket::Whole(records) => {
+                records.iter().for_each(Record::prefetch);
+                Box::new(records.iter())
+            }
+            Bucket::Divided(pieces) => Box::new(pieces.iter().flat_map(Bucket::prefetched)),
+        }
+    }
+
     /// Returns the records from `start` on, which is a position of this bucket or 0.
     pub fn records_from(&self, start: u64, bits: u32) -> Records<'_> {
         match self {
@@ -165,6 +179,20 @@ impl Bucket {
             }
         }
     }
+}
+
+/// Returns a bucket for each slot, or none if there is no record. The records must be sorted.
+pub(super) fn of_slots(records: impl Iterator<Item = Record>) -> Vec<Bucket> {
+    let mut buckets = Vec::new();
+    let mut records = records.peekable();
+    while let Some(first) = records.peek() {
+        let slot = slot_of(first.position());
+        let is_in_slot = |record: &Record| slot_of(record.position()) == slot;
+        let own = core::iter::from_fn(|| records.next_if(is_in_slot)).collect();
+        buckets.resize(SLOTS, Bucket::Empty);
+        buckets[slot] = Bucket::new(own, HASH_BITS);
+    }
+    buckets
 }
 
 /// Returns the records of adjacent buckets from `start` on, a position of the first one or 0.

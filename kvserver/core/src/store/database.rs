@@ -4,7 +4,6 @@ use alloc::borrow::Cow;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hint::black_box;
-use core::ops::Bound;
 use core::panic::AssertUnwindSafe;
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use super::account::Account;
 use super::bucket::{self, Bucket};
 use super::deadlines::Deadlines;
 use super::hash::{HASH_BITS, Order, SLOTS, position_in_slot, slot_of};
-use super::index::KeyIndex;
+use super::index::{KeyChange, LazyIndex};
 use super::removed::RemovedVersions;
 use super::types::{Collection, Hash, Typed};
 use super::{Record, WrongType};
@@ -24,6 +23,8 @@ use crate::host::{catch_unwind, resume_unwind};
 const FREED_RECORDS_MAX: usize = 1024;
 /// Fewer records stay in the caches without a prefetch.
 const PREFETCHED_RECORDS_MIN: usize = 2048;
+/// The keys whose cache misses overlap.
+const PREFETCHED_KEYS: usize = 32;
 
 /// A log time before that of any entry. It makes the expired records in memory visible.
 pub(super) const BEFORE_EXPIRIES_MS: u64 = 0;
@@ -79,8 +80,7 @@ pub struct Database {
     pub(super) expiries: Deadlines,
     /// Invariant: exactly the hashes with a field that expires, by the first such field.
     pub(super) field_expiries: Deadlines,
-    /// Invariant: the keys of all records.
-    keys: KeyIndex,
+    pub(super) index: LazyIndex,
     /// One for each user with a limit on memory.
     pub(super) accounts: Vec<Account>,
     /// `None` below [`REMOVED_VERSIONS`](squall_api::features::REMOVED_VERSIONS).
@@ -223,18 +223,43 @@ impl Database {
         if self.len < PREFETCHED_RECORDS_MIN {
             return;
         }
-        // Each pass loads one link of the chain for all keys: the bucket, the record's place in
-        // it, and the record's bytes.
-        let positions: Vec<u64> = keys.map(|key| self.order.position(key)).collect();
-        let place = |position: &u64| self.buckets[slot_of(*position)].around(*position);
-        let places: Vec<_> = positions.iter().map(place).collect();
-        for (records, guess) in &places {
-            black_box(records.get(*guess).map(Record::position));
+        let mut keys = keys.peekable();
+        while keys.peek().is_some() {
+            let mut positions = [0; PREFETCHED_KEYS];
+            let mut count = 0;
+            for (position, key) in positions.iter_mut().zip(&mut keys) {
+                *position = self.order.position(key);
+                count += 1;
+            }
+            self.prefetch_positions(&positions[..count]);
         }
-        for ((records, guess), position) in places.into_iter().zip(positions) {
-            let record = records.get(bucket::lower_bound(records, guess, position));
-            black_box(record.and_then(|record| record.encoded().last().copied()));
+    }
+
+    /// Each pass loads one link of the chain for all positions: the bucket, the record's place in
+    /// it, and the record's bytes.
+    fn prefetch_positions(&self, positions: &[u64]) {
+        let mut places: [(&[Record], usize); PREFETCHED_KEYS] = [(&[], 0); PREFETCHED_KEYS];
+        let places = &mut places[..positions.len()];
+        for (place, position) in places.iter_mut().zip(positions) {
+            *place = self.buckets[slot_of(*position)].around(*position);
         }
+        for (records, guess) in &*places {
+            // The estimate is off by a few records, which may be in the adjacent lines.
+            for index in [guess.saturating_sub(4), *guess, guess + 4] {
+                black_box(records.get(index).map(Record::position));
+            }
+        }
+        for ((records, guess), position) in places.iter_mut().zip(positions) {
+            *guess = bucket::lower_bound(records, *guess, *position);
+        }
+        for ((records, index), position) in places.iter().zip(positions) {
+            let found = records.get(*index).filter(|record| record.position() == *position);
+            found.inspect(|record| record.prefetch());
+        }
+    }
+
+    pub(super) fn buckets(&self) -> &[Bucket] {
+        &self.buckets
     }
 
     /// Returns the records in memory from position `start` on, in order.
@@ -292,16 +317,6 @@ impl Database {
         ScanPage { cursor: 0, keys }
     }
 
-    /// Returns the visible records within the bounds, in the byte order of their keys.
-    pub(crate) fn range<'a>(
-        &'a self,
-        from: Bound<&'a [u8]>,
-        to: Bound<&'a [u8]>,
-        now_ms: u64,
-    ) -> impl DoubleEndedIterator<Item = &'a Record> {
-        self.keys.range(from, to).filter_map(move |key| self.get(key, now_ms))
-    }
-
     /// Picks a visible key, determined by `seed` and the records.
     pub(crate) fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
         let next_live =
@@ -343,7 +358,7 @@ impl Database {
             counts_names: false,
             expiries: Deadlines::default(),
             field_expiries: Deadlines::default(),
-            keys: KeyIndex::default(),
+            index: LazyIndex::default(),
             accounts: Vec::new(),
             removed: None,
         }
@@ -366,7 +381,7 @@ impl Database {
                     records.reserve_exact(records.len() / 8 + 2);
                 }
                 records.insert(index, record);
-                self.keys.insert(key);
+                self.index.update(key, KeyChange::Added);
                 self.len += 1;
                 None
             }
@@ -405,7 +420,7 @@ impl Database {
             *bucket = Bucket::Empty;
         }
         self.len -= 1;
-        self.keys.remove(key);
+        self.index.update(key, KeyChange::Removed);
         self.reindex(key, Indexed::of(&record, self.counts_names), Indexed::default());
         Some(record)
     }
@@ -432,40 +447,25 @@ impl Database {
         self.field_expiries.reschedule(key, old.field_expiry_ms, new.field_expiry_ms);
 
         debug_assert_eq!(self.len == 0, self.bytes == 0);
-        debug_assert_eq!(self.len == 0, self.keys.is_empty());
         debug_assert!(self.expiries.len() <= self.len && self.field_expiries.len() <= self.len);
     }
 
-    /// Fills an empty database. `records` are in the store's order, and `index_keys` indexes their
-    /// keys. It runs once the vector of records is freed, which lowers the peak of memory.
-    pub(super) fn fill(&mut self, records: Vec<Record>, index_keys: impl FnOnce() -> KeyIndex) {
+    /// Fills an empty database with records in the store's order.
+    pub(super) fn fill(&mut self, records: impl Iterator<Item = Record>) {
         debug_assert!(self.len == 0 && self.accounts.is_empty());
-        self.len = records.len();
         let mut expiries = Vec::new();
-        for record in &records {
+        self.buckets = bucket::of_slots(records.inspect(|record| {
             let indexed = Indexed::of(record, self.counts_names);
+            self.len += 1;
             self.bytes += indexed.bytes;
             if let Some(at_ms) = indexed.expiry_ms {
                 expiries.push((at_ms, Arc::from(record.key())));
             }
             self.field_expiries.reschedule(record.key(), None, indexed.field_expiry_ms);
-        }
-        self.fill_buckets(records);
+        }));
         // Bulk construction takes a fraction of the time of a million insertions.
         self.expiries = expiries.into_iter().collect();
-        self.keys = index_keys();
-    }
-
-    /// Replaces the buckets by those of sorted records.
-    fn fill_buckets(&mut self, records: Vec<Record>) {
-        self.buckets = if records.is_empty() { Vec::new() } else { vec![Bucket::Empty; SLOTS] };
-        let mut records = records.into_iter().peekable();
-        while let Some(first) = records.peek() {
-            let slot = slot_of(first.position());
-            let is_in_slot = |record: &Record| slot_of(record.position()) == slot;
-            let own = core::iter::from_fn(|| records.next_if(is_in_slot)).collect();
-            self.buckets[slot] = Bucket::new(own, HASH_BITS);
-        }
+        self.index = LazyIndex::default();
     }
 
     /// Sorts the records by slot. No key or value is copied.
@@ -474,7 +474,7 @@ impl Database {
         let moved = |record: &Record| record.clone().at(self.order.position(record.key()));
         let mut records: Vec<Record> = self.records_from(0).map(moved).collect();
         records.sort_unstable_by(Record::order);
-        self.fill_buckets(records);
+        self.buckets = bucket::of_slots(records.into_iter());
     }
 
     /// Starts to count the names of groups and consumers. Takes one pass over all records.
@@ -504,8 +504,8 @@ impl Database {
         }
         let mut freed_deadlines = self.expiries.free_some(FREED_RECORDS_MAX);
         freed_deadlines += self.field_expiries.free_some(FREED_RECORDS_MAX - freed_deadlines);
-        self.keys.free_leaves(FREED_RECORDS_MAX);
-        self.buckets.is_empty() && freed_deadlines < FREED_RECORDS_MAX && self.keys.is_empty()
+        let is_index_freed = self.index.free_some(FREED_RECORDS_MAX);
+        self.buckets.is_empty() && freed_deadlines < FREED_RECORDS_MAX && is_index_freed
     }
 }
 
@@ -526,6 +526,8 @@ impl Database {
         assert_eq!(self.field_expiries, deadlines(Record::field_expiry_ms));
         let keys: alloc::collections::BTreeSet<_> =
             records.iter().map(|record| record.key()).collect();
-        assert!(self.keys.range(Bound::Unbounded, Bound::Unbounded).eq(keys));
+        // From here on the index follows the changes, which the next call checks.
+        let unbounded = core::ops::Bound::Unbounded;
+        assert!(self.index.wait(&self.buckets, self.len).range(unbounded, unbounded).eq(keys));
     }
 }

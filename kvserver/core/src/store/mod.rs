@@ -9,7 +9,7 @@
 //!
 //! **Databases.** There are 16. The public functions act on database 0.
 //!
-//! **Ranges.** A second index holds the keys in byte order, for ranges and prefixes.
+//! **Ranges.** While ranges or prefixes are read, a second index holds the keys in byte order.
 //!
 //! **Versions.** Each change increments the revision, which becomes the record's version. The store
 //! buffers changes for watchers until its owner takes them.
@@ -38,6 +38,7 @@ mod levels;
 mod patch;
 mod put_backs;
 mod quota;
+mod range;
 pub(crate) mod rdb;
 mod record;
 mod removed;

@@ -194,6 +194,12 @@ impl Record {
         }
     }
 
+    /// Loads the record's first and last cache line. The misses of adjacent calls overlap.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        core::hint::black_box(self.encoded().last().copied());
+    }
+
     #[inline]
     fn after_key(&self) -> &[u8] {
         let mut rest = self.encoded();
@@ -348,7 +354,8 @@ impl Record {
             Some(value) => allocated(encoded_bytes + size_of::<Bytes>()) + allocated(value.len()),
             None => allocated(encoded_bytes),
         };
-        // The key, its length, and a quarter for the unused space of leaves.
+        // The key, its length, and a quarter for the unused space of leaves. It counts without an
+        // index, too: any node may build one at any time.
         let key_index = key_bytes + 1 + key_bytes.min(PACKED_STRING_BYTES_MAX) / 4;
         let expiry_index = match self.expires_at_ms() {
             Some(_) => EXPIRY_BYTES + allocated(HEADER_BYTES + key_bytes),

@@ -4,6 +4,7 @@ use core::ops::Bound;
 
 use super::database::skipped_max;
 use crate::command::prelude::*;
+use crate::store::types::Direction;
 use crate::store::{Database, prefix_end};
 
 const DEFAULT_LIMIT: usize = 1000;
@@ -82,11 +83,14 @@ impl<'a> Range<'a> {
                 end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)
             }
         };
-        if self.is_reverse {
-            self.page(database.range(to, self.from, now_ms).rev())
+        let (bounds, direction) = if self.is_reverse {
+            ((to, self.from), Direction::Reverse)
         } else {
-            self.page(database.range(self.from, to, now_ms))
-        }
+            ((self.from, to), Direction::Forward)
+        };
+        // Only one key can be empty. One more record shows whether there is another page.
+        let count = self.limit.min(PAGE_BYTES + 2) + 1;
+        database.read_range(bounds, direction, count, now_ms, |records| self.page(records))
     }
 
     /// Replies with the `from` of the next page (nil after the last), and the items.

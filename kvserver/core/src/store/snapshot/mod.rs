@@ -28,7 +28,6 @@ use alloc::vec::Vec;
 use squall_api::features::{REMOVED_VERSIONS, TYPES};
 use squall_script::Catalog;
 
-use super::hash::HASH_BITS;
 use super::ids::Ids;
 use super::put_backs::PutBacks;
 use super::removed::RemovedVersions;
@@ -55,7 +54,7 @@ impl StoreView {
             }
             // Each is dropped when it is written: freeing all at the end would take a while.
             for bucket in database.buckets {
-                for record in bucket.records_from(0, HASH_BITS) {
+                for record in bucket.prefetched() {
                     write_record(record, has_types, &mut buffer, out)?;
                 }
             }

@@ -1,19 +1,17 @@
 //! Restores a database from a snapshot, in parallel if it is large.
 //!
-//! The caller splits the stream into chunks of whole records. Threads decode the chunks and sort
-//! their keys. The merged result does not depend on timing.
+//! The caller splits the stream into chunks of whole records. Threads decode the chunks, whose
+//! records are then put back in the order of the stream.
 
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 use core::mem;
 
 use super::{KEY_BYTES_MAX, TYPE_BITS};
 use crate::codec;
 use crate::host::io::{self, BufRead};
-use crate::host::mpsc::{self, Receiver};
+use crate::host::sync::mpsc::{self, Receiver};
 use crate::host::thread;
 use crate::store::hash::Order;
-use crate::store::index::KeyIndex;
 use crate::store::record::Value;
 use crate::store::types::{Collection, Type};
 use crate::store::{Database, Record, SnapshotError, Store, StringLayout};
@@ -47,35 +45,8 @@ impl Format {
     }
 }
 
-/// The output of one thread.
-#[derive(Default)]
-struct Decoded {
-    /// One large allocation returns to the system. Small ones would fragment the heap.
-    records: Vec<Record>,
-    /// The same records, which [`Decoded::sorted`] sorts by key.
-    keys: Vec<SortKey>,
-}
-
-/// A record in the order of keys.
-struct SortKey {
-    /// The key's first bytes, as a number of the same order. It decides most comparisons without a
-    /// cache miss.
-    head: u128,
-    record: Record,
-}
-
-impl SortKey {
-    fn new(record: Record) -> Self {
-        let mut head = [0; size_of::<u128>()];
-        let count = record.key().len().min(head.len());
-        head[..count].copy_from_slice(&record.key()[..count]);
-        Self { head: u128::from_be_bytes(head), record }
-    }
-
-    fn order(&self, other: &Self) -> Ordering {
-        self.head.cmp(&other.head).then_with(|| self.record.key().cmp(other.record.key()))
-    }
-}
+/// The records of one chunk.
+type Decoded = Vec<Record>;
 
 /// Reads `count` records into an empty database.
 pub(super) fn read(
@@ -85,9 +56,9 @@ pub(super) fn read(
     input: &mut impl BufRead,
 ) -> Result<(), SnapshotError> {
     let decoded = if count < PARALLEL_RECORDS_MIN {
-        let mut decoded = Decoded::default();
-        split(count, input, |chunk| decoded.add_chunk(&chunk, format))?;
-        vec![decoded.sorted()]
+        let mut decoded = Vec::new();
+        split(count, input, |chunk| decode(&chunk, format).map(|records| decoded.push(records)))?;
+        decoded
     } else {
         decode_in_parallel(count, input, format)?
     };
@@ -105,7 +76,7 @@ fn decode_in_parallel(
         for _ in 0..THREADS {
             let (sender, chunks) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
             senders.push(sender);
-            threads.push(scope.spawn(move || decode(&chunks, format)));
+            threads.push(scope.spawn(move || decode_all(&chunks, format)));
         }
         // Round robin: the chunks have about the same size.
         let mut next = 0;
@@ -115,22 +86,19 @@ fn decode_in_parallel(
             Ok(())
         });
         drop(senders);
-        let decoded = threads
-            .into_iter()
-            .map(|thread| thread.join().expect("decoding records does not panic"));
-        let decoded: Result<Vec<Decoded>, SnapshotError> = decoded.collect();
-        result.and(decoded)
+        let mut outputs = Vec::new();
+        for thread in threads {
+            outputs.push(thread.join().expect("decoding records does not panic")?.into_iter());
+        }
+        result.map(|()| (0..next).filter_map(|chunk| outputs[chunk % THREADS].next()).collect())
     })
 }
 
-fn decode(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Decoded, SnapshotError> {
-    let mut decoded = Decoded::default();
-    let mut result = Ok(());
-    for chunk in chunks {
-        // Drain the channel after an error, too: the reader keeps sending.
-        result = result.and_then(|()| decoded.add_chunk(&chunk, format));
-    }
-    result.map(|()| decoded.sorted())
+fn decode_all(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Vec<Decoded>, SnapshotError> {
+    let decoded = chunks.iter().map(|chunk| decode(&chunk, format)).collect();
+    // Drain the channel after an error, too: the reader keeps sending.
+    chunks.iter().for_each(drop);
+    decoded
 }
 
 /// Splits the stream into chunks of whole records.
@@ -210,25 +178,19 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
     Ok(())
 }
 
-impl Decoded {
-    fn add_chunk(&mut self, mut rest: &[u8], format: Format) -> Result<(), SnapshotError> {
-        let mut scratch = Vec::new();
-        while !rest.is_empty() {
-            let record = take_record(&mut rest, format, &mut scratch)
-                .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
-            if !(1..=format.revision).contains(&record.version()) {
-                return Err(SnapshotError::Damaged("a version that the store has not reached"));
-            }
-            self.keys.push(SortKey::new(record.clone()));
-            self.records.push(record);
+fn decode(mut chunk: &[u8], format: Format) -> Result<Decoded, SnapshotError> {
+    let mut records = Vec::new();
+    let mut scratch = Vec::new();
+    while !chunk.is_empty() {
+        let record = take_record(&mut chunk, format, &mut scratch)
+            .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
+        if !(1..=format.revision).contains(&record.version()) {
+            return Err(SnapshotError::Damaged("a version that the store has not reached"));
         }
-        Ok(())
+        records.push(record);
     }
-
-    fn sorted(mut self) -> Self {
-        self.keys.sort_unstable_by(SortKey::order);
-        self
-    }
+    records.shrink_to_fit();
+    Ok(records)
 }
 
 fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Option<Record> {
@@ -246,24 +208,21 @@ fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Opti
     Some(Record::new(format.order.position(key), key, value, expires_at_ms, version, scratch))
 }
 
-/// Merges the output of the threads into an empty database.
-fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), SnapshotError> {
-    let mut records = Vec::new();
-    let mut keys = Vec::new();
-    for decoded in decoded {
-        records.extend(decoded.records);
-        keys.extend(decoded.keys);
+/// Moves the records of the chunks into an empty database.
+fn assemble(database: &mut Database, mut decoded: Vec<Decoded>) -> Result<(), SnapshotError> {
+    let ascends = |decoded: &[Decoded]| {
+        decoded.iter().flatten().is_sorted_by(|first, second| first.order(second).is_lt())
+    };
+    // Only the records of a cluster with another hash key need a sort.
+    if !ascends(&decoded) {
+        let mut records = Vec::from_iter(decoded.into_iter().flatten());
+        records.sort_unstable_by(Record::order);
+        decoded = vec![records];
+        if !ascends(&decoded) {
+            return Err(SnapshotError::Damaged("a key occurs twice"));
+        }
     }
-    // This sort merges sorted runs in linear time. Only the records of a cluster with another hash
-    // key need more.
-    records.sort_by(Record::order);
-    if records.windows(2).any(|pair| pair[0].order(&pair[1]).is_eq()) {
-        return Err(SnapshotError::Damaged("a key occurs twice"));
-    }
-    database.fill(records, || {
-        keys.sort_by(SortKey::order);
-        KeyIndex::from_sorted(keys.iter().map(|sorted| sorted.record.key()))
-    });
+    database.fill(decoded.into_iter().flatten());
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The keys in the order of their bytes, for ranges. Owned by a database.
+//! The keys in the order of their bytes, for ranges. `mod.rs` decides when it exists.
 //!
 //! Keys are packed into leaves, each key after its length: a pointer and an allocation for each
 //! would take three times the memory of a short key.
@@ -20,7 +20,7 @@ const GROWTH_BYTES: usize = 128;
 ///
 /// Invariants: no leaf is empty; its keys ascend, and are below the bound of the next leaf.
 #[derive(Debug, Default)]
-pub(super) struct KeyIndex(BTreeMap<Box<[u8]>, Vec<u8>>);
+pub(in crate::store) struct KeyIndex(BTreeMap<Box<[u8]>, Vec<u8>>);
 
 /// Returns the keys of a leaf with their offsets.
 fn keys_of(leaf: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
