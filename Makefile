@@ -9,7 +9,7 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 
 .PHONY: all run check test test-long test-scenarios compat differential million connections \
 	models arm64 allocators glibc soak sim scenarios planted bench bench-runtime bench-store \
-	instructions perf clean console install-c deb release fiberize FORCE
+	bench-page instructions perf clean console install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -194,13 +194,19 @@ bench-runtime: bin/runtime_bench bin/fiberize
 		else echo "SKIPPED: Go is not installed"; fi
 	bin/runtime_bench --out perf/results $(BENCH)
 
-# etcd and redis-server are Debian's packages of these names.
+# Debian has etcd-server and redis-server; compat/redis/judges.py installs Redis 8 and Valkey 9.
 bench-store: bin/store_bench
 	bin/store_bench --out perf/results $(BENCH)
 
-# Compares instruction counts with the recorded ones. Needs valgrind; takes half a minute.
-instructions: bin/micro_bench
-	bin/micro_bench --instructions
+# Measures what perf/store.md and the READMEs show of the store, and renews their tables.
+bench-page: bin/store_bench
+	bin/store_bench --page --out perf/results --renew perf/store.md,README.md,README.zh-CN.md \
+		$(BENCH)
+
+# Compares instruction counts with the recorded ones. Needs valgrind; takes 40 s.
+# `make instructions BENCH=--renew` records them.
+instructions: bin/micro_bench bin/kvserver
+	bin/micro_bench --instructions $(BENCH)
 
 perf: bin/runtime_bench
 	perf record -F 499 --call-graph fp -o target/perf.data \

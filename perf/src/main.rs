@@ -13,6 +13,7 @@ mod history;
 mod load;
 mod machine;
 mod micro;
+mod page;
 mod plan;
 mod plot;
 mod process;

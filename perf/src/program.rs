@@ -254,7 +254,7 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn pin_this_thread(cpu: usize) -> std::io::Result<()> {
+pub fn pin_this_thread(cpu: usize) -> std::io::Result<()> {
     let mut cpus = CpuSet::new();
     cpus.set(cpu)?;
     Ok(sched_setaffinity(THIS_THREAD, &cpus)?)

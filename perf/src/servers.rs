@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use squall_profile::node;
+use std::ffi::OsString;
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +16,11 @@ use tempfile::TempDir;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An AOF rewrite forks a process, and a replica that exceeds its buffer copies all data again. The
+/// other stores do not have these costs.
+const REDIS_OPTIONS: &str = "--appendonly yes --appendfsync always \
+    --auto-aof-rewrite-percentage 0 --client-output-buffer-limit replica 0 0 0";
 
 /// A store that the benchmarks can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +44,18 @@ impl Kind {
     }
 }
 
+/// How [`Store::start_with`] starts a store.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// The nodes besides the first one. Those of redis-server are replicas.
+    pub followers: usize,
+    /// Extra lines for Squall's configuration file.
+    pub settings: String,
+    /// A command that runs each server in its own process, such as `valgrind`.
+    pub launcher: Vec<OsString>,
+}
+
 #[derive(Debug)]
 struct Node {
     arguments: Vec<String>,
@@ -50,7 +69,8 @@ struct Node {
 #[derive(Debug)]
 pub struct Store {
     kind: Kind,
-    program: PathBuf,
+    /// The launcher, if any, and the server's program.
+    command: Vec<OsString>,
     nodes: Vec<Node>,
     folder: TempDir,
 }
@@ -68,6 +88,15 @@ impl Store {
     /// Starts all nodes, with their data in a new folder in `disk`, and waits for a leader.
     /// `settings` are extra lines for Squall's configuration file.
     pub fn start(kind: Kind, program: &Path, disk: &Path, settings: &str) -> Result<Self> {
+        let followers = if kind == Kind::Redis { 0 } else { 2 };
+        let options = Options { followers, settings: settings.into(), ..Options::default() };
+        Self::start_with(kind, program, disk, options)
+    }
+
+    /// Works like [`Store::start`], with any number of nodes.
+    #[doc(hidden)]
+    pub fn start_with(kind: Kind, program: &Path, disk: &Path, options: Options) -> Result<Self> {
+        let count = 1 + options.followers;
         let folder = tempfile::Builder::new()
             .prefix("store-bench-")
             .tempdir_in(disk)
@@ -86,8 +115,8 @@ impl Store {
         };
         match kind {
             Kind::Squall => {
-                let mut file = settings.to_owned();
-                for (index, ports) in free_ports(9)?.chunks(3).enumerate() {
+                let mut file = options.settings;
+                for (index, ports) in free_ports(3 * count)?.chunks(3).enumerate() {
                     let (rpc, redis, admin) = (ports[0], ports[1], ports[2]);
                     file += &format!("node{index}ip=127.0.0.1\nnode{index}port={rpc}\n");
                     file +=
@@ -101,9 +130,10 @@ impl Store {
                 fs::write(path("cluster.conf"), file)?;
             }
             Kind::Etcd => {
-                let ports = free_ports(6)?;
+                let ports = free_ports(2 * count)?;
                 let url = |port: u16| format!("http://127.0.0.1:{port}");
-                let cluster = [0, 1, 2].map(|index| format!("n{index}={}", url(ports[2 * index])));
+                let member = |index: usize| format!("n{index}={}", url(ports[2 * index]));
+                let cluster: Vec<String> = (0..count).map(member).collect();
                 for (index, ports) in ports.chunks(2).enumerate() {
                     let (peers, clients) = (url(ports[0]), url(ports[1]));
                     let line = [
@@ -123,16 +153,23 @@ impl Store {
                 }
             }
             Kind::Redis => {
-                let port = free_ports(1)?[0];
-                // An AOF rewrite forks a process, a cost that the other stores do not have.
-                let rewrite = ["--auto-aof-rewrite-percentage", "0"];
-                let place =
-                    ["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", &path("")];
-                let sync = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
-                add_node(port, port, &[&place[..], &sync, &rewrite].concat());
+                let ports = free_ports(count)?;
+                for (index, port) in ports.iter().enumerate() {
+                    let data = path(&format!("n{index}"));
+                    fs::create_dir(&data)?;
+                    let place = format!("--port {port} --bind 127.0.0.1");
+                    let role = match index {
+                        0 => "--repl-diskless-sync-delay 0".into(),
+                        _ => format!("--replicaof 127.0.0.1 {}", ports[0]),
+                    };
+                    let words = [&place, &role, REDIS_OPTIONS].map(str::split_whitespace);
+                    let words = words.into_iter().flatten().chain(["--save", "", "--dir", &data]);
+                    add_node(*port, *port, &words.collect::<Vec<_>>());
+                }
             }
         }
-        let mut store = Self { kind, program: program.to_owned(), nodes, folder };
+        let command = [options.launcher, vec![program.into()]].concat();
+        let mut store = Self { kind, command, nodes, folder };
         (0..store.nodes.len()).try_for_each(|number| store.start_node(number))?;
         store.leader()?;
         Ok(store)
@@ -141,7 +178,8 @@ impl Store {
     /// Starts a node that is not running.
     pub fn start_node(&mut self, number: usize) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
-        let child = Command::new(&self.program)
+        let child = Command::new(&self.command[0])
+            .args(&self.command[1..])
             .args(&self.nodes[number].arguments)
             // A supervised kvserver exits when this pipe closes, even if this program is killed.
             .stdin(Stdio::piped())
@@ -150,7 +188,7 @@ impl Store {
             // Only this program receives Ctrl-C; it then stops the servers.
             .process_group(0)
             .spawn()
-            .with_context(|| format!("starting {}", self.program.display()))?;
+            .with_context(|| format!("starting {}", self.command[0].display()))?;
         self.nodes[number].child = Some(child);
         Ok(())
     }
@@ -176,6 +214,18 @@ impl Store {
     /// Returns the process IDs of the running nodes.
     pub fn processes(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| Some(node.child.as_ref()?.id())).collect()
+    }
+
+    /// Returns the number of nodes, running or not.
+    #[doc(hidden)]
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Sends a Redis command to a node. Returns the reply, which must be a string or a number.
+    #[doc(hidden)]
+    pub fn call(&self, number: usize, command: &[&str]) -> Result<String> {
+        call(&self.nodes[number], command)
     }
 
     /// Returns the client port of a node.
@@ -227,7 +277,23 @@ fn leads(kind: Kind, node: &Node) -> bool {
         Kind::Etcd => ask(node.status, "POST /v3/maintenance/status", "{}").is_ok_and(|status| {
             status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
         }),
-        Kind::Redis => TcpStream::connect(node.client).is_ok(),
+        Kind::Redis => {
+            call(node, &["INFO", "replication"]).is_ok_and(|info| info.contains("role:master"))
+        }
+    }
+}
+
+fn call(node: &Node, command: &[&str]) -> Result<String> {
+    let mut stream = TcpStream::connect(node.client)?;
+    stream.set_read_timeout(Some(CALL_TIMEOUT))?;
+    let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    stream.write_all(format!("*{}\r\n{}", command.len(), words.collect::<String>()).as_bytes())?;
+    let (mut reader, mut line) = (BufReader::new(stream), String::new());
+    reader.read_line(&mut line)?;
+    match line.trim_end().split_at_checked(1) {
+        Some(("+" | ":", text)) => Ok(text.to_owned()),
+        Some(("$", bytes)) => Ok(std::io::read_to_string(reader.take(bytes.parse()?))?),
+        _ => bail!("the reply to {} is `{}`", command.join(" "), line.trim_end()),
     }
 }
 

@@ -366,6 +366,7 @@ fn io(session: &mut Session) -> Result<()> {
         }
     }
     let mut arguments = vec!["--json", "--only", "write-64,read-64", "--seconds", "1"];
+    arguments.extend(["--stores", "squall,etcd,redis"]);
     arguments.extend(["--rounds", if session.quick { "1" } else { "5" }]);
     session.test(&Test {
         title: "The store against its peers",

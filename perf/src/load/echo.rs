@@ -72,7 +72,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         }
         Ok(())
     })?;
-    let [server_user_us, server_system_us, client_cpu_us] =
+    let [server_user_us, server_system_us, client_cpu_us, _] =
         tally.cpu.map(|time| tally.per_request_us(time));
     let echo = Echo {
         requests: tally.requests(),

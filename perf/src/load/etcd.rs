@@ -22,6 +22,8 @@ const WINDOW_BYTES: u32 = 65_535;
 /// The limit on value bytes in flight per connection. The server extends the window after reading a
 /// quarter of it, so below this limit the client needs no flow control.
 pub const REQUESTS_BYTES_MAX: usize = 40 << 10;
+/// A request is one frame, which has at most 16 KiB.
+pub const VALUE_BYTES_MAX: usize = (16 << 10) - 64;
 
 /// One request is one stream.
 #[derive(Debug)]

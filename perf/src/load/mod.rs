@@ -3,8 +3,8 @@
 
 pub mod echo;
 mod etcd;
-mod protocol;
-mod redis;
+pub mod protocol;
+pub mod redis;
 pub mod store;
 
 use anyhow::{Context, Result, ensure};
@@ -40,8 +40,9 @@ struct Tally {
     /// The longest time without a successful request.
     gap_max: Duration,
     elapsed: Duration,
-    /// CPU time: the servers' in user mode, the servers' in the kernel, and this process's.
-    cpu: [Duration; 3],
+    /// CPU time: the servers' in user mode, the servers' in the kernel, this process's, and the
+    /// first server's.
+    cpu: [Duration; 4],
 }
 
 impl Tally {
@@ -129,10 +130,10 @@ fn run(
 }
 
 /// Reads the clocks of [`Tally::cpu`]. They include threads that have exited.
-fn cpu_times(servers: &[u32]) -> Result<[Duration; 3]> {
-    let mut times = [Duration::ZERO, Duration::ZERO, cpu_time()];
+fn cpu_times(servers: &[u32]) -> Result<[Duration; 4]> {
+    let mut times = [Duration::ZERO, Duration::ZERO, cpu_time(), Duration::ZERO];
     let ticks_per_second = sysconf(SysconfVar::CLK_TCK)?.context("the rate of clock ticks")? as u64;
-    for process in servers {
+    for (index, process) in servers.iter().enumerate() {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))
             .with_context(|| format!("process {process}"))?;
         // The name in parentheses can contain anything. utime and stime are fields 14 and 15.
@@ -140,6 +141,9 @@ fn cpu_times(servers: &[u32]) -> Result<[Duration; 3]> {
         for time in &mut times[..2] {
             let ticks: u64 = fields.next().context("processor time")?.parse()?;
             *time += Duration::from_millis(ticks * 1000 / ticks_per_second);
+        }
+        if index == 0 {
+            times[3] = times[0] + times[1];
         }
     }
     Ok(times)

@@ -18,6 +18,9 @@ pub trait Protocol {
     /// Appends a request and returns its number. A get expects a value as long as `value`.
     fn push(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> u32;
 
+    /// Appends what follows the requests that are sent together.
+    fn end_batch(&mut self, _out: &mut Vec<u8>) {}
+
     /// Parses the complete responses in `input` and returns the bytes consumed. Reports each
     /// request's number and success to `answered`, and appends acknowledgements to `out`.
     fn receive(

@@ -2,7 +2,7 @@
 
 use super::etcd::{self, Etcd};
 use super::protocol::{Operation, Protocol};
-use super::redis::Redis;
+use super::redis::{Redis, Template};
 use anyhow::{Context, ensure};
 use clap::{Parser, ValueEnum};
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,12 @@ pub struct Arguments {
     /// The request to send.
     #[arg(long, value_enum, default_value_t = Operation::Put)]
     operation: Operation,
+    /// Another Redis command, such as "HSET user:{key} name {value}".
+    #[arg(long, conflicts_with = "operation", value_name = "WORDS")]
+    command: Option<String>,
+    /// Follow each batch with WAITAOF, for the primary and this many replicas.
+    #[arg(long, value_name = "REPLICAS")]
+    wait_aof: Option<u8>,
     /// Number of clients. Each waits for its responses before it sends again.
     #[arg(long, default_value_t = 64)]
     clients: usize,
@@ -41,14 +47,14 @@ pub struct Arguments {
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
     /// Length of values.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=16_384))]
-    value_bytes: u16,
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
+    value_bytes: u32,
     /// Request each key once, in order, then exit.
     #[arg(long)]
     fill: bool,
     #[command(flatten)]
     period: super::Period,
-    /// A server process whose processor time is reported; may be repeated.
+    /// A server process whose processor time is reported; may be repeated. The leader is first.
     #[arg(long = "server", value_name = "PID")]
     servers: Vec<u32>,
 }
@@ -72,6 +78,7 @@ pub struct StoreFigures {
     pub max_us: f64,
     /// The sum over all servers.
     pub server_cpu_us: f64,
+    pub leader_cpu_us: f64,
     pub client_cpu_us: f64,
     /// The longest time without a successful request.
     pub gap_ms_max: f64,
@@ -90,7 +97,13 @@ struct Connection<'a> {
 impl<'a> Connection<'a> {
     fn new(stream: &'a TcpStream, arguments: &Arguments) -> Self {
         let mut protocol: Box<dyn Protocol> = match arguments.protocol {
-            ProtocolKind::Redis => Box::new(Redis::new(arguments.operation)),
+            ProtocolKind::Redis => {
+                let command = arguments.command.as_deref().unwrap_or(match arguments.operation {
+                    Operation::Put => "SET {key} {value}",
+                    Operation::Get => "GET {key}",
+                });
+                Box::new(Redis::new(Template::new(command), arguments.wait_aof))
+            }
             ProtocolKind::Etcd => Box::new(Etcd::new(arguments.operation)),
         };
         let mut output = Vec::new();
@@ -109,15 +122,29 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         arguments.pipeline == 1 || arguments.share == 1,
         "clients that share a connection send one at a time"
     );
-    let in_flight = arguments.share * usize::from(arguments.value_bytes);
+    let value_bytes = arguments.value_bytes as usize;
+    if arguments.protocol == ProtocolKind::Etcd {
+        ensure!(
+            arguments.command.is_none() && arguments.wait_aof.is_none(),
+            "--command and --wait-aof need the Redis protocol"
+        );
+        ensure!(
+            value_bytes <= etcd::VALUE_BYTES_MAX,
+            "a value for etcd has at most {} bytes",
+            etcd::VALUE_BYTES_MAX
+        );
+        ensure!(
+            arguments.share * value_bytes <= etcd::REQUESTS_BYTES_MAX,
+            "--share times --value-bytes exceeds the window of a connection to etcd"
+        );
+    }
     ensure!(
-        arguments.protocol == ProtocolKind::Redis || in_flight <= etcd::REQUESTS_BYTES_MAX,
-        "--share times --value-bytes exceeds the window of a connection to etcd"
+        arguments.wait_aof.is_none() || arguments.share == 1,
+        "WAITAOF blocks a connection, so clients cannot share it"
     );
     raise_descriptor_limit();
-    let value: Vec<u8> = std::iter::repeat_with(|| fastrand::alphanumeric() as u8)
-        .take(arguments.value_bytes.into())
-        .collect();
+    let value: Vec<u8> =
+        std::iter::repeat_with(|| fastrand::alphanumeric() as u8).take(value_bytes).collect();
     let mut streams = Vec::new();
     let count = arguments.clients.div_ceil(arguments.share);
     for address in arguments.addresses.iter().cycle().take(count) {
@@ -137,6 +164,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
             let request = connection.protocol.push(&key, &value, &mut connection.output);
             connection.sent.push_back((request, now));
         }
+        connection.protocol.end_batch(&mut connection.output);
         // Blocks while the server does not read.
         connection.stream.write_all(&connection.output).context("sending")?;
         connection.output.clear();
@@ -168,7 +196,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         };
         send(&mut connections[index], requests)
     })?;
-    let [user, system, own] = tally.cpu;
+    let [user, system, own, leader] = tally.cpu;
     let figures = StoreFigures {
         requests: tally.requests(),
         requests_per_s: tally.requests_per_s(),
@@ -178,6 +206,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         p999_us: tally.percentile_us(0.999),
         max_us: tally.percentile_us(1.0),
         server_cpu_us: tally.per_request_us(user + system),
+        leader_cpu_us: tally.per_request_us(leader),
         client_cpu_us: tally.per_request_us(own),
         gap_ms_max: super::rounded(tally.gap_max.as_secs_f64() * 1e3),
     };

@@ -1,0 +1,378 @@
+//! The experiments of `store_bench`. Each runs on all its contenders in turn.
+
+use super::contender::{Contender, Id, Server};
+use super::plan::{self, Load, MANY_HASHES, MANY_KEYS, MANY_STRINGS, Request, Scope, WRITE};
+use super::results::{
+    Comparison, Experiment, FAILOVER, MEMORY, Memory, RECOVERY, SNAPSHOTS, SNAPSHOTS_TITLE,
+};
+use super::{Arguments, tables};
+use crate::figures::alternate;
+use crate::load::store::StoreFigures;
+use crate::program::Programs;
+use crate::report::progress;
+use anyhow::{Context, Result, ensure};
+use squall_perf::servers::Kind;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// etcd is fastest when clients share a gRPC connection. With more than 32, values of 1 KiB would
+/// overflow the HTTP/2 window.
+const ETCD_CLIENTS_PER_CONNECTION: u32 = 32;
+/// Redis rewrites its file only between rounds, when that exceeds this size, to spare the disk.
+const REDIS_LOG_BYTES_MAX: u64 = 512 << 20;
+/// A node with a log this short takes snapshots continuously.
+const LOG_BYTES_FOR_MANY_SNAPSHOTS: u64 = 4 << 20;
+const LONG_ROUNDS_MAX: u16 = 3;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a server to return free memory to the system.
+const REST: Duration = Duration::from_secs(3);
+const IDLE_CLIENTS: u32 = 2000;
+const IDLE_CLIENTS_TITLE: &str = "2,000 idle clients, after one write each";
+
+pub struct Session<'a> {
+    pub arguments: &'a Arguments,
+    pub programs: Programs,
+    /// The selected contenders that are installed, with their programs.
+    pub available: Vec<(Id, PathBuf)>,
+    /// Set by SIGINT and SIGTERM.
+    pub stopping: Arc<AtomicBool>,
+    pub experiments: Vec<Experiment>,
+}
+
+impl Session<'_> {
+    pub fn run(&mut self) -> Result<()> {
+        self.on_small_stores()?;
+        self.on_large_stores()?;
+        if self.arguments.wants(MEMORY, Scope::Page) {
+            self.memory_of_clients_and_hashes()?;
+        }
+        if self.arguments.wants(SNAPSHOTS, Scope::Full) {
+            self.snapshots()?;
+        }
+        Ok(())
+    }
+
+    fn on_small_stores(&mut self) -> Result<()> {
+        let mut loads = plan::LOADS.to_vec();
+        loads.retain(|load| self.arguments.wants(load.key, load.scope));
+        let wants_failover = self.arguments.wants(FAILOVER, Scope::Page);
+        let mut servers: Vec<Server> =
+            loads.iter().flat_map(|load| load.servers).copied().collect();
+        servers.extend(wants_failover.then_some(Server::Squall));
+        let mut contenders = self.start(&servers, "")?;
+        for contender in &mut contenders {
+            self.fill(contender, &WRITE)?;
+        }
+        for load in loads {
+            self.load(load, &mut contenders)?;
+        }
+        if wants_failover {
+            let squall = select(&mut contenders, &[Server::Squall]);
+            let gaps = self.compare(FAILOVER, squall, self.long_rounds(), Self::failover)?;
+            self.add(Experiment::Failover(gaps));
+        }
+        Ok(())
+    }
+
+    /// Runs the experiments that need a million keys. They share the stores, to save the filling.
+    fn on_large_stores(&mut self) -> Result<()> {
+        let [wants_memory, wants_recovery, wants_load] =
+            [MEMORY, RECOVERY, MANY_KEYS.key].map(|key| self.arguments.wants(key, Scope::Page));
+        let servers = match (wants_load, wants_memory || wants_recovery) {
+            (true, _) => MANY_KEYS.servers,
+            (false, true) => plan::MEASURED_AT_REST,
+            (false, false) => return Ok(()),
+        };
+        let mut contenders = self.start(servers, "")?;
+        let sizes = self.memory(&mut contenders, MANY_STRINGS.keys, |contender| {
+            self.fill(contender, &MANY_STRINGS)
+        })?;
+        if wants_memory {
+            self.add(Experiment::Memory(MANY_STRINGS.title, sizes));
+        }
+        if wants_recovery {
+            let restarted = select(&mut contenders, plan::MEASURED_AT_REST);
+            let times = self.compare(RECOVERY, restarted, self.long_rounds(), Self::recovery)?;
+            self.add(Experiment::Recovery(times));
+        }
+        if wants_load {
+            self.load(MANY_KEYS, &mut contenders)?;
+        }
+        Ok(())
+    }
+
+    fn memory_of_clients_and_hashes(&mut self) -> Result<()> {
+        let mut contenders = self.start(plan::MEASURED_AT_REST, "")?;
+        // They stay open: the hashes would otherwise reuse their memory.
+        let mut clients = Vec::new();
+        let sizes = self.memory(&mut contenders, IDLE_CLIENTS, |contender| {
+            clients.push(idle_clients(contender)?);
+            Ok(())
+        })?;
+        self.add(Experiment::Memory(IDLE_CLIENTS_TITLE, sizes));
+        let sizes = self.memory(&mut contenders, MANY_HASHES.keys, |contender| {
+            self.fill(contender, &MANY_HASHES)
+        })?;
+        self.add(Experiment::Memory(MANY_HASHES.title, sizes));
+        Ok(())
+    }
+
+    /// Prints an experiment's table, and keeps the results.
+    fn add(&mut self, experiment: Experiment) {
+        self.arguments.say(&tables::details(&experiment));
+        self.experiments.push(experiment);
+    }
+
+    fn long_rounds(&self) -> u16 {
+        self.arguments.rounds().min(LONG_ROUNDS_MAX)
+    }
+
+    pub fn check_stop(&self) -> Result<()> {
+        ensure!(!self.stopping.load(Ordering::Relaxed), "stopped");
+        Ok(())
+    }
+
+    /// Returns the time until `condition` holds.
+    fn wait_until(&self, what: &str, condition: impl Fn() -> bool) -> Result<Duration> {
+        let started = Instant::now();
+        while !condition() {
+            self.check_stop()?;
+            let limit_s = WAIT_TIMEOUT.as_secs();
+            ensure!(started.elapsed() < WAIT_TIMEOUT, "waited {limit_s} s for {what}");
+            thread::sleep(Duration::from_millis(5));
+        }
+        Ok(started.elapsed())
+    }
+
+    fn settle(&self, contender: &Contender) -> Result<()> {
+        let what = format!("the nodes of `{}` to become idle", contender.id);
+        self.wait_until(&what, || contender.is_idle()).map(drop)
+    }
+
+    /// Starts the available contenders among `servers`.
+    fn start(&self, servers: &[Server], settings: &str) -> Result<Vec<Contender>> {
+        let wanted = self.available.iter().filter(|(id, _)| servers.contains(&id.server()));
+        let disk = &self.arguments.disk;
+        progress("starting the servers");
+        // At the same time, because each mostly waits for its election.
+        let contenders: Vec<Contender> = thread::scope(|scope| {
+            let start = |&(id, ref program): &(Id, PathBuf)| {
+                let program = program.clone();
+                scope.spawn(move || Contender::start(id, &program, disk, settings))
+            };
+            let starts: Vec<_> = wanted.map(start).collect();
+            let started = starts.into_iter().map(|start| start.join().expect("it does not panic"));
+            started.collect::<Result<_>>()
+        })?;
+        contenders.iter().try_for_each(|contender| self.settle(contender))?;
+        progress("");
+        Ok(contenders)
+    }
+
+    /// Measures the contenders in turn. A failure ends only its contender's rounds.
+    fn compare<T>(
+        &self,
+        title: &str,
+        mut contenders: Vec<&mut Contender>,
+        rounds: u16,
+        mut measure: impl FnMut(&Self, &mut Contender) -> Result<T>,
+    ) -> Result<Comparison<T>> {
+        let ids: Vec<Id> = contenders.iter().map(|contender| contender.id).collect();
+        let results = alternate(title, ids.iter().map(Id::to_string), 1..=rounds, |index| {
+            self.check_stop()?;
+            let figures = measure(self, contenders[index])?;
+            self.settle(contenders[index])?;
+            Ok(Some(figures))
+        });
+        self.check_stop()?;
+        Ok(Comparison(ids.into_iter().zip(results).collect()))
+    }
+
+    fn load(&mut self, load: Load, contenders: &mut [Contender]) -> Result<()> {
+        let (rounds, seconds) = (self.arguments.rounds(), self.arguments.seconds());
+        let contenders = select(contenders, load.servers);
+        let results = self.compare(load.title, contenders, rounds, |session, contender| {
+            let figures = session.generate(contender, &load, &period(seconds))?;
+            if contender.kind() == Kind::Redis
+                && contender.info(0, "aof_current_size") > Some(REDIS_LOG_BYTES_MAX)
+            {
+                contender.compact()?;
+            }
+            Ok(figures)
+        })?;
+        self.add(Experiment::Load(load, results));
+        Ok(())
+    }
+
+    /// Writes each key of `data` once.
+    fn fill(&self, contender: &mut Contender, data: &Load) -> Result<()> {
+        progress(&format!("{}: writing keys", contender.id));
+        // gRPC has no pipelining.
+        let pipeline = if contender.kind() == Kind::Etcd { 1 } else { 64 };
+        let filled = self.generate(contender, &Load { pipeline, ..*data }, &["--fill".into()]);
+        progress("");
+        filled.map(drop).with_context(|| format!("filling `{}`", contender.id))
+    }
+
+    /// Runs the load generator against the leader.
+    fn generate(
+        &self,
+        contender: &mut Contender,
+        load: &Load,
+        options: &[String],
+    ) -> Result<StoreFigures> {
+        let leader = contender.store.leader()?;
+        let mut words = vec![
+            contender.store.address(leader).to_string(),
+            format!("--clients={}", load.clients),
+            format!("--pipeline={}", load.pipeline),
+            format!("--keys={}", load.keys),
+            format!("--value-bytes={}", load.value_bytes),
+        ];
+        words.push(match load.request {
+            Request::Put => "--operation=put".into(),
+            Request::Get => "--operation=get".into(),
+            Request::Command(command) => format!("--command={command}"),
+            Request::Script(script) => {
+                let digest = contender.store.call(leader, &["SCRIPT", "LOAD", script])?;
+                format!("--command=EVALSHA {digest} 1 counter:{{key}}")
+            }
+        });
+        let mut processes = contender.store.processes();
+        ensure!(processes.len() == contender.store.node_count(), "a node is not running");
+        processes.swap(0, leader);
+        words.extend(processes.iter().map(|process| format!("--server={process}")));
+        if contender.kind() == Kind::Etcd {
+            words.push("--protocol=etcd".into());
+            words.push(format!("--share={ETCD_CLIENTS_PER_CONNECTION}"));
+        }
+        if contender.id.server().uses_waitaof() {
+            // With the primary, that is a majority.
+            words.push("--wait-aof=1".into());
+        }
+        let figures = self.programs.store_load(&[&words, options].concat());
+        self.check_stop()?;
+        let figures = figures?;
+        ensure!(figures.failures == 0, "{} requests failed", figures.failures);
+        ensure!(figures.requests > 0, "no request has ended in a round; try more --seconds");
+        Ok(figures)
+    }
+
+    /// Kills the leader while the other nodes are under load. Returns the seconds without writes.
+    fn failover(&self, contender: &mut Contender) -> Result<f64> {
+        let store = &mut contender.store;
+        let leader = store.leader()?;
+        let mut words = vec!["--clients=16".into(), "--seconds=2.5".into()];
+        let others = (0..store.node_count()).filter(|node| *node != leader);
+        words.extend(others.map(|node| store.address(node).to_string()));
+        let figures = thread::scope(|scope| {
+            let load = scope.spawn(|| self.programs.store_load(&words));
+            thread::sleep(Duration::from_millis(600));
+            store.kill_node(leader);
+            load.join().expect("it does not panic")
+        });
+        store.start_node(leader)?;
+        Ok(figures.context("the nodes that are left")?.gap_ms_max / 1e3)
+    }
+
+    /// Kills a node, a follower if there is one. Returns the seconds until it has its keys again.
+    fn recovery(&self, contender: &mut Contender) -> Result<f64> {
+        let node = (contender.store.leader()? + 1) % contender.store.node_count();
+        contender.store.kill_node(node);
+        contender.store.start_node(node)?;
+        let has_keys = || contender.keys(node) == Some(MANY_STRINGS.keys.into());
+        Ok(self.wait_until("the restarted node's keys", has_keys)?.as_secs_f64())
+    }
+
+    /// Measures the memory of the `count` keys or clients that `add` gives each contender.
+    fn memory(
+        &self,
+        contenders: &mut [Contender],
+        count: u32,
+        mut add: impl FnMut(&mut Contender) -> Result<()>,
+    ) -> Result<Comparison<Memory>> {
+        let counted = |contender: &Contender| contender.info(0, "used_memory").context("no INFO");
+        let mut earlier = Vec::new();
+        for contender in &mut *contenders {
+            let (empty, counted_empty) = (contender.resident_bytes()?, counted(contender)?);
+            add(contender)?;
+            self.settle(contender)?;
+            earlier.push((empty, counted_empty, contender.resident_bytes()?));
+            contender.compact()?;
+        }
+        contenders.iter().try_for_each(|contender| self.settle(contender))?;
+        thread::sleep(REST);
+        let growth = |from: u64, to: u64| (to as f64 - from as f64) / f64::from(count);
+        let mut earlier = earlier.into_iter();
+        self.compare(MEMORY, contenders.iter_mut().collect(), 1, |_, contender| {
+            let (empty, counted_empty, loaded) = earlier.next().expect("one for each contender");
+            Ok(Memory {
+                loaded: growth(empty, loaded),
+                at_rest: growth(empty, contender.resident_bytes()?),
+                counted: growth(counted_empty, counted(contender)?),
+            })
+        })
+    }
+
+    /// Compares the latency of writes with continuous snapshots and without any.
+    fn snapshots(&mut self) -> Result<()> {
+        let squall = self.available.iter().find(|(id, _)| *id == Server::Squall.into());
+        let Some((id, program)) = squall else { return Ok(()) };
+        let mut clusters = Vec::new();
+        for log_bytes in [LOG_BYTES_FOR_MANY_SNAPSHOTS, 1 << 40] {
+            let settings = format!("snapshot_log_bytes={log_bytes}\n");
+            let mut cluster = Contender::start(*id, program, &self.arguments.disk, &settings)?;
+            self.fill(&mut cluster, &MANY_STRINGS)?;
+            self.settle(&cluster)?;
+            clusters.push(cluster);
+        }
+        let load = Load { keys: MANY_STRINGS.keys, ..WRITE };
+        let period = period(2.0 * self.arguments.seconds());
+        let labels = ["with snapshots", "without"].map(String::from).into_iter();
+        let results = alternate(SNAPSHOTS_TITLE, labels, 1..=self.long_rounds(), |index| {
+            let cluster = &mut clusters[index];
+            let leader = cluster.store.leader()?;
+            let snapshot_index = |cluster: &Contender| {
+                cluster.store.status(leader).and_then(|status| status["snapshot_index"].as_u64())
+            };
+            let before = snapshot_index(cluster);
+            let figures = self.generate(cluster, &load, &period)?;
+            self.settle(cluster)?;
+            ensure!(index > 0 || snapshot_index(cluster) > before, "a round had no snapshot");
+            Ok(Some(figures))
+        });
+        self.check_stop()?;
+        let results = results.try_into().ok().expect("there are two labels");
+        self.add(Experiment::Snapshots(results));
+        Ok(())
+    }
+}
+
+fn select<'a>(contenders: &'a mut [Contender], servers: &[Server]) -> Vec<&'a mut Contender> {
+    contenders.iter_mut().filter(|contender| servers.contains(&contender.id.server())).collect()
+}
+
+/// Returns the load generator's options for a round.
+fn period(seconds: f64) -> [String; 2] {
+    [format!("--seconds={seconds}"), format!("--warm-up-seconds={}", (seconds / 4.0).min(0.3))]
+}
+
+/// Opens connections to the leader, and writes once on each.
+fn idle_clients(contender: &mut Contender) -> Result<Vec<TcpStream>> {
+    let leader = contender.store.leader()?;
+    let connect = |_| {
+        let mut client = TcpStream::connect(contender.store.address(leader))?;
+        client.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        client.write_all(b"SET idle 1\r\n")?;
+        let mut reply = [0; 5];
+        client.read_exact(&mut reply)?;
+        ensure!(&reply == b"+OK\r\n", "a write has failed");
+        Ok(client)
+    };
+    (0..IDLE_CLIENTS).map(connect).collect::<Result<_>>().context("opening idle clients")
+}
