@@ -1,5 +1,7 @@
 //! Microbenchmarks of Squall's parts, and the check for regressions in instruction counts.
 
+mod requests;
+
 use crate::figures::alternate;
 use crate::plan::{PRIVATE, SHARED};
 use crate::program::{self, Programs};
@@ -7,6 +9,7 @@ use crate::record::repository;
 use crate::report::{number, progress, table};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use requests::{Counter, REQUESTS};
 use serde::{Deserialize, Serialize};
 use squall_bench_harness::{Measured, Test};
 use std::collections::BTreeMap;
@@ -18,7 +21,8 @@ use std::time::Duration;
 const AFTER_HELP: &str = "\
 Times depend on the machine and its load; instruction counts hardly do, so they reveal smaller
 regressions. --instructions counts user-mode instructions with valgrind and compares them with the
-record. It uses fibers with shared thread-locals, because valgrind cannot run the others.
+record. The parts use fibers with shared thread-locals. The whole requests (set, get, set-p16,
+get-p16) run on a real kvserver; they are only counted, and store_bench times them.
 
   micro_bench                         time each part
   micro_bench --instructions          check for regressions (`make instructions`)
@@ -26,15 +30,15 @@ record. It uses fibers with shared thread-locals, because valgrind cannot run th
 
 Exit status: 0 done, 1 something failed or takes more instructions than it did, 2 wrong usage.";
 
-/// Measures switches, spawns, channels, locks, timers, hooked calls, remote calls, the log, and the
-/// Raft core.
+/// Measures switches, spawns, channels, locks, timers, hooked calls, remote calls, the log, the
+/// Raft core, and whole requests.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 pub struct Arguments {
     /// Measured rounds, after one warm-up round.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// Only these: switch, spawn, channel, futex, timer, hook, rpc, wal, raft.
+    /// Only these: switch, spawn, channel, futex, timer, hook, rpc, wal, raft, and the requests.
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     only: Vec<String>,
     /// Count instructions instead, under valgrind.
@@ -43,10 +47,19 @@ pub struct Arguments {
     /// Write the counts to the record.
     #[arg(long, requires = "instructions")]
     renew: bool,
+    /// The kvserver for the whole requests; by default the one in this program's folder.
+    #[arg(long, value_name = "PROGRAM", requires = "instructions")]
+    kvserver: Option<PathBuf>,
     /// The file with the recorded counts.
     #[arg(long, value_name = "FILE")]
     #[arg(default_value_os_t = repository().join("perf/instructions.json"))]
     record: PathBuf,
+}
+
+impl Arguments {
+    fn wants(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| only == name)
+    }
 }
 
 /// Name, description of one operation, test, operations when timed, operations under valgrind.
@@ -104,8 +117,38 @@ fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result
     Ok(())
 }
 
+/// Returns the name, the description and the instructions of each part and request.
+fn count(
+    arguments: &Arguments,
+    programs: &Programs,
+    parts: &[Part],
+) -> Result<Vec<(&'static str, &'static str, f64)>> {
+    let mut counts = Vec::new();
+    for &(name, what, test, _, count) in parts {
+        progress(&format!("counting: {name}"));
+        counts.push((name, what, programs.instructions(SHARED, test, count).context(name)?));
+    }
+    let requests: Vec<_> = REQUESTS.into_iter().filter(|one| arguments.wants(one.name)).collect();
+    if !requests.is_empty() {
+        progress("starting kvserver under valgrind");
+        let kvserver = arguments.kvserver.clone().or_else(|| programs.find("kvserver"));
+        let kvserver = kvserver.context("kvserver is not built: `make bin/kvserver` builds it")?;
+        let mut counter = Counter::start(&kvserver).context("kvserver under valgrind")?;
+        for request in requests {
+            progress(&format!("counting: {}", request.name));
+            counts.push((
+                request.name,
+                request.what,
+                counter.count(request).context(request.name)?,
+            ));
+        }
+    }
+    progress("");
+    Ok(counts)
+}
+
 /// Counts instructions and returns the parts that have regressed.
-fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<Vec<String>> {
+fn compare(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<Vec<String>> {
     let text = fs::read_to_string(&arguments.record).unwrap_or_default();
     let mut baseline: Baseline = if text.is_empty() {
         Baseline::default()
@@ -113,10 +156,8 @@ fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<V
         serde_json::from_str(&text).with_context(|| arguments.record.display().to_string())?
     };
     let (mut rows, mut regressed) = (Vec::new(), Vec::new());
-    for (name, what, test, _, count) in parts {
-        progress(&format!("counting: {name}"));
-        let now = programs.instructions(SHARED, *test, *count).context(*name)?;
-        let before = baseline.instructions.get(*name).copied();
+    for (name, what, now) in count(arguments, programs, parts)? {
+        let before = baseline.instructions.get(name).copied();
         let change = before.map(|before| now / before - 1.0);
         rows.push(vec![
             format!("{name}: {what}"),
@@ -125,13 +166,12 @@ fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<V
             change.map_or(String::new(), |change| format!("{:+.1} %", 100.0 * change)),
         ]);
         if change.is_some_and(|change| change > TOLERANCE) {
-            regressed.push((*name).to_owned());
+            regressed.push(name.to_owned());
         }
         if arguments.renew {
-            baseline.instructions.insert((*name).to_owned(), now.round());
+            baseline.instructions.insert(name.to_owned(), now.round());
         }
     }
-    progress("");
     println!("{}", table(&["instructions", "now", "on record", "change"], &rows));
     let rustc = rustc();
     if arguments.renew {
@@ -150,9 +190,7 @@ fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<V
 fn run(arguments: &Arguments) -> Result<()> {
     let programs =
         Programs::new(program::folders(), program::default_cpu(), Duration::from_secs(60));
-    let wanted =
-        |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
-    let parts: Vec<Part> = PARTS.into_iter().filter(|(name, ..)| wanted(name)).collect();
+    let parts: Vec<Part> = PARTS.into_iter().filter(|(name, ..)| arguments.wants(name)).collect();
     if !arguments.instructions {
         return measure(arguments, &programs, &parts);
     }
@@ -160,7 +198,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         println!("SKIPPED: valgrind is not installed");
         return Ok(());
     }
-    let regressed = count(arguments, &programs, &parts)?;
+    let regressed = compare(arguments, &programs, &parts)?;
     ensure!(
         regressed.is_empty(),
         "more than {:.0} % more instructions than on record: {}. If that is intended, `micro_bench \
@@ -172,11 +210,17 @@ fn run(arguments: &Arguments) -> Result<()> {
 }
 
 pub fn main(arguments: Arguments) -> ExitCode {
-    if let Some(unknown) =
-        arguments.only.iter().find(|only| PARTS.iter().all(|(name, ..)| name != only))
-    {
-        let names = PARTS.map(|(name, ..)| name).join(", ");
-        eprintln!("micro_bench: there is no `{unknown}`; there are {names}");
+    let mut names = PARTS.map(|(name, ..)| name).to_vec();
+    let requests = REQUESTS.map(|request| request.name);
+    if arguments.instructions {
+        names.extend(requests);
+    }
+    if let Some(unknown) = arguments.only.iter().find(|only| !names.contains(&only.as_str())) {
+        if requests.contains(&unknown.as_str()) {
+            eprintln!("micro_bench: `{unknown}` needs --instructions; store_bench times requests");
+        } else {
+            eprintln!("micro_bench: there is no `{unknown}`; there are {}", names.join(", "));
+        }
         return ExitCode::from(2);
     }
     match run(&arguments) {

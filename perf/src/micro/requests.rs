@@ -1,0 +1,180 @@
+//! Counts the instructions of whole requests: one client uses a real kvserver under valgrind.
+//!
+//! Three measures keep the counts within 1 % on a busy machine. The server has one processor, so it
+//! never spins. Its clock is slow. The client sends only when the server sleeps.
+
+use crate::figures::summarize;
+use crate::load::protocol::Protocol;
+use crate::load::redis::{Redis, Template};
+use crate::program;
+use anyhow::{Context, Result, ensure};
+use squall_perf::servers::{Kind, Options, Store};
+use std::ffi::OsString;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+use tempfile::TempDir;
+
+const SET: &str = "SET {key} {value}";
+const GET: &str = "GET {key}";
+
+#[derive(Clone, Copy)]
+pub struct Request {
+    pub name: &'static str,
+    pub what: &'static str,
+    command: &'static str,
+    pipeline: u32,
+}
+
+pub const REQUESTS: [Request; 4] = [
+    Request { name: "set", what: "a SET of 64 B on one node", command: SET, pipeline: 1 },
+    Request { name: "get", what: "a GET of 64 B on one node", command: GET, pipeline: 1 },
+    Request { name: "set-p16", what: "one of 16 pipelined SETs", command: SET, pipeline: 16 },
+    Request { name: "get-p16", what: "one of 16 pipelined GETs", command: GET, pipeline: 16 },
+];
+
+const KEYS: u32 = 1000;
+const VALUE: [u8; 64] = [b'v'; 64];
+/// A count is the median of this many, so that a rare event does not change it.
+const ROUNDS: usize = 3;
+const BATCHES_PER_ROUND: u32 = 100;
+/// A node samples its first requests more often than later ones.
+const WARM_UP_REQUESTS: u32 = 8000;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The sources of the library that the server preloads.
+const LIBRARY: [(&str, &str); 2] =
+    [("wrfsbase.c", include_str!("wrfsbase.c")), ("slow_clock.c", include_str!("slow_clock.c"))];
+
+/// A node under valgrind, and its client.
+pub struct Counter {
+    client: TcpStream,
+    store: Store,
+    folder: TempDir,
+    next_key: u32,
+    /// How often valgrind has written its count.
+    dumps: u32,
+}
+
+impl Counter {
+    pub fn start(kvserver: &Path) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let switch = fs::File::create(folder.path().join("switch"))?;
+        switch.set_len(1)?;
+        let options = Options { launcher: launcher(folder.path())?, ..Options::default() };
+        // The server inherits the affinity of the thread that starts it.
+        let start = || {
+            program::pin_this_thread(program::default_cpu())?;
+            Store::start_with(Kind::Squall, kvserver, folder.path(), options)
+        };
+        let store = thread::scope(|scope| scope.spawn(start).join().expect("it does not panic"))?;
+        wait_until("the highest feature level", || {
+            let status = store.status(0);
+            Ok(status.is_some_and(|status| status["feature_level"] == status["feature_level_max"]))
+        })?;
+        switch.write_all_at(&[1], 0)?;
+        let client = TcpStream::connect(store.address(0))?;
+        client.set_read_timeout(Some(TIMEOUT))?;
+        let mut counter = Self { client, store, folder, next_key: 0, dumps: 0 };
+        counter.send(SET, KEYS / 10, 10)?;
+        counter.send(GET, KEYS, WARM_UP_REQUESTS / KEYS)?;
+        Ok(counter)
+    }
+
+    /// Returns the user-mode instructions per request, of all threads of the server.
+    pub fn count(&mut self, request: Request) -> Result<f64> {
+        let mut counts = Vec::new();
+        self.take_count()?;
+        for _ in 0..ROUNDS {
+            self.send(request.command, request.pipeline, BATCHES_PER_ROUND)?;
+            counts.push(self.take_count()? / f64::from(request.pipeline * BATCHES_PER_ROUND));
+        }
+        Ok(summarize(&counts).expect("there are rounds").median)
+    }
+
+    fn send(&mut self, command: &str, pipeline: u32, batches: u32) -> Result<()> {
+        let mut redis = Redis::new(Template::new(command), None);
+        let (mut input, mut buffer) = (Vec::new(), [0; 16 << 10]);
+        for _ in 0..batches {
+            let mut output = Vec::new();
+            for _ in 0..pipeline {
+                redis.push(format!("key:{:012}", self.next_key).as_bytes(), &VALUE, &mut output);
+                self.next_key = (self.next_key + 1) % KEYS;
+            }
+            self.client.write_all(&output)?;
+            let mut outcomes = Vec::new();
+            while outcomes.len() < pipeline as usize {
+                let bytes = self.client.read(&mut buffer).context("reading a reply")?;
+                ensure!(bytes > 0, "the server has closed the connection");
+                input.extend_from_slice(&buffer[..bytes]);
+                let used = redis.receive(&input, &mut output, &mut |_, ok| outcomes.push(ok))?;
+                input.drain(..used);
+            }
+            ensure!(!outcomes.contains(&false), "`{command}` has failed");
+            wait_until("the server to sleep", || is_asleep(self.process()))?;
+        }
+        Ok(())
+    }
+
+    fn process(&self) -> u32 {
+        self.store.processes()[0]
+    }
+
+    /// Returns the instructions since the previous call.
+    fn take_count(&mut self) -> Result<f64> {
+        let mut vgdb = Command::new("vgdb");
+        let output = vgdb.arg(format!("--pid={}", self.process())).arg("dump").output();
+        let output = output.context("starting vgdb, which is part of valgrind")?;
+        ensure!(output.status.success(), "vgdb: {}", String::from_utf8_lossy(&output.stderr));
+        self.dumps += 1;
+        let dump = fs::read_to_string(self.folder.path().join(format!("counts.{}", self.dumps)))
+            .context("reading valgrind's counts")?;
+        let total = dump.lines().find_map(|line| line.strip_prefix("summary: "));
+        Ok(total.context("valgrind counts nothing")?.parse()?)
+    }
+}
+
+/// Compiles the library into `folder`, and returns the command that runs a server with it.
+fn launcher(folder: &Path) -> Result<Vec<OsString>> {
+    let mut compiler = Command::new("cc");
+    compiler.current_dir(folder).args(["-O2", "-shared", "-fPIC", "-o", "library.so"]);
+    for (name, source) in LIBRARY {
+        fs::write(folder.join(name), source)?;
+        compiler.arg(name);
+    }
+    let status = compiler.status().context("starting cc")?;
+    ensure!(status.success(), "cc: {status}");
+    let folder = folder.display();
+    let words = [
+        "env",
+        &format!("LD_PRELOAD={folder}/library.so"),
+        &format!("SLOW_CLOCK_SWITCH={folder}/switch"),
+        // callgrind aborts when the watchdog sends its signal to a worker.
+        "SQUALL_WATCHDOG_MS=0",
+        "valgrind",
+        "--tool=callgrind",
+        "--sigill-diagnostics=no",
+        &format!("--callgrind-out-file={folder}/counts"),
+    ];
+    Ok(words.map(OsString::from).to_vec())
+}
+
+fn is_asleep(process: u32) -> Result<bool> {
+    let threads = fs::read_dir(format!("/proc/{process}/task"))?.flatten();
+    // A thread may have ended.
+    let mut states = threads.flat_map(|thread| fs::read_to_string(thread.path().join("stat")));
+    Ok(!states.any(|state| state.contains(") R ")))
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !condition()? {
+        ensure!(started.elapsed() < TIMEOUT, "waited {} s for {what}", TIMEOUT.as_secs());
+        thread::sleep(Duration::from_micros(200));
+    }
+    Ok(())
+}

@@ -1,0 +1,41 @@
+// Slows a server's monotonic clock as valgrind slows its code. `requests.rs` preloads it.
+//
+// Otherwise periodic tasks, time budgets and the slow log add instructions to each request, and
+// their number depends on the machine's load.
+
+#include <fcntl.h>
+#include <stdatomic.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <time.h>
+#include <unistd.h>
+
+enum { SLOWDOWN = 100, NS_PER_S = 1000000000 };
+
+// The first byte of a file. It becomes 1 when the server has started, which needs its timers.
+static const volatile char *is_slow;
+static _Atomic int64_t slow_since_ns;
+
+int __clock_gettime(clockid_t clock, struct timespec *time);
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = __clock_gettime(clock, time);
+    if (result != 0 || is_slow == NULL || !*is_slow) return result;
+    if (clock != CLOCK_MONOTONIC && clock != CLOCK_MONOTONIC_COARSE) return result;
+    int64_t now_ns = time->tv_sec * NS_PER_S + time->tv_nsec, unset = 0;
+    // A little later than now, so that no thread has seen a later time.
+    atomic_compare_exchange_strong(&slow_since_ns, &unset, now_ns + NS_PER_S / 20);
+    int64_t since_ns = slow_since_ns;
+    if (now_ns > since_ns) now_ns = since_ns + (now_ns - since_ns) / SLOWDOWN;
+    *time = (struct timespec){now_ns / NS_PER_S, now_ns % NS_PER_S};
+    return result;
+}
+
+__attribute__((constructor)) static void map_switch(void) {
+    int file = open(getenv("SLOW_CLOCK_SWITCH"), O_RDONLY);
+    void *mapped = mmap(NULL, 1, PROT_READ, MAP_SHARED, file, 0);
+    if (mapped == MAP_FAILED) abort();
+    close(file);
+    is_slow = mapped;
+}
