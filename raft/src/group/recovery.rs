@@ -194,7 +194,7 @@ fn load(
     meta: SnapshotMeta,
 ) -> Result<Membership, RaftError> {
     let mut content = snapshots.open_reader(meta)?;
-    if let Err(source) = machine.restore(&mut content) {
+    if let Err(source) = squall_fiber::offload_if(true, || machine.restore(&mut content)) {
         // The state machine's error does not say whether the file is corrupt.
         snapshots.verify(meta)?;
         return Err(RaftError::Restore { index: meta.index, source });
