@@ -45,8 +45,10 @@ const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 
 /// Size of the read buffer. A longer body is read directly into its own memory.
 const READ_BYTES: usize = 16 * 1024;
-/// The first allocation for a long body. It doubles as data arrives.
+/// The memory of a long body that is touched at first. It doubles as data arrives.
 const BODY_STEP_BYTES: usize = 64 * 1024;
+/// The most that is zeroed for one read, which then finds it in the processor's cache.
+const BODY_STEP_BYTES_MAX: usize = 256 * 1024;
 
 /// Other fibers run after each slice of a long body.
 const SLICE_BYTES: usize = 2 << 20;
@@ -291,7 +293,8 @@ impl<R: Read> FrameReader<R> {
     }
 
     fn read_long(&mut self, expected: usize) -> Result<Bytes, CloseReason> {
-        let mut body = Vec::new();
+        // Growing would copy the body, and capacity takes no memory until it is touched.
+        let mut body = Vec::with_capacity(expected.min(SLICE_BYTES));
         let buffered = (self.end - self.start).min(expected);
         body.extend_from_slice(&self.buffer[self.start..self.start + buffered]);
         self.start += buffered;
@@ -300,10 +303,11 @@ impl<R: Read> FrameReader<R> {
             if got == body.len() {
                 if got == body.capacity() {
                     // Exact, so that a retained body has no slack.
-                    body.reserve_exact(got.max(BODY_STEP_BYTES).min(expected - got));
+                    body.reserve_exact(got.min(expected - got));
                 }
-                body.resize(body.capacity().min(expected).min(got + SLICE_BYTES), 0);
-                if got >= SLICE_BYTES {
+                let step = got.clamp(BODY_STEP_BYTES, BODY_STEP_BYTES_MAX);
+                body.resize(body.capacity().min(expected).min(got + step), 0);
+                if body.len() / SLICE_BYTES > got / SLICE_BYTES {
                     std::thread::yield_now();
                 }
             }
