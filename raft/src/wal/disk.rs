@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
+use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
 
 use crate::bugs::{Bug, planted};
 
@@ -29,6 +29,11 @@ pub(crate) trait Disk: Send + Sync {
     fn write_blocks(&self, file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
         self.write_at(file, blocks, offset)?;
         self.sync_data(file)
+    }
+    /// Extends a file by `bytes` at its end, `offset`, with blocks that read as zeroes. Durable
+    /// with the next write to them. After an error the caller writes zeroes instead.
+    fn allocate(&self, _file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
     /// Renames, replacing `to`; not durable before [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -61,6 +66,17 @@ impl Disk for OsDisk {
 
     fn write_blocks(&self, file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
         file.write_all_at(blocks, offset) // O_DSYNC syncs it.
+    }
+
+    fn allocate(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+        let (Ok(offset), Ok(bytes)) = (offset.try_into(), bytes.try_into()) else {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        };
+        // A simulated system lacks the call.
+        if squall_hook::in_world_or(|_, _| true, || false) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(fallocate(file, FallocateFlags::empty(), offset, bytes)?)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -101,33 +117,72 @@ pub(crate) fn open_for_blocks(path: &Path, access: Access) -> io::Result<(File, 
     Ok((open(synced)?, Access::Cached))
 }
 
-/// Whole blocks, in memory that is aligned for [`Disk::write_blocks`].
+/// Bytes in memory that is aligned for [`Disk::write_blocks`].
 #[derive(Default)]
 pub(crate) struct Blocks {
+    /// Invariant: the content is `memory[start..]`, at an aligned address.
     memory: Vec<u8>,
     start: usize,
 }
 
 impl Blocks {
-    /// A larger buffer is not reused.
-    const KEPT_BYTES: usize = 2 << 20;
+    /// A buffer of this size is always reused.
+    const KEPT_BYTES: usize = 4 << 20;
+    /// A larger one is reused up to this size, while writes fill a good part of it.
+    const BUSY_KEPT_BYTES: usize = 32 << 20;
 
-    /// Concatenates `parts` and pads to whole blocks, with at least `zeroes` zeroes.
-    pub(crate) fn fill(&mut self, parts: &[&[u8]], zeroes: usize) -> &[u8] {
-        let used = parts.iter().map(|part| part.len()).sum::<usize>();
-        let length = (used + zeroes).next_multiple_of(BLOCK_BYTES);
-        if self.memory.len() < length + BLOCK_BYTES || self.memory.len() > Self::KEPT_BYTES {
-            self.memory = vec![0; length + BLOCK_BYTES];
-            self.start = self.memory.as_ptr().align_offset(BLOCK_BYTES);
+    pub(crate) fn of(bytes: &[u8]) -> Blocks {
+        let mut blocks = Blocks::default();
+        blocks.append(bytes.len(), |out| out.extend_from_slice(bytes));
+        blocks
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.memory[self.start..]
+    }
+
+    /// Lets `write` push at most `bytes_max` bytes, and returns those.
+    pub(crate) fn append(
+        &mut self,
+        bytes_max: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> &mut [u8] {
+        if self.memory.capacity() - self.memory.len() < bytes_max {
+            self.grow(bytes_max);
         }
-        let mut rest = &mut self.memory[self.start..self.start + length];
-        for part in parts {
-            let (place, behind) = rest.split_at_mut(part.len());
-            place.copy_from_slice(part);
-            rest = behind;
+        let end = self.memory.len();
+        write(&mut self.memory);
+        debug_assert!(self.memory.len() - end <= bytes_max);
+        &mut self.memory[end..]
+    }
+
+    /// Unlike the vector's own growth, this keeps the alignment.
+    fn grow(&mut self, bytes: usize) {
+        // The further blocks are for the alignment and the padding.
+        let needed = self.bytes().len() + bytes + 3 * BLOCK_BYTES;
+        let mut memory = Vec::<u8>::with_capacity(needed.max(2 * self.memory.capacity()));
+        let start = memory.as_ptr().align_offset(BLOCK_BYTES);
+        memory.resize(start, 0);
+        memory.extend_from_slice(self.bytes());
+        *self = Blocks { memory, start };
+    }
+
+    /// Pads to whole blocks, with at least `zeroes` zeroes.
+    pub(crate) fn pad(&mut self, zeroes: usize) -> &[u8] {
+        let used = self.bytes().len();
+        let padding = (used + zeroes).next_multiple_of(BLOCK_BYTES) - used;
+        self.append(padding, |out| out.resize(out.len() + padding, 0));
+        self.bytes()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        let is_busy = self.memory.len() >= self.memory.capacity() / 16;
+        let kept_bytes = if is_busy { Self::BUSY_KEPT_BYTES } else { Self::KEPT_BYTES };
+        if self.memory.capacity() <= kept_bytes {
+            self.memory.truncate(self.start);
+        } else {
+            *self = Blocks::default();
         }
-        rest.fill(0);
-        &self.memory[self.start..self.start + length]
     }
 }
 
@@ -219,4 +274,27 @@ pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, DiskFault> {
     }
     names.sort_unstable();
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_stay_aligned_while_they_grow_and_are_reused() {
+        let mut blocks = Blocks::default();
+        for lengths in [[1, 5000, 70_000], [4064, 0, 1], [5 << 20, 8, 8], [9, 9, 9], [1, 2, 3]] {
+            let mut expected = Vec::new();
+            for length in lengths {
+                let piece = vec![length as u8 | 1; length];
+                assert!(blocks.append(length, |out| out.extend(&piece)) == piece);
+                expected.extend(piece);
+            }
+            expected.resize((expected.len() + 32).next_multiple_of(BLOCK_BYTES), 0);
+            let padded = blocks.pad(32);
+            assert!(padded == expected && padded.as_ptr().addr() % BLOCK_BYTES == 0);
+            blocks.clear();
+        }
+        assert!(blocks.memory.capacity() <= Blocks::KEPT_BYTES);
+    }
 }

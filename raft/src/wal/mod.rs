@@ -100,7 +100,8 @@
 //! # Cost
 //!
 //! Segments are zeroed in advance, because a synced write that changes neither length nor extents
-//! takes about half the time. [`Wal::append`] copies into a buffer. [`Wal::sync`] is one write with
+//! takes about half the time. Large appends only allocate their blocks, so that they are not
+//! written twice. [`Wal::append`] copies into an aligned buffer. [`Wal::sync`] is one write with
 //! O_DIRECT and O_DSYNC (through io_uring in a fiber) and 80 bytes to the note. Medians for three
 //! writers on one disk, Linux 6.18, ext4: 336 µs with 62 µs of system time, against 438 µs and 113
 //! µs for a buffered write with `fdatasync` on another thread. Linking write and `fdatasync` in
@@ -135,7 +136,7 @@ use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 use codec::{
     ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail,
 };
-use disk::{DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
+use disk::{Blocks, DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
 pub use error::WalError;
 use recovery::Recovery;
 use repair::RepairPlan;
@@ -228,8 +229,8 @@ pub struct Wal {
     /// Closed segments, oldest first. All of their bytes are durable.
     closed: VecDeque<ClosedSegment>,
     active: ActiveSegment,
-    /// Records not yet written: they end at `active.tail.end`.
-    buffer: Vec<u8>,
+    /// Empty, or `active.block` and the records not yet written, up to `active.tail.end`.
+    buffer: Blocks,
     state: LogState,
     poison: Option<String>,
     /// The term in `wal.term`; `None` if the log keeps no copy.
@@ -241,7 +242,7 @@ const LOCK_NAME: &str = "wal.lock";
 
 /// Bytes kept for a compaction record when the reserve is missing.
 const COMPACTION_SPACE_BYTES: usize = 256;
-/// The buffer is written out when it has grown to this size, and is not kept much larger.
+/// The buffer is written out when it has grown to this size.
 const BUFFER_BYTES: usize = 1 << 20;
 
 impl Wal {
@@ -660,37 +661,40 @@ impl Wal {
 
     /// Buffers a record. Its space must be preallocated.
     fn push(&mut self, payload: &Payload) -> Result<()> {
-        let start = self.buffer.len();
-        let body = start + RECORD_HEADER_BYTES;
-        let length = payload.length();
-        self.buffer.resize(body, 0);
-        payload.encode(&mut self.buffer);
-        self.buffer.resize(body + codec::padded(length), 0);
+        if self.buffer.bytes().is_empty() {
+            let block = &self.active.block;
+            self.buffer.append(block.len(), |out| out.extend_from_slice(block));
+        }
+        let (length, bytes) = (payload.length(), record_bytes(payload));
+        let record = self.buffer.append(bytes, |out| {
+            let start = out.len();
+            out.resize(start + RECORD_HEADER_BYTES, 0);
+            payload.encode(out);
+            out.resize(start + bytes, 0);
+        });
+        let (header_place, body) = record.split_at_mut(RECORD_HEADER_BYTES);
 
         let active = &mut self.active;
         let header = RecordHeader {
             kind: payload.kind() as u8,
             length: u32::try_from(length).expect("no entry is larger than ENTRY_BYTES_MAX"),
-            payload_crc: crc32c::crc32c(&self.buffer[body..]),
+            payload_crc: crc32c::crc32c(body),
             link: active.tail.link,
             synced_to: active.synced_to,
         };
         let (bytes, link) = header.encode(active.chain, active.tail.end);
-        self.buffer[start..body].copy_from_slice(&bytes);
+        header_place.copy_from_slice(&bytes);
         active.tail = Tail { end: active.tail.end + header.record_bytes(), link };
-        if self.buffer.len() >= BUFFER_BYTES { self.write_durably() } else { Ok(()) }
+        if self.buffer.bytes().len() >= BUFFER_BYTES { self.write_durably() } else { Ok(()) }
     }
 
     /// Writes the buffer. Durable when it returns.
     fn write_durably(&mut self) -> Result<()> {
-        if self.buffer.is_empty() {
+        if self.buffer.bytes().is_empty() {
             return Ok(());
         }
-        let written = self.store.write_records(&mut self.active, &self.buffer);
-        written.map_err(|fault| self.fatal(fault))?;
-        self.buffer.clear();
-        self.buffer.shrink_to(2 * BUFFER_BYTES);
-        Ok(())
+        let written = self.store.write_records(&mut self.active, &mut self.buffer);
+        written.map_err(|fault| self.fatal(fault))
     }
 
     /// Continues in a new segment, whose header holds `state`.

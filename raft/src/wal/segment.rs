@@ -28,6 +28,10 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 struct Zeroes([u8; 1 << 20]);
 static ZEROES: Zeroes = Zeroes([0; 1 << 20]);
 
+/// Records that extend a segment by this much get allocated blocks instead of zeroes. Writing
+/// everything twice costs them more than the change of extents does.
+const ALLOCATED_BYTES_MIN: u64 = 64 << 10;
+
 const RESERVE_NAME: &str = "wal.reserve";
 /// See [`SegmentStore::note`].
 pub(super) const NOTE_NAME: &str = "wal.synced";
@@ -67,10 +71,10 @@ pub(super) struct ActiveSegment {
     /// Bytes before this offset are durable. The rest is in the log's buffer.
     pub(super) synced_to: u64,
     /// The partial block before `synced_to`, which the next write repeats.
-    block: Vec<u8>,
+    pub(super) block: Vec<u8>,
     /// The offset in the note.
     noted_to: u64,
-    /// The file's length, in whole blocks: writes below it change neither length nor extents.
+    /// The file's length, in whole blocks: writes below it need no more space.
     zeroed_to: u64,
     /// No entry above this one is live in this segment.
     pub(super) last_live: Index,
@@ -94,7 +98,6 @@ pub(super) struct SegmentStore {
     spares: Vec<PathBuf>,
     reserve: Option<PathBuf>,
     note: File,
-    blocks: Blocks,
 }
 
 impl SegmentStore {
@@ -121,9 +124,8 @@ impl SegmentStore {
             false => disk.create(&note),
         };
         let note = note.map_err(DiskFault::of("open the note in", &dir))?;
-        let (reserve, blocks) = (None, Blocks::default());
         let mut store =
-            Self { disk, dir, identity, incarnation, options, spares, reserve, note, blocks };
+            Self { disk, dir, identity, incarnation, options, spares, reserve: None, note };
         while store.spares.len() > options.spare_segments_max
             && let Some(surplus) = store.spares.pop()
         {
@@ -180,7 +182,7 @@ impl SegmentStore {
         if end.synced_to < end.tail.end {
             // Write the verified bytes. Another read could be misdirected and destroy the log.
             active.synced_to = end.synced_to / BLOCK * BLOCK;
-            self.write_records(&mut active, &end.last_blocks)?;
+            self.write_records(&mut active, &mut Blocks::of(&end.last_blocks))?;
         } else {
             active.block.clone_from(&end.last_blocks);
         }
@@ -292,8 +294,8 @@ impl SegmentStore {
             last_live: 0,
         };
         // The end marker overwrites a spare's first stale record.
-        let beginning = self.blocks.fill(&[&header[..]], END_BYTES);
-        let filled = write(&*self.disk, &mut draft, beginning, 0)
+        let mut beginning = Blocks::of(&header[..]);
+        let filled = write(&*self.disk, &mut draft, beginning.pad(END_BYTES), 0)
             .and_then(|()| self.zero(&mut draft, start + END_BYTES as u64));
         if let Err(fault) = filled {
             // Best effort: frees the space now instead of at the next open.
@@ -313,27 +315,34 @@ impl SegmentStore {
         Ok(ActiveSegment { path, ..draft })
     }
 
-    /// Durably writes the records that end at the segment's tail, and the end marker.
+    /// Durably writes the records that end at the segment's tail, and the end marker. `records`
+    /// begins with the segment's partial block, and is empty afterwards.
     pub(super) fn write_records(
-        &mut self,
+        &self,
         segment: &mut ActiveSegment,
-        records: &[u8],
+        records: &mut Blocks,
     ) -> Result<()> {
         let start = segment.synced_to - segment.block.len() as u64;
-        let blocks = self.blocks.fill(&[&segment.block, records], END_BYTES);
-        write(&*self.disk, segment, blocks, start)?;
-        let begun = (segment.tail.end % BLOCK) as usize;
-        if begun < records.len() {
-            segment.block.clear();
-        }
-        segment.block.extend_from_slice(&records[records.len() - begun.min(records.len())..]);
+        let length = records.bytes().len();
+        debug_assert_eq!(start + length as u64, segment.tail.end);
+        write(&*self.disk, segment, records.pad(END_BYTES), start)?;
+        segment.block.clear();
+        segment.block.extend_from_slice(&records.bytes()[length - length % BLOCK_BYTES..length]);
         segment.synced_to = segment.tail.end;
+        records.clear();
         Ok(())
     }
 
     /// Preallocates up to `end`, rounded up to a slice within the segment's size limit.
     pub(super) fn zero(&self, segment: &mut ActiveSegment, end: u64) -> Result<()> {
         if end <= segment.zeroed_to {
+            return Ok(());
+        }
+        let missing = end.next_multiple_of(BLOCK) - segment.zeroed_to;
+        if missing >= ALLOCATED_BYTES_MIN
+            && self.disk.allocate(&segment.file, segment.zeroed_to, missing).is_ok()
+        {
+            segment.zeroed_to += missing;
             return Ok(());
         }
         let slice_end = end.next_multiple_of(self.options.zeroed_slice_bytes.max(1));

@@ -309,6 +309,25 @@ fn entries_may_be_larger_than_a_segment() {
 }
 
 #[test]
+fn large_and_small_appends_alternate_across_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut expected = Vec::new();
+    for term in 1..4 {
+        let (mut wal, recovered) = Wal::open(dir.path(), IDENTITY, WalOptions::default()).unwrap();
+        assert!(recovered.entries == expected && recovered.torn_tail.is_none());
+        for bytes in [300_000, 10, 70_000, 1_200_000, 4000, 200_000] {
+            expected.push(entry(expected.len() as Index + 1, term, bytes));
+            wal.append(None, &expected[expected.len() - 1..]).unwrap();
+            if bytes != 70_000 {
+                wal.sync().unwrap();
+            }
+        }
+        // Its space is allocated, and never written.
+        wal.append(None, &[entry(expected.len() as Index + 1, term, 500_000)]).unwrap();
+    }
+}
+
+#[test]
 fn a_second_opener_is_refused_by_the_path_of_the_lock() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path());
