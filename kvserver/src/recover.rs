@@ -8,10 +8,12 @@
 //! a commit only after the client does.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
+use std::fmt::{self, Write};
 use std::fs::{self, File};
 use std::io;
+use std::num::{NonZeroU32, ParseIntError};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command::{Batch, Call};
@@ -57,6 +59,8 @@ pub enum RecoverError {
     Compacted(Index),
     #[error("the log ends with entry {last}, so there is no entry {index} to leave out")]
     NoSuchEntry { index: Index, last: Index },
+    #[error("there is no {place} to leave out: the requests of that entry end with {count}")]
+    NoSuchRequest { place: Place, count: usize },
     #[error("entry {index}: {source}; use the release that wrote it, or leave it out")]
     Malformed { index: Index, source: ProposalError },
     #[error("the data have feature level {0}, and this release has {LEVEL}; use a newer one")]
@@ -74,11 +78,36 @@ pub enum RecoverError {
     Backup(#[from] BackupError),
 }
 
+/// An entry of the log, written `7`, or one of the requests that share it, written `7.2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub index: Index,
+    pub request: Option<NonZeroU32>,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "{}", self.index)?;
+        self.request.map_or(Ok(()), |request| write!(f, ".{request}"))
+    }
+}
+
+impl FromStr for Place {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        match text.split_once('.') {
+            Some((index, nth)) => Ok(Self { index: index.parse()?, request: Some(nth.parse()?) }),
+            None => Ok(Self { index: text.parse()?, request: None }),
+        }
+    }
+}
+
 /// The entries that a recovery leaves out.
 #[derive(Default)]
 pub struct Omissions {
     /// These entries, and later attempts of their requests.
-    pub skip: BTreeSet<Index>,
+    pub skip: BTreeSet<Place>,
     /// This entry and all after it.
     pub from: Option<Index>,
 }
@@ -104,8 +133,8 @@ impl Target<'_> {
 /// A stopped node.
 pub struct Survivor(StoppedMember);
 
-/// Receives the index and a description of an entry.
-pub type Announce<'a> = &'a mut dyn FnMut(Index, &str);
+/// Receives the place and a description of a request.
+pub type Announce<'a> = &'a mut dyn FnMut(Place, &str);
 
 /// The rebuilt state, and what it lacks.
 pub struct Recovered {
@@ -114,7 +143,7 @@ pub struct Recovered {
     /// The last entry that the state includes.
     pub last: SnapshotMeta,
     /// The entries of [`Omissions::skip`], each with a description.
-    pub skipped: Vec<(Index, String)>,
+    pub skipped: Vec<(Place, String)>,
     /// The files that could not be read in full.
     pub damage: Vec<String>,
     /// As [`Recovered::time_ms`], of the last entry that is known to be committed. The time of a
@@ -177,7 +206,7 @@ impl Survivor {
         mut announce: Option<Announce>,
     ) -> Result<Recovered, RecoverError> {
         let last = self.last()?.index;
-        let omitted = || omissions.skip.iter().copied().chain(omissions.from);
+        let omitted = || omissions.skip.iter().map(|place| place.index).chain(omissions.from);
         if let Some(index) = omitted().find(|index| *index > last) {
             return Err(RecoverError::NoSuchEntry { index, last });
         }
@@ -191,24 +220,37 @@ impl Survivor {
             if stored.kind != EntryKind::Command {
                 continue;
             }
-            let is_named = omissions.skip.contains(&index);
-            let mut entry = match Entry::decode(&stored.data) {
-                Ok(entry) => entry,
-                Err(source) if is_named => {
-                    state.skipped.push((index, source.to_string()));
+            let whole = Place { index, request: None };
+            let mut requests = match Entry::decode_all(&stored.data) {
+                Ok(requests) => requests,
+                Err(source) if omissions.skip.contains(&whole) => {
+                    state.skipped.push((whole, source.to_string()));
                     continue;
                 }
                 Err(source) => return Err(RecoverError::Malformed { index, source }),
             };
-            let request = &mut entry.proposal;
-            if is_named || request.session.is_some_and(|id| skipped_requests.contains(&id)) {
-                // The rest of the entry stays: later entries rely on its time and feature level.
-                skipped_requests.extend(request.session.take());
-                state.skipped.push((index, describe(&std::mem::take(&mut request.commands))));
-            } else if let Some(announce) = &mut announce {
-                announce(index, &describe(&request.commands));
+            let is_bundle = requests.len() > 1;
+            for entry in &mut requests {
+                let part = Place { index, request: NonZeroU32::new(entry.position + 1) };
+                let place = if is_bundle { part } else { whole };
+                let is_named = omissions.skip.contains(&whole) || omissions.skip.contains(&part);
+                let request = &mut entry.proposal;
+                if is_named || request.session.is_some_and(|id| skipped_requests.contains(&id)) {
+                    // The rest of the entry stays: later entries rely on its time and level.
+                    skipped_requests.extend(request.session.take());
+                    state.skipped.push((place, describe(&std::mem::take(&mut request.commands))));
+                } else if let Some(announce) = &mut announce {
+                    announce(place, &describe(&request.commands));
+                }
+                state.apply(entry)?;
             }
-            state.apply(&entry)?;
+            let count = requests.len();
+            let is_absent = |place: &&Place| {
+                place.index == index && place.request.is_some_and(|nth| nth.get() as usize > count)
+            };
+            if let Some(&place) = omissions.skip.iter().find(is_absent) {
+                return Err(RecoverError::NoSuchRequest { place, count });
+            }
             if index <= self.committed() {
                 state.committed_time_ms = state.time_ms();
             }

@@ -38,6 +38,8 @@ impl Method {
     pub const KV_MEMBERS_FORCED: Method = Method(28);
     /// Between nodes: the sender's addresses for clients → the receiver's, both as JSON.
     pub const KV_PROBE: Method = Method(32);
+    /// Between nodes, from feature level 6 on: `kv::BundleRequest` → `kv::BundleResponse`.
+    pub const KV_EXECUTE_BUNDLE: Method = Method(33);
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
@@ -55,6 +57,7 @@ impl Method {
             Method::KV_INSPECT => "kv_inspect",
             Method::KV_MEMBERS_FORCED => "kv_members_forced",
             Method::KV_PROBE => "kv_probe",
+            Method::KV_EXECUTE_BUNDLE => "kv_execute_bundle",
             _ => "unknown",
         }
     }

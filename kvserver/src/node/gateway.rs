@@ -20,7 +20,7 @@ use super::cluster::{Broadcast, MajorityCheck};
 use super::directory::Directory;
 use super::oneshot;
 use super::replica::Query;
-use super::request::{Router, SessionPool, SpanQueue};
+use super::request::{Messages, Router, SessionPool, SpanQueue};
 use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::frontend::{
@@ -39,6 +39,7 @@ pub(super) struct Gateway {
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,
     pub broadcast: Broadcast,
+    pub messages: Messages,
     pub directory: Arc<Directory>,
     /// The part of the id that clients may know.
     pub cluster_id: String,
@@ -164,7 +165,7 @@ impl Cluster for Gateway {
     }
 
     fn broadcast_in_order(&self, request: &Frame) -> Vec<Frame> {
-        self.broadcast.call_in_order(request)
+        self.messages.send(&self.broadcast, request)
     }
 
     fn export_view(&self) -> Result<ExportView, BackendError> {

@@ -15,8 +15,9 @@
 //   shared     the handles that all parts above use
 //   cluster    the other members: connections, clocks, disks and feature levels
 //   replica    this node's state machine, and what its applier publishes
-//   error, marker, oneshot
+//   bundler, error, marker, oneshot
 mod admin;
+mod bundler;
 mod cluster;
 mod directory;
 mod error;

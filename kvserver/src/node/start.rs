@@ -280,6 +280,7 @@ impl<'a> Startup<'a> {
             sessions: SessionPool::new(router.clone(), options::proposal_bytes_max(settings)),
             spans: spans.clone(),
             broadcast: shared.new_broadcast(),
+            messages: Default::default(),
             directory: directory.clone(),
             cluster_id: settings.cluster_id_short(),
             redis_port: self.node.redis_port,

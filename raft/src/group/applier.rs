@@ -132,9 +132,16 @@ impl<M: StateMachine> Applier<M> {
                 observer.applies(*node, entry);
             }
             let Entry { index, term, kind, ref data } = *entry;
+            while let Some(proposal) = proposals.take_front_if(|p| p.index < index) {
+                proposal.reply.answer(Err(ProposeError::Indefinite));
+            }
+            let mut proposal = proposals.take_front_if(|p| p.index == index && p.term == term);
             let output = match kind {
                 EntryKind::Command => {
-                    let applied = self.machine.apply(index, term, data);
+                    let applied = match proposal.as_mut().and_then(|p| p.reply.parsed.take()) {
+                        Some(parsed) => self.machine.apply_parsed(index, term, data, parsed),
+                        None => self.machine.apply(index, term, data),
+                    };
                     Some(applied.map_err(|source| RaftError::Apply { index, source })?)
                 }
                 EntryKind::Noop => None,
@@ -145,12 +152,7 @@ impl<M: StateMachine> Applier<M> {
             };
             self.applied = SnapshotMeta { index, term };
             self.show_state();
-            while let Some(proposal) = proposals.take_front_if(|p| p.index < index) {
-                proposal.reply.answer(Err(ProposeError::Indefinite));
-            }
-            if let (Some(proposal), Some(output)) =
-                (proposals.take_front_if(|p| p.index == index && p.term == term), output)
-            {
+            if let (Some(proposal), Some(output)) = (proposal, output) {
                 proposal.reply.answer(Ok(output));
             }
         }

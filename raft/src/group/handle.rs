@@ -1,5 +1,6 @@
 //! Starts a group, and provides the handle for clients, operators and the transport.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -422,7 +423,23 @@ impl<M: StateMachine> GroupHandle<M> {
         command: Bytes,
         reply: impl FnOnce(Result<M::Output, ProposeError>) + Send + 'static,
     ) {
+        self.submit(command, ProposeReply::new(reply));
+    }
+
+    /// Like [`propose_with`](Self::propose_with), and saves this node the decoding of `command`:
+    /// [`StateMachine::apply_parsed`] receives `parsed`, unless leadership is lost first.
+    pub fn propose_parsed(
+        &self,
+        command: Bytes,
+        parsed: Box<dyn Any + Send>,
+        reply: impl FnOnce(Result<M::Output, ProposeError>) + Send + 'static,
+    ) {
         let mut reply = ProposeReply::new(reply);
+        reply.parsed = Some(parsed);
+        self.submit(command, reply);
+    }
+
+    fn submit(&self, command: Bytes, mut reply: ProposeReply<M::Output>) {
         let (bytes, limit) = (command.len(), self.command_bytes_max);
         if bytes > limit {
             return reply.answer(Err(ProposeError::TooLarge { bytes, limit }));

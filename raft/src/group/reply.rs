@@ -1,5 +1,6 @@
 //! Results for clients. Every proposal and read completes exactly once, even if the group fails.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -119,11 +120,18 @@ pub(super) struct ProposeReply<O> {
     /// Once in the log, the command may commit without this node's knowledge.
     in_log: bool,
     permit: Option<Permit>,
+    /// The command as its proposer has parsed it.
+    pub parsed: Option<Box<dyn Any + Send>>,
 }
 
 impl<O> ProposeReply<O> {
     pub fn new(callback: impl FnOnce(Result<O, ProposeError>) + Send + 'static) -> ProposeReply<O> {
-        ProposeReply { callback: Some(Box::new(callback)), in_log: false, permit: None }
+        ProposeReply {
+            callback: Some(Box::new(callback)),
+            in_log: false,
+            permit: None,
+            parsed: None,
+        }
     }
 
     pub fn hold(&mut self, permit: Permit) {

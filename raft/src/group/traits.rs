@@ -1,5 +1,6 @@
 //! The traits that a group's user implements: state machine, transport, log and observer.
 
+use std::any::Any;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -46,6 +47,21 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// The command needs a newer release. The group stops, because the replicas would diverge.
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Self::Output>;
+
+    /// As [`apply`](Self::apply), on the node that has proposed the command with
+    /// [`propose_parsed`](super::GroupHandle::propose_parsed). It must change the state alike.
+    ///
+    /// # Errors
+    /// As for `apply`.
+    fn apply_parsed(
+        &mut self,
+        index: Index,
+        term: Term,
+        command: &Bytes,
+        parsed: Box<dyn Any + Send>,
+    ) -> io::Result<Self::Output> {
+        self.apply(index, term, command)
+    }
 
     /// Runs a read on the current state.
     fn query(&mut self, query: Self::Query) -> Self::Output;

@@ -36,6 +36,20 @@ pub struct BatchRequest {
     pub read_only: bool,
 }
 
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct BundleRequest {
+    #[prost(bytes = "bytes", repeated, tag = 1)]
+    pub requests: Vec<Bytes>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct BundleResponse {
+    #[prost(bytes = "bytes", repeated, tag = 1)]
+    pub responses: Vec<Bytes>,
+    #[prost(uint64, repeated, tag = 2)]
+    pub held: Vec<u64>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub struct ReadIndexRequest {}
 

@@ -8,15 +8,26 @@ use crate::command::{Batch, Random};
 use crate::state_machine::{ApplyError, Entry, KvStateMachine, LogPosition};
 
 impl KvStateMachine {
-    /// Applies a committed entry and returns a reply for each of its commands.
+    /// Applies a committed entry and returns a reply for each of its commands. If it has the
+    /// requests of several clients, the commands of one that fails get error replies.
     ///
     /// # Errors
     /// [`ApplyError`]: no command was executed.
     pub fn apply(&mut self, entry: &Bytes) -> Result<Vec<Reply>, ApplyError> {
-        let entry = Entry::decode(entry)?;
-        let outcome = self.apply_entry(&entry, LogPosition::default(), None);
-        drop(self.take_notifications());
-        Ok(Reply::all(outcome?.encode(&entry.proposal.commands)))
+        let requests = Entry::decode_all(entry)?;
+        let mut replies = Vec::new();
+        for request in &requests {
+            let outcome = self.apply_entry(request, LogPosition::default(), None);
+            drop(self.take_notifications());
+            match outcome {
+                Ok(outcome) => replies.extend(outcome.encode(request.batch())),
+                Err(error) if requests.len() == 1 => return Err(error),
+                Err(error) => {
+                    replies.extend(vec![error!("ERR {error}"); request.batch().calls.len()])
+                }
+            }
+        }
+        Ok(Reply::all(replies))
     }
 
     /// Runs reads at the later of `now_ms` and log time, so that an expired key stays expired.

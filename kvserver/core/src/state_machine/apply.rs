@@ -3,6 +3,7 @@
 //!
 //! Stored entries must replay as before, so the order of these steps is part of the log's format.
 
+use core::borrow::Borrow;
 use core::ops::ControlFlow::{self, Break, Continue};
 
 use squall_api::SessionError;
@@ -24,6 +25,8 @@ use crate::store::Mark;
 /// A command sets fewer expiries than it has arguments, so the purge keeps pace with any load.
 const PURGED_PER_ENTRY: usize = 64;
 const PURGED_PER_ARGUMENT: usize = 1;
+/// A seed has the entry's index in its low bits, and the position in the bundle from this one on.
+const SEED_POSITION_SHIFT: u32 = 48;
 
 /// The reason why every replica skipped a committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,22 +49,31 @@ pub struct LogPosition {
 }
 
 impl KvStateMachine {
-    /// Applies the entry at `position` of the log. Its notifications and changes accumulate until
-    /// the caller takes them; see `observer.rs`.
+    /// Applies the entry at `position` of the log, or one request of its bundle. The notifications
+    /// and changes accumulate until the caller takes them; see `observer.rs`.
     ///
     /// # Errors
     /// [`ApplyError`]: no command was executed.
     #[doc(hidden)]
     pub fn apply_entry(
         &mut self,
-        entry: &Entry,
+        entry: &Entry<impl Borrow<Batch>>,
+        position: LogPosition,
+        observer: Option<&dyn ScriptObserver>,
+    ) -> Result<BatchOutcome, ApplyError> {
+        self.apply_borrowed(&entry.borrowed(), position, observer)
+    }
+
+    fn apply_borrowed(
+        &mut self,
+        entry: &Entry<&Batch>,
         position: LogPosition,
         observer: Option<&dyn ScriptObserver>,
     ) -> Result<BatchOutcome, ApplyError> {
         debug_assert_eq!(self.store.selected_index(), 0);
         self.waiters.assert_invariants();
         let proposal = &entry.proposal;
-        let batch = &proposal.commands;
+        let batch = proposal.commands;
         self.trace = proposal.trace;
         self.advance_time(proposal.now_ms);
         self.raise_level(proposal.level.unwrap_or(LEVEL_FIRST));
@@ -81,7 +93,8 @@ impl KvStateMachine {
             Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
         let budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
-        let mut db = Writer::new(&mut self.store, &mut self.engine, &context, position.index);
+        let seed = position.index ^ (u64::from(entry.position) << SEED_POSITION_SHIFT);
+        let mut db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
         db.begin_batch(batch, user.as_deref(), observer);
         db.budget = budget;
         db.is_full = entry.memory.is_full;
@@ -126,7 +139,7 @@ fn purged_keys_max(batch: &Batch) -> usize {
 /// The state while the batch of one entry runs.
 struct Execution<'a> {
     db: Writer<'a>,
-    proposal: &'a Proposal<Batch>,
+    proposal: &'a Proposal<&'a Batch>,
     sessions: &'a mut Sessions,
     waiters: &'a mut Waiters,
     term: Term,
@@ -150,7 +163,7 @@ impl Execution<'_> {
         }
         let mut outcome = self.run_calls();
         let (client_id, seq) = request;
-        outcome.with_encoded(&self.proposal.commands, |frames| {
+        outcome.with_encoded(self.proposal.commands, |frames| {
             self.sessions.cache_replies(client_id, seq, self.db.now_ms, frames);
         });
         Ok(outcome)
@@ -181,7 +194,7 @@ impl Execution<'_> {
         let Some(mut frames) = self.sessions.cached_replies(client_id, seq, self.db.now_ms)? else {
             return Ok(None);
         };
-        let batch = &self.proposal.commands;
+        let batch = self.proposal.commands;
         if frames.is_empty() {
             // The table has dropped the replies, and with them how far a pipeline got.
             let lost = if batch.may_postpone { PROGRESS_NOT_KEPT } else { NOT_KEPT };
@@ -196,7 +209,7 @@ impl Execution<'_> {
     }
 
     fn run_call(&mut self, call: &Call) -> ControlFlow<Stop, Frame> {
-        let batch = &self.proposal.commands;
+        let batch = self.proposal.commands;
         if self.is_pipeline_full {
             return Break(Stop::Postponed);
         }

@@ -1,7 +1,7 @@
 //! The formats of a log entry.
 //!
 //! ```text
-//! version           u8       1, and 2 from feature level 4 on
+//! version           u8       1; 2 from feature level 4 on; also 3 from feature level 6 on
 //! flags             u8       bit 0: a session follows; bit 1: a trace; bit 2: a level;
 //!                            bit 3, in format 2: the store is beyond its memory limit;
 //!                            bit 4, from feature level 6 on: a memory limit follows
@@ -17,6 +17,16 @@
 //! ```
 //!
 //! Format 2 has a batch (`command/batch/encoding.rs`) in the place of the commands.
+//!
+//! Format 3 is a *bundle*: the requests of several clients. They run in order, each as if it were
+//! an entry of format 2 with the bundle's time and limits. The head has no session, trace or level,
+//! and is followed by:
+//!
+//! ```text
+//! requests          varint   their number, at least 2, then for each:
+//!   client id, seq           as above
+//!   batch
+//! ```
 //!
 //! The WAL checksums each entry. [`squall_api::features`] has the level that each flag requires.
 
@@ -37,6 +47,8 @@ use crate::command::{Batch, Spec, flag};
 const VERSION_WITH_NAMES: u8 = 1;
 /// Format 2, which has a batch.
 const VERSION: u8 = 2;
+/// Format 3, which has several requests.
+const VERSION_BUNDLE: u8 = 3;
 
 const HAS_SESSION: u8 = 1 << 0;
 const HAS_TRACE: u8 = 1 << 1;
@@ -52,24 +64,29 @@ const NOW_MS_MAX: u64 = 1 << 62;
 /// Estimates for an entry's buffer: the fields before the commands, and a count or a length.
 const HEAD_BYTES: usize = 64;
 const LENGTH_BYTES: usize = 4;
+/// An estimate for a bundled request without its arguments.
+const REQUEST_HEAD_BYTES: usize = 32;
 /// Counts are untrusted: beyond this one, memory grows only with the commands that are present.
 const RESERVED_COMMANDS_MAX: u64 = 16;
+const RESERVED_REQUESTS_MAX: u64 = 256;
 
 /// A failure to decode a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum ProposalError {
-    #[error("log entry format {found} is not known; this release reads format {VERSION}")]
+    #[error("log entry format {found} is not known; this release reads format {VERSION_BUNDLE}")]
     UnknownVersion { found: u8 },
     #[error("malformed log entry: {0}")]
     Malformed(&'static str),
 }
 
-/// A log entry of either format, ready to be applied.
+/// A log entry, or one request of a bundle, ready to be applied.
 #[non_exhaustive]
-pub struct Entry {
-    pub proposal: Proposal<Batch>,
+pub struct Entry<Commands = Batch> {
+    pub proposal: Proposal<Commands>,
     pub memory: LeaderMemory,
+    /// Its position in its bundle, from 0.
+    pub position: u32,
 }
 
 /// The state of memory when the leader admitted an entry. Replicas may be configured with other
@@ -83,20 +100,88 @@ pub struct LeaderMemory {
 }
 
 impl Entry {
-    /// Decodes a log entry. The arguments share its memory.
+    /// Decodes a log entry that is no bundle. The arguments share its memory.
     pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
         let mut rest = &entry[..];
         let Head { version, proposal, memory } = Head::take(&mut rest)?;
         let batch = match version {
-            VERSION => Batch::decode(entry, rest).ok_or(Malformed("a malformed batch"))?,
+            VERSION_BUNDLE => return Err(Malformed("several requests")),
+            VERSION => Batch::decode(entry, rest).ok_or(MALFORMED_BATCH)?,
             _ => decode_commands(entry, rest)?.into(),
         };
-        Ok(Self { proposal: proposal.map(|()| batch), memory })
+        Ok(Self::new(proposal.map(|()| batch), memory, 0))
+    }
+
+    /// Decodes a log entry of any format into its requests, of which it has at least one.
+    pub fn decode_all(entry: &Bytes) -> Result<Vec<Self>, ProposalError> {
+        if entry.first() != Some(&VERSION_BUNDLE) {
+            return Ok(vec![Self::decode(entry)?]);
+        }
+        let mut rest = &entry[..];
+        let Head { proposal: shared, memory, .. } = Head::take(&mut rest)?;
+        let Ok(count @ 2..) = u32::try_from(take_number(&mut rest)?) else {
+            return Err(Malformed("a number of requests out of range"));
+        };
+        let mut requests = Vec::with_capacity(RESERVED_REQUESTS_MAX.min(count.into()) as usize);
+        for position in 0..count {
+            let session = Some(take_session(&mut rest)?);
+            let batch = Batch::take(entry, &mut rest).ok_or(MALFORMED_BATCH)?;
+            let proposal = Proposal { session, ..shared.clone() }.map(|()| batch);
+            requests.push(Self::new(proposal, memory, position));
+        }
+        if rest.is_empty() { Ok(requests) } else { Err(Malformed("bytes after the end")) }
+    }
+}
+
+impl<Commands: Borrow<Batch>> Entry<Commands> {
+    pub fn new(proposal: Proposal<Commands>, memory: LeaderMemory, position: u32) -> Self {
+        Self { proposal, memory, position }
+    }
+
+    pub fn batch(&self) -> &Batch {
+        self.proposal.commands.borrow()
+    }
+
+    /// Returns the same with a reference to the batch.
+    pub(super) fn borrowed(&self) -> Entry<&Batch> {
+        let Proposal { session, trace, level, now_ms, value_bytes_max, .. } = self.proposal;
+        let commands = self.batch();
+        let proposal = Proposal { session, trace, level, now_ms, value_bytes_max, commands };
+        Entry::new(proposal, self.memory, self.position)
+    }
+
+    /// Encodes requests as one log entry: of format 2 for one, and of format 3 for several.
+    ///
+    /// # Panics
+    /// Without a request. Also if one of several lacks a session, has a trace or a level, or has
+    /// another time or position than [`Entry::decode_all`] would give it.
+    pub fn encode_all(requests: &[Self]) -> Bytes {
+        let first = requests[0].borrowed();
+        if requests.len() == 1 {
+            return first.proposal.encode_batch(first.memory);
+        }
+        let bytes: usize =
+            requests.iter().map(|request| REQUEST_HEAD_BYTES + request.batch().bytes()).sum();
+        let mut out = Vec::with_capacity(HEAD_BYTES + bytes);
+        let shared = Proposal { session: None, ..first.proposal };
+        shared.put_head(VERSION_BUNDLE, first.memory, &mut out);
+        codec::put_varint(&mut out, requests.len() as u64);
+        for (position, request) in (0..).zip(requests) {
+            let Proposal { session: Some(session), trace: None, level: None, now_ms, .. } =
+                request.proposal
+            else {
+                panic!("a bundled request has a session, and no trace or level");
+            };
+            assert_eq!((request.position, now_ms), (position, shared.now_ms));
+            put_session(session, &mut out);
+            request.batch().encode(&mut out);
+        }
+        out.into()
     }
 
     /// Returns the skew, if this is an entry of [`Proposal::set_skew`].
     pub(super) fn skew_ms(&self) -> Option<i64> {
-        match self.proposal.commands.calls.first()?.args.as_slice() {
+        match self.batch().calls.first()?.args.as_slice() {
             [name, skew_ms] if name == SET_SKEW => squall_resp::parse_integer(skew_ms),
             _ => None,
         }
@@ -111,7 +196,8 @@ impl Proposal {
         Self { now_ms, commands: vec![command], ..Self::default() }
     }
 
-    /// Decodes a log entry. The arguments share its memory.
+    /// Decodes a log entry. The arguments share its memory. An entry with the requests of several
+    /// clients gives all their commands, and no session.
     ///
     /// # Errors
     /// [`ProposalError`] for anything that [`Proposal::encode`] does not produce.
@@ -121,11 +207,16 @@ impl Proposal {
         }
         let mut rest = &entry[..];
         let head = Head::take(&mut rest)?;
-        let commands = decode_commands(entry, rest)?;
+        let commands = if head.version == VERSION_BUNDLE {
+            Entry::decode_all(entry)?.iter().flat_map(|request| request.batch().flatten()).collect()
+        } else {
+            decode_commands(entry, rest)?
+        };
         Ok(head.proposal.map(|()| commands))
     }
 
-    /// Returns each command's first argument, usually a key. Stops at malformed bytes.
+    /// Returns each command's first argument, usually a key. Stops at malformed bytes, and finds
+    /// none in an entry with the requests of several clients.
     pub fn keys(entry: &[u8]) -> impl Iterator<Item = &[u8]> {
         let (_, mut rest) = skip_to_commands(entry).unwrap_or_default();
         let commands = codec::take_varint(&mut rest).unwrap_or(0);
@@ -175,9 +266,8 @@ impl<Commands> Proposal<Commands> {
                 | flag(memory.is_full, IS_FULL)
                 | flag(memory.bytes_max.is_some(), HAS_MEMORY_LIMIT),
         );
-        if let Some((client_id, seq)) = self.session {
-            out.put_u128_le(client_id);
-            codec::put_varint(out, seq);
+        if let Some(session) = self.session {
+            put_session(session, out);
         }
         if let Some(trace) = self.trace {
             out.put_u64_le(trace.get());
@@ -193,6 +283,11 @@ impl<Commands> Proposal<Commands> {
     }
 }
 
+fn put_session((client_id, seq): (u128, u64), out: &mut Vec<u8>) {
+    out.put_u128_le(client_id);
+    codec::put_varint(out, seq);
+}
+
 /// The fields before the commands.
 struct Head {
     version: u8,
@@ -206,6 +301,7 @@ impl Head {
         let known_flags = match version {
             VERSION_WITH_NAMES => HAS_SESSION | HAS_TRACE | HAS_LEVEL,
             VERSION => HAS_SESSION | HAS_TRACE | HAS_LEVEL | IS_FULL | HAS_MEMORY_LIMIT,
+            VERSION_BUNDLE => IS_FULL | HAS_MEMORY_LIMIT,
             found => return Err(ProposalError::UnknownVersion { found }),
         };
         if flags & !known_flags != 0 {
@@ -227,6 +323,7 @@ impl Head {
 }
 
 const TOO_SHORT: ProposalError = Malformed("too short");
+const MALFORMED_BATCH: ProposalError = Malformed("a malformed batch");
 
 fn take_number(rest: &mut &[u8]) -> Result<u64, ProposalError> {
     codec::take_varint(rest).ok_or(Malformed("a malformed number"))
@@ -285,6 +382,7 @@ pub(super) fn peek_database(entry: &[u8]) -> Option<u8> {
 /// Returns the database of an encoded entry, and its commands from their number on.
 fn skip_to_commands(mut entry: &[u8]) -> Option<(u8, &[u8])> {
     let database = match Head::take(&mut entry).ok()?.version {
+        VERSION_BUNDLE => return None,
         VERSION => Batch::take_head(&mut entry)?.database,
         _ => 0,
     };
@@ -372,8 +470,8 @@ mod tests {
         codec::put_varint(&mut entry, u64::MAX);
         assert_eq!(Proposal::decode(&entry.freeze()), Err(Malformed("a malformed number")));
         assert_eq!(
-            Proposal::decode(&Bytes::from_static(&[3, 0])),
-            Err(ProposalError::UnknownVersion { found: 3 })
+            Proposal::decode(&Bytes::from_static(&[4, 0])),
+            Err(ProposalError::UnknownVersion { found: 4 })
         );
     }
 }

@@ -10,14 +10,18 @@ use crate::store::{Change, ChangeLog, Message, Store};
 
 /// Receives the applier's reports. No method may wait, or influence the state.
 pub trait Observer: ScriptObserver + Send {
-    /// Follows each entry. The store still has the entry's changes and tracked reads.
-    fn entry_applied(
+    /// Follows each request of the entry at `index`. The store still has the request's changes and
+    /// tracked reads.
+    fn request_applied(
         &self,
         index: Index,
         caller: Option<&Caller>,
         notifications: Notifications,
         store: &Store,
     );
+
+    /// Follows all requests of the entry at `index`.
+    fn entry_applied(&self, index: Index, store: &Store);
 
     /// Follows the calls of an entry or a read, unless they leave their keys' idle times alone.
     fn keys_used(&self, calls: &[Call], store: &Store);

@@ -20,7 +20,7 @@ impl KvStateMachine {
     }
 
     #[doc(hidden)]
-    pub fn prefetch_reads<'a>(&self, batches: impl Iterator<Item = &'a Batch>) {
+    pub fn prefetch_batches<'a>(&self, batches: impl Iterator<Item = &'a Batch>) {
         let mut batches = batches.peekable();
         let database = batches.peek().map_or(0, |first| first.database);
         let calls = batches.flat_map(|batch| &batch.calls);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use squall_kvserver::config::ClusterConfig;
-use squall_kvserver::recover::{BACKUP_NAME, Omissions, Recovered, Survivor, Target};
+use squall_kvserver::recover::{BACKUP_NAME, Omissions, Place, Recovered, Survivor, Target};
 
 /// The end of the year 9999, after which RFC 3339 has no form.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -46,9 +46,10 @@ pub struct Recover {
     /// Print each entry's index and commands before it is applied.
     #[arg(long)]
     list: bool,
-    /// Leave out this log entry, and retries of its request. May be repeated.
-    #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = index())]
-    skip: Vec<u64>,
+    /// Leave out this log entry, and retries of its requests. May be repeated. If clients share an
+    /// entry, --list numbers their requests 7.1, 7.2, and each can be left out alone.
+    #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = place)]
+    skip: Vec<Place>,
     /// Leave out this log entry and all later ones.
     #[arg(long, value_name = "INDEX", value_parser = index())]
     stop_before: Option<u64>,
@@ -57,6 +58,11 @@ pub struct Recover {
 /// Entry 1 creates the cluster.
 fn index() -> clap::builder::RangedU64ValueParser {
     clap::value_parser!(u64).range(2..)
+}
+
+fn place(text: &str) -> Result<Place, &'static str> {
+    let place = text.parse().ok().filter(|place: &Place| place.index >= 2);
+    place.ok_or("give an entry from 2 on as --list prints it, such as 7 or 7.2")
 }
 
 /// Prints a line at once. A closed output must not interrupt a recovery.
@@ -119,7 +125,7 @@ impl Recover {
         );
         let skip = self.skip.iter().copied().collect();
         let omissions = Omissions { skip, from: self.stop_before };
-        let mut announce = |index: u64, commands: &str| say!("entry {index}: {commands}");
+        let mut announce = |place: Place, commands: &str| say!("entry {place}: {commands}");
         let state =
             survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
 
@@ -130,8 +136,8 @@ impl Recover {
         for damage in &state.damage {
             say!("Damage: {damage}.");
         }
-        for (index, commands) in &state.skipped {
-            say!("Left out: entry {index}: {commands}.");
+        for (place, commands) in &state.skipped {
+            say!("Left out: entry {place}: {commands}.");
         }
         if last < end.index {
             say!("Left out: entries {} to {}.", last + 1, end.index);

@@ -38,7 +38,6 @@ impl ApplyObserver {
     /// Delivers the messages and wakeups of the entry at `index`.
     fn deliver(&self, index: u64, notifications: Notifications) {
         let shared = &*self.shared;
-        shared.applied_index.store(index, Relaxed);
         for Message { is_sharded, channel, payload, .. } in paced(notifications.messages) {
             let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
             shared.subscribers.lock().publish(topic, &channel, &payload, index);
@@ -60,7 +59,7 @@ impl ApplyObserver {
 
 impl Observer for ApplyObserver {
     #[inline]
-    fn entry_applied(
+    fn request_applied(
         &self,
         index: u64,
         caller: Option<&Caller>,
@@ -75,6 +74,11 @@ impl Observer for ApplyObserver {
             let writer = if has_served_waiters { None } else { reader };
             self.shared.tracking.replay_entry(store, reader, writer);
         }
+    }
+
+    #[inline]
+    fn entry_applied(&self, index: u64, store: &Store) {
+        self.shared.applied_index.store(index, Relaxed);
         self.follow(store);
     }
 

@@ -75,7 +75,8 @@ impl TestCluster {
         let outcome = machine.apply_entry(&entry, position, Some(&self.observer)).unwrap();
         let notifications = machine.take_notifications();
         let caller = batch.caller.as_deref();
-        self.observer.entry_applied(position.index, caller, notifications, machine.store());
+        self.observer.request_applied(position.index, caller, notifications, machine.store());
+        self.observer.entry_applied(position.index, machine.store());
         machine.flush_changes(|changes| self.change_feed.record_borrowed(changes.iter()));
         outcome
     }

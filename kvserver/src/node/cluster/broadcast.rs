@@ -50,6 +50,11 @@ impl Broadcast {
         Self { run, peers, members, links: Arc::default() }
     }
 
+    /// Whether the cluster has other members.
+    pub fn has_receivers(&self) -> bool {
+        self.members.get().ids().any(|id| self.peers.client(id).is_some())
+    }
+
     /// Sends `request`, and does not wait.
     pub fn notify(&self, request: &Frame) {
         self.send(request, Mode::Notify);

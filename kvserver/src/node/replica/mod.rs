@@ -10,7 +10,9 @@ mod traces;
 
 pub(super) use self::checks::PERIODIC_CHECK;
 pub(super) use self::gauges::Gauges;
-pub(super) use self::raft_adapter::{Output, Query, RaftGroup, ReplicatedMachine, stop_group};
+pub(super) use self::raft_adapter::{
+    Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
+};
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;
 pub(super) use self::traces::{TraceReport, Traces};

@@ -3,6 +3,8 @@
 //! After each entry it passes on what the entry has produced: to the front end, the change feed
 //! and the gauges. It also keeps long commands from delaying consensus.
 
+use std::any::Any;
+use std::borrow::Borrow;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,6 +32,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_COST: usize = 1;
 /// A script pauses by itself if it takes much longer than this.
 const SCRIPT_COST: usize = 64;
+/// Requests per prefetch: enough to overlap cache misses, few enough to stay in the cache.
+const PREFETCHED_MAX: usize = 16;
 
 pub(crate) type RaftGroup = GroupHandle<ReplicatedMachine>;
 
@@ -40,17 +44,20 @@ pub(crate) fn stop_group(group: &RaftGroup) {
     }
 }
 
-/// A linearizable read of several commands, as of the reader's time.
+/// The requests of an entry, as the leader has them before it encodes them.
+pub(crate) type Parsed = Vec<Entry<Arc<Batch>>>;
+
+/// The linearizable reads of one or more clients, as of the reader's time.
 #[derive(Default)]
 pub(crate) struct Query {
-    /// An expiry that is not in the log must not be shown; see [`Output::needs_tick`].
+    /// An expiry that is not in the log must not be shown; see [`Unserved::NeedsTick`].
     pub is_strict: bool,
     /// Requests [`Output::export_view`].
     pub wants_export_view: bool,
     pub now_ms: u64,
     /// Bounds the arguments of the commands of scripts.
     pub value_bytes_max: u64,
-    pub commands: Arc<Batch>,
+    pub batches: Vec<Arc<Batch>>,
 }
 
 impl Query {
@@ -64,11 +71,19 @@ impl Query {
 pub(crate) struct Output {
     /// The entry; 0 for a read.
     pub index: Index,
-    /// The read was not executed: log time must first reach the reader's time.
-    pub needs_tick: bool,
-    pub result: Result<BatchOutcome, ApplyError>,
+    /// One for each request.
+    pub results: Vec<Served>,
     /// The state that the read has seen.
     pub export_view: Option<Box<ExportView>>,
+}
+
+pub(crate) type Served = Result<BatchOutcome, Unserved>;
+
+/// Why the commands of a request have not run.
+pub(crate) enum Unserved {
+    /// Of a read: log time must first reach the reader's time.
+    NeedsTick,
+    Skipped(ApplyError),
 }
 
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
@@ -123,21 +138,96 @@ impl<O: Observer> ReplicatedMachine<O> {
         result
     }
 
-    fn query_scripts(&mut self, query: Query) -> Output {
-        let Query { is_strict, now_ms, value_bytes_max, commands, .. } = query;
-        self.run(cost_with_scripts(commands.cost()), |this| {
-            let context = command::Context { now_ms, value_bytes_max };
-            let seed = this.random.next_u64();
-            let ran = this.machine.query_scripts(context, &commands, seed, Some(&this.observer));
-            if !matches!(ran.outcome.stop, Some(Stop::NeedsLog(_))) {
-                this.observer.scripts_read(commands.caller.as_deref(), this.machine.store());
+    /// Applies the requests of an entry, and then publishes their effects.
+    fn apply_all<B: Borrow<Batch> + Sync>(
+        &mut self,
+        position: LogPosition,
+        requests: &[Entry<B>],
+    ) -> io::Result<Output> {
+        let level_before = self.machine.level();
+        let mut results = Vec::with_capacity(requests.len());
+        for next in requests.chunks(PREFETCHED_MAX) {
+            // `expect` has covered a single request.
+            if requests.len() > 1 {
+                self.machine.prefetch_batches(next.iter().map(Entry::batch));
             }
-            if !commands.is_untouching {
-                this.observer.keys_used(&commands.calls, this.machine.store());
+            results.extend(next.iter().map(|request| self.apply_request(position, request)));
+        }
+
+        let index = position.index;
+        self.observer.entry_applied(index, self.machine.store());
+        let removed_keys = self.machine.take_removal_counts();
+        self.check_level()?;
+        if self.machine.level() > level_before {
+            log::info!(
+                "every member has the features of level {}; they are used from now on",
+                self.machine.level()
+            );
+        }
+        if let Some(number) = self.machine.take_check() {
+            self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
+        }
+        self.gauges.publish(&self.machine, removed_keys);
+        if let Some(trace) = self.machine.trace() {
+            self.traces.applied(trace, index);
+        }
+        Ok(Output { index, results, export_view: None })
+    }
+
+    fn apply_request<B: Borrow<Batch> + Sync>(
+        &mut self,
+        position: LogPosition,
+        request: &Entry<B>,
+    ) -> Served {
+        let batch = request.batch();
+        let result = self.run(cost(batch), |this| {
+            let result = this.machine.apply_entry(request, position, Some(&this.observer));
+            this.observer.keys_used(&batch.calls, this.machine.store());
+            result
+        });
+        let notifications = self.machine.take_notifications();
+        let caller = batch.caller.as_deref();
+        self.observer.request_applied(position.index, caller, notifications, self.machine.store());
+        self.machine.flush_changes(|changes| self.change_feed.record_borrowed(changes.iter()));
+        result.map_err(Unserved::Skipped)
+    }
+
+    /// Runs one batch of `query`.
+    fn read(&mut self, query: &Query, batch: &Batch) -> Served {
+        self.run(cost(batch), |this| {
+            let served = if batch.has(flag::LUA) {
+                this.read_with_scripts(query, batch)
+            } else {
+                this.read_without_scripts(query, batch)
+            };
+            if !batch.is_untouching {
+                this.observer.keys_used(&batch.calls, this.machine.store());
             }
-            let needs_tick = is_strict && ran.shows_unlogged_expiry;
-            Output { index: 0, needs_tick, result: Ok(ran.outcome), export_view: None }
+            served
         })
+    }
+
+    fn read_without_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
+        // Also for a read that the leader then serves, from a state that is no older.
+        self.observer.reads_starting(batch);
+        if query.is_strict && self.machine.shows_unlogged_expiry(query.now_ms, batch) {
+            return Err(Unserved::NeedsTick);
+        }
+        Ok(self.machine.query_batch(query.now_ms, batch, &mut self.random))
+    }
+
+    fn read_with_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
+        let Query { is_strict, now_ms, value_bytes_max, .. } = *query;
+        let context = command::Context { now_ms, value_bytes_max };
+        let seed = self.random.next_u64();
+        let ran = self.machine.query_scripts(context, batch, seed, Some(&self.observer));
+        if !matches!(ran.outcome.stop, Some(Stop::NeedsLog(_))) {
+            self.observer.scripts_read(batch.caller.as_deref(), self.machine.store());
+        }
+        if is_strict && ran.shows_unlogged_expiry {
+            return Err(Unserved::NeedsTick);
+        }
+        Ok(ran.outcome)
     }
 
     /// Fails if the cluster's feature level is above this node's.
@@ -168,66 +258,47 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Query>) {
-        self.machine.prefetch_reads(queries.map(|query| &*query.commands));
+        let single = queries.filter_map(|query| match &query.batches[..] {
+            [batch] => Some(&**batch),
+            _ => None,
+        });
+        self.machine.prefetch_batches(single);
     }
 
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Output> {
         let is_large = command::is_large_message(command.len());
-        let entry = offload_if(is_large, || Entry::decode(command)).map_err(io::Error::other)?;
-        let level_before = self.machine.level();
-        let mut cost = BATCH_COST + entry.proposal.commands.cost();
-        if entry.proposal.commands.has(flag::LUA) {
-            cost = cost_with_scripts(cost);
-        }
-        let caller = entry.proposal.commands.caller.clone();
-        let result = self.run(cost, move |this| {
-            let result =
-                this.machine.apply_entry(&entry, LogPosition { index, term }, Some(&this.observer));
-            this.observer.keys_used(&entry.proposal.commands.calls, this.machine.store());
-            result
-        });
+        let requests =
+            offload_if(is_large, || Entry::decode_all(command)).map_err(io::Error::other)?;
+        let output = self.apply_all(LogPosition { index, term }, &requests);
+        // Freeing millions of arguments takes as long as decoding them.
+        offload_if(is_large && requests[0].batch().cost() >= LONG_COST, || drop(requests));
+        output
+    }
 
-        let notifications = self.machine.take_notifications();
-        self.observer.entry_applied(index, caller.as_deref(), notifications, self.machine.store());
-        self.machine.flush_changes(|changes| self.change_feed.record_borrowed(changes.iter()));
-        let removed_keys = self.machine.take_removal_counts();
-        self.check_level()?;
-        if self.machine.level() > level_before {
-            log::info!(
-                "every member has the features of level {}; they are used from now on",
-                self.machine.level()
-            );
+    fn apply_parsed(
+        &mut self,
+        index: Index,
+        term: Term,
+        command: &Bytes,
+        parsed: Box<dyn Any + Send>,
+    ) -> io::Result<Output> {
+        match parsed.downcast::<Parsed>() {
+            Ok(requests) => self.apply_all(LogPosition { index, term }, &requests),
+            Err(_) => self.apply(index, term, command),
         }
-        if let Some(number) = self.machine.take_check() {
-            self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
-        }
-        self.gauges.publish(&self.machine, removed_keys);
-        if let Some(trace) = self.machine.trace() {
-            self.traces.applied(trace, index);
-        }
-        Ok(Output { index, needs_tick: false, result, export_view: None })
     }
 
     fn query(&mut self, query: Query) -> Output {
-        if query.commands.has(flag::LUA) {
-            return self.query_scripts(query);
-        }
-        let Query { is_strict, wants_export_view, now_ms, commands, .. } = query;
-        self.run(BATCH_COST + commands.cost(), |this| {
-            // Also for a read that the leader then serves, from a state that is no older.
-            this.observer.reads_starting(&commands);
-            let needs_tick = is_strict && this.machine.shows_unlogged_expiry(now_ms, &commands);
-            let outcome = if needs_tick {
-                BatchOutcome::default()
-            } else {
-                this.machine.query_batch(now_ms, &commands, &mut this.random)
-            };
-            if !commands.is_untouching {
-                this.observer.keys_used(&commands.calls, this.machine.store());
+        let mut results = Vec::with_capacity(query.batches.len());
+        for next in query.batches.chunks(PREFETCHED_MAX) {
+            // `expect_queries` has covered a single batch.
+            if query.batches.len() > 1 {
+                self.machine.prefetch_batches(next.iter().map(Arc::as_ref));
             }
-            let export_view = wants_export_view.then(|| Box::new(this.machine.export_view()));
-            Output { index: 0, needs_tick, result: Ok(outcome), export_view }
-        })
+            results.extend(next.iter().map(|batch| self.read(&query, batch)));
+        }
+        let export_view = query.wants_export_view.then(|| Box::new(self.machine.export_view()));
+        Output { index: 0, results, export_view }
     }
 
     fn snapshot(&mut self) -> Box<dyn SnapshotView> {
@@ -249,9 +320,11 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 }
 
-/// Stays below the cost from which work moves to another thread: Lua needs the applier's stack.
-fn cost_with_scripts(cost: usize) -> usize {
-    (cost + SCRIPT_COST).min(LONG_COST - 1)
+fn cost(batch: &Batch) -> usize {
+    let cost = BATCH_COST + batch.cost();
+    // Scripts stay below the cost from which work moves to another thread: Lua needs the applier's
+    // stack.
+    if batch.has(flag::LUA) { (cost + SCRIPT_COST).min(LONG_COST - 1) } else { cost }
 }
 
 /// Logs the progress of a long read.

@@ -6,14 +6,31 @@ use squall_kvserver_core::state_machine::ApplyError;
 use squall_raft::group::{ProposeError, ReadError};
 
 use crate::frontend::BackendError;
+use crate::node::replica::Unserved;
 
 pub(super) const NO_LEADER: ExecuteFailure = ExecuteFailure::NotLeader { leader: None };
 
-pub(super) fn from_apply_error(error: ApplyError) -> ExecuteFailure {
-    match error {
-        ApplyError::Session(error) => ExecuteFailure::Session(error),
-        error => ExecuteFailure::Refused(error.to_string()),
+pub(super) fn from_unserved(reason: Unserved) -> ExecuteFailure {
+    match reason {
+        Unserved::Skipped(ApplyError::Session(error)) => ExecuteFailure::Session(error),
+        Unserved::Skipped(error) => ExecuteFailure::Refused(error.to_string()),
+        Unserved::NeedsTick => ExecuteFailure::Overloaded("log time lags behind".into()),
     }
+}
+
+/// The failure of a request whose bundle has no result for it.
+#[cold]
+pub(super) fn lost_bundle() -> ExecuteFailure {
+    ExecuteFailure::Indefinite("the request was sent with others, and has no result".into())
+}
+
+/// Returns the results of a bundle of `count` requests that has failed as a whole.
+#[cold]
+pub(super) fn for_each<R>(
+    count: usize,
+    failure: &ExecuteFailure,
+) -> Vec<Result<R, ExecuteFailure>> {
+    (0..count).map(|_| Err(failure.clone())).collect()
 }
 
 pub(super) fn from_read_error(error: ReadError) -> ExecuteFailure {

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_api::features;
 use squall_client::execute::{
-    ExecuteFailure, Executed, Origin, Request, by_names, needs_upgrade, session_to_wire,
+    ExecuteFailure, Executed, Origin, Request, by_names, decode_response, needs_upgrade,
+    session_to_wire,
 };
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, flag};
@@ -21,11 +22,13 @@ use squall_resp::Frame;
 use squall_rpc::proto::kv::BatchRequest;
 use squall_rpc::{Method, proto};
 
-use super::failure::{NO_LEADER, from_apply_error, from_read_error};
+use super::bundles;
+use super::failure::{self, NO_LEADER, from_read_error, from_unserved};
 use super::read_index::{self, LEADER_TIMEOUT, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
-use super::rpc::send;
+use super::rpc::{Forwarded, send, send_bundle};
+use crate::node::bundler::Bundler;
 use crate::node::oneshot;
-use crate::node::replica::Query;
+use crate::node::replica::{Query, Served, Unserved};
 use crate::node::shared::Shared;
 
 /// Short, because a node that lags or is cut off must stay diagnosable.
@@ -48,6 +51,9 @@ pub(crate) struct Follower {
     shared: Arc<Shared>,
     value_bytes_max: u64,
     read_indexes: ReadIndexes,
+    reads: Bundler<Arc<Batch>, Result<Option<Served>, ExecuteFailure>>,
+    /// Of encoded requests.
+    writes: Bundler<Bytes, Result<Forwarded, ExecuteFailure>>,
     /// The forwarded writes that have succeeded.
     writes_completed: AtomicU64,
     /// How many of them [`Self::catch_up`] has waited for. At most `writes_completed`.
@@ -59,6 +65,8 @@ impl Follower {
         Self {
             value_bytes_max,
             read_indexes: ReadIndexes::start(shared.clone()),
+            reads: Bundler::default(),
+            writes: Bundler::default(),
             writes_completed: AtomicU64::new(0),
             writes_awaited: AtomicU64::new(0),
             shared,
@@ -72,14 +80,27 @@ impl Follower {
         leader: NodeId,
         request: &Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
+        match bundles::read(&self.reads, request, |batches| self.read_all(batches))? {
+            // Only the leader can advance log time.
+            Some(Err(Unserved::NeedsTick)) => self.forward(leader, request),
+            Some(served) => {
+                let replies = served.map_err(from_unserved)?.encode(&request.commands);
+                Ok(Executed { replies, times: None })
+            }
+            // Only this node's applier can register the keys for its invalidations.
+            None if is_from_tracking_client(&request.commands) => {
+                Err(ExecuteFailure::Unreachable("this node lags behind".into()))
+            }
+            None => self.forward(leader, request),
+        }
+    }
+
+    /// Runs reads on this node's state. Their results are `None` if it is not recent enough.
+    fn read_all(&self, batches: Vec<Arc<Batch>>) -> Result<Vec<Option<Served>>, ExecuteFailure> {
         let group = &self.shared.group;
         let read_check = group.read_check();
         let ReadIndex::Applied(ReadPoint { index, now_ms }) = self.read_indexes.next()? else {
-            if is_from_tracking_client(&request.commands) {
-                // Only this node's applier can register the keys for its invalidations.
-                return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
-            }
-            return self.forward(leader, request);
+            return Ok(batches.iter().map(|_| None).collect());
         };
         read_check.saw(index);
         let query = Query {
@@ -87,17 +108,12 @@ impl Follower {
             wants_export_view: false,
             now_ms,
             value_bytes_max: self.value_bytes_max,
-            commands: Arc::clone(&request.commands),
+            batches,
         };
         let (sender, receiver) = oneshot::pair();
         group.read_at(index, query, move |result| sender.send(result.map_err(from_read_error)));
         let output = receiver.wait().unwrap_or(Err(ExecuteFailure::Stopped))?;
-        if output.needs_tick {
-            // Only the leader can advance log time.
-            return self.forward(leader, request);
-        }
-        let replies = output.result.map_err(from_apply_error)?.encode(&request.commands);
-        Ok(Executed { replies, times: None })
+        Ok(output.results.into_iter().map(Some).collect())
     }
 
     /// Sends a request to the leader, and waits for its replies.
@@ -111,7 +127,21 @@ impl Follower {
         let batch = &*request.commands;
         let message = offload_if(batch.cost() >= LONG_COST, || self.encode(request));
         let is_wanted = &may_still_lead(&self.shared, leader);
-        let result = send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted);
+        let send_alone = |message| send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted);
+        let result = match bundles::write_bytes(request, self.shared.gauges.level()) {
+            Some(bytes) => {
+                let send_all = |requests| send_bundle(&client, requests, LEADER_TIMEOUT, is_wanted);
+                match self.writes.execute(message.1.clone(), bytes, send_all) {
+                    Some(Ok(Forwarded::Response(response))) => decode_response(response),
+                    // The write has run, so no failure of this call may say otherwise.
+                    Some(Ok(Forwarded::Held)) => send_alone(message)
+                        .map_err(|failure| ExecuteFailure::Indefinite(failure.to_string())),
+                    Some(Err(failure)) => Err(failure),
+                    None => Err(failure::lost_bundle()),
+                }
+            }
+            None => send_alone(message),
+        };
         if result.is_ok() && !request.read_only {
             self.writes_completed.fetch_add(1, Relaxed);
         }

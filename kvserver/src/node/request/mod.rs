@@ -3,15 +3,18 @@
 //! 1. [`SessionPool::write`] numbers the write of a Redis client, so that it runs once.
 //! 2. [`Router::route`] finds the leader, and repeats attempts.
 //! 3. An attempt is `Follower::read` on this node, `Follower::forward`, or [`Leader::execute`].
+//!    Small requests make their attempts in bundles, and each retries by itself.
 //!
 //! A request on the RPC port starts at [`Leader::execute`]: its sender has done the steps before.
 
 mod admission;
+pub(super) mod bundles;
 mod eviction;
 mod failure;
 mod follower;
 mod leader;
 mod memory;
+mod messages;
 mod placeholders;
 mod read_index;
 mod router;
@@ -19,11 +22,17 @@ mod rpc;
 mod sessions;
 mod spans;
 
+use squall_client::execute::{ExecuteFailure, Executed};
+use squall_resp::Frame;
+
 pub(super) use self::follower::Stale;
-pub(super) use self::leader::Leader;
+pub(super) use self::leader::{Leader, Write};
+pub(super) use self::messages::Messages;
 pub(super) use self::placeholders::execute_admitted;
 pub(super) use self::read_index::serve_read_index;
 pub(super) use self::router::Router;
 pub(super) use self::rpc::response_to_wire;
 pub(super) use self::sessions::SessionPool;
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
+
+pub(super) type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;

@@ -13,8 +13,10 @@ use squall_client::execute::{
 use squall_client::latency::StageTimes;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
-use squall_rpc::proto::kv::{ExecuteError, ExecuteResponse};
-use squall_rpc::{Client, Method, UNTRACED};
+use squall_rpc::proto::kv::{BundleRequest, BundleResponse, ExecuteError, ExecuteResponse};
+use squall_rpc::{Client, Method, UNTRACED, proto};
+
+use super::failure::{self, NO_LEADER};
 
 /// Space for the digits of a number or a length, which `Frame::encoded_bytes_min` leaves out.
 const DIGITS_BYTES: usize = 24;
@@ -30,6 +32,41 @@ pub(super) fn send(
     let trace_id = trace.map_or(UNTRACED, NonZeroU64::get);
     let response = client.call_while(method, body, timeout, trace_id, is_wanted);
     decode_response(response.map_err(from_rpc_error)?)
+}
+
+/// What the leader returns for a request of a bundle.
+pub(super) enum Forwarded {
+    /// An encoded [`ExecuteResponse`].
+    Response(Bytes),
+    /// The response did not fit. The leader returns it for the same request, sent alone.
+    Held,
+}
+
+/// As [`send`], for the encoded requests of a bundle.
+pub(super) fn send_bundle(
+    client: &Client,
+    requests: Vec<Bytes>,
+    timeout: Duration,
+    is_wanted: &dyn Fn() -> bool,
+) -> Vec<Result<Forwarded, ExecuteFailure>> {
+    let count = requests.len();
+    // The bundle may have waited for an earlier one until the leader was replaced.
+    if !is_wanted() {
+        return failure::for_each(count, &NO_LEADER);
+    }
+    let body = proto::encode(&BundleRequest { requests });
+    let response = client
+        .call_while(Method::KV_EXECUTE_BUNDLE, body, timeout, UNTRACED, is_wanted)
+        .map_err(from_rpc_error)
+        .and_then(|body| proto::decode(body).map_err(|_| failure::lost_bundle()));
+    let BundleResponse { responses, held } = match response {
+        Ok(response) => response,
+        Err(failure) => return failure::for_each(count, &failure),
+    };
+    let result = |(position, response)| {
+        Ok(if held.contains(&position) { Forwarded::Held } else { Forwarded::Response(response) })
+    };
+    (0..).zip(responses).map(result).collect()
 }
 
 /// Encodes the result of a request that arrived by `method`.

@@ -14,16 +14,21 @@ use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
 use squall_kvserver_core::store::Setting;
 use squall_resp::Frame;
-use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
+use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
 use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
 
+use super::failure::failed;
+use super::held::HeldResponses;
 use crate::frontend::{BackendError, Completed, FrontEnd};
 use crate::node::admin::Admin;
-use crate::node::request::{Router, SpanQueue, execute_admitted, response_to_wire};
+use crate::node::request::{
+    ExecuteResult, Router, SpanQueue, Write, bundles, execute_admitted, response_to_wire,
+};
 use crate::node::shared::Shared;
 use crate::trace_parent::TraceParent;
 
-type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;
+/// The responses of a bundle have at most this size together, which every node accepts.
+const BUNDLE_RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct ExecuteService {
     shared: Arc<Shared>,
@@ -31,6 +36,7 @@ pub(super) struct ExecuteService {
     front_end: Arc<FrontEnd>,
     spans: Option<Arc<SpanQueue>>,
     limits: Limits,
+    held: HeldResponses,
 }
 
 /// What both RPCs carry.
@@ -50,6 +56,7 @@ impl ExecuteService {
             front_end: admin.front_end.clone(),
             spans: admin.spans.clone(),
             limits: admin.config.settings.limits(),
+            held: HeldResponses::default(),
         }
     }
 
@@ -61,10 +68,42 @@ impl ExecuteService {
             _ => decode_batch(body),
         })?;
         let result = match decoded.into_request(received, NonZeroU64::new(context.trace_id)) {
-            Ok(request) => self.execute(&context.peer, &request),
+            Ok(request) => match request.session.and_then(|id| self.held.take(id)) {
+                Some(response) => return Ok(response),
+                None => self.execute(&context.peer, &request),
+            },
             Err(reason) => Err(ExecuteFailure::Refused(reason)),
         };
         Ok(self.encode_response(result, method))
+    }
+
+    /// Serves the writes that a follower has bundled, with one log entry.
+    pub fn serve_bundle(&self, body: Bytes) -> Result<Bytes, Status> {
+        let received = Instant::now();
+        let BundleRequest { requests } = proto::decode(body)?;
+        let decode = |body| {
+            let request = decode_batch(body)?.into_request(received, None).map_err(failed)?;
+            // The follower has applied the entry that raises the level; this node may not have.
+            match bundles::write_bytes(&request, self.shared.levels.own()) {
+                Some(_) => Ok(Write { request, parsed: received }),
+                None => Err(failed("a request that no bundle may have")),
+            }
+        };
+        let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
+        let results = self.router.leader.write_bundle(&writes);
+
+        let mut bundle = BundleResponse::default();
+        let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;
+        for (position, (write, result)) in (0..).zip(writes.iter().zip(results)) {
+            let mut response = self.encode_response(result, Method::KV_EXECUTE_BATCH);
+            if let Some(id) = write.request.session.filter(|_| response.len() > bytes_left) {
+                self.held.hold(id, std::mem::take(&mut response));
+                bundle.held.push(position);
+            }
+            bytes_left -= response.len();
+            bundle.responses.push(response);
+        }
+        Ok(proto::encode(&bundle))
     }
 
     /// Decodes commands that are given by their names.

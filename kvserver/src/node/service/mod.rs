@@ -4,6 +4,7 @@ mod backups;
 mod compaction;
 mod execute;
 mod failure;
+mod held;
 
 use std::sync::Arc;
 
@@ -102,6 +103,7 @@ impl Handler for Service {
             (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
                 self.execute.serve(context, body)
             }
+            (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(body),
             (Method::KV_BROADCAST, Some(from)) => {
                 Ok(encode_broadcast(&self.inbox.receive(front_state, from, Carrier::Call, body)))
             }

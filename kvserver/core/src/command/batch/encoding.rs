@@ -63,9 +63,14 @@ impl Batch {
 
     /// Decodes `rest`, which is a part of `whole`. The arguments share that memory.
     pub fn decode(whole: &Bytes, mut rest: &[u8]) -> Option<Self> {
-        let mut batch = Self::take_head(&mut rest)?;
-        batch.calls = take_calls(whole, &mut rest, Within::Batch)?;
-        rest.is_empty().then_some(batch)
+        Self::take(whole, &mut rest).filter(|_| rest.is_empty())
+    }
+
+    /// As [`Self::decode`], and leaves what follows the batch.
+    pub(crate) fn take(whole: &Bytes, rest: &mut &[u8]) -> Option<Self> {
+        let mut batch = Self::take_head(rest)?;
+        batch.calls = take_calls(whole, rest, Within::Batch)?;
+        Some(batch)
     }
 
     /// Takes what precedes the calls.
@@ -162,6 +167,8 @@ impl Caller {
 fn encode_calls(calls: &[Call], out: &mut Vec<u8>) {
     put_varint(out, calls.len() as u64);
     for call in calls {
+        // The leader applies the call itself, and the length of its name counts in its budget.
+        debug_assert!(call.args[0].eq_ignore_ascii_case(call.spec.word.as_bytes()));
         let after_name = call.args.get(1..).unwrap_or_default();
         put_varint(out, call.spec.number.into());
         put_varint(out, after_name.len() as u64);

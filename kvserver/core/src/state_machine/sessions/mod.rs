@@ -81,6 +81,10 @@ struct Session {
 }
 
 impl Session {
+    fn new(turn: u64) -> Self {
+        Self { seq: 0, last_active_ms: 0, turn, replies: Arc::default(), reply_bytes: 0 }
+    }
+
     fn idle_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.last_active_ms)
     }
@@ -162,7 +166,7 @@ impl Sessions {
             return Ok(None);
         }
         let replies = session.replies.clone();
-        self.put(client_id, seq, now_ms, replies.clone());
+        self.put(client_id, seq, now_ms, |kept| *kept = replies.clone());
         Ok(Some(replies.to_vec()))
     }
 
@@ -174,7 +178,7 @@ impl Sessions {
         now_ms: u64,
         replies: &[Frame],
     ) {
-        self.put(client_id, seq, now_ms, bounded_copy(replies));
+        self.put(client_id, seq, now_ms, |kept| keep_bounded(replies, kept));
         // The session of this request is the newest, and always stays.
         while self.len() > 1 && self.exceeds_limits() && !self.retains_oldest(now_ms) {
             self.evict_oldest();
@@ -226,19 +230,27 @@ impl Sessions {
         }
     }
 
-    /// Makes a session the most recently active one.
-    fn put(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: Arc<[Frame]>) {
+    /// Makes a session the most recently active one. `keep` replaces its replies.
+    fn put(
+        &mut self,
+        client_id: u128,
+        seq: u64,
+        now_ms: u64,
+        keep: impl FnOnce(&mut Arc<[Frame]>),
+    ) {
         let turn = self.next_turn;
         self.next_turn += 1;
         self.turns.push_back(Turn { number: turn, client_id });
-        let reply_bytes = replies.iter().map(reply_bytes).sum();
-        self.reply_bytes += reply_bytes;
-        let session = Session { seq, last_active_ms: now_ms, turn, replies, reply_bytes };
-        if let Some(previous) = self.by_client.insert(client_id, session) {
-            self.reply_bytes -= previous.reply_bytes;
-            if self.turns[0].number == previous.turn || self.has_many_stale_turns() {
-                self.drop_stale_turns();
-            }
+        let session = self.by_client.entry(client_id).or_insert_with(|| Session::new(turn));
+        let previous_turn = core::mem::replace(&mut session.turn, turn);
+        session.seq = seq;
+        session.last_active_ms = now_ms;
+        keep(&mut session.replies);
+        self.reply_bytes -= session.reply_bytes;
+        session.reply_bytes = session.replies.iter().map(reply_bytes).sum();
+        self.reply_bytes += session.reply_bytes;
+        if self.turns[0].number == previous_turn || self.has_many_stale_turns() {
+            self.drop_stale_turns();
         }
         self.debug_assert_invariants();
     }
@@ -292,11 +304,10 @@ impl Sessions {
     }
 }
 
-/// Copies the replies of one request, and replaces those beyond [`KEPT_BYTES_MAX`].
-fn bounded_copy(replies: &[Frame]) -> Arc<[Frame]> {
+/// Copies the replies of one request to `kept`, and replaces those beyond [`KEPT_BYTES_MAX`].
+fn keep_bounded(replies: &[Frame], kept: &mut Arc<[Frame]>) {
     let mut bytes_left = KEPT_BYTES_MAX;
-    // Collected from an iterator of known length, the `Arc` takes a single allocation.
-    let copy = |reply: &Frame| {
+    let mut copy = |reply: &Frame| {
         let bytes = reply_bytes(reply);
         if bytes <= bytes_left {
             bytes_left -= bytes;
@@ -305,7 +316,11 @@ fn bounded_copy(replies: &[Frame]) -> Arc<[Frame]> {
         }
         reply.clone()
     };
-    replies.iter().map(copy).collect()
+    // A snapshot may still share the replies of the previous request.
+    match Arc::get_mut(kept).filter(|slots| slots.len() == replies.len()) {
+        Some(slots) => slots.iter_mut().zip(replies).for_each(|(slot, reply)| *slot = copy(reply)),
+        None => *kept = replies.iter().map(copy).collect(),
+    }
 }
 
 /// Returns the memory accounted to a reply, which is the same after a snapshot has stored it.

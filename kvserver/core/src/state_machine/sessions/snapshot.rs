@@ -75,7 +75,7 @@ impl Sessions {
             if sessions.by_client.contains_key(&client_id) {
                 return Err(SnapshotError::Damaged("a session occurs twice"));
             }
-            sessions.put(client_id, seq, last_active_ms, replies.into());
+            sessions.put(client_id, seq, last_active_ms, |kept| *kept = replies.into());
         }
         Ok(sessions)
     }

@@ -1,0 +1,78 @@
+//! Executes a request as the leader: proposes a write, or reads after confirming leadership.
+//!
+//! It makes one attempt. On another node that attempt fails with `NotLeader`. Small requests that
+//! arrive together form a bundle, which takes one log entry or one read; see `bundles.rs`.
+
+mod read;
+mod write;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use squall_client::config::Settings;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::latency::{Latencies, Stage};
+use squall_kvserver_core::command::Batch;
+
+pub(crate) use self::write::Write;
+use super::ExecuteResult;
+use super::eviction::{Eviction, Evictor};
+use super::memory::MemoryLimits;
+use crate::node::bundler::Bundler;
+use crate::node::replica::Served;
+use crate::node::shared::Shared;
+
+pub(crate) struct Leader {
+    shared: Arc<Shared>,
+    value_bytes_max: u64,
+    evictor: Evictor,
+    reads: Bundler<Arc<Batch>, Result<Served, ExecuteFailure>>,
+    writes: Bundler<Write, ExecuteResult>,
+    pub memory: MemoryLimits,
+    /// Of the writes that this node has led.
+    pub latencies: Arc<Latencies>,
+}
+
+/// As [`Request::opens_session`], for a parsed batch.
+pub(super) fn opens_session(request: &Request<Batch>) -> bool {
+    request.commands.calls.is_empty() && matches!(request.session, Some((_, 1)))
+}
+
+impl Leader {
+    pub(super) fn new(shared: Arc<Shared>, settings: &Settings) -> Self {
+        Self {
+            value_bytes_max: settings.value_bytes_max,
+            evictor: Evictor::new(shared.clone()),
+            reads: Bundler::default(),
+            writes: Bundler::default(),
+            memory: MemoryLimits::new(shared.gauges.clone(), settings.memory_bytes_max),
+            latencies: Arc::default(),
+            shared,
+        }
+    }
+
+    /// Executes a request. Blocks until it is applied, rejected or in doubt.
+    #[inline]
+    pub fn execute(&self, request: &Request<Batch>) -> ExecuteResult {
+        if request.read_only { self.read(request) } else { self.write(request) }
+    }
+
+    /// Evicts keys until the store is within its limits, or for a limited time.
+    #[cold]
+    pub fn evict(&self) -> Result<Eviction, ExecuteFailure> {
+        // The evictor's own requests need no memory, so they do not come back here.
+        self.evictor.evict(&self.memory, &|request| self.execute(request))
+    }
+
+    /// Records the steps of a request that is about to be answered, if it is traced.
+    fn trace(&self, request: &Request<Batch>, proposed: Instant) {
+        if let Some(trace) = request.trace {
+            let steps = [
+                (Stage::Parse, request.received),
+                (Stage::Propose, proposed),
+                (Stage::Reply, Instant::now()),
+            ];
+            self.shared.traces.record(trace, &steps);
+        }
+    }
+}

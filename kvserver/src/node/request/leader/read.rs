@@ -1,0 +1,60 @@
+//! Serves reads from the leader's state, once it has confirmed that it still leads.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_kvserver_core::command::Batch;
+use squall_kvserver_core::state_machine::Proposal;
+
+use super::Leader;
+use crate::node::oneshot;
+use crate::node::replica::{Query, Served, Unserved};
+use crate::node::request::failure::{self, from_propose_error, from_read_error, from_unserved};
+use crate::node::request::{ExecuteResult, bundles};
+
+impl Leader {
+    pub(super) fn read(&self, request: &Request<Batch>) -> ExecuteResult {
+        // Untraced reads skip the clock.
+        let started = request.trace.map_or(request.received, |_| Instant::now());
+        let read_all = |batches| self.read_at_time(batches, self.log_time_ms()?);
+        let served = match bundles::read(&self.reads, request, read_all)? {
+            Err(Unserved::NeedsTick) => self.read_after_tick(request)?,
+            served => served,
+        };
+        let replies = served.map_err(from_unserved)?.encode(&request.commands);
+        self.trace(request, started);
+        Ok(Executed { replies, times: None })
+    }
+
+    pub(super) fn log_time_ms(&self) -> Result<u64, ExecuteFailure> {
+        self.shared.log_time_ms().map_err(from_read_error)
+    }
+
+    fn read_at_time(
+        &self,
+        batches: Vec<Arc<Batch>>,
+        now_ms: u64,
+    ) -> Result<Vec<Served>, ExecuteFailure> {
+        let query = Query {
+            // On full disks a tick may never commit, and reads must continue.
+            is_strict: self.shared.disks.has_quorum(),
+            wants_export_view: false,
+            now_ms,
+            value_bytes_max: self.value_bytes_max,
+            batches,
+        };
+        let (sender, receiver) = oneshot::pair();
+        self.shared.group.read_with(query, move |output| sender.send(output));
+        Ok(receiver.wait().ok_or(ExecuteFailure::Stopped)?.map_err(from_read_error)?.results)
+    }
+
+    /// Repeats a read after log time has reached its time.
+    #[cold]
+    fn read_after_tick(&self, request: &Request<Batch>) -> Result<Served, ExecuteFailure> {
+        let now_ms = self.log_time_ms()?;
+        let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());
+        tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
+        Ok(self.read_at_time(vec![Arc::clone(&request.commands)], now_ms)?.remove(0))
+    }
+}

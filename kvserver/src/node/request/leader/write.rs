@@ -1,0 +1,202 @@
+//! Admits writes, proposes them as a log entry, and waits until it is applied.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_client::latency::{StageTimes, StageTimestamps};
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
+use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
+
+use super::{Leader, opens_session};
+use crate::node::oneshot;
+use crate::node::replica::{Output, Parsed, Served};
+use crate::node::request::admission::{check_disk_space, wait_for_level};
+use crate::node::request::eviction::Eviction;
+use crate::node::request::failure::{self, from_propose_error, from_unserved};
+use crate::node::request::{ExecuteResult, bundles};
+
+/// A write on its way into the log.
+pub(crate) struct Write {
+    pub request: Request<Batch>,
+    /// When it has reached the leader's request path.
+    pub parsed: Instant,
+}
+
+/// The state of the store when writes are admitted.
+enum Memory {
+    Available,
+    /// With the reason. The entry records this state, because a script shows only as it runs
+    /// whether it needs memory.
+    Full(String),
+}
+
+/// An entry that this node has proposed and applied.
+struct Applied {
+    /// One for each of its requests.
+    results: std::vec::IntoIter<Served>,
+    proposed: Instant,
+    /// Without the steps before `proposed`. `None` if the timeline no longer has the entry.
+    timestamps: Option<StageTimestamps>,
+}
+
+impl Memory {
+    /// Refuses a write that needs memory, if there is none.
+    fn admit(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
+        let Memory::Full(reason) = self else { return Ok(()) };
+        // A waiter that repeats its request must get through. A blocking move needs no memory.
+        if batch.has(Shortage::Memory.refused_flags()) && batch.waiting == Waiting::Never {
+            return Err(ExecuteFailure::OutOfMemory(reason.clone()));
+        }
+        Ok(())
+    }
+}
+
+impl Leader {
+    pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
+        let write = Write { request: request.clone(), parsed: Instant::now() };
+        match bundles::write_bytes(request, self.shared.gauges.level()) {
+            Some(bytes) => {
+                let result = self.writes.execute(write, bytes, |all| self.write_bundle(&all));
+                result.unwrap_or_else(|| Err(failure::lost_bundle()))
+            }
+            None => self.write_alone(&write),
+        }
+    }
+
+    /// Proposes writes as one entry, and returns the result of each. They must be such as
+    /// [`bundles::write_bytes`] accepts. One that is refused does not keep the others from running.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    pub fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
+        let batches = || writes.iter().map(|write| &*write.request.commands);
+        let prepare = || Ok((self.log_time_ms()?, self.make_room(batches())?));
+        let (now_ms, memory) = match prepare() {
+            Ok(prepared) => prepared,
+            Err(failure) => return failure::for_each(writes.len(), &failure),
+        };
+        let leader_memory = self.leader_memory(&memory);
+        let mut admitted = Parsed::with_capacity(writes.len());
+        let mut admit = |Write { request, .. }: &Write| {
+            memory.admit(&request.commands)?;
+            check_disk_space(&self.shared, &request.commands)?;
+            let proposal = self.proposal(request, now_ms, Arc::clone(&request.commands));
+            admitted.push(Entry::new(proposal, leader_memory, admitted.len() as u32));
+            Ok(())
+        };
+        let admissions: Vec<Result<(), ExecuteFailure>> = writes.iter().map(&mut admit).collect();
+        let mut applied = if admitted.is_empty() {
+            Err(failure::lost_bundle())
+        } else {
+            self.propose(Entry::encode_all(&admitted), Some(admitted))
+        };
+        let finish = |(write, admission): (&Write, Result<(), ExecuteFailure>)| {
+            admission?;
+            self.finish(write, applied.as_mut().map_err(|failure| failure.clone())?)
+        };
+        writes.iter().zip(admissions).map(finish).collect()
+    }
+
+    #[inline(never)] // As `write_bundle`.
+    fn write_alone(&self, write: &Write) -> ExecuteResult {
+        let entry = self.admit_and_encode(&write.request)?;
+        self.finish(write, &mut self.propose(entry, None)?)
+    }
+
+    /// Returns the log entry of a write, in the format that all members read.
+    fn admit_and_encode(&self, request: &Request<Batch>) -> Result<Bytes, ExecuteFailure> {
+        let gauges = &self.shared.gauges;
+        let batch = &*request.commands;
+        let now_ms = self.log_time_ms()?;
+        let memory = self.make_room([batch].into_iter())?;
+        memory.admit(batch)?;
+        check_disk_space(&self.shared, batch)?;
+        let raised_level = wait_for_level(&self.shared, request, self.value_bytes_max)?;
+        let proposal = Proposal {
+            trace: request.trace.filter(|_| gauges.level() >= features::TRACED_ENTRIES),
+            level: raised_level,
+            ..self.proposal(request, now_ms, batch)
+        };
+        let memory = self.leader_memory(&memory);
+        let encode = || match raised_level.unwrap_or(gauges.level()) {
+            features::SAFEGUARDS.. => proposal.encode_batch(memory),
+            features::TYPES.. => proposal.encode_batch(LeaderMemory { bytes_max: None, ..memory }),
+            _ => proposal.map(Batch::flatten).encode(),
+        };
+        Ok(offload_if(batch.cost() >= LONG_COST, encode))
+    }
+
+    fn proposal<B>(&self, request: &Request<Batch>, now_ms: u64, commands: B) -> Proposal<B> {
+        let value_bytes_max = self.value_bytes_max;
+        Proposal {
+            session: request.session,
+            trace: None,
+            level: None,
+            now_ms,
+            value_bytes_max,
+            commands,
+        }
+    }
+
+    fn leader_memory(&self, memory: &Memory) -> LeaderMemory {
+        let is_full = matches!(memory, Memory::Full(_));
+        LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() }
+    }
+
+    /// Evicts keys from a full store, if one of `batches` may need memory.
+    fn make_room<'a>(
+        &self,
+        mut batches: impl Iterator<Item = &'a Batch>,
+    ) -> Result<Memory, ExecuteFailure> {
+        let Some(reason) = self.memory.refusal() else { return Ok(Memory::Available) };
+        let needs_memory = batches.any(|batch| batch.has(flag::DENYOOM | flag::LUA));
+        if needs_memory && self.evict()? == Eviction::MadeRoom {
+            return Ok(Memory::Available);
+        }
+        Ok(Memory::Full(reason))
+    }
+
+    /// Proposes an entry, and waits until it is applied.
+    fn propose(&self, entry: Bytes, parsed: Option<Parsed>) -> Result<Applied, ExecuteFailure> {
+        let group = &self.shared.group;
+        let (sender, receiver) = oneshot::pair();
+        let reply = move |output| sender.send((output, Instant::now()));
+        match parsed {
+            Some(parsed) => group.propose_parsed(entry, Box::new(parsed), reply),
+            None => group.propose_with(entry, reply),
+        }
+        let proposed = Instant::now();
+        let (output, applied) = receiver.wait().ok_or(ExecuteFailure::Stopped)?;
+        let Output { index, results, .. } = output.map_err(from_propose_error)?;
+        let timeline = &self.shared.timeline;
+        let timestamps = || {
+            Some(StageTimestamps {
+                received: proposed,
+                parsed: proposed,
+                proposed,
+                appended: timeline.appended(index)?,
+                synced: timeline.synced(index),
+                committed: timeline.committed(index)?,
+                applied,
+                woken: Instant::now(),
+            })
+        };
+        Ok(Applied { results: results.into_iter(), proposed, timestamps: timestamps() })
+    }
+
+    /// Takes the result of the next request of an entry, and records the durations of its stages.
+    fn finish(&self, write: &Write, applied: &mut Applied) -> ExecuteResult {
+        let Write { ref request, parsed } = *write;
+        let served = applied.results.next().expect("an entry has a result for each request");
+        let replies = served.map_err(from_unserved)?.encode(&request.commands);
+        self.trace(request, applied.proposed);
+        let timestamps = applied.timestamps.filter(|_| !opens_session(request));
+        let received = request.received;
+        let times = timestamps
+            .map(|of_entry| StageTimes::from(StageTimestamps { received, parsed, ..of_entry }))
+            .inspect(|times| self.latencies.record(times));
+        Ok(Executed { replies, times })
+    }
+}
