@@ -35,7 +35,8 @@ pub const TYPES: u32 = 4;
 pub const USERS: u32 = 5;
 
 /// From this level on unsent elements return to their keys, replicas are compared, and limits and
-/// scripts follow stricter rules. Entries below it replay by the earlier rules.
+/// scripts follow stricter rules. Entries below it replay by the earlier rules. The requests of
+/// several clients may share a log entry, of format 3.
 pub const SAFEGUARDS: u32 = 6;
 
 /// From this level on commands and scripts follow Redis 8.8, and below it Redis 7.0.

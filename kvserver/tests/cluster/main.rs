@@ -15,6 +15,7 @@ mod bad_input;
 mod basics;
 mod bench;
 mod blocking;
+mod bundles;
 mod certificates;
 mod check_config;
 mod client_cache;

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::bundles::together;
 use crate::harness::{Cluster, KVSERVER, eventually, files_below, is_alive};
 
 const WAIT: &str = "leader_wait_timeout_ms=30000";
@@ -144,6 +145,27 @@ fn entries_are_left_out_one_by_one_or_from_an_index_on() {
         assert!(report.contains(expected), "{report}");
     }
     assert!(!cluster.data_dir().exists());
+}
+
+#[test]
+fn one_request_of_a_shared_entry_is_left_out() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
+    cluster.start_all();
+    cluster.wait_for_all_features();
+    let mut clients = Vec::from_iter((0..16).map(|_| cluster.redis(1)));
+    for round in 0..5 {
+        together(&cluster, 1, &mut clients, |client| format!("SET {round}:{client} 1"));
+    }
+    cluster.kill_all();
+    let old = set_aside(&cluster, 1);
+    let list = recover(&cluster, 0, &old, &["--dry-run", "--list"]);
+    let is_second_write = |line: &&str| line.contains(".2: SET");
+    let line = list.lines().find(is_second_write).unwrap_or_else(|| panic!("{list}"));
+    let (place, _) = line.trim_start_matches("entry ").split_once(':').unwrap();
+    let report = recover(&cluster, 0, &old, &["--dry-run", "--skip", place]);
+    assert!(report.contains("Recovered 79 keys") && report.contains(line), "{report}");
+    let absent = recover(&cluster, 2, &old, &["--dry-run", "--skip", &format!("{place}00")]);
+    assert!(absent.contains("the requests of that entry end with"), "{absent}");
 }
 
 #[test]

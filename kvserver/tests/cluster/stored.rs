@@ -4,6 +4,7 @@
 //! by commit 3219032. It holds three data directories, each with a snapshot and a log after it, and
 //! a backup of the snapshot's state. Never write one again. `level-6-redis-8.tar.gz` has only data
 //! directories, with the types and settings that level 6 takes from Redis 8.
+//! `level-6-bundles.tar.gz` has a log whose entries have the requests of several clients.
 
 use std::fmt::Display;
 use std::process::Command;
@@ -121,6 +122,17 @@ fn types_and_settings_of_redis_8_open() {
     assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy allkeys-lrm]");
     assert_eq!(redis.run("CONFIG GET set-max-listpack-entries"), "[set-max-listpack-entries 7]");
     assert!(redis.run("SET key value").starts_with("READONLY"));
+}
+
+#[test]
+fn bundles_replay() {
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    unpack(&cluster, "6-bundles", "data");
+    cluster.start_all();
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.run("GET counter;DBSIZE"), "64, 2");
+    // What the requests have drawn depends on their positions in their bundles.
+    assert_eq!(redis.run("SORT set"), "LEFT");
 }
 
 #[test]

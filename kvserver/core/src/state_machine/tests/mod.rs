@@ -1,6 +1,7 @@
 //! What the tests of the state machine share: above all [`Replicas`], which applies each entry
 //! twice and compares the results.
 
+mod bundles;
 mod entries;
 mod fuzz;
 mod later_commands;
