@@ -13,6 +13,8 @@ use super::publish::publish;
 /// The pipeline is drained at either limit, even if more requests have arrived.
 pub(in crate::frontend) const BATCH_COMMANDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// A connection keeps the allocation of a batch with up to this many calls.
+const SPARE_CALLS_MAX: usize = 16;
 
 /// Checked calls that have not run yet.
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub(super) struct Pipeline {
     calls: Vec<Call>,
     /// The size of their arguments. A call with inner calls counts as a full batch.
     bytes: usize,
+    /// Memory for the next batch. Invariant: it is not shared, and has no calls.
+    spare_batch: Option<Arc<Batch>>,
 }
 
 impl Pipeline {
@@ -47,7 +51,16 @@ impl Pipeline {
     }
 
     pub fn take(&mut self) -> Vec<Call> {
-        std::mem::take(self).calls
+        self.bytes = 0;
+        std::mem::take(&mut self.calls)
+    }
+
+    /// As `Arc::new`, in the memory of an earlier batch.
+    #[inline]
+    fn share(&mut self, batch: Batch) -> Arc<Batch> {
+        let mut shared = self.spare_batch.take().unwrap_or_default();
+        *Arc::make_mut(&mut shared) = batch;
+        shared
     }
 }
 
@@ -71,6 +84,9 @@ impl Connection<'_> {
     /// Executes the collected calls and writes their replies. The store may postpone the end of a
     /// batch, which then becomes the next one.
     pub fn drain_pipeline(&mut self) {
+        if self.pipeline.is_empty() {
+            return;
+        }
         let mut calls = self.pipeline.take();
         while !calls.is_empty() && !self.has_left {
             if !publishes(&calls[0])
@@ -79,11 +95,12 @@ impl Connection<'_> {
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
             let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
-            let batch = Arc::new(Batch {
+            let batch = Batch {
                 may_postpone: has_scripts || calls.len() > 1,
                 trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
                 ..self.batch(calls)
-            });
+            };
+            let batch = self.pipeline.share(batch);
             let mut outcome = if publishes(&batch.calls[0]) {
                 self.wait_for_logged_messages(&batch.calls);
                 BatchOutcome::complete(publish(self.front, &batch.calls))
@@ -99,7 +116,22 @@ impl Connection<'_> {
                 return;
             }
             calls = postponed.to_vec();
+            self.recycle(batch);
         }
+    }
+
+    /// Keeps the allocations of a batch that has ended. Hundreds of connections would otherwise
+    /// free theirs together, which overflows the allocator's cache.
+    #[inline]
+    fn recycle(&mut self, mut batch: Arc<Batch>) {
+        debug_assert!(self.pipeline.is_empty());
+        let Some(Batch { calls, .. }) = Arc::get_mut(&mut batch) else { return };
+        let mut calls = std::mem::take(calls);
+        calls.drain(..).for_each(|call| self.parser.recycle(call.args));
+        if calls.capacity() <= SPARE_CALLS_MAX {
+            self.pipeline.calls = calls;
+        }
+        self.pipeline.spare_batch = Some(batch);
     }
 
     /// Counts calls that have ended in the statistics, and writes their replies.

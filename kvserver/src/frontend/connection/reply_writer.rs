@@ -16,6 +16,8 @@ pub(super) struct ReplyWriter<W> {
     writer: W,
     /// The bytes that `writer` has not received yet. Invariant: at most [`COLLECTED_BYTES_MAX`].
     collected: Vec<u8>,
+    /// What the buffer had when it was last freed. The next one starts with that capacity.
+    freed_bytes: usize,
     /// Counts only what has overflowed `collected`. Invariant: below [`YIELD_AFTER_BYTES`].
     bytes_since_yield: usize,
     /// The bytes that `writer` has received.
@@ -26,7 +28,14 @@ pub(super) struct ReplyWriter<W> {
 
 impl<W: Write> ReplyWriter<W> {
     pub fn new(writer: W) -> Self {
-        Self { writer, collected: Vec::new(), bytes_since_yield: 0, passed_bytes: 0, passes: 0 }
+        Self {
+            writer,
+            collected: Vec::new(),
+            freed_bytes: 0,
+            bytes_since_yield: 0,
+            passed_bytes: 0,
+            passes: 0,
+        }
     }
 
     /// Counts the bytes so far, as if they were flushed.
@@ -84,6 +93,9 @@ impl<W: Write> Write for ReplyWriter<W> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.collected.len() + bytes.len() <= COLLECTED_BYTES_MAX {
+            if self.collected.capacity() == 0 {
+                self.collected.reserve_exact(self.freed_bytes);
+            }
             self.collected.extend_from_slice(bytes);
         } else {
             self.overflow(bytes)?;
@@ -99,8 +111,10 @@ impl<W: Write> Write for ReplyWriter<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        let burst_bytes = self.collected.len();
         self.pass_collected()?;
         if self.collected.capacity() > IDLE_BYTES_MAX {
+            self.freed_bytes = burst_bytes;
             self.collected = Vec::new();
         }
         self.writer.flush()

@@ -30,6 +30,9 @@ const FIRST_READ_BYTES: usize = 256;
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The largest argument list whose allocation the next request reuses.
 const ARGUMENTS_KEPT: usize = 16;
+/// Used commands whose allocation later ones reuse: this many, of this many arguments.
+const SPARE_COMMANDS_MAX: usize = 16;
+const SPARE_COMMAND_ARGUMENTS_MAX: usize = 8;
 /// The size accounted to an argument in addition to its bytes.
 const ARGUMENT_OVERHEAD_BYTES: u64 = 64;
 /// The bytes after a bulk string. Like Redis, the parser skips them without a check.
@@ -86,6 +89,8 @@ pub struct RequestParser {
     multibulk: Option<Multibulk>,
     /// Memory for the next [`Multibulk::arguments`]. Invariant: empty.
     spare_arguments: Vec<Range<usize>>,
+    /// Memory for the next [`Request::Command`]s. Invariant: each is empty.
+    spare_commands: Vec<Vec<Bytes>>,
     limits: Limits,
     is_authenticated: bool,
     /// The size of the next read. Invariant: within `READ_BYTES_MIN..=READ_BYTES_MAX`.
@@ -138,6 +143,7 @@ impl RequestParser {
             scanned: 0,
             multibulk: None,
             spare_arguments: Vec::new(),
+            spare_commands: Vec::new(),
             limits,
             is_authenticated: true,
             read_bytes: READ_BYTES_MIN,
@@ -160,6 +166,17 @@ impl RequestParser {
 
     pub(super) fn buffer_capacity(&self) -> usize {
         self.buffer.capacity()
+    }
+
+    /// Takes back the arguments of a command that has ended, so that another needs no allocation.
+    #[inline]
+    pub(super) fn recycle(&mut self, mut arguments: Vec<Bytes>) {
+        if arguments.capacity() <= SPARE_COMMAND_ARGUMENTS_MAX
+            && self.spare_commands.len() < SPARE_COMMANDS_MAX
+        {
+            arguments.clear();
+            self.spare_commands.push(arguments);
+        }
     }
 
     /// Reads once from `source`, and returns the number of bytes; 0 at the end of the stream.
@@ -368,7 +385,12 @@ impl RequestParser {
         self.move_to(0);
         let request = match refusal {
             Some(refusal) => Request::Refused(refusal),
-            None => Request::Command(arguments.drain(..).map(|range| whole.slice(range)).collect()),
+            None => {
+                let mut command = self.spare_commands.pop().unwrap_or_default();
+                command.reserve_exact(arguments.len());
+                command.extend(arguments.drain(..).map(|range| whole.slice(range)));
+                Request::Command(command)
+            }
         };
         if arguments.capacity() <= ARGUMENTS_KEPT {
             self.spare_arguments = arguments;
