@@ -177,6 +177,8 @@ bugs! {
     OriginIgnored = "origin-ignored",
     /// A node that differs from the majority restarts with its wrong state.
     DivergedStateKept = "diverged-state-kept",
+    /// The requests that share an entry get each other's replies.
+    BundledRepliesSwapped = "bundled-replies-swapped",
 }
 
 /// Returns whether the bug is active.

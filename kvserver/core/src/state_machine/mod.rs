@@ -9,7 +9,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `proposal.rs`, `entry.rs` | The content of a log entry; its formats. |
+//! | `proposal.rs`, `entry/` | The content of a log entry; its formats. |
 //! | `apply.rs` | Applies an entry. |
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
@@ -42,7 +42,7 @@ use crate::store::Store;
 use crate::store::export::ExportView;
 
 pub use apply::{ApplyError, LogPosition};
-pub use entry::{Entry, LeaderMemory, ProposalError};
+pub use entry::{EncodedBundle, Entry, LeaderMemory, ProposalError};
 pub use observer::{Notifications, Observer, RemovalCounts};
 pub use outcome::{BatchOutcome, Stop};
 pub use proposal::Proposal;

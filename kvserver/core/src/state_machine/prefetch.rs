@@ -2,12 +2,12 @@
 //! misses overlap. It changes no state, so it may guess: a command's key is its first argument, and
 //! all commands use the database of the first.
 
-use super::{KvStateMachine, Proposal, entry};
+use super::{EncodedBundle, KvStateMachine, Proposal, entry};
 use crate::command::Batch;
 use crate::command::prelude::*;
 
 /// More keys would only push the first ones out of the caches.
-const KEYS_MAX: usize = 512;
+const KEYS_MAX: usize = 1024;
 
 impl KvStateMachine {
     /// Prefetches for encoded entries.
@@ -17,6 +17,14 @@ impl KvStateMachine {
         let database = entries.peek().and_then(|first| entry::peek_database(first));
         let keys = entries.flat_map(|entry| Proposal::keys(entry));
         self.prefetch(database.unwrap_or(0), keys);
+    }
+
+    /// Prefetches for the requests of a bundle, which [`Self::prefetch_entries`] leaves out.
+    #[doc(hidden)]
+    pub fn prefetch_bundle(&self, bundle: &EncodedBundle) {
+        if let Some((database, keys)) = entry::prefetched_keys(bundle) {
+            self.prefetch(database, keys);
+        }
     }
 
     #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The content of a log entry. `entry.rs` encodes and decodes it.
+//! The content of a log entry. `entry/` encodes and decodes it.
 
 use alloc::vec::Vec;
 use core::num::NonZeroU64;

@@ -237,6 +237,11 @@ impl RequestParser {
     /// [`ProtocolError`]; the parser is then of no further use.
     pub fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
         debug_assert!(self.position <= self.scanned && self.scanned <= self.buffer.len());
+        if self.multibulk.is_none()
+            && let Some(request) = self.take_plain_request()
+        {
+            return Ok(Some(request));
+        }
         let multibulk = match self.multibulk.take() {
             Some(unfinished) => unfinished,
             None => loop {
@@ -249,6 +254,31 @@ impl RequestParser {
             },
         };
         self.parse_multibulk(multibulk)
+    }
+
+    /// A shortcut for the usual request: a small array that has arrived whole, and is within all
+    /// limits. Returns `None` for any other, and then has consumed nothing.
+    #[inline]
+    fn take_plain_request(&mut self) -> Option<Request> {
+        let input = &self.buffer[..];
+        let (count, mut position) = plain_number(input, 0, b'*')?;
+        if !(1..=ARGUMENTS_KEPT).contains(&count) || !self.is_authenticated {
+            return None;
+        }
+        let mut arguments = [const { 0..0 }; ARGUMENTS_KEPT];
+        for argument in &mut arguments[..count] {
+            let (bytes, start) = plain_number(input, position, b'$')?;
+            *argument = start..start + bytes;
+            position = argument.end + LINE_END_BYTES;
+        }
+        let bytes_max = self.limits.argument_bytes_max().min(self.limits.request_bytes_max);
+        if position > input.len()
+            || position as u64 + count as u64 * ARGUMENT_OVERHEAD_BYTES > bytes_max
+        {
+            return None;
+        }
+        self.position = position;
+        Some(self.take_command(&arguments[..count]))
     }
 
     fn parse_first_line(&mut self) -> Result<FirstLine, ProtocolError> {
@@ -381,21 +411,35 @@ impl RequestParser {
     /// Takes a complete array off the buffer.
     fn finish_multibulk(&mut self, multibulk: Multibulk) -> Request {
         let Multibulk { mut arguments, refusal, .. } = multibulk;
-        let whole = self.buffer.split_to(self.position).freeze();
-        self.move_to(0);
         let request = match refusal {
-            Some(refusal) => Request::Refused(refusal),
-            None => {
-                let mut command = self.spare_commands.pop().unwrap_or_default();
-                command.reserve_exact(arguments.len());
-                command.extend(arguments.drain(..).map(|range| whole.slice(range)));
-                Request::Command(command)
+            Some(refusal) => {
+                self.discard_parsed();
+                Request::Refused(refusal)
             }
+            None => self.take_command(&arguments),
         };
         if arguments.capacity() <= ARGUMENTS_KEPT {
+            arguments.clear();
             self.spare_arguments = arguments;
         }
         request
+    }
+
+    /// Takes the parsed bytes off the buffer, as a command with these ranges of them.
+    #[inline]
+    fn take_command(&mut self, arguments: &[Range<usize>]) -> Request {
+        let mut whole = self.buffer.split_to(self.position).freeze();
+        self.move_to(0);
+        let mut command = self.spare_commands.pop().unwrap_or_default();
+        command.reserve_exact(arguments.len());
+        if let [others @ .., last] = arguments {
+            command.extend(others.iter().map(|range| whole.slice(range.clone())));
+            // Unlike a slice, this changes no reference count.
+            whole.truncate(last.end);
+            whole.advance(last.start);
+            command.push(whole);
+        }
+        Request::Command(command)
     }
 
     fn move_to(&mut self, position: usize) {
@@ -433,6 +477,26 @@ impl RequestParser {
         let end = if self.buffer[start..newline].ends_with(b"\r") { newline - 1 } else { newline };
         Ok(Some(start..end))
     }
+}
+
+/// Reads the line at `start`, if it has `marker`, a number of a few digits, and a CRLF. Returns the
+/// number, and the start of what follows.
+#[inline(always)]
+fn plain_number(input: &[u8], start: usize, marker: u8) -> Option<(usize, usize)> {
+    const DIGITS_MAX: usize = 6;
+    let digits = input.get(start..)?.strip_prefix(&[marker])?;
+    let mut number = 0;
+    for (at, byte) in digits.iter().take(DIGITS_MAX + 1).enumerate() {
+        match byte {
+            // Redis refuses leading zeros.
+            b'0'..=b'9' if at == 0 || number > 0 => number = 10 * number + usize::from(byte - b'0'),
+            b'\r' if at > 0 && digits.get(at + 1) == Some(&b'\n') => {
+                return Some((number, start + 1 + at + LINE_END_BYTES));
+            }
+            _ => return None,
+        }
+    }
+    None
 }
 
 impl Multibulk {

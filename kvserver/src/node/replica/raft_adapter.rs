@@ -14,8 +14,8 @@ use squall_fiber::offload_if;
 use squall_hook::Rounded;
 use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
 use squall_kvserver_core::state_machine::{
-    ApplyError, BatchOutcome, Entry, KvStateMachine, LogPosition, MachineOptions, Observer,
-    RemovalCounts, Stop,
+    ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions,
+    Observer, ProposalError, RemovalCounts, Stop,
 };
 use squall_kvserver_core::store::export::ExportView;
 use squall_raft::core::types::{Index, Term};
@@ -71,7 +71,7 @@ impl Query {
 pub(crate) struct Output {
     /// The entry; 0 for a read.
     pub index: Index,
-    /// One for each request.
+    /// One for each request. Of a bundle, only on the node that has proposed it.
     pub results: Vec<Served>,
     /// The state that the read has seen.
     pub export_view: Option<Box<ExportView>>,
@@ -138,23 +138,14 @@ impl<O: Observer> ReplicatedMachine<O> {
         result
     }
 
-    /// Applies the requests of an entry, and then publishes their effects.
-    fn apply_all<B: Borrow<Batch> + Sync>(
+    /// Has `apply` run the requests of the entry at `index`, and then publishes their effects.
+    fn apply_entry(
         &mut self,
-        position: LogPosition,
-        requests: &[Entry<B>],
+        index: Index,
+        apply: impl FnOnce(&mut Self) -> Result<Vec<Served>, ProposalError>,
     ) -> io::Result<Output> {
         let level_before = self.machine.level();
-        let mut results = Vec::with_capacity(requests.len());
-        for next in requests.chunks(PREFETCHED_MAX) {
-            // `expect` has covered a single request.
-            if requests.len() > 1 {
-                self.machine.prefetch_batches(next.iter().map(Entry::batch));
-            }
-            results.extend(next.iter().map(|request| self.apply_request(position, request)));
-        }
-
-        let index = position.index;
+        let results = apply(self).map_err(io::Error::other)?;
         self.observer.entry_applied(index, self.machine.store());
         let removed_keys = self.machine.take_removal_counts();
         self.check_level()?;
@@ -172,6 +163,37 @@ impl<O: Observer> ReplicatedMachine<O> {
             self.traces.applied(trace, index);
         }
         Ok(Output { index, results, export_view: None })
+    }
+
+    fn apply_encoded(
+        &mut self,
+        position: LogPosition,
+        entry: &Bytes,
+    ) -> Result<Vec<Served>, ProposalError> {
+        if let Some(bundle) = EncodedBundle::of(entry)? {
+            self.machine.prefetch_bundle(&bundle);
+            for request in bundle {
+                drop(self.apply_request(position, &request?));
+            }
+            // The node that waits for a bundle applies it as parsed.
+            return Ok(Vec::new());
+        }
+        let request = offload_if(command::is_large_message(entry.len()), || Entry::decode(entry))?;
+        let result = self.apply_request(position, &request);
+        offload_if(request.batch().cost() >= LONG_COST, || drop(request));
+        Ok(vec![result])
+    }
+
+    fn apply_bundle(&mut self, position: LogPosition, requests: &Parsed) -> Vec<Served> {
+        let mut results = Vec::with_capacity(requests.len());
+        for next in requests.chunks(PREFETCHED_MAX) {
+            // `expect` has covered a single request.
+            if requests.len() > 1 {
+                self.machine.prefetch_batches(next.iter().map(Entry::batch));
+            }
+            results.extend(next.iter().map(|request| self.apply_request(position, request)));
+        }
+        results
     }
 
     fn apply_request<B: Borrow<Batch> + Sync>(
@@ -266,26 +288,21 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Output> {
-        let is_large = command::is_large_message(command.len());
-        let requests =
-            offload_if(is_large, || Entry::decode_all(command)).map_err(io::Error::other)?;
-        let output = self.apply_all(LogPosition { index, term }, &requests);
-        // Freeing millions of arguments takes as long as decoding them.
-        offload_if(is_large && requests[0].batch().cost() >= LONG_COST, || drop(requests));
-        output
+        self.apply_entry(index, |this| this.apply_encoded(LogPosition { index, term }, command))
     }
 
     fn apply_parsed(
         &mut self,
         index: Index,
         term: Term,
-        command: &Bytes,
+        _: &Bytes,
         parsed: Box<dyn Any + Send>,
     ) -> io::Result<Output> {
-        match parsed.downcast::<Parsed>() {
-            Ok(requests) => self.apply_all(LogPosition { index, term }, &requests),
-            Err(_) => self.apply(index, term, command),
-        }
+        let requests = parsed.downcast::<Parsed>().expect("the leader proposes no other type");
+        self.apply_entry(
+            index,
+            |this| Ok(this.apply_bundle(LogPosition { index, term }, &requests)),
+        )
     }
 
     fn query(&mut self, query: Query) -> Output {

@@ -10,6 +10,7 @@ use squall_client::latency::{StageTimes, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
+use squall_raft::bugs::{Bug, planted};
 
 use super::{Leader, opens_session};
 use crate::node::oneshot;
@@ -169,7 +170,10 @@ impl Leader {
         }
         let proposed = Instant::now();
         let (output, applied) = receiver.wait().ok_or(ExecuteFailure::Stopped)?;
-        let Output { index, results, .. } = output.map_err(from_propose_error)?;
+        let Output { index, mut results, .. } = output.map_err(from_propose_error)?;
+        if planted(Bug::BundledRepliesSwapped) {
+            results.reverse();
+        }
         let timeline = &self.shared.timeline;
         let timestamps = || {
             Some(StageTimestamps {

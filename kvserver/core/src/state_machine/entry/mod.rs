@@ -17,18 +17,11 @@
 //! ```
 //!
 //! Format 2 has a batch (`command/batch/encoding.rs`) in the place of the commands.
-//!
-//! Format 3 is a *bundle*: the requests of several clients. They run in order, each as if it were
-//! an entry of format 2 with the bundle's time and limits. The head has no session, trace or level,
-//! and is followed by:
-//!
-//! ```text
-//! requests          varint   their number, at least 2, then for each:
-//!   client id, seq           as above
-//!   batch
-//! ```
+//! Format 3 has the requests of several clients; see `bundle.rs`.
 //!
 //! The WAL checksums each entry. [`squall_api::features`] has the level that each flag requires.
+
+mod bundle;
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -39,6 +32,8 @@ use bytes::{Buf, BufMut, Bytes};
 use squall_api::features::LEVEL_FIRST;
 
 use self::ProposalError::Malformed;
+pub use self::bundle::EncodedBundle;
+pub(super) use self::bundle::prefetched_keys;
 use super::Proposal;
 use crate::codec;
 use crate::command::{Batch, Spec, flag};
@@ -64,11 +59,8 @@ const NOW_MS_MAX: u64 = 1 << 62;
 /// Estimates for an entry's buffer: the fields before the commands, and a count or a length.
 const HEAD_BYTES: usize = 64;
 const LENGTH_BYTES: usize = 4;
-/// An estimate for a bundled request without its arguments.
-const REQUEST_HEAD_BYTES: usize = 32;
 /// Counts are untrusted: beyond this one, memory grows only with the commands that are present.
 const RESERVED_COMMANDS_MAX: u64 = 16;
-const RESERVED_REQUESTS_MAX: u64 = 256;
 
 /// A failure to decode a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,26 +103,6 @@ impl Entry {
         };
         Ok(Self::new(proposal.map(|()| batch), memory, 0))
     }
-
-    /// Decodes a log entry of any format into its requests, of which it has at least one.
-    pub fn decode_all(entry: &Bytes) -> Result<Vec<Self>, ProposalError> {
-        if entry.first() != Some(&VERSION_BUNDLE) {
-            return Ok(vec![Self::decode(entry)?]);
-        }
-        let mut rest = &entry[..];
-        let Head { proposal: shared, memory, .. } = Head::take(&mut rest)?;
-        let Ok(count @ 2..) = u32::try_from(take_number(&mut rest)?) else {
-            return Err(Malformed("a number of requests out of range"));
-        };
-        let mut requests = Vec::with_capacity(RESERVED_REQUESTS_MAX.min(count.into()) as usize);
-        for position in 0..count {
-            let session = Some(take_session(&mut rest)?);
-            let batch = Batch::take(entry, &mut rest).ok_or(MALFORMED_BATCH)?;
-            let proposal = Proposal { session, ..shared.clone() }.map(|()| batch);
-            requests.push(Self::new(proposal, memory, position));
-        }
-        if rest.is_empty() { Ok(requests) } else { Err(Malformed("bytes after the end")) }
-    }
 }
 
 impl<Commands: Borrow<Batch>> Entry<Commands> {
@@ -148,35 +120,6 @@ impl<Commands: Borrow<Batch>> Entry<Commands> {
         let commands = self.batch();
         let proposal = Proposal { session, trace, level, now_ms, value_bytes_max, commands };
         Entry::new(proposal, self.memory, self.position)
-    }
-
-    /// Encodes requests as one log entry: of format 2 for one, and of format 3 for several.
-    ///
-    /// # Panics
-    /// Without a request. Also if one of several lacks a session, has a trace or a level, or has
-    /// another time or position than [`Entry::decode_all`] would give it.
-    pub fn encode_all(requests: &[Self]) -> Bytes {
-        let first = requests[0].borrowed();
-        if requests.len() == 1 {
-            return first.proposal.encode_batch(first.memory);
-        }
-        let bytes: usize =
-            requests.iter().map(|request| REQUEST_HEAD_BYTES + request.batch().bytes()).sum();
-        let mut out = Vec::with_capacity(HEAD_BYTES + bytes);
-        let shared = Proposal { session: None, ..first.proposal };
-        shared.put_head(VERSION_BUNDLE, first.memory, &mut out);
-        codec::put_varint(&mut out, requests.len() as u64);
-        for (position, request) in (0..).zip(requests) {
-            let Proposal { session: Some(session), trace: None, level: None, now_ms, .. } =
-                request.proposal
-            else {
-                panic!("a bundled request has a session, and no trace or level");
-            };
-            assert_eq!((request.position, now_ms), (position, shared.now_ms));
-            put_session(session, &mut out);
-            request.batch().encode(&mut out);
-        }
-        out.into()
     }
 
     /// Returns the skew, if this is an entry of [`Proposal::set_skew`].
