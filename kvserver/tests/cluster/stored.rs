@@ -132,7 +132,7 @@ fn bundles_replay() {
     let mut redis = cluster.redis(1);
     assert_eq!(redis.run("GET counter;DBSIZE"), "64, 2");
     // What the requests have drawn depends on their positions in their bundles.
-    assert_eq!(redis.run("SORT set"), "LEFT");
+    assert_eq!(redis.run("SORT set"), "[2 7 10 14 17 18 25 27 29 34 50 59 61 63 73 78]");
 }
 
 #[test]
