@@ -34,8 +34,8 @@ use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::{Current, Interrupt, Lane, WaitKind, run_blocking};
-use squall_iomanager::descriptor;
 pub(crate) use squall_iomanager::descriptor::forget;
+use squall_iomanager::descriptor::{self, Slot};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
@@ -238,14 +238,24 @@ pub(crate) fn close(fd: RawFd) -> Result<()> {
     check_int(unsafe { real::close(fd) }).map(drop)
 }
 
-/// Whether a descriptor without a slot was duplicated, so that `Slot::is_shared` may be wrong.
-static UNKNOWN_DUPLICATES: AtomicBool = AtomicBool::new(false);
+/// Marks the numbers that were shared before their slots existed. Distant numbers have one mark.
+static SHARED_EARLY: [AtomicBool; 1024] = [const { AtomicBool::new(false) }; 1024];
+
+fn early_mark(fd: RawFd) -> &'static AtomicBool {
+    &SHARED_EARLY[fd as usize % SHARED_EARLY.len()]
+}
+
+/// Whether the descriptor may have a duplicate that `Slot::is_shared` has missed.
+fn was_shared_early(fd: RawFd, slot: &Slot) -> bool {
+    // A later generation began after the slot was created.
+    slot.generation() == 0 && early_mark(fd).load(Ordering::Relaxed)
+}
 
 /// Records that `fd` was duplicated, sent or received, and so shares its open file.
 pub(crate) fn note_shared(fd: RawFd) {
     match descriptor::known_slot(fd) {
         Some(slot) => slot.set_shared(),
-        None => UNKNOWN_DUPLICATES.store(true, Ordering::Relaxed),
+        None => early_mark(fd).store(true, Ordering::Relaxed),
     }
 }
 

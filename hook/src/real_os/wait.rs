@@ -248,7 +248,7 @@ pub(super) fn inherit_settings(listener: &Slot, connection: &Slot) {
 /// Call after O_NONBLOCK or a timeout has changed.
 pub(crate) fn settings_changed(fd: RawFd) {
     match descriptor::known_slot(fd) {
-        Some(slot) if !slot.is_shared() && !super::UNKNOWN_DUPLICATES.load(Ordering::Relaxed) => {
+        Some(slot) if !slot.is_shared() && !super::was_shared_early(fd, slot) => {
             slot.settings_changed();
         }
         _ => {
@@ -298,4 +298,23 @@ pub(crate) fn timeout(fd: RawFd, direction: Direction) -> Option<Duration> {
     let value: libc::timeval = unsafe { kind::typed_option(fd, option) }.ok()?;
     let set = (value.tv_sec, value.tv_usec) != (0, 0);
     set.then(|| Duration::new(value.tv_sec as u64, value.tv_usec as u32 * 1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::real_os::note_shared;
+
+    /// Each reactor duplicates its epoll instance, usually before the first slot exists.
+    #[test]
+    fn early_duplicate_affects_only_changes_through_its_own_number() {
+        let [duplicate, changed, other] = [500_000, 500_001, 500_002];
+        note_shared(duplicate);
+        let other = descriptor::slot(other).unwrap();
+        let before = epoch(other);
+        settings_changed(changed);
+        assert_eq!(epoch(other), before);
+        settings_changed(duplicate);
+        assert_ne!(epoch(other), before);
+    }
 }

@@ -4,8 +4,8 @@
 //! take a lock instead. No lock reaches duplicates, other processes or plain threads, so each of
 //! those marks the slot as shared. The fibers then read it with one blocking system call.
 
-use crate::real_os::UNKNOWN_DUPLICATES;
 use crate::real_os::kind::{self, Kind};
+use crate::real_os::was_shared_early;
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_iomanager::descriptor::{self, Slot};
 use std::os::fd::RawFd;
@@ -77,10 +77,7 @@ pub(crate) fn judge_origin(fd: RawFd) {
         return;
     }
     let may_be_inherited = OPENED.get(fd as usize).is_none_or(|it| !it.load(Ordering::Relaxed));
-    if may_be_inherited
-        || HAS_FORKED.load(Ordering::Relaxed)
-        || UNKNOWN_DUPLICATES.load(Ordering::Relaxed)
-    {
+    if may_be_inherited || HAS_FORKED.load(Ordering::Relaxed) || was_shared_early(fd, slot) {
         slot.set_shared();
     }
 }
