@@ -52,11 +52,12 @@ fn in_slices(
     timeout: Option<Duration>,
     mut attempt: impl FnMut(timespec) -> Result<usize> + Send,
 ) -> Result<usize> {
-    current.spend_budget();
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
-        // On the worker first, for signals that are directed at its thread.
+        // On the worker first, for signals that are directed at its thread. After a yield the fiber
+        // may be on another worker, and would miss a signal that it has just raised.
         let result = attempt(timespec { tv_sec: 0, tv_nsec: 0 });
+        current.spend_budget();
         if result != Ok(0) {
             return result;
         }
@@ -97,13 +98,13 @@ pub(crate) fn wait_events(
     mask: Mask,
 ) -> Result<usize> {
     let capacity = events.len().min(c_int::MAX as usize) as c_int;
-    current.spend_budget();
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
         // SAFETY: the slice has space for `capacity` events.
         let ready = unsafe { kernel::events_now(epoll, events.as_mut_ptr().cast(), capacity) };
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         if ready != Ok(0) || left == Some(Duration::ZERO) {
+            current.spend_budget();
             return ready;
         }
         poll(

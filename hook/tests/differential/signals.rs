@@ -388,6 +388,31 @@ fn a_mask_lets_a_signal_in_that_is_there_already() {
     });
 }
 
+/// The signal is pending on the worker's thread, so the wait must look before the fiber can move.
+#[test]
+fn a_raised_signal_ends_a_wait_that_also_ends_the_turn() {
+    let manager = IoManager::new(2, false).unwrap();
+    let raise_and_wait = || {
+        let (signal, (reader, _writer)) = (Signal::blocked(), pipe(0));
+        handle(signal.0, 0);
+        for (name, wait) in MASKED_WAITS {
+            for round in 0..2000 {
+                // SAFETY: no memory is involved.
+                assert_eq!(unsafe { libc::raise(signal.0) }, 0);
+                assert_eq!(wait(reader.as_raw_fd(), Some(100), &letting_in(&signal)), -1, "{name}");
+                if round % 200 == 0 {
+                    // An idle worker steals.
+                    thread::sleep(Duration::from_millis(1));
+                }
+            }
+        }
+    };
+    for fiber in [(); 4].map(|()| manager.spawn(raise_and_wait)) {
+        fiber.join().unwrap();
+    }
+    manager.stop();
+}
+
 #[test]
 fn a_wait_with_a_mask_is_otherwise_like_one_without() {
     differ(true, |notes| {
