@@ -10,6 +10,7 @@ use crate::reference::FiberRef;
 use crate::signal_stack::{AlternateStack, StackMemory};
 use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
+use crate::worker::Worker;
 use crate::{arch, context, sys};
 use core::cell::Cell;
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -201,6 +202,10 @@ impl Current<'_> {
 
     /// Returns the thread that runs the fiber. It may change when the fiber suspends.
     pub fn carrier(self) -> libc::pthread_t {
-        self.inner().carrier.get()
+        match self.inner() {
+            fiber if fiber.dedicated.is_active.get() => fiber.carrier.get(),
+            // SAFETY: `Current` exists only inside the fiber that it names.
+            fiber => unsafe { Worker::of_running(fiber).pthread() },
+        }
     }
 }

@@ -29,7 +29,8 @@ pub trait Driver: Send + Any {
     fn close(&mut self);
 
     /// Releases what belongs to the worker's thread, which is about to end. Unless
-    /// [`Driver::close`] follows, another thread continues with this driver.
+    /// [`Driver::close`] follows, another thread continues with this driver. If the thread is
+    /// blocked in a write of `squall-iomanager`, its successor makes this call.
     fn leave_thread(&mut self) {}
 
     /// Reads the clock of the worker's timers. A simulation has its own.

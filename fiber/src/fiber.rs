@@ -194,7 +194,7 @@ pub(crate) struct Inner {
     /// The worker and the timer of the wait that the fiber is parked in.
     pub(crate) timer: UnsafeCell<Option<(usize, TimerId)>>,
     // Cold fields.
-    /// The thread that runs it, or ran it last.
+    /// Its dedicated or borrowed thread, while it runs there.
     pub(crate) carrier: Cell<libc::pthread_t>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
@@ -635,7 +635,7 @@ impl<'a> Current<'a> {
             "a fiber with a dedicated thread has no worker to share"
         );
         self.inner.dedicated.is_forbidden.set(true);
-        self.inner.pinned.set(true);
+        self.stay_on_worker();
         self.inner.home.load(Ordering::Relaxed)
     }
 
@@ -644,6 +644,8 @@ impl<'a> Current<'a> {
     pub fn stay_on_worker(self) {
         crate::loan::give_back(self);
         self.inner.pinned.set(true);
+        // SAFETY: the fiber has not ended.
+        unsafe { self.inner.scheduler() }.note_bound_fiber();
     }
 
     /// Counts a call that the hooks serve.

@@ -69,6 +69,8 @@ pub(crate) struct Shared {
     injected_len: AtomicUsize,
     pub(crate) sleepers: Sleepers,
     pub(crate) registry: Registry,
+    /// A fiber has relied on its worker's thread, so no worker may get another.
+    pub(crate) has_bound_fibers: AtomicBool,
     stopping: AtomicBool,
     stopped: Completion,
     /// Prefix of the threads' names.
@@ -183,6 +185,17 @@ impl Shared {
         self.stopping.load(Ordering::SeqCst) && self.registry.close_if_empty()
     }
 
+    pub(crate) fn note_bound_fiber(&self) {
+        // Each store would take the cache line from the other workers.
+        if !self.has_bound_fibers.load(Ordering::Relaxed) {
+            self.has_bound_fibers.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn thread_name(&self, worker: usize) -> String {
+        format!("{}-{worker}", self.name)
+    }
+
     /// Starts the workers' threads unless they run. One thread calls it at a time.
     pub(crate) fn start_workers(self: &Arc<Self>) -> io::Result<()> {
         if self.stopping.load(Ordering::SeqCst) || !self.threads.lock().is_empty() {
@@ -191,7 +204,7 @@ impl Shared {
         let mut threads = Vec::new();
         let result = (usize::from(self.use_caller)..self.workers.len()).try_for_each(|index| {
             let shared = Arc::clone(self);
-            let builder = thread::Builder::new().name(format!("{}-{index}", self.name));
+            let builder = thread::Builder::new().name(self.thread_name(index));
             builder.spawn(move || shared.workers[index].run(&shared)).map(|new| threads.push(new))
         });
         *self.threads.lock() = threads;
@@ -436,6 +449,7 @@ impl Scheduler {
             injected_len: AtomicUsize::new(0),
             sleepers: Sleepers::new(config.threads),
             registry: Registry::new(config.threads),
+            has_bound_fibers: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
             name: config.name,

@@ -3,6 +3,7 @@
 //! - It reports a fiber that blocks its worker: once with a backtrace, and again at the end.
 //! - It reports a deadlock of the whole process.
 //! - It wakes other workers to steal the fibers queued behind it.
+//! - It gives a worker a new thread if a call of `worker/handoff.rs` does not return.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
 //! - It returns the memory of unused stacks and thread-locals to the kernel.
 //! - It prints dumps and overflow backtraces, and wakes fibers, for signal handlers. These cannot
@@ -25,6 +26,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(10);
+/// Longer than a busy host usually keeps a thread waiting.
+const HANDOFF_TIME: Duration = Duration::from_millis(20);
 const THRESHOLD_MS_DEFAULT: u64 = 100;
 const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 
@@ -83,12 +86,16 @@ pub(crate) fn start() {
 
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 
+pub(crate) fn has_begun() -> bool {
+    HAS_BEGUN.load(Ordering::Acquire)
+}
+
 /// Starts the thread, and waits until std has set it up. That takes a lock which simulated threads
 /// need too, and a simulation would take the wait for a deadlock.
 #[doc(hidden)]
 pub fn await_watchdog() {
     start();
-    while !HAS_BEGUN.load(Ordering::Acquire) && THREAD.lock().is_some() {
+    while !has_begun() && THREAD.lock().is_some() {
         crate::sys::yield_thread();
     }
 }
@@ -160,6 +167,8 @@ fn run(epoch: u32) {
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut deadlocks = deadlock::Detector::new();
     let mut last = Instant::now();
+    // Otherwise a worker that sleeps between requests could have to wake this thread for each.
+    let mut was_woken_soon = false;
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
         run_errand();
@@ -178,7 +187,8 @@ fn run(epoch: u32) {
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.check(elapsed));
         let sysmon_tick = foreign::SYSMON.get().map(|sysmon| sysmon());
-        if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
+        let keeps_ticking = core::mem::take(&mut was_woken_soon) || blocking::has_backlog();
+        if keeps_ticking || watches.iter().any(SchedulerWatch::is_awake) {
             sleep(wakeups, sysmon_tick.or(Some(TICK)));
             continue;
         }
@@ -194,6 +204,7 @@ fn run(epoch: u32) {
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
+        was_woken_soon = last - now < TICK;
     }
 }
 
@@ -251,7 +262,7 @@ struct Incident {
 }
 
 impl WorkerWatch {
-    fn check(&mut self, shared: &Shared, worker: &Worker, elapsed: Duration) {
+    fn check(&mut self, shared: &Arc<Shared>, worker: &Worker, elapsed: Duration) {
         let switches = worker.switches.load(Ordering::Relaxed);
         if switches != self.switches || !worker.is_awake(shared) {
             if let Some(incident) = self.incident.take() {
@@ -274,6 +285,12 @@ impl WorkerWatch {
         if self.stuck >= TICK && worker.ready_len() != 0 {
             // An idle worker can steal the fibers that are queued here.
             shared.wake_searcher();
+        }
+        if self.stuck >= HANDOFF_TIME && worker.is_in_call() {
+            self.stuck = Duration::ZERO;
+            if let Err(error) = worker.start_successor(shared) {
+                crate::warning!("no new thread for the blocked worker {}: {error}", worker.index);
+            }
         }
         let threshold = THRESHOLD_MS.load(Ordering::Relaxed);
         if threshold == 0

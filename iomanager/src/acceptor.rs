@@ -144,7 +144,8 @@ impl Acceptor {
 
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        // An `io_uring_rsrc_update`.
+        // An `io_uring_rsrc_update`. On a successor of the thread it fails, and the ring ends with
+        // the thread.
         let update = [self.index as u32, 0, 0, 0];
         let operation = (UNREGISTER_RING_FDS | REGISTER_USE_REGISTERED_RING).into();
         let memory = self.parameters.submissions.address as c_long;

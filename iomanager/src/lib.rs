@@ -13,5 +13,6 @@ mod manager;
 mod reactor;
 pub mod ring;
 mod waiters;
+mod write_path;
 
 pub use manager::{Event, IoManager, scheduler};

@@ -84,7 +84,7 @@ pub(crate) struct ReactorDriver {
     /// Never borrowed across a fiber switch.
     ring: RefCell<Ring>,
     audit: RefCell<Audit>,
-    /// Opened and dropped on the worker's thread.
+    /// Opened on the worker's thread, and dropped there or by its successor.
     acceptor: OnceCell<Option<Acceptor>>,
 }
 

@@ -1,17 +1,20 @@
 //! A worker's io_uring, for O_DIRECT writes. The worker's driver owns it, and `hook/` calls it.
 //!
 //! A direct write reaches the device during submission. The kernel would pass other blocking calls
-//! to its own threads, which costs more than the blocking pool.
+//! to its own threads, which costs more than the blocking pool. On a busy host the worker makes small
+//! writes itself; `write_path.rs` decides that.
 //!
 //! `user_data` points to a `Call` on the waiting fiber's stack. Only the completion ends that wait.
 
 use crate::reactor::ReactorDriver;
-use core::ffi::c_int;
+use crate::write_path::{BYTES_MAX, Path, PathChooser};
+use core::ffi::{c_int, c_long};
 use io_uring::{IoUring, opcode, types};
+use squall_fiber::sys::raw_syscall;
 use squall_fiber::{Current, WaitKind, Wake, Waker, heap};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Writes in flight per worker, more than a disk processes. Further ones use the blocking pool.
 const CALLS_MAX: u32 = 64;
@@ -34,6 +37,7 @@ pub(crate) enum Ring {
     Ready {
         ring: heap::Box<IoUring>,
         calls: u32,
+        chooser: PathChooser,
     },
 }
 
@@ -57,7 +61,15 @@ impl Ring {
             .build(CALLS_MAX)
             .or_else(|_| IoUring::new(CALLS_MAX))?;
         register(ring.as_raw_fd())?;
-        Ok(Ring::Ready { ring: heap::boxed(ring), calls: 0 })
+        Ok(Ring::Ready {
+            ring: heap::boxed(ring),
+            calls: 0,
+            chooser: PathChooser::new(Instant::now()),
+        })
+    }
+
+    fn chooser(&mut self) -> Option<&mut PathChooser> {
+        if let Ring::Ready { chooser, .. } = self { Some(chooser) } else { None }
     }
 
     pub(crate) fn has_capacity(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
@@ -77,7 +89,7 @@ impl Ring {
         offset: i64,
         call: *mut Call,
     ) {
-        let Ring::Ready { ring, calls } = self else { unreachable!("the ring has capacity") };
+        let Ring::Ready { ring, calls, .. } = self else { unreachable!("the ring has capacity") };
         let entry = opcode::Writev::new(types::Fd(fd), vectors, count as u32)
             .offset(offset as u64)
             .build()
@@ -92,7 +104,7 @@ impl Ring {
     /// Wakes the fibers of completed writes. Returns a limit for the worker's next sleep.
     #[inline]
     pub(crate) fn collect(&mut self) -> Option<Duration> {
-        let Ring::Ready { ring, calls: calls @ 1.. } = self else { return None };
+        let Ring::Ready { ring, calls: calls @ 1.., .. } = self else { return None };
         let calls_before = *calls;
         for ended in ring.completion() {
             *calls -= 1;
@@ -123,8 +135,67 @@ impl Ring {
 /// `vectors` points to `count` vectors of the caller's.
 ///
 /// # Blocking
-/// Suspends the fiber. Ignores interrupts, because the disk reads the caller's memory.
+/// Suspends the fiber. Ignores interrupts, because the disk reads the caller's memory. On a busy
+/// host a small write may delay the worker's other fibers, for about 30 ms at most.
 pub unsafe fn write(
+    current: Current<'_>,
+    fd: RawFd,
+    vectors: *const libc::iovec,
+    count: c_int,
+    offset: i64,
+) -> Option<i32> {
+    // SAFETY: by the contract.
+    unsafe {
+        if count != 1 || (*vectors).iov_len > BYTES_MAX {
+            return write_in_ring(current, fd, vectors, count, offset);
+        }
+        let path = choose_path(current);
+        let began = Instant::now();
+        let (result, ended) = match path {
+            Path::Ring => (write_in_ring(current, fd, vectors, count, offset)?, Instant::now()),
+            Path::Worker => write_on_worker(current, fd, *vectors, offset),
+        };
+        with_ring(|_, ring| ring.chooser().map(|chooser| chooser.record(path, began, ended)));
+        Some(result)
+    }
+}
+
+/// May suspend the fiber.
+fn choose_path(current: Current<'_>) -> Path {
+    let chosen = || with_ring(|_, ring| Some(ring.chooser()?.choose(Instant::now()))).flatten();
+    // The thread that has submitted a write must complete it, so that one must not be replaced.
+    let is_empty = || with_ring(|_, ring| matches!(ring, Ring::Ready { calls: 0, .. }));
+    let may_block = current.may_suspend()
+        && chosen() == Some(Path::Worker)
+        && current.prepare_to_block_worker()
+        && is_empty() == Some(true);
+    if may_block { Path::Worker } else { Path::Ring }
+}
+
+/// Also returns when the write has ended: other fibers may run before this one.
+///
+/// # Safety
+/// [`choose_path`] has just chosen the worker. The buffer is the caller's.
+unsafe fn write_on_worker(
+    current: Current<'_>,
+    fd: RawFd,
+    buffer: libc::iovec,
+    offset: i64,
+) -> (i32, Instant) {
+    let arguments = [fd.into(), buffer.iov_base as c_long, buffer.iov_len as c_long, offset, 0, 0];
+    let mut outcome = None;
+    // SAFETY: by the contract. The fiber waits, and no write is in the ring.
+    unsafe {
+        current.block_worker(&mut || {
+            outcome = Some((raw_syscall(libc::SYS_pwrite64, arguments) as i32, Instant::now()));
+        });
+    }
+    outcome.expect("the wait ends after the call")
+}
+
+/// # Safety
+/// As for [`write()`].
+unsafe fn write_in_ring(
     current: Current<'_>,
     fd: RawFd,
     vectors: *const libc::iovec,

@@ -61,6 +61,15 @@ impl MallocCache {
         // SAFETY: all blocks have the same layout.
         unsafe { *block.at(self.offset) = self.address };
     }
+
+    /// Replaces the calling thread's cache.
+    ///
+    /// # Safety
+    /// The previous owner allocates no more from this cache, and another thread gets the caller's.
+    pub(crate) unsafe fn give_to_this_thread(self) {
+        // SAFETY: the offset is in the caller's block.
+        unsafe { own::<usize>(self.offset).write_volatile(self.address) };
+    }
 }
 
 /// glibc creates a thread's cache on its first allocation, or from 2.42 on its first free.

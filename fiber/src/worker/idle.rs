@@ -10,13 +10,20 @@ use std::time::{Duration, Instant};
 const SPIN: Duration = Duration::from_micros(30);
 /// Limit of the exponential backoff after failed spins.
 const SLEEPS_WITHOUT_SPIN_MAX: u32 = 256;
+/// A spin that takes this long has yielded the CPU to a thread that computes. That costs the rest
+/// of its time slice, whereas an event can make a sleeping worker preempt it.
+const DISPLACED: Duration = Duration::from_micros(500);
+/// The pause after such a spin is so many times its length, which limits the loss to 1 %.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl Worker {
     /// Spins if that has paid off lately, then sleeps. Returns true if woken to search for work.
     pub(super) fn idle(&self, shared: &Shared, spin: &mut Spin) -> bool {
         if spin.should_spin() && !self.driver_picks {
-            let found = self.spin(shared);
-            spin.record(found);
+            let begin = Instant::now();
+            let found = self.spin(shared, begin);
+            spin.record(found, begin, Instant::now());
             if found {
                 return false;
             }
@@ -35,8 +42,7 @@ impl Worker {
     }
 
     /// Polls for up to [`SPIN`]. Returns whether there is work.
-    fn spin(&self, shared: &Shared) -> bool {
-        let begin = Instant::now();
+    fn spin(&self, shared: &Shared, begin: Instant) -> bool {
         loop {
             self.poll(Some(Duration::ZERO));
             // SAFETY: on the worker's thread.
@@ -63,29 +69,51 @@ impl Worker {
 pub(super) struct Spin {
     sleeps_left: u32,
     backoff: u32,
+    /// Set while other threads compete for the CPU.
+    paused_until: Option<Instant>,
     /// On a single CPU no thread can produce work during a spin.
     has_other_cpus: bool,
 }
 
 impl Spin {
-    pub(super) fn new(shared: &Shared) -> Self {
-        Self { sleeps_left: 0, backoff: 0, has_other_cpus: shared.processors > 1 }
+    pub(super) fn new(processors: usize) -> Self {
+        Self { sleeps_left: 0, backoff: 0, paused_until: None, has_other_cpus: processors > 1 }
     }
 
     fn should_spin(&mut self) -> bool {
         if self.sleeps_left == 0 {
-            return self.has_other_cpus;
+            self.paused_until.take_if(|until| *until <= Instant::now());
+            return self.has_other_cpus && self.paused_until.is_none();
         }
         self.sleeps_left -= 1;
         false
     }
 
-    fn record(&mut self, found: bool) {
-        if found {
+    fn record(&mut self, found: bool, begin: Instant, end: Instant) {
+        if end - begin >= DISPLACED {
+            self.paused_until = Some(end + PAUSE_MAX.min(PAUSE_FACTOR * (end - begin)));
+        } else if found {
             self.backoff /= 2;
         } else {
             self.backoff = (2 * self.backoff).clamp(1, SLEEPS_WITHOUT_SPIN_MAX);
             self.sleeps_left = self.backoff;
         }
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_that_is_found_after_a_time_slice_pauses_the_spins() {
+        let (mut spin, future) = (Spin::new(2), Instant::now() + Duration::from_secs(3600));
+        spin.record(true, future, future + SPIN);
+        assert!(spin.should_spin());
+        spin.record(true, future, future + Duration::from_millis(4));
+        assert_eq!(spin.paused_until, Some(future + Duration::from_millis(404)));
+        assert!((0..1000).all(|_| !spin.should_spin()));
+        spin.paused_until = Some(Instant::now());
+        assert!(spin.should_spin());
     }
 }

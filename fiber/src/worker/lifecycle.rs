@@ -52,6 +52,10 @@ impl Worker {
     /// Gives a new fiber a stack and thread-locals.
     #[inline(never)]
     pub(super) fn start(&self, fiber: &Runnable) {
+        if fiber.tls == Tls::Shared {
+            // SAFETY: the loop keeps the scheduler.
+            unsafe { fiber.scheduler() }.note_bound_fiber();
+        }
         // SAFETY: on the worker's thread.
         let (stack, tls) = unsafe {
             self.owned(|owned| {

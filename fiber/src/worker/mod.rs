@@ -13,6 +13,7 @@
 //! | the order around a join | `join.rs` |
 //! | when a long turn ends | `budget.rs` |
 //! | spinning, sleeping and waking | `idle.rs`, `sleep.rs` |
+//! | a call that blocks the thread; a change of the thread | `handoff.rs` |
 //!
 //! # A wait, step by step
 //! 1. The fiber calls `begin_wait`, publishes a waker and calls `Inner::suspend`.
@@ -30,6 +31,7 @@
 
 mod budget;
 mod chain;
+mod handoff;
 mod idle;
 mod join;
 mod lifecycle;
@@ -56,6 +58,7 @@ use budget::Budget;
 use core::cell::UnsafeCell;
 use core::ops::Range;
 use core::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use handoff::Handoff;
 use idle::Spin;
 use join::Promotions;
 use std::sync::Arc;
@@ -64,6 +67,14 @@ use switch::SwitchState;
 
 /// Turns between two polls, so that ready fibers cannot starve I/O, timers or the injection queue.
 const RUNS_BETWEEN_POLLS: u32 = 61;
+
+/// Why a thread leaves the worker's loop.
+#[derive(PartialEq, Eq)]
+enum Exit {
+    Finished,
+    /// Another thread has taken the worker.
+    Replaced,
+}
 
 /// State of the worker's thread alone.
 struct Owned {
@@ -104,9 +115,11 @@ pub(crate) struct Worker {
     pub(crate) stats: WorkerStats,
     /// Kernel id of the worker's thread; 0 outside `run`.
     thread_id: AtomicI32,
+    handoff: Handoff,
 }
 
 // SAFETY: only the worker's thread uses `owned`, `switch`, `budget`, `promotions` and `driver`.
+// `Handoff` states the rules for its fields.
 unsafe impl Sync for Worker {}
 // SAFETY: no field is bound to the thread that built the worker.
 unsafe impl Send for Worker {}
@@ -139,6 +152,7 @@ impl Worker {
             steals: AtomicU64::new(0),
             stats: WorkerStats::default(),
             thread_id: AtomicI32::new(0),
+            handoff: Handoff::new(),
         }
     }
 
@@ -166,6 +180,13 @@ impl Worker {
 
     /// Runs fibers on the calling thread until none is left and the scheduler stops or rests.
     pub(crate) fn run(&self, shared: &Arc<Shared>) {
+        if self.serve(shared) == Exit::Replaced {
+            self.handoff.await_successors();
+        }
+    }
+
+    /// The worker's loop.
+    fn serve(&self, shared: &Arc<Shared>) -> Exit {
         // Without their worker, its fibers and their joiners would wait forever.
         let _guard = AbortOnUnwind("a worker panicked");
         let _alternate_stack = AlternateStack::install();
@@ -176,11 +197,15 @@ impl Worker {
         context::set_worker(Arc::as_ptr(shared), self);
         self.switch.begin();
         let runs_left = &self.switch.runs_left;
-        let mut spin = Spin::new(shared);
+        let mut spin = Spin::new(shared.processors);
         // The worker was woken to search for work.
         let mut searching = false;
         loop {
             if runs_left.get() == 0 {
+                if self.make_call(shared) {
+                    float_state.install();
+                    return Exit::Replaced;
+                }
                 self.collect_work(shared);
             }
             self.drain_inbox();
@@ -227,6 +252,7 @@ impl Worker {
         context::set_worker(core::ptr::null(), core::ptr::null());
         float_state.install();
         self.thread_id.store(0, Ordering::SeqCst);
+        Exit::Finished
     }
 
     /// Queues the fibers that events, timers and other threads have made ready.

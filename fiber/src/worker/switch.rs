@@ -49,6 +49,10 @@ impl SwitchState {
             current: context::current_slot(),
         });
     }
+
+    pub(super) fn malloc_cache(&self) -> Option<MallocCache> {
+        self.malloc_cache.get()
+    }
 }
 
 /// # Safety
@@ -144,6 +148,12 @@ impl Worker {
         unsafe { &*fiber.switch.worker.get() }
     }
 
+    /// # Safety
+    /// Called on the worker's thread.
+    pub(crate) unsafe fn pthread(&self) -> libc::pthread_t {
+        self.switch.thread.get().pthread
+    }
+
     /// Runs a fiber and its successors until the loop must run.
     ///
     /// Inlined into the loop: the processor mispredicts each return that follows a switch.
@@ -171,7 +181,6 @@ impl Worker {
     #[inline(always)]
     fn adopt(&self, fiber: &Runnable) {
         fiber.switch.worker.set(self);
-        fiber.carrier.set(self.switch.thread.get().pthread);
         fiber.home.store(self.index, Ordering::Relaxed);
         // SAFETY: access to the fiber is exclusive, and every other worker adopts it first.
         unsafe {

@@ -4,6 +4,7 @@
 mod children;
 mod direct_writes;
 mod futures;
+mod handoff;
 mod listeners;
 mod many_fibers;
 mod os_seam;

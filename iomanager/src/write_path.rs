@@ -1,0 +1,126 @@
+//! Chooses who waits for a small O_DIRECT write: the ring, or the worker's thread. For `ring.rs`.
+//!
+//! The ring keeps the worker free, but a kernel thread completes its writes and flushes the disk's
+//! cache. While other programs use every processor, that thread often waits 4 ms for one, although
+//! the write takes 0.1 ms. The disk's interrupt wakes a thread in `pwrite` directly.
+//!
+//! So a worker whose ring is slow tries its own thread. If that is slow too, the disk is the cause,
+//! and the worker keeps to the ring: other fibers must not wait for a slow disk.
+
+use std::time::{Duration, Instant};
+
+/// A larger write would block the worker for too long.
+pub(crate) const BYTES_MAX: usize = 64 << 10;
+
+/// The durations from which a write counts as slow.
+const SLOW_IN_RING: Duration = Duration::from_micros(1500);
+const SLOW_ON_WORKER: Duration = Duration::from_micros(750);
+/// A slow write adds to the score, and a fast one subtracts 1. This score ends a path. The ring
+/// reaches it if more than a fifth of its writes are slow, and the worker if more than half are.
+const SCORE_MAX: u8 = 12;
+const PENALTY_IN_RING: u8 = 4;
+const PENALTY_ON_WORKER: u8 = 1;
+/// After this time the ring gets another try.
+const TIME_ON_WORKER: Duration = Duration::from_secs(2);
+/// Limits of the exponential backoff after the worker was slow too.
+const BACKOFF_MIN: Duration = Duration::from_millis(125);
+const BACKOFF_MAX: Duration = Duration::from_secs(32);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Path {
+    Ring,
+    Worker,
+}
+
+#[derive(Debug)]
+pub(crate) struct PathChooser {
+    path: Path,
+    /// The latest end of the worker's path, or the earliest end of the ring's.
+    until: Instant,
+    ring_score: u8,
+    /// Outlasts the path, so that one write suffices to find the disk still slow.
+    worker_score: u8,
+    backoff: Duration,
+}
+
+impl PathChooser {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { path: Path::Ring, until: now, ring_score: 0, worker_score: 0, backoff: BACKOFF_MIN }
+    }
+
+    /// Returns the path for a write that begins now.
+    pub(crate) fn choose(&mut self, now: Instant) -> Path {
+        if self.path == Path::Worker && now >= self.until {
+            self.path = Path::Ring;
+        }
+        self.path
+    }
+
+    /// Counts a write that has just ended.
+    pub(crate) fn record(&mut self, path: Path, began: Instant, now: Instant) {
+        if path != self.path {
+            return;
+        }
+        let (score, slow, penalty) = match path {
+            Path::Ring => (&mut self.ring_score, SLOW_IN_RING, PENALTY_IN_RING),
+            Path::Worker => (&mut self.worker_score, SLOW_ON_WORKER, PENALTY_ON_WORKER),
+        };
+        let is_slow = now - began >= slow;
+        *score = if is_slow { SCORE_MAX.min(*score + penalty) } else { score.saturating_sub(1) };
+        match (path, *score) {
+            (Path::Ring, SCORE_MAX) if now >= self.until => {
+                (self.path, self.until, self.ring_score) = (Path::Worker, now + TIME_ON_WORKER, 0);
+            }
+            (Path::Worker, SCORE_MAX) => {
+                (self.path, self.until) = (Path::Ring, now + self.backoff);
+                self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+            }
+            (Path::Worker, 0) => self.backoff = BACKOFF_MIN,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    /// Writes for 100 s, and returns the percentage of the time in which the worker was blocked.
+    fn blocked_percent(mut micros: impl FnMut(Path) -> u64) -> u64 {
+        let (start, mut blocked) = (Instant::now(), Duration::ZERO);
+        let (mut chooser, mut now) = (PathChooser::new(start), start);
+        while now - start < Duration::from_secs(100) {
+            let (path, began) = (chooser.choose(now), now);
+            now += Duration::from_micros(micros(path));
+            chooser.record(path, began, now);
+            blocked += if path == Path::Worker { now - began } else { Duration::ZERO };
+        }
+        blocked.as_secs()
+    }
+
+    #[test]
+    fn fast_ring_keeps_the_writes_despite_outliers() {
+        let mut micros = [200, 200, 200, 200, 200, 9000].into_iter().cycle();
+        assert_eq!(blocked_percent(|_| micros.next().unwrap()), 0);
+    }
+
+    #[test]
+    fn busy_host_moves_the_writes_to_the_worker() {
+        let mut micros = [200, 200, 9000].into_iter().cycle();
+        let busy = |path| if path == Path::Ring { 4000 } else { micros.next().unwrap() };
+        assert_eq!(blocked_percent(busy), 99);
+    }
+
+    #[test]
+    fn writes_return_to_the_ring_when_the_host_is_idle_again() {
+        let mut slow = std::iter::repeat_n(4000, 3);
+        assert_eq!(blocked_percent(|_| slow.next().unwrap_or(200)), 2);
+    }
+
+    #[test]
+    fn slow_disk_hardly_blocks_the_worker() {
+        for micros in [2000, 20_000] {
+            assert_eq!(blocked_percent(|_| micros), 0);
+        }
+    }
+}
