@@ -45,7 +45,9 @@ pub use self::server_info::ServerInfo;
 pub(crate) use self::server_info::StoreStats;
 pub use self::settings::FrontEndOptions;
 pub(crate) use self::settings::NodeLimits;
-pub(crate) use self::shared::{ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState};
+pub(crate) use self::shared::{
+    ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState, VACANCY_RELIED_ON,
+};
 pub(crate) use self::topology::{ClientAddresses, Member, Port, Topology};
 pub(crate) use self::unix_socket::UnixSocket;
 

@@ -5,6 +5,20 @@ use nix::sys::signal::Signal;
 use crate::harness::{Cluster, eventually};
 
 #[test]
+fn first_subscriber_of_a_skipped_node_gets_the_next_message() {
+    let cluster = Cluster::start_with_all_features();
+    let mut publisher = cluster.redis(1);
+    for id in [2, 3] {
+        let mut subscriber = cluster.redis(id);
+        assert_eq!(subscriber.run("PING"), "PONG");
+        assert_eq!(publisher.run(&format!("PUBLISH {id} early")), "0");
+        assert_eq!(subscriber.run(&format!("SUBSCRIBE {id}")), format!("[subscribe {id} 1]"));
+        assert_eq!(publisher.run(&format!("PUBLISH {id} next")), "1");
+        assert_eq!(subscriber.next(), format!("[message {id} next]"));
+    }
+}
+
+#[test]
 fn subscribers_receive_each_message_once_from_any_node() {
     let mut cluster = Cluster::start_with_all_features();
     let [mut exact, mut pattern, mut publisher] = [1, 2, 3].map(|node| cluster.redis(node));

@@ -40,6 +40,10 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
+    let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
+    if !promise_left.is_zero() {
+        std::thread::sleep(promise_left);
+    }
     Ok(trailing.remove(first))
 }
 

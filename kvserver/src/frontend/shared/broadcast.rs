@@ -163,6 +163,11 @@ impl<'a> BroadcastRequest<'a> {
 }
 
 impl SharedState {
+    /// Returns whether the sender of a message may skip this node for a while.
+    pub fn promise_vacancy(&self) -> bool {
+        self.subscribers.lock().promise_vacancy()
+    }
+
     /// Executes a broadcast of this node or another, and returns the response.
     pub fn respond(&self, broadcast: &Frame) -> Frame {
         let Frame::Array(requests) = broadcast else { return Frame::EMPTY };

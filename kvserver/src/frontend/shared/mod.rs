@@ -23,6 +23,7 @@ mod script_history;
 mod stats;
 mod subscribers;
 mod tracking;
+mod vacancy;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,6 +56,7 @@ pub(crate) use self::stats::{Baseline, CommandCounters, Counters, Spike};
 use self::subscribers::{Subscribers, UNLOGGED_INDEX};
 use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
+pub(crate) use self::vacancy::VACANCY_RELIED_ON;
 use super::Port;
 use super::clients::Clients;
 use crate::config::{Password, Transition};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::Topic;
@@ -11,6 +12,7 @@ use squall_kvserver_core::store::users::Users;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
+use super::vacancy::Vacancy;
 use crate::frontend::clients::Client;
 
 /// The index of a message that bypasses the log. Every subscriber receives it.
@@ -32,11 +34,17 @@ pub(crate) struct Subscribers {
     audiences: [BTreeMap<Bytes, Audience>; Topic::ALL.len()],
     /// By id.
     pub monitors: BTreeMap<u64, Arc<Client>>,
+    pub vacancy: Vacancy,
 }
 
 impl Subscribers {
     fn of(&self, topic: Topic) -> &BTreeMap<Bytes, Audience> {
         &self.audiences[topic as usize]
+    }
+
+    /// Promises another node that it may skip this one for a while; see `vacancy.rs`.
+    pub fn promise_vacancy(&mut self) -> bool {
+        self.audiences.iter().all(BTreeMap::is_empty) && self.vacancy.promise(Instant::now())
     }
 
     /// Adds a subscription, or lowers its index.

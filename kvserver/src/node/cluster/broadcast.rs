@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_fiber::offload_if;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::{Client, Method, RpcError, UNTRACED};
 
-use super::inbox::{LARGE_BYTES_MIN, Stamp};
+use super::inbox::{Stamp, VACANT, encode_broadcast};
 use super::members::Members;
 use super::peers::Peers;
+use crate::frontend::VACANCY_RELIED_ON;
 use crate::sync::StdMutex;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +36,14 @@ struct Link {
     is_silent: bool,
     /// The number of the latest [`Stamp`].
     stamp: u64,
+    /// The member has promised to have no subscribers until then.
+    vacant_until: Option<Instant>,
+}
+
+impl Link {
+    fn is_vacant(&self, now: Instant) -> bool {
+        self.vacant_until.is_some_and(|until| now < until)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,9 +58,11 @@ impl Broadcast {
         Self { run, peers, members, links: Arc::default() }
     }
 
-    /// Whether the cluster has other members.
-    pub fn has_receivers(&self) -> bool {
-        self.members.get().ids().any(|id| self.peers.client(id).is_some())
+    /// Whether another member may have subscribers.
+    pub fn may_have_subscribers(&self) -> bool {
+        let now = Instant::now();
+        let is_vacant = |id| self.links.lock().get(&id).is_some_and(|link| link.is_vacant(now));
+        self.members.get().ids().any(|id| !is_vacant(id) && self.peers.client(id).is_some())
     }
 
     /// Sends `request`, and does not wait.
@@ -65,13 +75,14 @@ impl Broadcast {
         self.send(request, Mode::Call)
     }
 
-    /// As [`Self::call`], and the request overtakes no earlier one.
+    /// As [`Self::call`], for published messages: the request overtakes no earlier one, and skips
+    /// the members without subscribers.
     pub fn call_in_order(&self, request: &Frame) -> Vec<Frame> {
         self.send(request, Mode::CallInOrder)
     }
 
     fn send(&self, request: &Frame, mode: Mode) -> Vec<Frame> {
-        let encoded = encode_broadcast(request);
+        let encoded = Bytes::from(encode_broadcast(request));
         let body = |number| match mode {
             Mode::CallInOrder => Stamp { run: self.run, number }.append_to(&encoded),
             Mode::Call | Mode::Notify => encoded.clone(),
@@ -81,6 +92,10 @@ impl Broadcast {
             let Some(client) = self.peers.client(id) else { continue };
             let mut links = self.links.lock();
             let link = links.entry(id).or_default();
+            let sent_at = Instant::now();
+            if mode == Mode::CallInOrder && link.is_vacant(sent_at) {
+                continue;
+            }
             if mode == Mode::Notify || link.is_silent {
                 // Under the lock, so that the stamps ascend on the connection.
                 let sent = client.notify(Method::KV_BROADCAST, body(link.stamp + 1));
@@ -92,7 +107,13 @@ impl Broadcast {
             let stamp = link.stamp;
             drop(links);
             match call(&client, body(stamp)) {
-                Ok(mut response) => responses.extend(Frame::decode(&mut response)),
+                Ok(mut response) => {
+                    responses.extend(Frame::decode(&mut response));
+                    if response == VACANT {
+                        let until = Some(sent_at + VACANCY_RELIED_ON);
+                        self.links.lock().entry(id).or_default().vacant_until = until;
+                    }
+                }
                 // A member of an earlier release has no subscribers.
                 Err(RpcError::Remote(_)) => {}
                 Err(_) => self.mark_silent(id),
@@ -125,17 +146,10 @@ impl Broadcast {
 /// Probes a member. The probing also ends when this node stops.
 fn stays_silent(peers: &Peers, id: NodeId) -> bool {
     let Some(client) = peers.client(id) else { return false };
-    let response = call(&client, encode_broadcast(&Frame::EMPTY));
+    let response = call(&client, encode_broadcast(&Frame::EMPTY).into());
     !matches!(response, Ok(_) | Err(RpcError::Closed | RpcError::Remote(_)))
 }
 
 fn call(client: &Client, body: Bytes) -> Result<Bytes, RpcError> {
     client.call_while(Method::KV_BROADCAST, body, TIMEOUT, UNTRACED, &|| true)
-}
-
-/// Encodes a request or a response.
-pub(crate) fn encode_broadcast(frame: &Frame) -> Bytes {
-    let mut body = Vec::new();
-    offload_if(frame.encoded_bytes_min() >= LARGE_BYTES_MIN, || frame.encode_lossless(&mut body));
-    body.into()
 }

@@ -22,7 +22,11 @@ use crate::sync::{Condvar, StdMutex};
 /// The one-way messages may be lost. Well below the sender's timeout.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// It takes too long for a fiber to encode or copy a broadcast of this size.
-pub(super) const LARGE_BYTES_MIN: usize = 1 << 20;
+const LARGE_BYTES_MIN: usize = 1 << 20;
+
+/// Follows the results of published messages, where earlier releases ignore it: the node has no
+/// subscribers, and promises that this lasts; see `frontend/shared/vacancy.rs`.
+pub(super) const VACANT: &[u8] = b"V";
 
 /// Follows the request in the body, where earlier releases ignore it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,19 +69,27 @@ pub(crate) enum Carrier {
 }
 
 impl Inbox {
-    /// Executes the requests of a broadcast, and returns their results.
+    /// Executes the requests of a broadcast, and returns the encoded response.
     pub fn receive(
         &self,
         front_state: &SharedState,
         from: NodeId,
         carrier: Carrier,
         mut body: Bytes,
-    ) -> Frame {
+    ) -> Bytes {
         let decoded = offload_if(is_large_message(body.len()), || Frame::decode(&mut body));
-        let Ok(requests) = decoded else { return Frame::EMPTY };
-        let Some(stamp) = Stamp::take(&mut body) else { return front_state.respond(&requests) };
+        let Ok(requests) = decoded else { return encode_broadcast(&Frame::EMPTY).into() };
+        let respond = || front_state.respond(&requests);
+        let Some(stamp) = Stamp::take(&mut body) else {
+            return encode_broadcast(&respond()).into();
+        };
         let sender = Arc::clone(self.senders.lock().entry(from).or_default());
-        sender.in_order(stamp, carrier, || front_state.respond(&requests)).unwrap_or(Frame::EMPTY)
+        let results = sender.in_order(stamp, carrier, respond).unwrap_or(Frame::EMPTY);
+        let mut response = encode_broadcast(&results);
+        if carrier == Carrier::Call && front_state.promise_vacancy() {
+            response.extend_from_slice(VACANT);
+        }
+        response.into()
     }
 }
 
@@ -102,6 +114,13 @@ impl Sender {
         }
         Some(deliver())
     }
+}
+
+/// Encodes a request or a response.
+pub(super) fn encode_broadcast(frame: &Frame) -> Vec<u8> {
+    let mut body = Vec::new();
+    offload_if(frame.encoded_bytes_min() >= LARGE_BYTES_MIN, || frame.encode_lossless(&mut body));
+    body
 }
 
 #[cfg(test)]

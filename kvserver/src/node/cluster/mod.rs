@@ -20,7 +20,7 @@ mod snapshots;
 mod transport;
 pub(crate) mod wire;
 
-pub(super) use self::broadcast::{Broadcast, encode_broadcast};
+pub(super) use self::broadcast::Broadcast;
 pub(super) use self::clock::{Clock, is_clock_off};
 pub(super) use self::disk_admission::DiskAdmission;
 pub(super) use self::feature_levels::FeatureLevels;

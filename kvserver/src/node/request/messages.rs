@@ -12,7 +12,7 @@ pub(crate) struct Messages(Bundler<Vec<Frame>, Vec<Frame>>);
 impl Messages {
     /// As [`Broadcast::call_in_order`].
     pub fn send(&self, broadcast: &Broadcast, request: &Frame) -> Vec<Frame> {
-        if !broadcast.has_receivers() {
+        if !broadcast.may_have_subscribers() {
             return Vec::new();
         }
         match (request, request.encoded_bytes_min()) {

@@ -16,9 +16,7 @@ use self::backups::Backups;
 use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
-use super::cluster::{
-    Carrier, Inbox, MajorityCheck, MemberChanges, encode_broadcast, receive_snapshot_chunk,
-};
+use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
 use super::request::serve_read_index;
 use super::shared::Shared;
 use super::upkeep::serve_presence;
@@ -105,7 +103,7 @@ impl Handler for Service {
             }
             (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(body),
             (Method::KV_BROADCAST, Some(from)) => {
-                Ok(encode_broadcast(&self.inbox.receive(front_state, from, Carrier::Call, body)))
+                Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
             }
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
