@@ -12,8 +12,10 @@ fn first_subscriber_of_a_skipped_node_gets_the_next_message() {
         let mut subscriber = cluster.redis(id);
         assert_eq!(subscriber.run("PING"), "PONG");
         assert_eq!(publisher.run(&format!("PUBLISH {id} early")), "0");
-        assert_eq!(subscriber.run(&format!("SUBSCRIBE {id}")), format!("[subscribe {id} 1]"));
+        subscriber.send(format!("SUBSCRIBE {id}\r\n").as_bytes()).unwrap();
+        while publisher.run(&format!("PUBSUB NUMSUB {id}")) == format!("[{id} 0]") {}
         assert_eq!(publisher.run(&format!("PUBLISH {id} next")), "1");
+        assert_eq!(subscriber.next(), format!("[subscribe {id} 1]"));
         assert_eq!(subscriber.next(), format!("[message {id} next]"));
     }
 }

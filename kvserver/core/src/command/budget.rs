@@ -3,6 +3,8 @@
 //! The leader admits an entry as a whole, and a short one can ask for any amount. Every node would
 //! run out of memory, and again when it replays the entry. So all replicas count what an entry has
 //! taken, and refuse the same commands. The numbers here change only with a feature level.
+//!
+//! Each request of a bundle counts as an entry.
 
 use core::num::NonZeroU64;
 

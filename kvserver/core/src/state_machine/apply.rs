@@ -1,5 +1,6 @@
 //! Applies a committed entry: advances log time and the feature level, purges expired keys, and
-//! runs the entry's batch unless its session has run it before.
+//! runs the entry's batch unless its session has run it before. Each request of a bundle takes
+//! these steps as if it were an entry, with an entry's budget.
 //!
 //! Stored entries must replay as before, so the order of these steps is part of the log's format.
 

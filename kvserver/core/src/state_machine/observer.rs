@@ -55,7 +55,7 @@ pub struct RemovalCounts {
 }
 
 impl KvStateMachine {
-    /// Takes the notifications since the last call. They accumulate, so call it after each entry.
+    /// Takes the notifications since the last call. They accumulate, so call it after each request.
     #[doc(hidden)]
     #[inline]
     pub fn take_notifications(&mut self) -> Notifications {

@@ -29,6 +29,11 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     connection.check_availability()?;
     let index = wait_for_commit_index(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
+    // First, because whoever sees the subscription in `PUBSUB NUMSUB` expects to reach it.
+    let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
+    if !promise_left.is_zero() {
+        std::thread::sleep(promise_left);
+    }
     subscriptions.lacks_index |= index.is_none();
     let after_index = index.unwrap_or(UNKNOWN_INDEX);
     let first = trailing.len();
@@ -39,10 +44,6 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
             front.shared.subscribers_at(client.port).lock().add(topic, &name, client, after_index);
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
-    }
-    let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
-    if !promise_left.is_zero() {
-        std::thread::sleep(promise_left);
     }
     Ok(trailing.remove(first))
 }

@@ -1,6 +1,6 @@
 //! Lets other nodes skip this one when they publish, while it has no subscribers.
 //!
-//! The node promises to confirm no subscription for a short time. Until that ends, a publisher's
+//! The node promises to accept no subscription for a short time. Until that ends, a publisher's
 //! node knows the result of a message without sending it. A first subscriber waits for the end.
 
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ impl Vacancy {
         is_vacant
     }
 
-    /// Notes a subscription, and returns how long its confirmation must wait.
+    /// Announces a subscription, and returns how long it must wait.
     pub fn end(&mut self, now: Instant) -> Duration {
         self.subscribed_at = Some(now);
         self.promised_at.map_or(Duration::ZERO, |at| (at + PROMISE).saturating_duration_since(now))

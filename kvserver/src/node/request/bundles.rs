@@ -11,18 +11,36 @@ use squall_kvserver_core::command::{Batch, Call, flag};
 
 use super::failure;
 use crate::node::bundler::{Bundler, REQUEST_BYTES_MAX};
+use crate::node::shared::Shared;
 
 /// What a request takes in an entry besides its arguments.
 const REQUEST_HEAD_BYTES: usize = 32;
+/// What a script counts in addition, which bounds the time of a bundle's trials.
+const SCRIPT_BYTES: usize = 512;
 
-/// Returns the size of a write that may join a bundle in a cluster at `level`.
-pub(crate) fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
+/// Returns the size of a write that should join a bundle at this node.
+pub(super) fn joining_bytes(shared: &Shared, request: &Request<Batch>) -> Option<usize> {
+    // Bundles in flight may never commit on full disks, and a refusal must not wait for them.
+    write_bytes(request, shared.gauges.level()).filter(|_| !shared.disks.is_any_short())
+}
+
+/// Returns the size of a write that a bundle may have in a cluster at `level`.
+fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
     let batch = &*request.commands;
     let is_supported =
         level >= features::SAFEGUARDS && (level >= features::LEVEL || batch.level() <= level);
     // The session makes a member that is in doubt independent of the others: it retries alone.
-    let may_join = is_supported && request.session.is_some() && !may_run_long_script(batch);
-    small_bytes(request).filter(|_| may_join && !request.read_only)
+    if !is_supported || request.session.is_none() || request.read_only {
+        return None;
+    }
+    let mut script_bytes = 0;
+    if batch.has(flag::LUA | flag::LINEAR) {
+        if batch.calls.iter().any(|call| may_run_long(call, batch)) {
+            return None;
+        }
+        script_bytes = SCRIPT_BYTES * batch.calls.iter().filter(|call| call.has(flag::LUA)).count();
+    }
+    small_bytes(request, script_bytes)
 }
 
 /// Has `read_all` run a read, together with others if it is quick. It returns a result for each.
@@ -42,22 +60,22 @@ pub(super) fn read<R>(
     let batch = Arc::clone(&request.commands);
     let is_quick =
         batch.calls.iter().all(|call| call.spec.has(flag::FAST) && call.inner.is_empty());
-    let result = match small_bytes(request).filter(|_| is_quick) {
+    let result = match small_bytes(request, 0).filter(|_| is_quick) {
         Some(bytes) => bundler.execute(batch, bytes, run),
         None => run(vec![batch]).pop(),
     };
     result.unwrap_or_else(|| Err(failure::lost_bundle()))
 }
 
-fn small_bytes(request: &Request<Batch>) -> Option<usize> {
-    let bytes = REQUEST_HEAD_BYTES + request.commands.bytes();
+fn small_bytes(request: &Request<Batch>, extra_bytes: usize) -> Option<usize> {
+    let bytes = REQUEST_HEAD_BYTES + request.commands.bytes() + extra_bytes;
     (bytes <= REQUEST_BYTES_MAX && request.trace.is_none()).then_some(bytes)
 }
 
-/// Only a script's first trial is short, and a transaction has no trials.
-fn may_run_long_script(batch: &Batch) -> bool {
-    let is_first_trial = batch.trial_steps.is_some_and(|steps| steps <= Batch::FIRST_TRIAL_STEPS);
-    let may_run_long =
-        |call: &Call| call.has(flag::LUA) && (call.is_transaction() || !is_first_trial);
-    batch.calls.iter().any(may_run_long)
+/// Only a script's first trial is short. Transactions and `FUNCTION` have no trials.
+fn may_run_long(call: &Call, batch: &Batch) -> bool {
+    let is_first_trial = batch.trial_steps.is_some_and(|steps| steps <= Batch::FIRST_TRIAL_STEPS)
+        && !call.is_transaction()
+        && call.spec.word != "function";
+    if call.has(flag::LUA) { !is_first_trial } else { call.has(flag::LINEAR) }
 }

@@ -8,7 +8,7 @@
 //! A request on the RPC port starts at [`Leader::execute`]: its sender has done the steps before.
 
 mod admission;
-pub(super) mod bundles;
+mod bundles;
 mod eviction;
 mod failure;
 mod follower;

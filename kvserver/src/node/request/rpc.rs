@@ -3,6 +3,7 @@
 //! The types, and the part that clients also need, are in `squall_client::execute`.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,13 +39,13 @@ pub(super) fn send(
 pub(super) enum Forwarded {
     /// An encoded [`ExecuteResponse`].
     Response(Bytes),
-    /// The response did not fit. The leader returns it for the same request, sent alone.
-    Held,
+    /// The response did not fit. This leader returns it for the same request, sent alone.
+    Held(Arc<Client>),
 }
 
 /// As [`send`], for the encoded requests of a bundle.
 pub(super) fn send_bundle(
-    client: &Client,
+    client: &Arc<Client>,
     requests: Vec<Bytes>,
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
@@ -64,7 +65,10 @@ pub(super) fn send_bundle(
         Err(failure) => return failure::for_each(count, &failure),
     };
     let result = |(position, response)| {
-        Ok(if held.contains(&position) { Forwarded::Held } else { Forwarded::Response(response) })
+        if held.contains(&position) {
+            return Ok(Forwarded::Held(Arc::clone(client)));
+        }
+        Ok(Forwarded::Response(response))
     };
     (0..).zip(responses).map(result).collect()
 }

@@ -22,13 +22,13 @@ use super::held::HeldResponses;
 use crate::frontend::{BackendError, Completed, FrontEnd};
 use crate::node::admin::Admin;
 use crate::node::request::{
-    ExecuteResult, Router, SpanQueue, Write, bundles, execute_admitted, response_to_wire,
+    ExecuteResult, Router, SpanQueue, Write, execute_admitted, response_to_wire,
 };
 use crate::node::shared::Shared;
 use crate::trace_parent::TraceParent;
 
 /// The responses of a bundle have at most this size together, which every node accepts.
-const BUNDLE_RESPONSE_BYTES_MAX: usize = 1 << 20;
+const BUNDLE_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct ExecuteService {
     shared: Arc<Shared>,
@@ -83,11 +83,11 @@ impl ExecuteService {
         let BundleRequest { requests } = proto::decode(body)?;
         let decode = |body| {
             let request = decode_batch(body)?.into_request(received, None).map_err(failed)?;
-            // The follower has applied the entry that raises the level; this node may not have.
-            match bundles::write_bytes(&request, self.shared.levels.own()) {
-                Some(_) => Ok(Write { request, parsed: received }),
-                None => Err(failed("a request that no bundle may have")),
+            // The follower has chosen the requests, and has checked the feature level.
+            if request.session.is_none() || request.read_only {
+                return Err(failed("a bundle has only writes with sessions"));
             }
+            Ok(Write { request, parsed: received })
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
         let results = self.router.leader.write_bundle(&writes);

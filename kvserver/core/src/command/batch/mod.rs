@@ -1,4 +1,4 @@
-//! Calls that are executed together: the content of one log entry, or one read.
+//! Calls that are executed together: one request of a log entry, or of a read.
 
 mod encoding;
 
@@ -48,6 +48,9 @@ pub struct Caller {
 }
 
 /// The calls, with what replicas must know of their connection.
+///
+/// The leader applies a batch as it has parsed it, and the others as they have decoded it. So no
+/// result may depend on the case of a command's name, nor without scripts on `trial_steps`.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// Present only if replicas must check the client's user, or the client tracks keys.

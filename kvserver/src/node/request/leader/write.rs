@@ -33,6 +33,8 @@ enum Memory {
     /// With the reason. The entry records this state, because a script shows only as it runs
     /// whether it needs memory.
     Full(String),
+    /// It is full, and the eviction has failed.
+    NotEvicted(ExecuteFailure),
 }
 
 /// An entry that this node has proposed and applied.
@@ -47,19 +49,28 @@ struct Applied {
 impl Memory {
     /// Refuses a write that needs memory, if there is none.
     fn admit(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
-        let Memory::Full(reason) = self else { return Ok(()) };
-        // A waiter that repeats its request must get through. A blocking move needs no memory.
-        if batch.has(Shortage::Memory.refused_flags()) && batch.waiting == Waiting::Never {
-            return Err(ExecuteFailure::OutOfMemory(reason.clone()));
+        match self {
+            // A waiter that repeats its request must get through. A blocking move needs no memory.
+            Memory::Full(reason)
+                if batch.has(Shortage::Memory.refused_flags())
+                    && batch.waiting == Waiting::Never =>
+            {
+                Err(ExecuteFailure::OutOfMemory(reason.clone()))
+            }
+            Memory::NotEvicted(failure) if may_need_memory(batch) => Err(failure.clone()),
+            _ => Ok(()),
         }
-        Ok(())
     }
+}
+
+fn may_need_memory(batch: &Batch) -> bool {
+    batch.has(flag::DENYOOM | flag::LUA)
 }
 
 impl Leader {
     pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
         let write = Write { request: request.clone(), parsed: Instant::now() };
-        match bundles::write_bytes(request, self.shared.gauges.level()) {
+        match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
                 let result = self.writes.execute(write, bytes, |all| self.write_bundle(&all));
                 result.unwrap_or_else(|| Err(failure::lost_bundle()))
@@ -68,16 +79,15 @@ impl Leader {
         }
     }
 
-    /// Proposes writes as one entry, and returns the result of each. They must be such as
-    /// [`bundles::write_bytes`] accepts. One that is refused does not keep the others from running.
+    /// Proposes writes as one entry, and returns the result of each. They must have sessions,
+    /// and no traces. One that is refused does not hold up the others.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
-        let batches = || writes.iter().map(|write| &*write.request.commands);
-        let prepare = || Ok((self.log_time_ms()?, self.make_room(batches())?));
-        let (now_ms, memory) = match prepare() {
-            Ok(prepared) => prepared,
+        let now_ms = match self.log_time_ms() {
+            Ok(now_ms) => now_ms,
             Err(failure) => return failure::for_each(writes.len(), &failure),
         };
+        let memory = self.make_room(writes.iter().map(|write| &*write.request.commands));
         let leader_memory = self.leader_memory(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
         let mut admit = |Write { request, .. }: &Write| {
@@ -88,11 +98,10 @@ impl Leader {
             Ok(())
         };
         let admissions: Vec<Result<(), ExecuteFailure>> = writes.iter().map(&mut admit).collect();
-        let mut applied = if admitted.is_empty() {
-            Err(failure::lost_bundle())
-        } else {
-            self.propose(Entry::encode_all(&admitted), Some(admitted))
-        };
+        if admitted.is_empty() {
+            return admissions.into_iter().filter_map(Result::err).map(Err).collect();
+        }
+        let mut applied = self.propose(Entry::encode_all(&admitted), Some(admitted));
         let finish = |(write, admission): (&Write, Result<(), ExecuteFailure>)| {
             admission?;
             self.finish(write, applied.as_mut().map_err(|failure| failure.clone())?)
@@ -111,7 +120,7 @@ impl Leader {
         let gauges = &self.shared.gauges;
         let batch = &*request.commands;
         let now_ms = self.log_time_ms()?;
-        let memory = self.make_room([batch].into_iter())?;
+        let memory = self.make_room([batch].into_iter());
         memory.admit(batch)?;
         check_disk_space(&self.shared, batch)?;
         let raised_level = wait_for_level(&self.shared, request, self.value_bytes_max)?;
@@ -142,21 +151,18 @@ impl Leader {
     }
 
     fn leader_memory(&self, memory: &Memory) -> LeaderMemory {
-        let is_full = matches!(memory, Memory::Full(_));
+        let is_full = !matches!(memory, Memory::Available);
         LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() }
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
-    fn make_room<'a>(
-        &self,
-        mut batches: impl Iterator<Item = &'a Batch>,
-    ) -> Result<Memory, ExecuteFailure> {
-        let Some(reason) = self.memory.refusal() else { return Ok(Memory::Available) };
-        let needs_memory = batches.any(|batch| batch.has(flag::DENYOOM | flag::LUA));
-        if needs_memory && self.evict()? == Eviction::MadeRoom {
-            return Ok(Memory::Available);
+    fn make_room<'a>(&self, mut batches: impl Iterator<Item = &'a Batch>) -> Memory {
+        let Some(reason) = self.memory.refusal() else { return Memory::Available };
+        match batches.any(may_need_memory).then(|| self.evict()) {
+            Some(Ok(Eviction::MadeRoom)) => Memory::Available,
+            Some(Err(failure)) => Memory::NotEvicted(failure),
+            Some(Ok(_)) | None => Memory::Full(reason),
         }
-        Ok(Memory::Full(reason))
     }
 
     /// Proposes an entry, and waits until it is applied.
