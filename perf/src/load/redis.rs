@@ -10,7 +10,7 @@ pub struct Template(Vec<Word>);
 
 #[derive(Debug)]
 enum Word {
-    /// With the text of its length.
+    /// A fixed word, as a bulk string.
     Encoded(Vec<u8>),
     Key {
         prefix: String,
@@ -52,21 +52,25 @@ fn argument(prefix: &[u8], bytes: &[u8], out: &mut Vec<u8>) {
 #[derive(Debug)]
 pub struct Redis {
     command: Template,
-    /// The `WAITAOF` that follows each batch. Only one batch is then in flight.
-    wait: Option<Template>,
+    /// The commands that follow each batch. With any, only one batch is in flight.
+    waits: Vec<Template>,
     /// Request numbers: `answered <= ended <= pushed`.
     pushed: u32,
     ended: u32,
     answered: u32,
-    /// The outcomes of the requests that wait for the reply to `WAITAOF`.
-    unconfirmed: Vec<bool>,
+    /// The outcomes so far of the batch's requests, and then of its `waits`.
+    outcomes: Vec<bool>,
 }
 
 impl Redis {
     /// With `replicas`, a request ends when the primary and so many replicas have synced it.
     pub fn new(command: Template, replicas: Option<u8>) -> Self {
-        let wait = replicas.map(|replicas| Template::new(&format!("WAITAOF 1 {replicas} 0")));
-        Self { command, wait, pushed: 0, ended: 0, answered: 0, unconfirmed: Vec::new() }
+        // Each of the two makes the replicas report once. A replica reports before it syncs, so
+        // `WAITAOF` alone would wait for another client's request, or up to a second.
+        let waits =
+            replicas.map(|count| [format!("WAIT {count} 0"), format!("WAITAOF 1 {count} 0")]);
+        let waits = waits.iter().flatten().map(|wait| Template::new(wait)).collect();
+        Self { command, waits, pushed: 0, ended: 0, answered: 0, outcomes: Vec::new() }
     }
 }
 
@@ -101,8 +105,8 @@ impl Protocol for Redis {
     }
 
     fn end_batch(&mut self, out: &mut Vec<u8>) {
-        if let Some(wait) = self.wait.as_ref().filter(|_| self.ended < self.pushed) {
-            wait.encode(b"", b"", out);
+        if self.ended < self.pushed {
+            self.waits.iter().for_each(|wait| wait.encode(b"", b"", out));
         }
         self.ended = self.pushed;
     }
@@ -116,15 +120,18 @@ impl Protocol for Redis {
         let mut at = 0;
         while let Some((bytes, succeeded)) = reply(&input[at..])? {
             at += bytes;
-            if self.wait.is_none() {
+            if self.waits.is_empty() {
                 self.answered += 1;
                 answered(self.answered, succeeded);
-            } else if self.unconfirmed.len() < (self.ended - self.answered) as usize {
-                self.unconfirmed.push(succeeded);
-            } else {
-                for request_succeeded in self.unconfirmed.drain(..) {
+                continue;
+            }
+            self.outcomes.push(succeeded);
+            let requests = (self.ended - self.answered) as usize;
+            if self.outcomes.len() == requests + self.waits.len() {
+                let is_synced = !self.outcomes[requests..].contains(&false);
+                for succeeded in self.outcomes.drain(..).take(requests) {
                     self.answered += 1;
-                    answered(self.answered, request_succeeded && succeeded);
+                    answered(self.answered, succeeded && is_synced);
                 }
             }
         }
@@ -169,11 +176,11 @@ mod tests {
         redis.end_batch(&mut out);
         redis.end_batch(&mut out);
         assert_eq!(String::from_utf8_lossy(&out).matches("WAITAOF").count(), 1);
-        assert_eq!(receive(&mut redis, b"+OK\r\n-ERR no\r\n").1, []);
+        assert_eq!(receive(&mut redis, b"+OK\r\n-ERR no\r\n:1\r\n").1, []);
         assert_eq!(receive(&mut redis, b"*2\r\n:1\r\n:2\r\n").1, [(1, true), (2, false)]);
 
         redis.push(b"", b"", &mut out);
         redis.end_batch(&mut out);
-        assert_eq!(receive(&mut redis, b"+OK\r\n-ERR unknown command\r\n").1, [(3, false)]);
+        assert_eq!(receive(&mut redis, b"+OK\r\n:2\r\n-ERR unknown command\r\n").1, [(3, false)]);
     }
 }

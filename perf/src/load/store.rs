@@ -31,7 +31,7 @@ pub struct Arguments {
     /// Another Redis command, such as "HSET user:{key} name {value}".
     #[arg(long, conflicts_with = "operation", value_name = "WORDS")]
     command: Option<String>,
-    /// Follow each batch with WAITAOF, for the primary and this many replicas.
+    /// Follow each batch with WAIT and WAITAOF, for the primary and this many replicas.
     #[arg(long, value_name = "REPLICAS")]
     wait_aof: Option<u8>,
     /// Number of clients. Each waits for its responses before it sends again.

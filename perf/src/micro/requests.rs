@@ -1,6 +1,6 @@
 //! Counts the instructions of whole requests: one client uses a real kvserver under valgrind.
 //!
-//! Three measures keep the counts within 1 % on a busy machine. The server has one processor, so it
+//! Three measures keep the counts stable on a busy machine. The server has one processor, so it
 //! never spins. Its clock is slow. The client sends only when the server sleeps.
 
 use crate::figures::summarize;

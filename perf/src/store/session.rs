@@ -31,8 +31,8 @@ const LONG_ROUNDS_MAX: u16 = 3;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a server to return free memory to the system.
 const REST: Duration = Duration::from_secs(3);
-const IDLE_CLIENTS: u32 = 2000;
-const IDLE_CLIENTS_TITLE: &str = "2,000 idle clients, after one write each";
+const IDLE_CLIENTS: u32 = 1000;
+const IDLE_CLIENTS_TITLE: &str = "1,000 idle clients, after one write each";
 
 pub struct Session<'a> {
     pub arguments: &'a Arguments,
@@ -272,7 +272,7 @@ impl Session<'_> {
         words.extend(others.map(|node| store.address(node).to_string()));
         let figures = thread::scope(|scope| {
             let load = scope.spawn(|| self.programs.store_load(&words));
-            thread::sleep(Duration::from_millis(600));
+            thread::sleep(Duration::from_millis(800));
             store.kill_node(leader);
             load.join().expect("it does not panic")
         });
