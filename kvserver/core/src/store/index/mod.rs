@@ -19,9 +19,9 @@ use crate::codec;
 use crate::host::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::host::{offload_if, thread};
 
-/// Sorting fewer keys takes under 1 ms.
+/// Sorting fewer keys takes at most about 1 ms.
 const OFFLOADED_KEYS_MIN: usize = 4096;
-/// The owner waits for the index of fewer keys, about 20 ms. Simulations have no threads, and stay
+/// The owner waits for the index of fewer keys, up to 40 ms. Simulations have no threads, and stay
 /// below this.
 const BACKGROUND_KEYS_MIN: usize = 100_000;
 /// An unused index is dropped after as many changes as it had keys, which have then cost more than
