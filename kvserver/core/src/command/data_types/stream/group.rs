@@ -44,7 +44,7 @@ pub fn edit_as_consumer<R>(
     event: &'static str,
     change: impl FnOnce(&mut Stream) -> R,
 ) -> Parsed<R> {
-    let consumers = |stream: &Stream| stream.group(group).map(|group| group.consumers().len());
+    let consumers = |stream: &Stream| stream.group(group).map(|group| group.consumers().size());
     let mut has_new_consumer = false;
     let result = db.edit(key, event, |stream| {
         let before = consumers(stream);

@@ -17,7 +17,7 @@ pub fn xinfo_groups(args: &[Bytes]) -> Parsed<impl Query> {
         Ok(Frame::array(stream.groups().map(|(name, group)| {
             Frame::fields([
                 ("name", name.into()),
-                ("consumers", group.consumers().len().into()),
+                ("consumers", group.consumers().size().into()),
                 ("pending", group.pending_len().into()),
                 ("last-delivered-id", group.last_id.into()),
                 ("entries-read", group.entries_read.into()),

@@ -1,12 +1,11 @@
 //! A consumer group: its consumers, and the entries that they have not acknowledged.
 
-use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use super::id::{Id, ranks};
-use super::{Contents, Direction, Sink, Tree, decode_named, encode_named};
+use super::named::{self, Named};
+use super::{Contents, Direction, Sink, Tree};
 use crate::codec::{self, Varint};
 use crate::store::types::{join_u64, split_u64};
 
@@ -79,25 +78,26 @@ pub(crate) struct Group {
     /// The released entries in their order, then the others by the time of their delivery. Most
     /// groups never need it. Invariant: sorted, and either empty or complete.
     pub(super) by_delivery: Tree,
-    consumers: BTreeMap<Arc<[u8]>, Consumer>,
+    consumers: Named<Consumer>,
     /// Invariant: the size of the names in `consumers`.
     name_bytes: usize,
 }
 
 impl Group {
-    pub fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
+    pub fn consumers(&self) -> &Named<Consumer> {
         &self.consumers
     }
 
     /// Updates a consumer's `seen_ms`, and returns whether the consumer is new.
     pub fn touch(&mut self, consumer: &[u8], now_ms: u64) -> bool {
-        let known = self.consumers.len();
-        self.consumers.entry(consumer.into()).or_default().seen_ms = now_ms;
-        let is_new = self.consumers.len() > known;
-        if is_new {
-            self.name_bytes += consumer.len();
+        if let Some(known) = self.consumers.get_mut(consumer) {
+            known.seen_ms = now_ms;
+            return false;
         }
-        is_new
+        let new = Consumer { seen_ms: now_ms, ..Consumer::default() };
+        self.consumers.insert_mut(consumer.into(), new);
+        self.name_bytes += consumer.len();
+        true
     }
 
     /// Updates the `active_ms` of a known consumer.
@@ -118,8 +118,8 @@ impl Group {
     }
 
     pub(super) fn decode_activity(&mut self, input: &mut &[u8]) -> Option<()> {
-        for consumer in self.consumers.values_mut() {
-            consumer.active_ms = codec::take_optional(input)?;
+        for name in self.consumers.clone().keys() {
+            self.consumers.get_mut(name)?.active_ms = codec::take_optional(input)?;
         }
         Some(())
     }
@@ -135,7 +135,8 @@ impl Group {
 
     /// Removes a consumer with its pending entries, and counts those.
     pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
-        let Some(consumer) = self.consumers.remove(name) else { return 0 };
+        let Some(consumer) = self.consumers.get(name).cloned() else { return 0 };
+        self.consumers.remove_mut(name);
         self.name_bytes -= name.len();
         let mut removed = 0;
         for id in consumer.pending.iter() {
@@ -263,7 +264,7 @@ impl Group {
     pub(super) fn bytes(&self) -> usize {
         with_consumer_copies(self.pending.bytes())
             + self.by_delivery.bytes()
-            + NAMED_BYTES * (1 + self.consumers.len())
+            + NAMED_BYTES * (1 + self.consumers.size())
     }
 
     /// Returns the size of the names of its consumers.
@@ -275,7 +276,7 @@ impl Group {
         out(&self.last_id.key());
         out(&Varint::new(codec::optional(self.entries_read)));
         self.pending.encode(out);
-        encode_named(&self.consumers, out, |consumer, out| {
+        named::encode(&self.consumers, out, |consumer, out| {
             out(&Varint::new(consumer.seen_ms));
             consumer.pending.encode(out);
         });
@@ -285,7 +286,7 @@ impl Group {
         let last_id = Id::take(input)?;
         let entries_read = codec::take_optional(input)?;
         let pending = Tree::decode(input)?;
-        let consumers = decode_named(input, |input| {
+        let consumers = named::decode(input, |input| {
             let seen_ms = codec::take_varint(input)?;
             Some(Consumer { seen_ms, active_ms: None, pending: Tree::decode(input)? })
         })?;

@@ -1,19 +1,20 @@
 //! A stream: entries by id, and consumer groups with their pending entries.
 
 mod group;
+mod groups;
 mod id;
+mod named;
 mod producers;
 mod progress;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 pub(crate) use self::group::{Group, Pending};
+use self::groups::Groups;
 pub(crate) use self::id::Id;
 use self::id::ranks;
 pub(crate) use self::producers::{Message, Producers, Retention};
@@ -63,7 +64,7 @@ pub(crate) struct Stream {
     /// Each is an id, then the fields. Invariant: sorted.
     entries: Tree,
     counters: Counters,
-    groups: BTreeMap<Arc<[u8]>, Arc<Group>>,
+    groups: Groups,
     /// `None` until a client uses them.
     producers: Option<Box<Producers>>,
     /// Counts the changes outside `entries`.
@@ -129,18 +130,17 @@ impl Stream {
 
     /// Whether a group has yet to read or to acknowledge an entry.
     pub fn is_referenced(&self, id: Id) -> bool {
-        self.groups.values().any(|group| id > group.last_id || group.pending(id).is_some())
+        self.groups().any(|(_, group)| id > group.last_id || group.pending(id).is_some())
     }
 
     /// Removes the pending entries with these ids from all groups.
     pub fn remove_references(&mut self, ids: RangeInclusive<Id>) {
-        for group in self.groups.values_mut() {
+        for (name, group) in &self.groups.by_name().clone() {
             let pending = group.pending_in(ids.clone(), None).map(|pending| pending.id);
             // An entry that was deleted earlier is not among those that a range removes.
             let is_meant = |id: &Id| ids.start() == id || self.entries.find(&id.key()).is_ok();
             for id in Vec::from_iter(pending.filter(is_meant)) {
-                Arc::make_mut(group).acknowledge(id);
-                self.edits += 1;
+                self.group_mut(name).acknowledge(id);
             }
         }
     }
@@ -180,27 +180,27 @@ impl Stream {
     }
 
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
-        self.groups.iter().map(|(name, group)| (&**name, &**group))
+        self.groups.by_name().iter().map(|(name, group)| (&**name, group))
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name).map(Arc::as_ref)
+        self.groups.by_name().get(name)
     }
 
     /// Returns the size of the names of groups and consumers, which [`Contents::bytes`] omits.
     pub fn name_bytes(&self) -> usize {
-        self.groups.iter().map(|(name, group)| name.len() + group.name_bytes()).sum()
+        self.groups.size().name_bytes
     }
 
     /// Returns a group for a change; creates it if it is absent.
     pub fn group_mut(&mut self, name: &[u8]) -> &mut Group {
         self.edits += 1;
-        Arc::make_mut(self.groups.entry(name.into()).or_default())
+        self.groups.open(name)
     }
 
     /// Returns whether the group existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        let existed = self.groups.remove(name).is_some();
+        let existed = self.groups.remove(name);
         if existed {
             self.edits += 1;
         }
@@ -218,7 +218,7 @@ impl Contents for Stream {
     }
 
     fn bytes(&self) -> usize {
-        let group_bytes: usize = self.groups.values().map(|group| group.bytes()).sum();
+        let group_bytes = self.groups.size().bytes;
         self.entries.bytes() + group_bytes + self.producers().map_or(0, Producers::bytes)
     }
 
@@ -231,18 +231,19 @@ impl Contents for Stream {
         out(&self.counters.last_id.key());
         out(&self.counters.max_deleted_id.key());
         out(&Varint::new(self.counters.entries_added));
-        encode_named(&self.groups, out, |group, out| group.encode(out));
+        let groups = self.groups.by_name();
+        named::encode(groups, out, Group::encode);
         if let Some(producers) = &self.producers {
             out(&[PRODUCERS_SECTION]);
             producers.encode(out);
         }
-        if self.groups.values().any(|group| group.by_delivery.len() > 0) {
+        if groups.values().any(|group| group.by_delivery.len() > 0) {
             out(&[DELIVERY_ORDER_SECTION]);
-            self.groups.values().for_each(|group| group.by_delivery.encode(out));
+            groups.values().for_each(|group| group.by_delivery.encode(out));
         }
-        if self.groups.values().any(|group| group.has_activity()) {
+        if groups.values().any(|group| group.has_activity()) {
             out(&[ACTIVITY_SECTION]);
-            self.groups.values().for_each(|group| group.encode_activity(out));
+            groups.values().for_each(|group| group.encode_activity(out));
         }
     }
 
@@ -253,50 +254,21 @@ impl Contents for Stream {
             max_deleted_id: Id::take(input)?,
             entries_added: codec::take_varint(input)?,
         };
-        let groups = decode_named(input, |input| Group::decode(input).map(Arc::new))?;
+        let groups = named::decode(input, Group::decode)?.into();
         let mut stream = Self { entries, counters, groups, ..Self::default() };
         while let Some(tag) = input.split_off_first() {
             match *tag {
                 PRODUCERS_SECTION => stream.producers = Some(Box::new(Producers::decode(input)?)),
-                DELIVERY_ORDER_SECTION => {
-                    for group in stream.groups.values_mut() {
-                        Arc::make_mut(group).by_delivery = Tree::decode(input)?;
-                    }
-                }
+                DELIVERY_ORDER_SECTION => stream.groups.change_all(|group| {
+                    group.by_delivery = Tree::decode(input)?;
+                    Some(())
+                })?,
                 ACTIVITY_SECTION => {
-                    for group in stream.groups.values_mut() {
-                        Arc::make_mut(group).decode_activity(input)?;
-                    }
+                    stream.groups.change_all(|group| group.decode_activity(input))?
                 }
                 _ => return None,
             }
         }
         Some(stream)
     }
-}
-
-/// Writes the number of items, then each one after its name.
-fn encode_named<T>(
-    all: &BTreeMap<Arc<[u8]>, T>,
-    out: &mut Sink<'_>,
-    encode: impl Fn(&T, &mut Sink<'_>),
-) {
-    out(&Varint::new(all.len() as u64));
-    for (name, item) in all {
-        out(&Varint::new(name.len() as u64));
-        out(name);
-        encode(item, out);
-    }
-}
-
-fn decode_named<T>(
-    input: &mut &[u8],
-    decode: impl Fn(&mut &[u8]) -> Option<T>,
-) -> Option<BTreeMap<Arc<[u8]>, T>> {
-    let mut all = BTreeMap::new();
-    for _ in 0..codec::take_varint(input)? {
-        let name = codec::take_slice(input)?;
-        all.insert(name.into(), decode(input)?);
-    }
-    Some(all)
 }
