@@ -6,11 +6,13 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut};
 
-use crate::instruction::Instruction;
+use crate::instruction::{Instruction, opcode};
 
 const HEADER_BYTES: usize = 12;
 /// A function's first and last line, counts of upvalues and parameters, and whether it is variadic.
 const SIGNATURE_BYTES: usize = 4 + 4 + 1 + 1 + 1;
+/// `VARARG_NEEDSARG`, in the last byte of the signature.
+const NEEDS_ARG: u8 = 4;
 
 // The types of constants, as in `lua.h`.
 const NIL: u8 = 0;
@@ -26,6 +28,28 @@ pub(crate) struct Prototype<'a> {
     pub lines: Vec<u32>,
     pub constants: Vec<Constant<'a>>,
     pub locals: Vec<Local<'a>>,
+    /// The names of its upvalues, each with a final NUL.
+    pub upvalues: Vec<&'a [u8]>,
+    /// The same for each function that it defines.
+    pub upvalues_of_children: Vec<Vec<&'a [u8]>>,
+    /// The register in which Lua passes it the table `arg`.
+    pub arg_register: Option<u8>,
+}
+
+impl<'a> Prototype<'a> {
+    /// Counts the words after `instruction` that are its operands, and not instructions.
+    pub fn operand_words(&self, instruction: Instruction) -> u32 {
+        match instruction.opcode() {
+            opcode::SETLIST if instruction.c() == 0 => 1,
+            opcode::CLOSURE => self.upvalues_of_child(instruction).len() as u32,
+            _ => 0,
+        }
+    }
+
+    /// Returns the names of the upvalues of the function that a `CLOSURE` makes.
+    pub fn upvalues_of_child(&self, closure: Instruction) -> &[&'a [u8]] {
+        self.upvalues_of_children.get(closure.bx() as usize).map_or(&[], Vec::as_slice)
+    }
 }
 
 /// A local variable, as error messages name it.
@@ -53,8 +77,12 @@ pub(crate) fn rewrite(mut chunk: &[u8], change: Change) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The compiler bounds the recursion at 200 levels.
-fn rewrite_function(input: &mut &[u8], change: Change, out: &mut Vec<u8>) -> Option<()> {
+/// Returns the names of the function's upvalues. The compiler bounds the recursion at 200 levels.
+fn rewrite_function<'a>(
+    input: &mut &'a [u8],
+    change: Change,
+    out: &mut Vec<u8>,
+) -> Option<Vec<&'a [u8]>> {
     let chunk_name = take_string(input)?;
     let signature = input.split_off(..SIGNATURE_BYTES)?;
     let registers = input.try_get_u8().ok()?;
@@ -62,14 +90,26 @@ fn rewrite_function(input: &mut &[u8], change: Change, out: &mut Vec<u8>) -> Opt
     let constants = take_list(input, take_constant)?;
     let child_count = take_word(input)?;
     let mut children = Vec::new();
+    let mut upvalues_of_children = Vec::new();
     for _ in 0..child_count {
-        rewrite_function(input, change, &mut children)?;
+        upvalues_of_children.push(rewrite_function(input, change, &mut children)?);
     }
     let lines = take_list(input, take_word)?;
     let locals = take_list(input, take_local)?;
-    let upvalue_names = take_list(input, take_string)?;
+    let upvalues = take_list(input, take_string)?;
+    let &[parameters, variadic] = signature.last_chunk()?;
+    let arg_register = (variadic & NEEDS_ARG != 0).then_some(parameters);
 
-    let mut function = Prototype { registers, code, lines, constants, locals };
+    let mut function = Prototype {
+        registers,
+        code,
+        lines,
+        constants,
+        locals,
+        upvalues,
+        upvalues_of_children,
+        arg_register,
+    };
     change(&mut function)?;
 
     put_string(out, chunk_name);
@@ -81,8 +121,8 @@ fn rewrite_function(input: &mut &[u8], change: Change, out: &mut Vec<u8>) -> Opt
     out.append(&mut children);
     put_list(out, function.lines, Vec::put_u32_ne);
     put_list(out, function.locals, put_local);
-    put_list(out, upvalue_names, put_string);
-    Some(())
+    put_list(out, function.upvalues.clone(), put_string);
+    Some(function.upvalues)
 }
 
 fn take_word(input: &mut &[u8]) -> Option<u32> {

@@ -1,4 +1,4 @@
-//! Compiles a user's code: parses it, adds the guards of `guard.rs`, and loads it into the sandbox.
+//! Compiles a user's code: parses it, adds the guards of `guard/`, and loads it into the sandbox.
 //!
 //! `interpreter.rs` calls it for scripts and libraries, and `library/internal.rs` for `loadstring`.
 
@@ -6,6 +6,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Result};
 
 use crate::dialect::Dialect;
+use crate::guard::Writes;
 use crate::native::Context;
 use crate::{bytecode, guard, numerals};
 
@@ -18,19 +19,29 @@ pub(crate) enum Compiled {
 }
 
 /// Compiles `text` as the chunk `name`. An error is a failure of the interpreter, not of the text.
-pub(crate) fn compile(context: Context, text: &[u8], name: &str) -> Result<Compiled> {
-    match compile_with_guards(context, text, name) {
+pub(crate) fn compile(
+    context: Context,
+    text: &[u8],
+    name: &str,
+    writes: Writes,
+) -> Result<Compiled> {
+    match compile_with_guards(context, text, name, writes) {
         Ok(function) => Ok(Compiled::Function(function)),
         Err(Error::SyntaxError { message, .. }) => Ok(Compiled::SyntaxError(message)),
         Err(error) => Err(error),
     }
 }
 
-fn compile_with_guards(context: Context, text: &[u8], name: &str) -> Result<Function> {
+fn compile_with_guards(
+    context: Context,
+    text: &[u8],
+    name: &str,
+    writes: Writes,
+) -> Result<Function> {
     if text.len() > SOURCE_BYTES_MAX {
         return Err(too_large());
     }
-    let Context { lua, shared } = context;
+    let Context { lua, shared, .. } = context;
     let parse =
         |text: &[u8]| lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
 
@@ -50,7 +61,7 @@ fn compile_with_guards(context: Context, text: &[u8], name: &str) -> Result<Func
                 numerals::reveal(constant);
             }
         }
-        guard::insert_guards(function, shared.dialect)
+        guard::insert_guards(function, shared.dialect, writes)
     });
     lua.load(guarded.ok_or_else(too_large)?)
         .set_name(name)

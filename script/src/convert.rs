@@ -21,18 +21,17 @@ const FORMAT_BYTES: usize = 3;
 /// Returns the arguments of `redis.call`, or the error reply.
 pub(crate) fn to_command(
     context: Context,
-    values: &Table,
-    count: usize,
+    values: impl ExactSizeIterator<Item = Result<Value>>,
 ) -> Result<Outcome<Vec<Bytes>>> {
-    if count == 0 {
+    if values.len() == 0 {
         return Ok(Err(Frame::error(
             "ERR Please specify at least one argument for this redis lib call",
         )));
     }
-    let mut arguments = Vec::with_capacity(count);
+    let mut arguments = Vec::with_capacity(values.len());
     let mut total_bytes = 0;
-    for index in 1..=count {
-        let value: Value = values.raw_get(index)?;
+    for value in values {
+        let value = value?;
         let argument = match (&value, as_number(&value)) {
             (Value::String(string), _) => Bytes::copy_from_slice(&string.as_bytes()),
             // Redis 8 passes a whole number as an integer, which has no sign of zero.
@@ -115,7 +114,10 @@ fn array_to_lua(
     let table = context.lua.create_table_with_capacity(count, 0)?;
     for (index, item) in (1..).zip(items) {
         context.charge(VALUE_STEPS)?;
-        table.raw_seti(index, to_lua(context, item, protocol)?)?;
+        match item {
+            Frame::Bulk(bytes) => table.raw_seti(index, context.element(&bytes)?)?,
+            item => table.raw_seti(index, to_lua(context, item, protocol)?)?,
+        }
     }
     Ok(Value::Table(table))
 }

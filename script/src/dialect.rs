@@ -33,6 +33,12 @@ impl Dialect {
         self != Dialect::First
     }
 
+    /// Whether it has `lua/shortcuts.lua`, `lua/calls.lua` and their counterparts in Rust. They
+    /// give the same results sooner, but with other steps and other garbage.
+    pub fn has_shortcuts(self) -> bool {
+        self != Dialect::First
+    }
+
     /// Returns the text to compile for a file of `lua/`. It lacks the lines that start with `---`,
     /// and in the first dialect those that end in `-- safeguards`.
     pub fn source(self, file: &str) -> String {

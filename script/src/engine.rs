@@ -10,12 +10,13 @@ use squall_resp::{Frame, error, parse_integer};
 
 use crate::catalog::{Libraries, Library, Script, Source, sha};
 use crate::dialect::Dialect;
-use crate::interpreter::{Access, Invocation, Kind};
+use crate::host_call::Access;
+use crate::interpreter::{Invocation, Kind};
 use crate::meter::Stop;
 use crate::runner::{Code, Runner};
 use crate::{Catalog, Flags, Host, Limits, Outcome, Run, dump, is_keyword, one_line, shebang};
 
-/// For the top level of a library: about 50 ms. Each `FCALL` runs it again.
+/// For the top level of a library: about 50 ms.
 const LOAD_STEPS_MAX: u64 = 10_000_000;
 const SYNTAX_ERROR: Frame = Frame::error("ERR syntax error");
 
@@ -130,8 +131,8 @@ impl Command<'_> {
             },
         };
         catalog.scripts.touch(&script);
-        let invocation =
-            Invocation { kind: Kind::Script, name: &script.source.sha, keys, arguments, access };
+        let sha = &script.source.sha;
+        let invocation = Invocation { kind: Kind::Script, name: sha, sha, keys, arguments, access };
         self.invoke(&script.source, script.flags, invocation)
     }
 
@@ -145,8 +146,9 @@ impl Command<'_> {
         let (library, function) =
             libraries.function(name).ok_or(Frame::error("ERR Function not found"))?;
         let (keys, arguments) = split_keys(rest, "ERR Bad number of keys provided")?;
+        let sha = &library.source.sha;
         let invocation =
-            Invocation { kind: Kind::Library, name: &function.name, keys, arguments, access };
+            Invocation { kind: Kind::Library, name: &function.name, sha, keys, arguments, access };
         self.invoke(&library.source, function.flags.flags(), invocation)
     }
 
@@ -164,8 +166,7 @@ impl Command<'_> {
         let result = self.engine.runner.run(code, self.run.limits, |interpreter, chunk| {
             // An attempt must not pay for what came before it, such as a rollback.
             self.host.take_steps();
-            let result =
-                interpreter.metered(self.run, || interpreter.invoke(chunk, self.host, &invocation));
+            let result = interpreter.invoke(self.run, chunk, self.host, &invocation);
             if result.is_err() {
                 self.host.roll_back();
             }
@@ -281,9 +282,10 @@ impl Command<'_> {
         let limits = Limits { steps_max: steps_max.min(LOAD_STEPS_MAX), ..self.run.limits };
         let run = Run { limits, ..self.run };
         let code = Code { kind: Kind::Library, source: &source, dialect: self.dialect };
-        let result = self.engine.runner.run(code, limits, |interpreter, chunk| {
-            interpreter.metered(run, || interpreter.register(chunk))
-        })?;
+        let result = self
+            .engine
+            .runner
+            .run(code, limits, |interpreter, chunk| interpreter.register(run, chunk))?;
         let functions = match result {
             Ok(registered) => registered?,
             Err(Stop::Steps) => {

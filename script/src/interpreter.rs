@@ -1,30 +1,34 @@
 //! One Lua state with its compiled chunks, and one attempt at a run in it.
 //!
-//! `runner.rs` owns the interpreters. The Lua side of a run is in `lua/run.lua`.
+//! `runner.rs` owns the interpreters. The Lua side of a run is in `lua/run.lua` and
+//! `lua/calls.lua`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mlua::{
-    BString, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString,
-    RegistryKey, Result, StdLib, Table, Value, VmState,
+    BString, Either, FromLuaMulti, Function, HookTriggers, IntoLua, IntoLuaMulti, Lua, LuaOptions,
+    LuaString, RegistryKey, Result, StdLib, Table, Value, VmState,
 };
 use squall_resp::{Frame, error};
 
 use crate::catalog::{FunctionInfo, Sha, Source};
 use crate::compiler::{self, Compiled};
 use crate::dialect::Dialect;
+use crate::guard::Writes;
+use crate::host_call::{Access, call_host};
 use crate::library::{self, Random};
+use crate::loaded::LoadedLibraries;
 use crate::meter::{self, HOOK_STEPS, Meter, Metered, Mode, Stop};
-use crate::native::{Context, Raised, RunState, Shared, VALUE_STEPS};
+use crate::native::{Context, Raised, RunState, Shared};
 use crate::shebang::{self, FlagSet};
-use crate::{Host, Outcome, Run, convert, one_line};
+use crate::{Host, Limits, Outcome, Run, convert, one_line};
 
 /// Garbage below this size is not worth a collection between runs.
 const GARBAGE_BYTES_MIN: usize = 256 << 10;
-/// For `redis.call` itself. Its arguments, its reply and the command cost extra.
-const HOST_CALL_STEPS: usize = 4 * VALUE_STEPS;
+/// For a top level that `FCALL` runs. `FUNCTION LOAD` may have counted by another dialect.
+const RELOAD_STEPS_MAX: u64 = 100_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -32,18 +36,13 @@ pub(crate) enum Kind {
     Library,
 }
 
-/// Whether a run may call commands that write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    ReadOnly,
-    ReadWrite,
-}
-
 /// The call of a script, or of a function in a library.
 pub(crate) struct Invocation<'a> {
     pub kind: Kind,
     /// The script's digest or the function's name.
     pub name: &'a [u8],
+    /// Of the script or library.
+    pub sha: &'a Sha,
     pub keys: &'a [Bytes],
     pub arguments: &'a [Bytes],
     pub access: Access,
@@ -53,6 +52,7 @@ pub(crate) struct Invocation<'a> {
 pub(crate) struct Interpreter {
     /// In the registry, because mlua has only about 8,000 slots for handles.
     chunks: BTreeMap<(Kind, Sha), RegistryKey>,
+    loaded: LoadedLibraries,
     /// `internal.run` of `lua/run.lua`.
     run: Function,
     /// `internal.register` of `lua/run.lua`.
@@ -78,13 +78,14 @@ impl Interpreter {
             environment: lua.create_table()?,
             unordered: lua.create_table()?,
         });
-        let internal = library::install(Context { lua: &lua, shared: &shared })?;
+        let internal = shared.enter(&lua, library::install)?;
         count_instructions(&lua, shared.clone())?;
         let run = internal.raw_get("run")?;
         let register = internal.raw_get("register")?;
         let live_bytes = meter::collect(&lua)?;
         Ok(Self {
             chunks: BTreeMap::new(),
+            loaded: LoadedLibraries::default(),
             run,
             register,
             shared,
@@ -99,20 +100,20 @@ impl Interpreter {
         self.shared.dialect
     }
 
-    fn context(&self) -> Context<'_> {
-        Context { lua: &self.lua, shared: &self.shared }
-    }
-
     /// Compiles outside the limits: whether the cache has the chunk differs between replicas.
     pub fn compile(&mut self, kind: Kind, source: &Source) -> Result<Outcome<Function>> {
         if let Some(key) = self.chunks.get(&(kind, source.sha)) {
             return self.lua.registry_value(key).map(Ok);
         }
-        let chunk_name = match kind {
-            Kind::Script => "@user_script",
-            Kind::Library => "@user_function",
+        let (name, writes) = match kind {
+            Kind::Script => ("@user_script", Writes::Unreported),
+            Kind::Library => ("@user_function", Writes::Reported),
         };
-        match compiler::compile(self.context(), shebang::body(&source.text), chunk_name)? {
+        let text = shebang::body(&source.text);
+        match self
+            .shared
+            .enter(&self.lua, |context| compiler::compile(context, text, name, writes))?
+        {
             Compiled::Function(chunk) => {
                 self.chunks.insert((kind, source.sha), self.lua.create_registry_value(&chunk)?);
                 Ok(Ok(chunk))
@@ -142,34 +143,72 @@ impl Interpreter {
     }
 
     /// Runs `work` under the limits. After a stop, the interpreter must not run again.
-    pub fn metered<T>(&self, run: Run, work: impl FnOnce() -> Result<T>) -> Metered<T> {
-        let context = self.context();
-        let measure = || {
-            let meter = Meter::start(&self.lua, run.limits, self.baseline_bytes, self.mode)?;
-            let random = Random::new(run.seed);
-            *context.state() = RunState { meter, random, ..RunState::default() };
-            let value = work()?;
-            context.state().meter.finish(&self.lua)?;
-            Ok(value)
-        };
-        measure().map_err(|error| context.state().meter.record(Stop::of(&error)))
-    }
-
-    /// Uses a new coroutine, whose hook counter and stack sizes do not depend on earlier runs.
-    fn enter<R: FromLuaMulti>(&self, entry: &Function, arguments: impl IntoLuaMulti) -> Result<R> {
-        self.lua.create_thread(entry.clone())?.resume(arguments)
+    fn metered<T>(&self, run: Run, work: impl FnOnce(Context) -> Result<T>) -> Metered<T> {
+        let lua = &self.lua;
+        self.shared.enter(lua, |context| {
+            let measure = || {
+                let meter =
+                    Meter::start(lua, run.limits, self.baseline_bytes, self.mode, self.dialect())?;
+                meter.lift(lua)?;
+                *context.state() =
+                    RunState { meter, random: Random::new(run.seed), ..RunState::default() };
+                let value = work(context)?;
+                context.state().meter.finish(lua)?;
+                Ok(value)
+            };
+            measure().map_err(|error| context.state().meter.record(Stop::of(&error)))
+        })
     }
 
     /// Runs a script or function. An error that it raises is a reply; `Err` stops the run.
     pub fn invoke(
-        &self,
+        &mut self,
+        run: Run,
         chunk: &Function,
         host: &mut dyn Host,
         invocation: &Invocation,
+    ) -> Metered<Frame> {
+        if invocation.kind == Kind::Script || !self.dialect().has_shortcuts() {
+            return self.metered(run, |context| self.call(context, chunk, host, invocation));
+        }
+        let library = match self.load(run, chunk, invocation.sha)? {
+            Ok(library) => library,
+            Err(reply) => return Ok(reply),
+        };
+        let (reply, is_changed) = self.metered(run, |context| {
+            Ok((self.call(context, &library, host, invocation)?, library.raw_get("#changed")?))
+        })?;
+        if is_changed {
+            self.loaded.remove(&self.lua, invocation.sha)?;
+        }
+        Ok(reply)
+    }
+
+    /// Returns the result of a top level. Only some replicas run it, so its steps do not count.
+    fn load(&mut self, run: Run, chunk: &Function, sha: &Sha) -> Metered<Outcome<Table>> {
+        if let Some(library) = self.loaded.get(&self.lua, sha, run.limits)? {
+            return Ok(Ok(library));
+        }
+        let limits = Limits { steps_max: RELOAD_STEPS_MAX, ..run.limits };
+        let result =
+            self.metered(Run { limits, ..run }, |context| self.run_top_level(context, chunk))?;
+        if let Ok(library) = &result {
+            let heap_bytes = self.lua.used_memory().saturating_sub(self.baseline_bytes);
+            self.loaded.offer(&self.lua, sha, library, heap_bytes, limits)?;
+        }
+        Ok(result)
+    }
+
+    /// `code` is a chunk, or the result of a top level.
+    fn call(
+        &self,
+        context: Context,
+        code: impl IntoLua,
+        host: &mut dyn Host,
+        invocation: &Invocation,
     ) -> Result<Frame> {
-        let context = self.context();
-        let keys = self.create_list(invocation.keys)?;
-        let arguments = self.create_list(invocation.arguments)?;
+        let keys = create_list(&self.lua, invocation.keys)?;
+        let arguments = create_list(&self.lua, invocation.arguments)?;
         let function_name = match invocation.kind {
             Kind::Script => None,
             Kind::Library => Some(LuaString::wrap(invocation.name)),
@@ -179,7 +218,7 @@ impl Interpreter {
                 let call_host = scope.create_function_mut(|_, request| {
                     call_host(context, host, invocation.access, request)
                 })?;
-                self.enter(&self.run, (chunk, call_host, keys, arguments, function_name))
+                enter(context, &self.run, (code, call_host, keys, arguments, function_name))
             })?;
 
         if let Some(failure) = failure {
@@ -194,29 +233,23 @@ impl Interpreter {
         })
     }
 
-    fn create_list(&self, strings: &[Bytes]) -> Result<Table> {
-        self.lua.create_sequence_from(strings.iter().map(LuaString::wrap))
-    }
-
     /// Runs the top level of a library, and returns its functions or the error reply.
-    pub fn register(&self, chunk: &Function) -> Result<Outcome<Vec<FunctionInfo>>> {
-        let (entries, failure): (Table, Option<BString>) = self.enter(&self.register, chunk)?;
-        if let Some(text) = failure {
-            return Ok(Err(error!("ERR Error registering functions: {}", one_line(&text))));
-        }
-        let mut functions = Vec::new();
-        for entry in entries.sequence_values() {
-            functions.push(self.function_info(entry?)?);
-        }
-        Ok(Ok(functions))
+    pub fn register(&self, run: Run, chunk: &Function) -> Metered<Outcome<Vec<FunctionInfo>>> {
+        self.metered(run, |context| match self.run_top_level(context, chunk)? {
+            Ok(entries) => {
+                let infos = entries.sequence_values().map(|entry| function_info(context, entry?));
+                infos.collect::<Result<_>>().map(Ok)
+            }
+            Err(reply) => Ok(Err(reply)),
+        })
     }
 
-    /// Reads an entry that `lua/register.lua` has made.
-    fn function_info(&self, entry: Table) -> Result<FunctionInfo> {
-        let name: Vec<u8> = entry.raw_get::<BString>("function_name")?.into();
-        let description = entry.raw_get::<Option<BString>>("description")?.map(Vec::from);
-        self.context().charge(name.len() + description.as_ref().map_or(0, Vec::len))?;
-        Ok(FunctionInfo { name, description, flags: FlagSet(entry.raw_get("flags")?) })
+    fn run_top_level(&self, context: Context, chunk: &Function) -> Result<Outcome<Table>> {
+        let (entries, failure): (Table, Option<BString>) = enter(context, &self.register, chunk)?;
+        Ok(match failure {
+            Some(text) => Err(error!("ERR Error registering functions: {}", one_line(&text))),
+            None => Ok(entries),
+        })
     }
 }
 
@@ -224,9 +257,38 @@ impl Interpreter {
 fn count_instructions(lua: &Lua, shared: Arc<Shared>) -> Result<()> {
     let triggers = HookTriggers::new().every_nth_instruction(HOOK_STEPS);
     lua.set_global_hook(triggers, move |lua, _| {
-        Context { lua, shared: &shared }.safepoint(HOOK_STEPS as usize)?;
+        shared.enter(lua, |context| context.safepoint(HOOK_STEPS as usize))?;
         Ok(VmState::Continue)
     })
+}
+
+/// Reads an entry that `lua/register.lua` has made.
+fn function_info(context: Context, entry: Table) -> Result<FunctionInfo> {
+    let name: Vec<u8> = entry.raw_get::<BString>("function_name")?.into();
+    let description = entry.raw_get::<Option<BString>>("description")?.map(Vec::from);
+    context.charge(name.len() + description.as_ref().map_or(0, Vec::len))?;
+    Ok(FunctionInfo { name, description, flags: FlagSet(entry.raw_get("flags")?) })
+}
+
+fn create_list(lua: &Lua, strings: &[Bytes]) -> Result<Table> {
+    // mlua needs no handle for a `&str`.
+    lua.create_sequence_from(strings.iter().map(|bytes| match str::from_utf8(bytes) {
+        Ok(text) => Either::Left(text),
+        Err(_) => Either::Right(LuaString::wrap(bytes)),
+    }))
+}
+
+/// Uses a new coroutine, whose hook counter and stack sizes do not depend on earlier runs.
+fn enter<R: FromLuaMulti>(
+    context: Context,
+    entry: &Function,
+    arguments: impl IntoLuaMulti,
+) -> Result<R> {
+    let thread = context.lua.create_thread(entry.clone())?;
+    context.state().meter.impose(context.lua)?;
+    let results = thread.resume(arguments);
+    context.state().meter.lift(context.lua)?;
+    results
 }
 
 fn syntax_error_reply(kind: Kind, message: &str) -> Frame {
@@ -235,32 +297,4 @@ fn syntax_error_reply(kind: Kind, message: &str) -> Frame {
         Kind::Library => "function",
     };
     error!("ERR Error compiling {subject}: {}", one_line(message.as_bytes()))
-}
-
-/// The function `host` of `lua/run.lua`. Runs the command in the first `count` of `values`, or only
-/// checks the user's permission for it. Returns the reply and whether it is an error.
-fn call_host(
-    context: Context,
-    host: &mut dyn Host,
-    access: Access,
-    (values, count, is_acl_check): (Table, usize, bool),
-) -> Result<(Value, bool)> {
-    context.safepoint(HOST_CALL_STEPS)?;
-    let protocol = context.state().protocol;
-    let reply = match convert::to_command(context, &values, count)? {
-        Ok(command) if is_acl_check => {
-            if !host.is_command(&command[0]) {
-                Frame::error("ERR Invalid command passed to redis.acl_check_cmd()")
-            } else if context.shared.dialect.follows_redis_8() && !host.fits_arity(&command) {
-                Frame::error("ERR Wrong number of args for redis.acl_check_cmd()")
-            } else {
-                return Ok((Value::Boolean(host.permits(command)), false));
-            }
-        }
-        Ok(command) => host.call(command, protocol, access == Access::ReadOnly),
-        Err(reply) => reply,
-    };
-    context.charge(host.take_steps() as usize)?;
-    let is_error = reply.is_error();
-    Ok((convert::to_lua(context, reply, protocol)?, is_error))
 }

@@ -29,7 +29,8 @@
 //
 // engine       the commands; `catalog` has the state that they change
 // runner       the choice of an interpreter, and repeats
-// interpreter  one Lua state; `compiler` and `guard` prepare the user's code for it
+// interpreter  one Lua state; `compiler` and `guard/` prepare the user's code for it
+// loaded       the results of top levels that it keeps
 // library/     what that code can call, with `lua/`; `native` is their base
 // meter        steps and memory
 //
@@ -46,9 +47,11 @@ mod dialect;
 mod dump;
 mod engine;
 mod guard;
+mod host_call;
 mod instruction;
 mod interpreter;
 mod library;
+mod loaded;
 mod meter;
 mod native;
 mod numerals;

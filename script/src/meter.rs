@@ -9,6 +9,7 @@ use mlua::{Error, Lua, Result};
 use squall_resp::{Frame, error};
 
 use crate::Limits;
+use crate::dialect::Dialect;
 
 /// Lua instructions between two calls of the hook.
 pub(crate) const HOOK_STEPS: u32 = 1000;
@@ -21,6 +22,8 @@ const YIELD_STEPS: u64 = 100_000;
 const OVERDRAFT_STEPS: u64 = 20_000;
 /// Keeps sums of sizes from overflowing, whatever the setting.
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
+/// With more memory a table can reach Lua's limit on its size, which only protected calls report.
+const LIFTABLE_BYTES_MAX: usize = 2 << 30;
 const WARM_BYTES_MAX: u64 = 32 << 20;
 
 /// Returns how far the heap of a warm interpreter may grow above its baseline.
@@ -50,6 +53,12 @@ pub(crate) enum Stop {
     Stack,
     /// The run needs [`Dialect::ObjectKeys`](crate::dialect::Dialect::ObjectKeys).
     ObjectKey,
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::of(&error)
+    }
 }
 
 impl Stop {
@@ -87,11 +96,19 @@ pub(crate) struct Meter {
     baseline_bytes: usize,
     /// This far above the baseline, a warm run stops and a fresh one collects. It never decreases.
     threshold_bytes: usize,
+    /// The allocator's limit, if [`Meter::lift`] may suspend it.
+    liftable_bytes: Option<usize>,
 }
 
 impl Meter {
     /// Sets the allocator's limit, which [`Meter::finish`] lifts.
-    pub fn start(lua: &Lua, limits: Limits, baseline_bytes: usize, mode: Mode) -> Result<Self> {
+    pub fn start(
+        lua: &Lua,
+        limits: Limits,
+        baseline_bytes: usize,
+        mode: Mode,
+        dialect: Dialect,
+    ) -> Result<Self> {
         let bytes_max = limits.memory_bytes_max.min(MEMORY_BYTES_MAX) as usize;
         let warm_bytes_max = warm_bytes_max(limits);
         let threshold_bytes = match mode {
@@ -104,7 +121,9 @@ impl Meter {
             Mode::Warm => 4 * warm_bytes_max,
             Mode::Fresh => bytes_max,
         };
-        lua.set_memory_limit(baseline_bytes + allocator_bytes_max)?;
+        let limit_bytes = baseline_bytes + allocator_bytes_max;
+        lua.set_memory_limit(limit_bytes)?;
+        let is_liftable = dialect.has_shortcuts() && bytes_max <= LIFTABLE_BYTES_MAX;
         Ok(Self {
             stop: None,
             mode,
@@ -114,7 +133,32 @@ impl Meter {
             bytes_max,
             baseline_bytes,
             threshold_bytes,
+            liftable_bytes: is_liftable.then_some(limit_bytes),
         })
+    }
+
+    /// Suspends the allocator's limit while Rust code runs; the meter then checks the heap at each
+    /// yield. Under a limit, mlua makes a protected call and two closures for each allocation.
+    pub fn lift(&self, lua: &Lua) -> Result<()> {
+        if self.liftable_bytes.is_some() {
+            lua.set_memory_limit(0)?;
+        }
+        Ok(())
+    }
+
+    /// Ends [`Meter::lift`]. It must precede all Lua code.
+    pub fn impose(&mut self, lua: &Lua) -> Result<()> {
+        if let Some(limit_bytes) = self.liftable_bytes {
+            lua.set_memory_limit(limit_bytes)?;
+        }
+        self.check_limit(lua)
+    }
+
+    fn check_limit(&mut self, lua: &Lua) -> Result<()> {
+        match self.liftable_bytes {
+            Some(limit_bytes) if lua.used_memory() > limit_bytes => Err(self.stop(Stop::Memory)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the time that the steps so far stand for.
@@ -132,19 +176,22 @@ impl Meter {
     }
 
     /// Records the reason, and returns an error that unwinds the script.
+    #[cold]
     pub fn stop(&mut self, stop: Stop) -> Error {
         self.record(stop);
         Error::runtime("stopped")
     }
 
     /// Counts `steps`, and yields when that is due. Fails if the run must stop, for any reason.
-    pub fn charge(&mut self, steps: u64) -> Result<()> {
+    #[inline]
+    pub fn charge(&mut self, lua: &Lua, steps: u64) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
         if self.steps > self.steps_max.saturating_add(OVERDRAFT_STEPS) || self.stop.is_some() {
             return Err(self.stop(Stop::Steps));
         }
         if self.steps >= self.next_yield {
             self.next_yield = self.steps.saturating_add(YIELD_STEPS);
+            self.check_limit(lua)?;
             std::thread::yield_now();
         }
         Ok(())
@@ -152,9 +199,10 @@ impl Meter {
 
     /// Checks the limits a last time, and lifts the one on memory.
     pub fn finish(&mut self, lua: &Lua) -> Result<()> {
+        self.check_limit(lua)?;
         self.check_heap(lua)?;
         // Fails exactly if the run has used any of its overdraft.
-        self.charge(OVERDRAFT_STEPS)?;
+        self.charge(lua, OVERDRAFT_STEPS)?;
         lua.set_memory_limit(0)?;
         Ok(())
     }
@@ -168,7 +216,7 @@ impl Meter {
         if self.mode == Mode::Warm {
             return Err(self.stop(Stop::Memory));
         }
-        self.charge((used_bytes / STEP_BYTES) as u64)?;
+        self.charge(lua, (used_bytes / STEP_BYTES) as u64)?;
         let heap_bytes = collect(lua).map_err(|error| self.stop(Stop::of(&error)))?;
         let live_bytes = heap_bytes.saturating_sub(self.baseline_bytes);
         // The next collection is due when the heap has doubled, or is halfway to the limit.

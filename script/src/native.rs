@@ -2,12 +2,13 @@
 //!
 //! These functions never call Lua code, so their stack frames do not nest.
 
+use std::cell::{RefCell, RefMut};
 use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
-use parking_lot::Mutex;
+use mlua::{BorrowedBytes, Either, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
+use parking_lot::ReentrantMutex;
 use squall_resp::Protocol;
 
 use crate::dialect::Dialect;
@@ -37,13 +38,42 @@ pub(crate) struct RunState {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub dialect: Dialect,
-    /// Never contended: the lock only makes the interpreter `Sync`.
-    pub state: Mutex<RunState>,
+    /// The lock only makes the interpreter `Sync`. A run holds it, so its calls need no atomics.
+    pub state: ReentrantMutex<RefCell<RunState>>,
     /// The environment of all of the users' code.
     pub environment: Table,
     /// Its keys are the tables that have had a table, function or coroutine as a key.
     pub unordered: Table,
 }
+
+impl Shared {
+    /// Runs `work` with access to the state of the run.
+    #[inline]
+    pub fn enter<T>(self: &Arc<Self>, lua: &Lua, work: impl FnOnce(Context) -> T) -> T {
+        work(Context { lua, shared: self, state: &self.state.lock() })
+    }
+
+    fn call<R>(
+        self: &Arc<Self>,
+        lua: &Lua,
+        name: &'static str,
+        arguments: MultiValue,
+        body: &impl Fn(&Call) -> Result<R>,
+    ) -> Result<R> {
+        self.enter(lua, |context| {
+            let call = Call { context, name, arguments };
+            call.safepoint(VALUE_STEPS + ARGUMENT_STEPS * call.count())?;
+            let result = call.lifted(|| body(&call));
+            if result.is_err() {
+                call.charge(ERROR_STEPS)?;
+            }
+            result
+        })
+    }
+}
+
+/// A value on its way into a table. mlua stores a `&str` without the cost of a handle.
+pub(crate) type Element<'a> = Either<&'a str, Value>;
 
 /// An error that a script can catch. Every other error from Rust stops the run.
 #[derive(Debug, thiserror::Error)]
@@ -100,32 +130,45 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
 pub(crate) struct Context<'a> {
     pub lua: &'a Lua,
     pub shared: &'a Arc<Shared>,
+    state: &'a RefCell<RunState>,
 }
 
 impl Context<'_> {
-    /// Locks the state. The other methods lock it too, so drop the guard before calling them.
-    pub fn state(&self) -> parking_lot::MutexGuard<'_, RunState> {
-        self.shared.state.lock()
+    /// Borrows the state. The other methods borrow it too, so drop the guard before calling them.
+    #[inline]
+    pub fn state(&self) -> RefMut<'_, RunState> {
+        self.state.borrow_mut()
     }
 
+    /// Runs Rust code that Lua has called, under [`Meter::lift`].
+    #[inline]
+    pub fn lifted<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.state().meter.lift(self.lua)?;
+        let result = work();
+        self.state().meter.impose(self.lua)?;
+        result
+    }
+
+    #[inline]
     pub fn charge(&self, steps: usize) -> Result<()> {
-        self.state().meter.charge(steps as u64)
+        self.state().meter.charge(self.lua, steps as u64)
     }
 
     /// Charges steps at a point where the collector may run.
     pub fn safepoint(&self, steps: usize) -> Result<()> {
         let meter = &mut self.state().meter;
         meter.check_heap(self.lua)?;
-        meter.charge(steps as u64)
+        meter.charge(self.lua, steps as u64)
     }
 
     /// Charges for `added` bytes in a buffer outside the Lua heap that holds `held` bytes.
+    #[inline]
     pub fn charge_bytes(&self, held: usize, added: usize) -> Result<()> {
         let meter = &mut self.state().meter;
         if held.saturating_add(added) > meter.bytes_max {
             return Err(meter.stop(Stop::Memory));
         }
-        meter.charge((VALUE_STEPS + added / STEP_BYTES) as u64)
+        meter.charge(self.lua, (VALUE_STEPS + added / STEP_BYTES) as u64)
     }
 
     /// Appends to a buffer outside the Lua heap, and charges for it.
@@ -141,15 +184,29 @@ impl Context<'_> {
         self.lua.create_string(bytes).map(Value::String)
     }
 
+    /// As [`Context::string`], for a key or value of a table.
+    pub fn element<'b>(&self, bytes: &'b [u8]) -> Result<Element<'b>> {
+        if self.shared.dialect.has_shortcuts()
+            && let Ok(text) = str::from_utf8(bytes)
+        {
+            self.charge_bytes(0, bytes.len())?;
+            return Ok(Either::Left(text));
+        }
+        self.string(bytes).map(Either::Right)
+    }
+
     /// Returns the bytes of a string or number.
     pub fn coerce(&self, value: &Value) -> Result<Option<BorrowedBytes>> {
+        if let Value::String(string) = value {
+            return Ok(Some(string.as_bytes()));
+        }
         Ok(self.lua.coerce_string(value.clone())?.map(|string| string.as_bytes()))
     }
 
     /// Iterates over a table, and charges for each pair. Refuses a table whose order could differ
     /// between replicas.
     pub fn pairs(&self, table: &Table) -> Result<impl Iterator<Item = Result<(Value, Value)>>> {
-        if self.shared.unordered.raw_get(table)? {
+        if self.shared.dialect != Dialect::PlainKeys && self.shared.unordered.raw_get(table)? {
             return raise("Cannot serialise table: table key must be a number or string");
         }
         Ok(table.pairs().map(|pair| {
@@ -166,17 +223,34 @@ impl Context<'_> {
         body: impl Fn(&Call) -> Result<R> + Send + 'static,
     ) -> Result<()> {
         let shared = self.shared.clone();
-        let function = self.lua.create_function(move |lua, arguments: MultiValue| {
-            let call = Call { context: Context { lua, shared: &shared }, name, arguments };
-            call.safepoint(VALUE_STEPS + ARGUMENT_STEPS * call.count())?;
-            let result = body(&call);
-            if result.is_err() {
-                call.charge(ERROR_STEPS)?;
-            }
-            result
-        })?;
-        table.raw_set(name, function)
+        let function = move |lua: &Lua, arguments| shared.call(lua, name, arguments, &body);
+        table.raw_set(name, self.lua.create_function(function)?)
     }
+
+    /// As [`Context::define`]. With shortcuts, `quick` takes the calls with exactly `N` numbers.
+    /// The instructions around such a call pay for it.
+    pub fn define_numeric<const N: usize, R: IntoLuaMulti>(
+        &self,
+        table: &Table,
+        name: &'static str,
+        quick: impl Fn([f64; N]) -> R + Send + 'static,
+        body: impl Fn(&Call) -> Result<R> + Send + 'static,
+    ) -> Result<()> {
+        let shared = self.shared.clone();
+        let function = move |lua: &Lua, arguments: MultiValue| match as_numbers(&arguments) {
+            Some(numbers) if shared.dialect.has_shortcuts() => Ok(quick(numbers)),
+            _ => shared.call(lua, name, arguments, &body),
+        };
+        table.raw_set(name, self.lua.create_function(function)?)
+    }
+}
+
+fn as_numbers<const N: usize>(values: &MultiValue) -> Option<[f64; N]> {
+    let mut numbers = [0.0; N];
+    for (number, value) in numbers.iter_mut().zip(values) {
+        *number = as_number(value)?;
+    }
+    (values.len() == N).then_some(numbers)
 }
 
 /// A call from Lua. Positions of arguments start at 1, as in Lua's messages.

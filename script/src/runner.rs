@@ -42,7 +42,7 @@ impl Runner {
         &mut self,
         mut code: Code,
         limits: Limits,
-        mut attempt: impl FnMut(&Interpreter, &Function) -> Metered<T>,
+        mut attempt: impl FnMut(&mut Interpreter, &Function) -> Metered<T>,
     ) -> Outcome<Metered<T>> {
         if warm_bytes_max(limits) >= WARM_BYTES_MIN {
             match self.attempt_in_warm(code, &mut attempt)? {
@@ -63,7 +63,7 @@ impl Runner {
     fn attempt_in_warm<T>(
         &mut self,
         code: Code,
-        attempt: impl FnOnce(&Interpreter, &Function) -> Metered<T>,
+        attempt: impl FnOnce(&mut Interpreter, &Function) -> Metered<T>,
     ) -> Outcome<Metered<T>> {
         let (interpreter, chunk) = compile_in(&mut self.warm, code)?;
         let result = attempt(interpreter, &chunk);
@@ -90,7 +90,7 @@ impl Runner {
 
 fn attempt_in_fresh<T>(
     code: Code,
-    attempt: impl FnOnce(&Interpreter, &Function) -> Metered<T>,
+    attempt: impl FnOnce(&mut Interpreter, &Function) -> Metered<T>,
 ) -> Outcome<Metered<T>> {
     let mut fresh = None;
     let (interpreter, chunk) = compile_in(&mut fresh, code)?;

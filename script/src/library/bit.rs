@@ -6,17 +6,19 @@ use crate::native::{Call, Context, canonical};
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     let unary = |name, operation: fn(i32) -> i32| {
-        context.define(table, name, move |call| bits(call, 1).map(operation))
+        let quick = move |[x]: [f64; 1]| operation(to_bits(x));
+        context.define_numeric(table, name, quick, move |call| bits(call, 1).map(operation))
     };
     let shift = |name, operation: fn(i32, u32) -> i32| {
-        context.define(table, name, move |call| {
-            let value = bits(call, 1)?;
-            let count = bits(call, 2)? as u32 % i32::BITS;
-            Ok(operation(value, count))
+        let shift = move |value, count: i32| operation(value, count as u32 % i32::BITS);
+        let quick = move |[x, y]: [f64; 2]| shift(to_bits(x), to_bits(y));
+        context.define_numeric(table, name, quick, move |call| {
+            Ok(shift(bits(call, 1)?, bits(call, 2)?))
         })
     };
     let fold = |name, operation: fn(i32, i32) -> i32| {
-        context.define(table, name, move |call| {
+        let quick = move |[x, y]: [f64; 2]| operation(to_bits(x), to_bits(y));
+        context.define_numeric(table, name, quick, move |call| {
             let mut result = bits(call, 1)?;
             for position in 2..=call.count() {
                 result = operation(result, bits(call, position)?);
@@ -48,9 +50,13 @@ fn to_hex(call: &Call) -> Result<Value> {
     call.string(&digits[DIGITS_MAX - count..])
 }
 
-/// Returns the lowest 32 bits of an argument, as LuaBitOp computes them.
 fn bits(call: &Call, position: usize) -> Result<i32> {
+    call.number(position).map(to_bits)
+}
+
+/// Returns the lowest 32 bits of a number, as LuaBitOp computes them.
+fn to_bits(number: f64) -> i32 {
     // Adding it rounds a number and moves it to the low bits of the mantissa.
     const BIAS: f64 = ((1u64 << 52) + (1 << 51)) as f64;
-    Ok(canonical(call.number(position)? + BIAS).to_bits() as i32)
+    canonical(number + BIAS).to_bits() as i32
 }

@@ -6,6 +6,7 @@ use super::BUILTIN;
 use crate::compiler::{self, Compiled};
 use crate::convert::tagged;
 use crate::dialect::Dialect;
+use crate::guard::{SHORT_BYTES, Writes};
 use crate::meter::{HOOK_STEPS, STEP_BYTES, Stop};
 use crate::native::{Call, Context, Raised, raise_reply};
 use crate::one_line;
@@ -36,7 +37,25 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         Dialect::PlainKeys => context.define(table, "stop_at_object_key", stop_at_object_key)?,
         Dialect::ObjectKeys => context.define(table, "surrogate", surrogate)?,
     }
+    if context.shared.dialect.has_shortcuts() {
+        table.raw_set("SHORT_BYTES", SHORT_BYTES)?;
+        define_power(context, table)?;
+        context.define(table, "is_in_lua", is_in_lua)?;
+    }
     define_explain(context, table)
+}
+
+/// `power(a, b)` is the guard of `a ^ b`. It returns nil if an operand is not a number.
+fn define_power(context: Context, table: &Table) -> Result<()> {
+    let power = |[base, exponent]: [f64; 2]| Some(libm::pow(base, exponent));
+    context.define_numeric(table, "power", power, move |call| {
+        Ok(call.try_number(1)?.zip(call.try_number(2)?).and_then(|operands| power(operands.into())))
+    })
+}
+
+/// `is_in_lua(value)` returns whether it is a function whose instructions the hook counts.
+fn is_in_lua(call: &Call) -> Result<bool> {
+    Ok(call.value(1).as_function().is_some_and(|function| function.info().what != "C"))
 }
 
 /// `loadstring(text [, name])` returns the function, or nil and a message.
@@ -46,7 +65,7 @@ fn load_string(call: &Call) -> Result<(Value, Option<String>)> {
     // Without a name, the text is its own.
     let name = call.bytes(if call.value(2).is_nil() { 1 } else { 2 })?;
     let name = one_line(&name[..name.len().min(CHUNK_NAME_BYTES_MAX)]).replace('\0', " ");
-    Ok(match compiler::compile(call.context, &text, &name)? {
+    Ok(match compiler::compile(call.context, &text, &name, Writes::Reported)? {
         Compiled::Function(function) => (Value::Function(function), None),
         Compiled::SyntaxError(message) => (Value::Nil, Some(message)),
     })
@@ -101,14 +120,13 @@ fn surrogate(call: &Call) -> Result<LightUserData> {
 fn define_explain(context: Context, table: &Table) -> Result<()> {
     let shared = context.shared.clone();
     let function = context.lua.create_function(move |lua, error| {
-        let context = Context { lua, shared: &shared };
-        match explain(context, error) {
+        shared.enter(lua, |context| match explain(context, error) {
             Ok((error, place)) => Ok((error, place, false)),
             Err(failure) => {
                 context.state().meter.record(Stop::of(&failure));
                 Ok((Value::Nil, None, true))
             }
-        }
+        })
     })?;
     table.raw_set("explain", function)
 }

@@ -1,10 +1,10 @@
 //! `cjson.decode`. It accepts what Redis accepts beyond JSON, and has the same error texts.
 
-use mlua::{Result, Table, Value};
+use mlua::{Either, IntoLua, Result, Table, Value};
 
 use super::NESTING_MAX;
 use super::json::{ARRAY_MARK, JsonSettings, Switch};
-use crate::native::{Call, Context, VALUE_STEPS, raise};
+use crate::native::{Call, Context, Element, VALUE_STEPS, raise};
 
 pub(super) fn decode(call: &Call) -> Result<Value> {
     call.require(call.count() == 1, 1, "expected 1 argument")?;
@@ -24,13 +24,14 @@ pub(super) fn decode(call: &Call) -> Result<Value> {
     let first = parser.token()?;
     let value = parser.value(first, 0)?;
     match parser.token()? {
-        Token::End => Ok(value),
+        Token::End => value.into_lua(call.lua),
         other => parser.expected("the end", &other),
     }
 }
 
-enum Token {
+enum Token<'a> {
     Scalar(Value),
+    String(Element<'a>),
     /// One of `{}[]:,`.
     Mark(u8),
     /// The end of the text, or a NUL.
@@ -49,13 +50,14 @@ struct Parser<'a> {
     token_at: usize,
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
     /// Reads the value that starts with `token`.
-    fn value(&mut self, token: Token, depth: i64) -> Result<Value> {
+    fn value(&mut self, token: Token<'a>, depth: i64) -> Result<Element<'a>> {
         match token {
-            Token::Scalar(value) => Ok(value),
-            Token::Mark(b'[') => self.array(depth + 1).map(Value::Table),
-            Token::Mark(b'{') => self.object(depth + 1).map(Value::Table),
+            Token::Scalar(value) => Ok(Either::Right(value)),
+            Token::String(string) => Ok(string),
+            Token::Mark(b'[') => self.array(depth + 1).map(Value::Table).map(Either::Right),
+            Token::Mark(b'{') => self.object(depth + 1).map(Value::Table).map(Either::Right),
             other => self.expected("value", &other),
         }
     }
@@ -111,8 +113,8 @@ impl Parser<'_> {
     }
 
     /// Returns the key and the first token of its value.
-    fn key(&mut self, token: Token) -> Result<(Value, Token)> {
-        let Token::Scalar(key @ Value::String(_)) = token else {
+    fn key(&mut self, token: Token<'a>) -> Result<(Element<'a>, Token<'a>)> {
+        let Token::String(key) = token else {
             return self.expected("object key string", &token);
         };
         match self.token()? {
@@ -123,7 +125,7 @@ impl Parser<'_> {
 
     fn expected<T>(&self, wanted: &str, token: &Token) -> Result<T> {
         let found = match token {
-            Token::Scalar(Value::String(_)) => "T_STRING",
+            Token::String(_) => "T_STRING",
             Token::Scalar(Value::Number(_)) => "T_NUMBER",
             Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
             Token::Scalar(_) => "T_NULL",
@@ -140,9 +142,9 @@ impl Parser<'_> {
         raise(format_args!("Expected {wanted} but found {found} at character {}", at + 1))
     }
 
-    fn token(&mut self) -> Result<Token> {
+    fn token(&mut self) -> Result<Token<'a>> {
         self.context.charge(VALUE_STEPS)?;
-        self.at += span(&self.text[self.at..], |byte| b" \t\r\n".contains(byte));
+        self.at += span(&self.text[self.at..], |byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
         self.token_at = self.at;
         let rest = &self.text[self.at..];
         let (length, token) = match rest.first().unwrap_or(&0) {
@@ -165,15 +167,20 @@ impl Parser<'_> {
     }
 
     /// Reads a string from its opening quote.
-    fn string(&mut self) -> Result<Token> {
+    fn string(&mut self) -> Result<Token<'a>> {
         let mut out = Vec::new();
         self.at += 1;
         loop {
             let rest = &self.text[self.at..];
             let plain_length = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
             let (plain, rest) = rest.split_at(plain_length);
-            self.context.append(&mut out, plain)?;
+            self.context.charge_bytes(out.len(), plain_length)?;
             self.at += plain_length;
+            if out.is_empty() && rest.starts_with(b"\"") {
+                self.at += 1;
+                return self.context.element(plain).map(Token::String);
+            }
+            out.extend_from_slice(plain);
             let escaped = match rest {
                 [b'"', ..] => break,
                 [b'\\', b'u', ..] => unicode_escape(rest).ok_or("invalid unicode escape code"),
@@ -189,12 +196,12 @@ impl Parser<'_> {
             }
         }
         self.at += 1;
-        self.context.string(out).map(Token::Scalar)
+        self.context.string(out).map(Either::Right).map(Token::String)
     }
 }
 
 /// Counts the leading bytes that satisfy `accept`.
-fn span(text: &[u8], accept: fn(&u8) -> bool) -> usize {
+fn span(text: &[u8], accept: impl Fn(&u8) -> bool) -> usize {
     text.iter().take_while(|byte| accept(byte)).count()
 }
 

@@ -12,8 +12,11 @@ const PIECE_BYTES: usize = 4096;
 
 pub(super) fn encode(call: &Call) -> Result<Value> {
     call.require(call.count() == 1, 1, "expected 1 argument")?;
-    let mut encoder =
-        Encoder { context: call.context, settings: call.state().json, out: Vec::new() };
+    let mut encoder = Encoder {
+        context: call.context,
+        settings: call.state().json,
+        out: Vec::with_capacity(128),
+    };
     encoder.value(call.value(1), 0)?;
     call.string(encoder.out)
 }

@@ -42,11 +42,13 @@ impl Random {
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     let unary = |name, function: fn(f64) -> f64| {
-        context.define(table, name, move |call| Ok(canonical(function(call.number(1)?))))
+        let quick = move |[x]: [f64; 1]| canonical(function(x));
+        context.define_numeric(table, name, quick, move |call| Ok(quick([call.number(1)?])))
     };
     let binary = |name, function: fn(f64, f64) -> f64| {
-        context.define(table, name, move |call| {
-            Ok(canonical(function(call.number(1)?, call.number(2)?)))
+        let quick = move |[x, y]: [f64; 2]| canonical(function(x, y));
+        context.define_numeric(table, name, quick, move |call| {
+            Ok(quick([call.number(1)?, call.number(2)?]))
         })
     };
     unary("acos", libm::acos)?;

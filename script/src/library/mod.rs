@@ -1,6 +1,7 @@
 //! The libraries that scripts see. The parts in Rust come first, and `lua/` completes them.
 
 mod bit;
+mod format;
 mod internal;
 mod json;
 mod json_decode;
@@ -64,12 +65,14 @@ fn lua_sources(dialect: Dialect) -> Vec<String> {
         Dialect::PlainKeys => files.push(include_str!("../lua/plain_keys.lua")),
         Dialect::ObjectKeys => files.push(include_str!("../lua/object_keys.lua")),
     }
-    files.extend([
-        include_str!("../lua/errors.lua"),
-        include_str!("../lua/standard.lua"),
-        include_str!("../lua/register.lua"),
-        include_str!("../lua/run.lua"),
-    ]);
+    files.extend([include_str!("../lua/errors.lua"), include_str!("../lua/standard.lua")]);
+    if dialect.has_shortcuts() {
+        files.push(include_str!("../lua/shortcuts.lua"));
+    }
+    files.extend([include_str!("../lua/register.lua"), include_str!("../lua/run.lua")]);
+    if dialect.has_shortcuts() {
+        files.push(include_str!("../lua/calls.lua"));
+    }
     files.into_iter().map(|file| dialect.source(file)).collect()
 }
 
@@ -93,8 +96,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "2c8c2d49d263acf51bd58d9cc7d0d8b769b64db2",
-                "f3abc9cbab3bc2988d0bcbb5b6b6f84524a78e6d"
+                "610622eca0ad93d3d31d81fd562fb97f6c334245",
+                "0bc08880ad5ae2ccd145c15145bb843aecce2ea0"
             ]
         );
     }

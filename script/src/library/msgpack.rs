@@ -1,10 +1,10 @@
 //! The library `cmsgpack`: MessagePack, with the choices and error texts of Redis.
 
-use mlua::{ExternalResult, MultiValue, Result, Table, Value};
+use mlua::{Either, ExternalResult, IntoLua, MultiValue, Result, Table, Value};
 use rmp::{Marker, encode};
 
 use super::{NESTING_MAX, RESULTS_MAX};
-use crate::native::{Call, Context, VALUE_STEPS, as_number, canonical, raise};
+use crate::native::{Call, Context, Element, VALUE_STEPS, as_number, canonical, raise};
 
 /// Deeper tables become nil, as in Redis.
 const PACK_DEPTH_MAX: usize = 16;
@@ -25,7 +25,7 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
 /// `cmsgpack.pack(value...)`.
 fn pack(call: &Call) -> Result<Value> {
     call.require(call.count() > 0, 0, "MessagePack pack needs input.")?;
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(128);
     for position in 1..=call.count() {
         pack_value(call, call.value(position), 0, &mut out)?;
     }
@@ -66,10 +66,16 @@ fn pack_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
 
 /// A table is an array if its keys are exactly 1 to n, also for n = 0.
 fn pack_table(context: &Context, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    let mut pairs = context.pairs(table)?.peekable();
+    if context.shared.dialect.has_shortcuts()
+        && matches!(pairs.peek(), Some(Ok((Value::String(_), _))))
+    {
+        return pack_map(context, pairs, depth, out);
+    }
     let mut count = 0;
     let mut index_max = 0f64;
     let mut has_other_keys = false;
-    for pair in context.pairs(table)? {
+    for pair in pairs {
         let (key, _) = pair?;
         match as_number(&key) {
             Some(index) if index >= 1.0 && index.fract() == 0.0 => index_max = index_max.max(index),
@@ -90,6 +96,28 @@ fn pack_table(context: &Context, table: &Table, depth: usize, out: &mut Vec<u8>)
             pack_value(context, &value, depth, out)?;
         }
     }
+    Ok(())
+}
+
+/// Needs one pass: it inserts the header when it has the count.
+fn pack_map(
+    context: &Context,
+    pairs: impl Iterator<Item = Result<(Value, Value)>>,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let start = out.len();
+    let mut count = 0;
+    for pair in pairs {
+        let (key, value) = pair?;
+        pack_value(context, &key, depth, out)?;
+        pack_value(context, &value, depth, out)?;
+        count += 1;
+    }
+    let end = out.len();
+    encode::write_map_len(out, count).into_lua_err()?;
+    let header_bytes = out.len() - end;
+    out[start..].rotate_right(header_bytes);
     Ok(())
 }
 
@@ -130,7 +158,7 @@ fn unpack(call: &Call, portion: Portion) -> Result<MultiValue> {
                  instead.)",
             );
         }
-        values.push_back(reader.value(0)?);
+        values.push_back(reader.value(0)?.into_lua(call.lua)?);
     }
     if !reads_all {
         let next =
@@ -199,18 +227,18 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn value(&mut self, depth: i64) -> Result<Value> {
+    fn value(&mut self, depth: i64) -> Result<Element<'a>> {
         match self.item()? {
-            Item::Scalar(value) => Ok(value),
+            Item::Scalar(value) => Ok(Either::Right(value)),
             Item::String(length) => {
                 let bytes = self.take(length)?;
-                self.context.string(bytes)
+                self.context.element(bytes)
             }
             Item::Array(_) | Item::Map(_) if depth == NESTING_MAX => {
                 raise("stack overflow (too many nested data structures)")
             }
-            Item::Array(count) => self.array(count, depth + 1).map(Value::Table),
-            Item::Map(count) => self.map(count, depth + 1).map(Value::Table),
+            Item::Array(count) => self.array(count, depth + 1).map(Value::Table).map(Either::Right),
+            Item::Map(count) => self.map(count, depth + 1).map(Value::Table).map(Either::Right),
         }
     }
 
@@ -228,10 +256,12 @@ impl<'a> Reader<'a> {
             let key = self.value(depth)?;
             let value = self.value(depth)?;
             match key {
-                Value::Nil => return raise("table index is nil"),
-                Value::Number(number) if number.is_nan() => return raise("table index is NaN"),
+                Either::Right(Value::Nil) => return raise("table index is nil"),
+                Either::Right(Value::Number(number)) if number.is_nan() => {
+                    return raise("table index is NaN");
+                }
                 // The order of the result would depend on addresses.
-                Value::Table(_) => return raise("table index is a table"),
+                Either::Right(Value::Table(_)) => return raise("table index is a table"),
                 key => table.raw_set(key, value)?,
             }
         }

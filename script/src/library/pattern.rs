@@ -7,6 +7,7 @@ use std::ops::{Range, RangeInclusive};
 
 use mlua::Result;
 
+use crate::meter::STEP_BYTES;
 use crate::native::{Context, raise};
 
 const CAPTURES_MAX: usize = 32;
@@ -47,6 +48,8 @@ pub(super) struct Matcher<'a> {
     pub is_anchored: bool,
     /// Without its anchor.
     pattern: &'a [u8],
+    /// The byte with which every match begins, if a search may skip to it.
+    first_literal: Option<u8>,
     /// Spent, but not charged yet.
     pending_steps: usize,
 }
@@ -58,7 +61,22 @@ impl<'a> Matcher<'a> {
         let is_anchored = caret == Caret::Anchor && pattern.starts_with(b"^");
         let start = if is_anchored { 1 } else { 0 };
         let pattern = &pattern[start..end];
-        Self { context, text, captures: Vec::new(), is_anchored, pattern, pending_steps: end }
+        let first_literal = match pattern {
+            _ if is_anchored || !context.shared.dialect.has_shortcuts() => None,
+            [] | [b'(' | b')' | b'%' | b'.' | b'[' | b'$', ..] | [_, b'*' | b'?' | b'-', ..] => {
+                None
+            }
+            [literal, ..] => Some(*literal),
+        };
+        Self {
+            context,
+            text,
+            captures: Vec::new(),
+            is_anchored,
+            pattern,
+            first_literal,
+            pending_steps: end,
+        }
     }
 
     /// Finds the first match that starts at `from` or later.
@@ -66,15 +84,28 @@ impl<'a> Matcher<'a> {
         // A long pattern may have filled a batch already.
         self.spend(0)?;
         let mut found = None;
-        for start in from..=self.text.len() {
+        let mut start = from;
+        while start <= self.text.len() {
+            start = self.skip_to_literal(start);
             self.captures.clear();
             found = self.end_of_match(start, self.pattern, 0)?.map(|end| start..end);
             if found.is_some() || self.is_anchored {
                 break;
             }
+            start += 1;
         }
         self.charge_pending()?;
         Ok(found)
+    }
+
+    /// Skips the text that lacks the byte with which every match begins.
+    #[inline]
+    fn skip_to_literal(&mut self, start: usize) -> usize {
+        let Some(literal) = self.first_literal else { return start };
+        let rest = &self.text[start..];
+        let distance = memchr::memchr(literal, rest).unwrap_or(rest.len());
+        self.pending_steps += distance / STEP_BYTES;
+        start + distance
     }
 
     fn spend(&mut self, steps: usize) -> Result<()> {
@@ -238,6 +269,7 @@ impl<'a> Matcher<'a> {
 }
 
 /// Splits off the first item of a pattern that is not empty.
+#[inline]
 fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
     let mut end = match pattern {
         [b'%'] => return raise("malformed pattern (ends with '%')"),
@@ -256,6 +288,7 @@ fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
     raise("malformed pattern (missing ']')")
 }
 
+#[inline]
 fn item_has(item: &[u8], byte: u8) -> bool {
     match item {
         [b'.'] => true,
@@ -282,6 +315,7 @@ fn set_has(mut set: &[u8], byte: u8) -> bool {
 }
 
 /// Uses the C locale. An upper-case class is the complement, and any other byte stands for itself.
+#[inline]
 fn class_has(class: u8, byte: u8) -> bool {
     let has = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -2,14 +2,17 @@
 
 use std::ops::Range;
 
-use mlua::{MultiValue, Result, Table, Value};
+use mlua::{Either, MultiValue, Result, Table, Value};
 
+use super::format::format;
 use super::pattern::{Capture, Caret, Matcher};
 use crate::meter::STEP_BYTES;
-use crate::native::{Call, Context, raise, to_unsigned};
+use crate::native::{Call, Context, Element, Raised, raise, to_unsigned};
 
 /// A pattern without these bytes matches only itself.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
+/// `gmatch` searches a text up to this length at once, although its caller may need fewer matches.
+const EAGER_BYTES_MAX: usize = 4096;
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "find", find)?;
@@ -17,6 +20,11 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "match", first_match)?;
     context.define(table, "scan", scan)?;
     context.define(table, "rep", repeat)?;
+    if context.shared.dialect.has_shortcuts() {
+        context.define(table, "format", format)?;
+        context.define(table, "all_matches", all_matches)?;
+        context.define(table, "search_all", search_all)?;
+    }
     context.define(table, "format_unsigned", format_unsigned)
 }
 
@@ -72,6 +80,76 @@ fn scan(call: &Call) -> Result<MultiValue> {
     let mut results = bounds(&found);
     push_captures(&matcher, &found, &mut results)?;
     Ok(results)
+}
+
+/// `all_matches(text, pattern)` returns a list of what all rounds of `gmatch` return, and the
+/// number of values in a round. It returns nil for a long text, and for a call that would fail.
+fn all_matches(call: &Call) -> Result<(Option<Table>, usize)> {
+    let (Value::String(text), Value::String(pattern)) = (call.value(1), call.value(2)) else {
+        return Ok((None, 0));
+    };
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    if text.len() > EAGER_BYTES_MAX {
+        return Ok((None, 0));
+    }
+    let mut matcher = Matcher::new(call.context, &text, &pattern, Caret::Literal);
+    let mut width = 0;
+    let mut ranges = Vec::new();
+    let is_valid = try_all(&mut matcher, |matcher, found| {
+        width = matcher.captures.len().max(1);
+        ranges.extend_from_slice(&matcher.captures);
+        if matcher.captures.is_empty() {
+            ranges.push(Capture::Text(found));
+        }
+    })?;
+    if !is_valid {
+        return Ok((None, 0));
+    }
+    let element = |capture| -> Result<Element> {
+        match capture {
+            Capture::Text(range) => call.element(&text[range]),
+            Capture::Position(at) | Capture::Open(at) => {
+                Ok(Either::Right(Value::Number(at as f64 + 1.0)))
+            }
+        }
+    };
+    let list = call.lua.create_table_with_capacity(ranges.len(), 0)?;
+    for (index, capture) in (1..).zip(ranges) {
+        list.raw_seti(index, element(capture)?)?;
+    }
+    Ok((Some(list), width))
+}
+
+/// `search_all(text, pattern)` charges for the searches and the copies of `gsub`, and returns
+/// whether they succeed.
+fn search_all(call: &Call) -> Result<bool> {
+    let (Value::String(text), Value::String(pattern)) = (call.value(1), call.value(2)) else {
+        return Ok(false);
+    };
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    call.charge(text.len())?;
+    try_all(&mut Matcher::new(call.context, &text, &pattern, Caret::Anchor), |_, _| {})
+}
+
+/// Visits all matches. Returns false as soon as the pattern proves invalid.
+fn try_all(matcher: &mut Matcher, mut visit: impl FnMut(&Matcher, Range<usize>)) -> Result<bool> {
+    let mut from = 0;
+    loop {
+        let found = match matcher.search(from) {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(true),
+            Err(error) if error.downcast_ref::<Raised>().is_some() => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        if matcher.captures.iter().any(|capture| matches!(capture, Capture::Open(_))) {
+            return Ok(false);
+        }
+        from = if found.is_empty() { found.end + 1 } else { found.end };
+        visit(matcher, found);
+        if matcher.is_anchored {
+            return Ok(true);
+        }
+    }
 }
 
 fn no_match() -> MultiValue {

@@ -20,6 +20,7 @@ local function to_text(problem)
   return (type(text) == "string" or type(text) == "number") and text or problem
 end
 
+internal.caught, internal.to_text = caught, to_text -- safeguards
 --- `xpcall` of Lua 5.1 passes no arguments, so a closure does.
 function base.pcall(body, ...)
   local count = select("#", ...)

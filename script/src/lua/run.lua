@@ -6,8 +6,9 @@ local base, freeze, protect = internal.base, internal.freeze, internal.protect
 local select = select
 
 -- Set only during a run.
---- `host` is `call_host` of interpreter.rs. `registered` has the functions during FUNCTION LOAD.
---- FCALL runs the top level again, and keeps only the callback that has `wanted_name`.
+--- `host` is `call_host` of host_call.rs. `registered` has the functions during FUNCTION LOAD.
+--- Until calls.lua replaces this, FCALL runs the top level again.
+--- It keeps only the callback that has `wanted_name`.
 local host, registered, wanted_name, wanted_callback
 
 function redis.call(...)
@@ -82,6 +83,7 @@ for_loading.server = for_loading.redis -- safeguards
 --- The user's code has one fixed environment. `scope.__index` selects the globals that it shows.
 local scope = { __index = for_scripts, __newindex = internal.refuse_write }
 setmetatable(internal.environment, scope)
+internal.scopes = { scope, for_scripts, for_functions, for_loading, loading_redis } -- safeguards
 
 --- Forgets everything about the run, and passes on its results.
 local function finish(...)

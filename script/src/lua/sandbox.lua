@@ -1,4 +1,4 @@
--- Hides addresses from scripts, keeps shared tables read-only, and defines the guards of guard.rs.
+-- Hides addresses from scripts, keeps shared tables read-only, and defines the guards of guard/.
 --
 -- The globals of these files are Lua's originals. Scripts see only what is in `internal.base`.
 -- A replacement calls the original by its usual name, because error messages quote that name.

@@ -2,9 +2,11 @@
 
 mod catalog;
 mod determinism;
+mod libraries;
 mod limits;
 mod replies;
 mod rules;
+mod shortcuts;
 mod valkey;
 
 use bytes::Bytes;

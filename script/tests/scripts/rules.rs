@@ -42,7 +42,7 @@ fn steps_of_released_rules_do_not_change() {
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-steps-max")),
         [
             [4895, 7822, 2621, 1581, 350, 251, 3527, 370, 5279],
-            [4322, 7822, 2621, 1581, 350, 251, 3527, 370, 9646]
+            [5667, 8603, 3020, 341, 1242, 251, 3488, 369, 9498]
         ]
     );
 }
@@ -52,6 +52,6 @@ fn memory_of_released_rules_does_not_change() {
     let limits = Limits { memory_bytes_max: 96 << 10, ..Limits::DEFAULT };
     assert_eq!(
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-memory-max")),
-        [[292, 217, 84, 416, 482, 36, 283, 165, 178], [292, 217, 84, 416, 482, 36, 283, 165, 240]]
+        [[292, 217, 84, 416, 482, 36, 283, 165, 178], [294, 218, 81, 404, 485, 37, 285, 120, 241]]
     );
 }

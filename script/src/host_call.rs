@@ -1,0 +1,63 @@
+//! The way of `redis.call` from Lua to the [`Host`] and back. `interpreter.rs` binds it for a run.
+
+use mlua::{MultiValue, Result, Table, Value};
+use squall_resp::Frame;
+
+use crate::native::{Context, VALUE_STEPS};
+use crate::{Host, convert};
+
+/// For `redis.call` itself. Its arguments, its reply and the command cost extra.
+const HOST_CALL_STEPS: usize = 4 * VALUE_STEPS;
+
+/// Whether a run may call commands that write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// A table with the words of a command, their count, and whether only the user's permission is
+/// wanted. Without a table the words follow.
+type Request = (Option<Table>, usize, bool, MultiValue);
+
+/// The function `host` of `lua/`. Returns the reply and whether it is an error.
+pub(crate) fn call_host(
+    context: Context,
+    host: &mut dyn Host,
+    access: Access,
+    request: Request,
+) -> Result<(Value, bool)> {
+    context.safepoint(HOST_CALL_STEPS)?;
+    context.lifted(|| answer(context, host, access, request))
+}
+
+fn answer(
+    context: Context,
+    host: &mut dyn Host,
+    access: Access,
+    (table, count, is_acl_check, values): Request,
+) -> Result<(Value, bool)> {
+    let command = match &table {
+        Some(table) => {
+            convert::to_command(context, (0..count).map(|index| table.raw_get(index + 1)))?
+        }
+        None => convert::to_command(context, values.into_iter().map(Ok))?,
+    };
+    let protocol = context.state().protocol;
+    let reply = match command {
+        Ok(command) if is_acl_check => {
+            if !host.is_command(&command[0]) {
+                Frame::error("ERR Invalid command passed to redis.acl_check_cmd()")
+            } else if context.shared.dialect.follows_redis_8() && !host.fits_arity(&command) {
+                Frame::error("ERR Wrong number of args for redis.acl_check_cmd()")
+            } else {
+                return Ok((Value::Boolean(host.permits(command)), false));
+            }
+        }
+        Ok(command) => host.call(command, protocol, access == Access::ReadOnly),
+        Err(reply) => reply,
+    };
+    context.charge(host.take_steps() as usize)?;
+    let is_error = reply.is_error();
+    Ok((convert::to_lua(context, reply, protocol)?, is_error))
+}
