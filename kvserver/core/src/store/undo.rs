@@ -26,6 +26,12 @@ pub(super) enum Undo {
         length: usize,
         version: u64,
     },
+    /// Resets the expiry of a long string. Keeping the record would make the next patch copy it.
+    RestoreExpiry {
+        key: Arc<[u8]>,
+        expires_at_ms: Option<u64>,
+        version: u64,
+    },
     /// Resets one group of the removed versions.
     RestoreRemovalGroup {
         group: RemovalGroup,
@@ -77,6 +83,19 @@ pub(super) struct UndoLog {
 impl UndoLog {
     pub fn push(&mut self, database: usize, undo: Undo) {
         self.steps.push(Step { database, undo });
+    }
+
+    /// Follows the replacement of a string's record by one that differs only in its expiry.
+    pub fn keep_only_expiry(&mut self) {
+        if let Some(Step { undo, .. }) = self.steps.last_mut()
+            && let Undo::RestoreRecord(old) = undo
+        {
+            *undo = Undo::RestoreExpiry {
+                key: old.key().into(),
+                expires_at_ms: old.expires_at_ms(),
+                version: old.version(),
+            };
+        }
     }
 
     /// Saves a record before a change in place, unless an earlier step restores its key.
@@ -139,6 +158,13 @@ impl Store {
             Undo::RestoreRecord(record) => drop(database.put(record.key(), record.clone())),
             Undo::RestoreBytes { key, offset, bytes, length, version } => {
                 self.patch_record(&key, Patch { offset, bytes: &bytes, length }, version);
+            }
+            Undo::RestoreExpiry { key, expires_at_ms, version } => {
+                let Some(new) = database.stored(&key) else { return };
+                let (position, value) = (new.position(), new.stored_value());
+                let old =
+                    Record::new(position, &key, value, expires_at_ms, version, &mut self.scratch);
+                database.put(&key, old);
             }
             Undo::RestoreRemovalGroup { group, previous } => {
                 if let Some(removed) = &mut database.removed {

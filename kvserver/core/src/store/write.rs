@@ -206,6 +206,11 @@ impl Store {
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
         let Some(record) = self.selected().stored(key).cloned() else { return };
         self.put_record(record.position(), key, record.stored_value(), expires_at_ms);
+        if let Some(log) = &mut self.undo
+            && record.shared().is_some()
+        {
+            log.keep_only_expiry();
+        }
         let change = ChangeRef { expires_at_ms, ..ChangeRef::of_key(Kind::Expiry, key) };
         let event = if expires_at_ms.is_some() { "expire" } else { "persist" };
         self.log_and_notify(change, Event::generic(event));

@@ -67,6 +67,18 @@ fn random_scripts_leave_equal_replicas_also_if_one_runs_them_as_reads() {
 }
 
 #[test]
+fn stopped_script_restores_the_expiry_and_the_bytes_of_a_long_string() {
+    let mut replicas = Replicas::at_level(features::LEVEL);
+    replicas.run("SETBIT bits 9000 1; EXPIRE bits 50; CONFIG SET script-steps-max 100000");
+    let state = "GET bits; PEXPIRETIME bits";
+    let before = replicas.run(state);
+    let script = "EVAL \"redis.call('persist', 'bits') redis.call('setbit', 'bits', 1, 1) \
+        redis.call('expire', 'bits', 9) redis.call('append', 'bits', 'a') while true do end\" 0";
+    assert!(replicas.run(script).contains("script-steps-max"));
+    assert_eq!(replicas.run(state), before);
+}
+
+#[test]
 fn script_as_a_read_stops_at_its_first_write_and_reports_an_early_expiry() {
     let mut replicas = Replicas::at_level(features::LEVEL);
     let load = r#"SCRIPT LOAD "redis.call('select', 1) return redis.pcall(unpack(ARGV))""#;
