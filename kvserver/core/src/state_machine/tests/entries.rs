@@ -83,7 +83,7 @@ fn full_table_keeps_recent_sessions_and_drops_long_replies() {
 fn request(machine: &mut KvStateMachine, client: u128, batch: Batch) -> Vec<Frame> {
     let proposal =
         Proposal { session: Some((client, 1)), value_bytes_max: 1 << 20, ..Proposal::tick(0) };
-    let entry = Entry { proposal: proposal.map(|_| batch), memory: LeaderMemory::default() };
+    let entry = Entry::new(proposal.map(|_| batch), LeaderMemory::default(), 0);
     machine.apply_entry(&entry, LogPosition { index: 1, term: 1 }, None).unwrap().replies
 }
 
