@@ -128,7 +128,8 @@ impl Shared {
     /// Wakes a thief if `worker` has surplus fibers. It may miss one that is falling asleep:
     /// `worker` retries at its next poll, and the watchdog does if `worker` is blocked.
     pub(crate) fn wake_thief_for(&self, worker: &Worker) {
-        if self.sleepers.any() && worker.stealable_len() > 1 {
+        // A single worker that queues fibers in its sleep would wake itself, by a system call.
+        if self.sleepers.any() && worker.stealable_len() > 1 && self.workers.len() > 1 {
             self.wake_searcher();
         }
     }
