@@ -1,8 +1,8 @@
 //! A worker's io_uring, for O_DIRECT writes. The worker's driver owns it, and `hook/` calls it.
 //!
 //! A direct write reaches the device during submission. The kernel would pass other blocking calls
-//! to its own threads, which costs more than the blocking pool. On a busy host the worker makes small
-//! writes itself; `write_path.rs` decides that.
+//! to its own threads, which costs more than the blocking pool. On a busy host the worker makes
+//! small writes itself; `write_path.rs` decides that.
 //!
 //! `user_data` points to a `Call` on the waiting fiber's stack. Only the completion ends that wait.
 
