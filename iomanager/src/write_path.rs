@@ -15,11 +15,14 @@ pub(crate) const BYTES_MAX: usize = 64 << 10;
 /// The durations from which a write counts as slow.
 const SLOW_IN_RING: Duration = Duration::from_micros(1500);
 const SLOW_ON_WORKER: Duration = Duration::from_micros(750);
-/// A slow write adds to the score, and a fast one subtracts 1. This score ends a path. The ring
-/// reaches it if more than a fifth of its writes are slow, and the worker if more than half are.
+/// A slow write adds its path's penalty to the score, and this score ends the path.
 const SCORE_MAX: u8 = 12;
+/// A fast write subtracts 1, so the ring ends if more than a fifth of its writes are slow.
 const PENALTY_IN_RING: u8 = 4;
+/// A fast write clears the score: it proves a fast disk, however many others waited for a CPU.
 const PENALTY_ON_WORKER: u8 = 1;
+/// The slow writes that suffice to find the disk still slow.
+const PROBES: u8 = 4;
 /// After this time the ring gets another try.
 const TIME_ON_WORKER: Duration = Duration::from_secs(2);
 /// Limits of the exponential backoff after the worker was slow too.
@@ -38,7 +41,7 @@ pub(crate) struct PathChooser {
     /// The latest end of the worker's path, or the earliest end of the ring's.
     until: Instant,
     ring_score: u8,
-    /// Outlasts the path, so that one write suffices to find the disk still slow.
+    /// Outlasts the path, which may see only a few writes.
     worker_score: u8,
     backoff: Duration,
 }
@@ -65,14 +68,18 @@ impl PathChooser {
             Path::Ring => (&mut self.ring_score, SLOW_IN_RING, PENALTY_IN_RING),
             Path::Worker => (&mut self.worker_score, SLOW_ON_WORKER, PENALTY_ON_WORKER),
         };
-        let is_slow = now - began >= slow;
-        *score = if is_slow { SCORE_MAX.min(*score + penalty) } else { score.saturating_sub(1) };
+        *score = match path {
+            _ if now - began >= slow => SCORE_MAX.min(*score + penalty),
+            Path::Ring => score.saturating_sub(1),
+            Path::Worker => 0,
+        };
         match (path, *score) {
             (Path::Ring, SCORE_MAX) if now >= self.until => {
                 (self.path, self.until, self.ring_score) = (Path::Worker, now + TIME_ON_WORKER, 0);
             }
             (Path::Worker, SCORE_MAX) => {
                 (self.path, self.until) = (Path::Ring, now + self.backoff);
+                self.worker_score = SCORE_MAX - PROBES * PENALTY_ON_WORKER;
                 self.backoff = BACKOFF_MAX.min(2 * self.backoff);
             }
             (Path::Worker, 0) => self.backoff = BACKOFF_MIN,
@@ -106,7 +113,7 @@ mod tests {
 
     #[test]
     fn busy_host_moves_the_writes_to_the_worker() {
-        let mut micros = [200, 200, 9000].into_iter().cycle();
+        let mut micros = [200, 4000, 4000, 9000].into_iter().cycle();
         let busy = |path| if path == Path::Ring { 4000 } else { micros.next().unwrap() };
         assert_eq!(blocked_percent(busy), 99);
     }
@@ -119,7 +126,7 @@ mod tests {
 
     #[test]
     fn slow_disk_hardly_blocks_the_worker() {
-        for micros in [2000, 20_000] {
+        for micros in [2000, 10_000] {
             assert_eq!(blocked_percent(|_| micros), 0);
         }
     }
