@@ -69,7 +69,8 @@ pub(crate) struct Shared {
     injected_len: AtomicUsize,
     pub(crate) sleepers: Sleepers,
     pub(crate) registry: Registry,
-    /// A fiber has relied on its worker's thread, so no worker may get another.
+    /// A fiber has relied on its worker's thread, or the system has refused a new one. No call
+    /// may then block a worker.
     pub(crate) has_bound_fibers: AtomicBool,
     stopping: AtomicBool,
     stopped: Completion,

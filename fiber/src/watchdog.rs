@@ -288,7 +288,9 @@ impl WorkerWatch {
         }
         if self.stuck >= HANDOFF_TIME && worker.is_in_call() {
             self.stuck = Duration::ZERO;
-            if let Err(error) = worker.start_successor(shared) {
+            if let Err(error) = worker.start_successor(shared)
+                && !shared.has_bound_fibers.swap(true, Ordering::Relaxed)
+            {
                 crate::warning!("no new thread for the blocked worker {}: {error}", worker.index);
             }
         }

@@ -32,6 +32,8 @@ pub(super) struct Handoff {
     call: Cell<Option<Job>>,
     /// The thread that is in a call and still has the worker. The value lies on its stack.
     blocked: Lock<Option<NonNull<Blocked>>>,
+    /// The calls that a successor has overtaken, and that have not returned.
+    overtaken_calls: AtomicU32,
     /// A futex: 1 when a successor has run the worker to its end.
     has_finished: AtomicU32,
 }
@@ -46,7 +48,12 @@ struct Blocked {
 
 impl Handoff {
     pub(super) fn new() -> Self {
-        Self { call: Cell::new(None), blocked: Lock::new(None), has_finished: AtomicU32::new(0) }
+        Self {
+            call: Cell::new(None),
+            blocked: Lock::new(None),
+            overtaken_calls: AtomicU32::new(0),
+            has_finished: AtomicU32::new(0),
+        }
     }
 
     /// Keeps the worker's first thread until the worker ends, because the scheduler joins that one.
@@ -80,7 +87,9 @@ impl Worker {
             blocked.as_ref().malloc_cache.inspect(|cache| cache.give_to_this_thread());
             blocked.as_ref().is_replaced
         };
-        if !is_replaced {
+        if is_replaced {
+            self.handoff.overtaken_calls.fetch_sub(1, Ordering::Relaxed);
+        } else {
             context::set_worker(shared, self);
         }
         call.waker.wake(Wake::Ready);
@@ -109,6 +118,7 @@ impl Worker {
             (blocked.is_replaced, blocked.malloc_cache) = (true, own_cache);
             blocked.signal_mask
         };
+        self.handoff.overtaken_calls.fetch_add(1, Ordering::Relaxed);
         drop(slot);
         // SAFETY: this is now the worker's thread, and the previous one has another cache.
         unsafe {
@@ -140,8 +150,10 @@ impl Current<'_> {
         }
         // SAFETY: the fiber has not ended.
         let shared = unsafe { self.inner().scheduler() };
+        // While one call stalls, the next would probably stall too.
+        let is_stalled = worker().handoff.overtaken_calls.load(Ordering::Relaxed) > 0;
         // Last: from here to the call, no fiber can bind itself to this worker's thread.
-        watchdog::has_begun() && !shared.has_bound_fibers.load(Ordering::Relaxed)
+        !is_stalled && watchdog::has_begun() && !shared.has_bound_fibers.load(Ordering::Relaxed)
     }
 
     /// Makes a system call on the worker's thread. After about 20 ms the worker continues on

@@ -44,6 +44,13 @@ impl Disk for SmallDisk {
         }
     }
 
+    fn allocate(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+        match self.is_full.load(Ordering::Relaxed) {
+            true => Err(io::Error::from_raw_os_error(ENOSPC)),
+            false => OsDisk.allocate(file, offset, bytes),
+        }
+    }
+
     fn sync_data(&self, file: &File) -> io::Result<()> {
         OsDisk.sync_data(file)
     }
