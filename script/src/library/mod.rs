@@ -96,8 +96,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "610622eca0ad93d3d31d81fd562fb97f6c334245",
-                "0bc08880ad5ae2ccd145c15145bb843aecce2ea0"
+                "9028d06b5c39d0552e217fb6ab64a92eb3c771f6",
+                "880e9549b89a92e3f19c6bc358a7da60d61798e4"
             ]
         );
     }

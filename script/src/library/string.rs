@@ -13,6 +13,8 @@ use crate::native::{Call, Context, Element, Raised, raise, to_unsigned};
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 /// `gmatch` searches a text up to this length at once, although its caller may need fewer matches.
 const EAGER_BYTES_MAX: usize = 4096;
+/// Lua's matcher cannot yield, so it repeats only a search whose steps stand for this time.
+const REPEATED_SECONDS_MAX: f64 = 0.001;
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "find", find)?;
@@ -121,14 +123,17 @@ fn all_matches(call: &Call) -> Result<(Option<Table>, usize)> {
 }
 
 /// `search_all(text, pattern)` charges for the searches and the copies of `gsub`, and returns
-/// whether they succeed.
+/// whether they succeed and are short.
 fn search_all(call: &Call) -> Result<bool> {
     let (Value::String(text), Value::String(pattern)) = (call.value(1), call.value(2)) else {
         return Ok(false);
     };
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let start_seconds = call.state().meter.seconds();
     call.charge(text.len())?;
-    try_all(&mut Matcher::new(call.context, &text, &pattern, Caret::Anchor), |_, _| {})
+    let mut matcher = Matcher::new(call.context, &text, &pattern, Caret::Anchor);
+    let is_valid = try_all(&mut matcher, |_, _| {})?;
+    Ok(is_valid && call.state().meter.seconds() - start_seconds <= REPEATED_SECONDS_MAX)
 }
 
 /// Visits all matches. Returns false as soon as the pattern proves invalid.

@@ -101,7 +101,8 @@ end
 do
   local general, concat = tables.concat, table.concat
   function tables.concat(t, separator, first, last)
-    if not first and not last then
+    --- A longer table must be charged before the work.
+    if not first and not last and type(t) == "table" and #t <= 4096 then
       local succeeded, text = pcall(concat, t, separator)
       if succeeded then
         --- An element may be a number, and printing it is slow.
