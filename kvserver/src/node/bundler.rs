@@ -83,8 +83,8 @@ impl<Q, R> State<Q, R> {
 }
 
 impl<Q, R> Bundler<Q, R> {
-    /// Adds a request of `bytes` to a bundle, and waits for its result. One task of the bundle calls
-    /// its `run`, which returns the results in the order of the requests.
+    /// Adds a request of `bytes` to a bundle, and waits for its result. One task of the bundle
+    /// calls its `run`, which returns the results in the order of the requests.
     ///
     /// Returns `None` if `run` has panicked in another task, or has returned too few results.
     pub fn execute(

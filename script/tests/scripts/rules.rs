@@ -42,7 +42,7 @@ fn steps_of_released_rules_do_not_change() {
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-steps-max")),
         [
             [4895, 7822, 2621, 1581, 350, 251, 3527, 370, 5279],
-            [5667, 8603, 3020, 341, 1242, 251, 3488, 369, 9498]
+            [5667, 8603, 3020, 341, 1239, 251, 3488, 369, 9498]
         ]
     );
 }

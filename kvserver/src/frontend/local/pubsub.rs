@@ -29,7 +29,7 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     connection.check_availability()?;
     let index = wait_for_commit_index(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
-    // First, because whoever sees the subscription in `PUBSUB NUMSUB` expects to reach it.
+    // First, because a client that sees the subscription in `PUBSUB NUMSUB` expects to reach it.
     let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
     if !promise_left.is_zero() {
         std::thread::sleep(promise_left);

@@ -14,7 +14,7 @@ const VACANT_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Vacancy {
-    promised_at: Option<Instant>,
+    given_at: Option<Instant>,
     subscribed_at: Option<Instant>,
 }
 
@@ -23,7 +23,7 @@ impl Vacancy {
     pub(super) fn promise(&mut self, now: Instant) -> bool {
         let is_vacant = self.subscribed_at.is_none_or(|at| now >= at + VACANT_AFTER);
         if is_vacant {
-            self.promised_at = Some(now);
+            self.given_at = Some(now);
         }
         is_vacant
     }
@@ -31,7 +31,7 @@ impl Vacancy {
     /// Announces a subscription, and returns how long it must wait.
     pub fn end(&mut self, now: Instant) -> Duration {
         self.subscribed_at = Some(now);
-        self.promised_at.map_or(Duration::ZERO, |at| (at + PROMISE).saturating_duration_since(now))
+        self.given_at.map_or(Duration::ZERO, |at| (at + PROMISE).saturating_duration_since(now))
     }
 }
 

@@ -36,7 +36,7 @@ struct Link {
     is_silent: bool,
     /// The number of the latest [`Stamp`].
     stamp: u64,
-    /// The member has promised to have no subscribers until then.
+    /// The member guarantees that it has no subscribers until then.
     vacant_until: Option<Instant>,
 }
 
