@@ -50,6 +50,13 @@ pub fn run(
     files: &Files,
     logger: &Logger,
 ) -> anyhow::Result<()> {
+    // With shared thread-locals, the node's tasks would share std's parker, and hang.
+    if let Err(reason) = squall_fiber::private_tls_support() {
+        anyhow::bail!(
+            "a node cannot run on this host: {reason}; on x86-64 it needs Linux 5.9 and a \
+             processor, or a virtual machine's CPU model, with FSGSBASE"
+        );
+    }
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
     let id = match arguments.id {
         Some(id) => config.cluster.node(id)?.id,
