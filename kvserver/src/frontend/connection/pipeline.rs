@@ -47,6 +47,10 @@ impl Pipeline {
         } else {
             BATCH_BYTES_MAX
         };
+        if self.calls.capacity() == 0 {
+            // Most clients send one call at a time, and keep this memory while they are idle.
+            self.calls.reserve_exact(1);
+        }
         self.calls.push(call);
     }
 
@@ -95,12 +99,7 @@ impl Connection<'_> {
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
             let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
-            let batch = Batch {
-                may_postpone: has_scripts || calls.len() > 1,
-                trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
-                ..self.batch(calls)
-            };
-            let batch = self.pipeline.share(batch);
+            let batch = self.shared_batch(calls, has_scripts);
             let mut outcome = if publishes(&batch.calls[0]) {
                 self.wait_for_logged_messages(&batch.calls);
                 BatchOutcome::complete(publish(self.front, &batch.calls))
@@ -120,9 +119,19 @@ impl Connection<'_> {
         }
     }
 
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn shared_batch(&mut self, calls: Vec<Call>, has_scripts: bool) -> Arc<Batch> {
+        let batch = Batch {
+            may_postpone: has_scripts || calls.len() > 1,
+            trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
+            ..self.batch(calls)
+        };
+        self.pipeline.share(batch)
+    }
+
     /// Keeps the allocations of a batch that has ended. Hundreds of connections would otherwise
     /// free theirs together, which overflows the allocator's cache.
-    #[inline]
+    #[inline(never)] // As `shared_batch`.
     fn recycle(&mut self, mut batch: Arc<Batch>) {
         debug_assert!(self.pipeline.is_empty());
         let Some(Batch { calls, .. }) = Arc::get_mut(&mut batch) else { return };

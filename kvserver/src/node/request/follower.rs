@@ -20,7 +20,7 @@ use squall_kvserver_core::command::{Batch, LONG_COST, flag};
 use squall_raft::core::types::{Index, NodeId};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::BatchRequest;
-use squall_rpc::{Client, Method, proto};
+use squall_rpc::{Method, proto};
 
 use super::bundles;
 use super::failure::{self, NO_LEADER, from_read_error, from_unserved};
@@ -127,22 +127,13 @@ impl Follower {
         let batch = &*request.commands;
         let message = offload_if(batch.cost() >= LONG_COST, || self.encode(request));
         let is_wanted = &may_still_lead(&self.shared, leader);
-        let send_alone = |client: &Client, message| {
-            send(client, message, request.trace, LEADER_TIMEOUT, is_wanted)
-        };
         let result = match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
                 let send_all = |requests| send_bundle(&client, requests, LEADER_TIMEOUT, is_wanted);
-                match self.writes.execute(message.1.clone(), bytes, send_all) {
-                    Some(Ok(Forwarded::Response(response))) => decode_response(response),
-                    // The write has run, so no failure of this call may say otherwise.
-                    Some(Ok(Forwarded::Held(holder))) => send_alone(&holder, message)
-                        .map_err(|failure| ExecuteFailure::Indefinite(failure.to_string())),
-                    Some(Err(failure)) => Err(failure),
-                    None => Err(failure::lost_bundle()),
-                }
+                let forwarded = self.writes.execute(message.1.clone(), bytes, send_all);
+                finish_forwarded(forwarded, message, is_wanted)
             }
-            None => send_alone(&client, message),
+            None => send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted),
         };
         if result.is_ok() && !request.read_only {
             self.writes_completed.fetch_add(1, Relaxed);
@@ -205,6 +196,21 @@ impl Follower {
     pub fn leaders_committed_index(&self) -> Option<Index> {
         let point = read_index::fetch(&self.shared).ok()?;
         Some(point.map_or(0, |point| point.index))
+    }
+}
+
+/// Returns the result of a write that was forwarded in a bundle.
+#[inline(never)] // Its frame would deepen the stack of every connection.
+fn finish_forwarded(
+    forwarded: Option<Result<Forwarded, ExecuteFailure>>,
+    message: (Method, Bytes),
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Executed<Frame>, ExecuteFailure> {
+    match forwarded.ok_or_else(failure::lost_bundle)?? {
+        Forwarded::Response(response) => decode_response(response),
+        // The write has run, so no failure of this call may say otherwise.
+        Forwarded::Held(holder) => send(&holder, message, None, LEADER_TIMEOUT, is_wanted)
+            .map_err(|failure| ExecuteFailure::Indefinite(failure.to_string())),
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Write {
     pub parsed: Instant,
 }
 
+type Admission = Result<(), ExecuteFailure>;
+
 /// The state of the store when writes are admitted.
 enum Memory {
     Available,
@@ -81,35 +83,54 @@ impl Leader {
 
     /// Proposes writes as one entry, and returns the result of each. They must have sessions,
     /// and no traces. One that is refused does not hold up the others.
-    #[inline(never)] // Its frame would deepen the stack of every connection.
     pub fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
+        let (admissions, admitted) = self.admit_all(writes);
+        let applied = (!admitted.is_empty())
+            .then(|| self.propose(Entry::encode_all(&admitted), Some(admitted)));
+        self.finish_all(writes, admissions, applied)
+    }
+
+    /// Returns whether each write is admitted, and the requests of the entry.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn admit_all(&self, writes: &[Write]) -> (Vec<Admission>, Parsed) {
         let now_ms = match self.log_time_ms() {
             Ok(now_ms) => now_ms,
-            Err(failure) => return failure::for_each(writes.len(), &failure),
+            Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
         };
         let memory = self.make_room(writes.iter().map(|write| &*write.request.commands));
         let leader_memory = self.leader_memory(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
-        let mut admit = |Write { request, .. }: &Write| {
+        let admit = |Write { request, .. }: &Write| {
             memory.admit(&request.commands)?;
             check_disk_space(&self.shared, &request.commands)?;
             let proposal = self.proposal(request, now_ms, Arc::clone(&request.commands));
             admitted.push(Entry::new(proposal, leader_memory, admitted.len() as u32));
             Ok(())
         };
-        let admissions: Vec<Result<(), ExecuteFailure>> = writes.iter().map(&mut admit).collect();
-        if admitted.is_empty() {
-            return admissions.into_iter().filter_map(Result::err).map(Err).collect();
-        }
-        let mut applied = self.propose(Entry::encode_all(&admitted), Some(admitted));
-        let finish = |(write, admission): (&Write, Result<(), ExecuteFailure>)| {
-            admission?;
-            self.finish(write, applied.as_mut().map_err(|failure| failure.clone())?)
-        };
-        writes.iter().zip(admissions).map(finish).collect()
+        (writes.iter().map(admit).collect(), admitted)
     }
 
-    #[inline(never)] // As `write_bundle`.
+    /// Returns the result of each write. `applied` is `None` if none was admitted.
+    #[inline(never)] // As `admit_all`.
+    fn finish_all(
+        &self,
+        writes: &[Write],
+        admissions: Vec<Admission>,
+        mut applied: Option<Result<Applied, ExecuteFailure>>,
+    ) -> Vec<ExecuteResult> {
+        let mut results = Vec::with_capacity(writes.len());
+        for (write, admission) in writes.iter().zip(admissions) {
+            results.push(match (admission, &mut applied) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), Some(Ok(applied))) => self.finish(write, applied),
+                (Ok(()), Some(Err(failure))) => Err(failure.clone()),
+                (Ok(()), None) => unreachable!("an admitted write is proposed"),
+            });
+        }
+        results
+    }
+
+    #[inline(never)] // As `admit_all`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
         let entry = self.admit_and_encode(&write.request)?;
         self.finish(write, &mut self.propose(entry, None)?)
