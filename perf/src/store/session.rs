@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// A stall of the disk can outlast a short round, which is then repeated.
+const ROUND_ATTEMPTS: usize = 10;
 /// etcd is fastest when clients share a gRPC connection. With more than 32, values of 1 KiB would
 /// overflow the HTTP/2 window.
 const ETCD_CLIENTS_PER_CONNECTION: u32 = 32;
@@ -255,12 +257,16 @@ impl Session<'_> {
             // With the primary, that is a majority.
             words.push("--wait-aof=1".into());
         }
-        let figures = self.programs.store_load(&[&words, options].concat());
-        self.check_stop()?;
-        let figures = figures?;
-        ensure!(figures.failures == 0, "{} requests failed", figures.failures);
-        ensure!(figures.requests > 0, "no request has ended in a round; try more --seconds");
-        Ok(figures)
+        for _ in 0..ROUND_ATTEMPTS {
+            let figures = self.programs.store_load(&[&words, options].concat());
+            self.check_stop()?;
+            let figures = figures?;
+            ensure!(figures.failures == 0, "{} requests failed", figures.failures);
+            if figures.requests > 0 {
+                return Ok(figures);
+            }
+        }
+        anyhow::bail!("no request has ended in {ROUND_ATTEMPTS} rounds; try more --seconds")
     }
 
     /// Kills the leader while the other nodes are under load. Returns the seconds without writes.
