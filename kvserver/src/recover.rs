@@ -237,7 +237,9 @@ impl Survivor {
                 let request = &mut entry.proposal;
                 if is_named || request.session.is_some_and(|id| skipped_requests.contains(&id)) {
                     // The rest of the entry stays: later entries rely on its time and level.
-                    skipped_requests.extend(request.session.take());
+                    // So does a request that opens a session, which later writes need.
+                    let has_commands = !request.commands.calls.is_empty();
+                    skipped_requests.extend(request.session.take_if(|_| has_commands));
                     state.skipped.push((place, describe(&std::mem::take(&mut request.commands))));
                 } else if let Some(announce) = &mut announce {
                     announce(place, &describe(&request.commands));

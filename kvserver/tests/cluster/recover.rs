@@ -164,6 +164,10 @@ fn one_request_of_a_shared_entry_is_left_out() {
     let (place, _) = line.trim_start_matches("entry ").split_once(':').unwrap();
     let report = recover(&cluster, 0, &old, &["--dry-run", "--skip", place]);
     assert!(report.contains("Recovered 79 keys") && report.contains(line), "{report}");
+    let openers = list.lines().filter_map(|line| line.strip_suffix(": no command"));
+    let openers = Vec::from_iter(openers.map(|line| line.trim_start_matches("entry "))).join(",");
+    let report = recover(&cluster, 0, &old, &["--dry-run", "--skip", &openers]);
+    assert!(report.contains("Recovered 80 keys"), "{report}");
     let absent = recover(&cluster, 2, &old, &["--dry-run", "--skip", &format!("{place}00")]);
     assert!(absent.contains("the requests of that entry end with"), "{absent}");
 }
