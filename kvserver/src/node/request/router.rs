@@ -14,7 +14,7 @@ use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
-use super::failure::NO_LEADER;
+use super::failure::{NO_LEADER, without_doubt};
 use super::follower::Follower;
 use super::leader::{Leader, opens_session};
 use crate::frontend::IsWanted;
@@ -45,7 +45,7 @@ impl Router {
     ///
     /// # Errors
     /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader, or when the
-    /// request is no longer wanted. `Indefinite` if any attempt may have run. Refusals are final.
+    /// request is no longer wanted. `Indefinite` if a write may have run. Refusals are final.
     pub fn route(
         &self,
         request: &Request<Batch>,
@@ -89,7 +89,9 @@ impl Router {
             request.to_mut().received = Instant::now();
         };
         // Even an expired session leaves an earlier attempt in doubt.
-        Err(in_doubt.unwrap_or(last_failure))
+        let failure = in_doubt.unwrap_or(last_failure);
+        // A read has no effect that could be in doubt.
+        Err(if request.read_only { without_doubt(failure) } else { failure })
     }
 
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
