@@ -139,6 +139,8 @@ fn entries_are_left_out_one_by_one_or_from_an_index_on() {
     for (options, code, expected) in [
         (["--skip", flush], 0, "Recovered 3 keys"),
         (["--stop-before", flush], 0, "Recovered 2 keys"),
+        (["--stop-before", "7.2"], 2, "use --stop-before 7 to leave out its whole entry"),
+        (["--stop-before", "1"], 2, "give an entry from 2 on"),
         (["--skip", "1000000"], 2, "there is no entry 1000000"),
     ] {
         let report = recover(&cluster, code, &old, &[&options[..], &["--dry-run"]].concat());

@@ -51,15 +51,22 @@ pub struct Recover {
     #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = place)]
     skip: Vec<Place>,
     /// Leave out this log entry and all later ones.
-    #[arg(long, value_name = "INDEX", value_parser = index())]
+    #[arg(long, value_name = "INDEX", value_parser = index)]
     stop_before: Option<u64>,
 }
 
-/// Entry 1 creates the cluster.
-fn index() -> clap::builder::RangedU64ValueParser {
-    clap::value_parser!(u64).range(2..)
+fn index(text: &str) -> Result<u64, String> {
+    match place(text) {
+        Ok(Place { index, request: None }) => Ok(index),
+        Ok(Place { index, request: Some(_) }) => Err(format!(
+            "that is a request, and a replay stops only between entries; use --stop-before {index} \
+             to leave out its whole entry too, or --skip {text} to leave out only that request"
+        )),
+        Err(_) => Err("give an entry from 2 on as --list prints it, such as 7".into()),
+    }
 }
 
+/// Entry 1 creates the cluster.
 fn place(text: &str) -> Result<Place, &'static str> {
     let place = text.parse().ok().filter(|place: &Place| place.index >= 2);
     place.ok_or("give an entry from 2 on as --list prints it, such as 7 or 7.2")
