@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use squall_profile::node;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -77,11 +79,21 @@ pub struct Store {
 
 /// Finds unused ports. If another program takes one first, the store fails to start.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
-    // Keeping all listeners open makes the ports distinct.
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-        .collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+    // Stores start at the same time, and the kernel offers a port again until its server binds it.
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    const ATTEMPTS_PER_PORT: usize = 100;
+    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ports = Vec::new();
+    for _ in 0..count * ATTEMPTS_PER_PORT {
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        if taken.insert(port) {
+            ports.push(port);
+        }
+        if ports.len() == count {
+            return Ok(ports);
+        }
+    }
+    bail!("found only {} of {count} unused ports", ports.len())
 }
 
 impl Store {
