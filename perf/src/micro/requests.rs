@@ -127,6 +127,7 @@ impl Counter {
     /// Returns the instructions since the previous call.
     fn take_count(&mut self) -> Result<f64> {
         let mut vgdb = Command::new("vgdb");
+        vgdb.arg(vgdb_prefix(self.folder.path()));
         let output = vgdb.arg(format!("--pid={}", self.process())).arg("dump").output();
         let output = output.context("starting vgdb, which is part of valgrind")?;
         ensure!(output.status.success(), "vgdb: {}", String::from_utf8_lossy(&output.stderr));
@@ -136,6 +137,11 @@ impl Counter {
         let total = dump.lines().find_map(|line| line.strip_prefix("summary: "));
         Ok(total.context("valgrind counts nothing")?.parse()?)
     }
+}
+
+/// Returns the option that puts valgrind's pipes into `folder`. A killed valgrind leaves them.
+fn vgdb_prefix(folder: &Path) -> String {
+    format!("--vgdb-prefix={}/vgdb", folder.display())
 }
 
 /// Compiles the library into `folder`, and returns the command that runs a server with it.
@@ -148,6 +154,7 @@ fn launcher(folder: &Path) -> Result<Vec<OsString>> {
     }
     let status = compiler.status().context("starting cc")?;
     ensure!(status.success(), "cc: {status}");
+    let pipes = vgdb_prefix(folder);
     let folder = folder.display();
     let words = [
         "env",
@@ -158,6 +165,7 @@ fn launcher(folder: &Path) -> Result<Vec<OsString>> {
         "valgrind",
         "--tool=callgrind",
         "--sigill-diagnostics=no",
+        &pipes,
         &format!("--callgrind-out-file={folder}/counts"),
     ];
     Ok(words.map(OsString::from).to_vec())
