@@ -93,6 +93,7 @@ pub struct Arguments {
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// In these Markdown files, replace each table that has the head of one of the summaries.
+    /// A failed run replaces none.
     #[arg(long, value_delimiter = ',', value_name = "FILES")]
     renew: Vec<PathBuf>,
 }
@@ -231,12 +232,13 @@ fn run(arguments: &Arguments) -> Result<()> {
     if let Some(folder) = &arguments.out {
         arguments.say(&format!("written to {}", record.write(folder, &figures)?.display()));
     }
+    outcome?;
+    first_failure(&figures).map_or(Ok(()), Err)?;
     for path in &arguments.renew {
         let count = page::renew(path, &summaries)?;
         arguments.say(&format!("tables renewed in {}: {count}", path.display()));
     }
-    outcome?;
-    first_failure(&figures).map_or(Ok(()), Err)
+    Ok(())
 }
 
 pub fn main(arguments: Arguments) -> ExitCode {
