@@ -18,11 +18,11 @@ use plan::Scope;
 use results::{FAILOVER, MEMORY, RECOVERY, SNAPSHOTS};
 use serde_json::{Value, json};
 use session::Session;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use squall_bench_harness::raise_descriptor_limit;
 use squall_perf::servers::Kind;
 use std::fs::File;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -194,7 +194,10 @@ fn run(arguments: &Arguments) -> Result<()> {
     let available = arguments.find_contenders(&folders)?;
     let programs = Programs::new(folders, program::default_cpu(), Duration::from_secs(120));
     let stopping = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
+    // The servers have their own process groups, so the peers would outlive a closed terminal.
+    // `nohup` redirects a terminal's streams, and expects the signal to stay ignored.
+    let hangup = std::io::stderr().is_terminal().then_some(SIGHUP);
+    for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
         signal_hook::flag::register(signal, Arc::clone(&stopping))?;
     }
     raise_descriptor_limit();

@@ -41,7 +41,7 @@ pub struct Session<'a> {
     pub programs: Programs,
     /// The selected contenders that are installed, with their programs.
     pub available: Vec<(Id, PathBuf)>,
-    /// Set by SIGINT and SIGTERM.
+    /// Set by SIGINT, SIGTERM and a terminal's SIGHUP.
     pub stopping: Arc<AtomicBool>,
     pub experiments: Vec<Experiment>,
 }
