@@ -1,8 +1,8 @@
 //! A disk for tests that loses power and fails calls.
 //!
 //! The real files model the page cache, and a separate image models the disk. A power loss keeps
-//! any subset of unsynced sectors, possibly torn, and of unsynced names. The caller supplies the
-//! seed.
+//! any subset of unsynced sectors, possibly torn, and of unsynced names. It keeps any part of an
+//! unsynced allocation. The caller supplies the seed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-use super::disk::{Disk, OsDisk};
+use super::disk::{BLOCK_BYTES, Disk, OsDisk};
 
 pub(crate) const EIO: i32 = 5;
 pub(crate) const ENOSPC: i32 = 28;
@@ -43,13 +43,24 @@ impl Rng {
 struct Image {
     durable: Vec<u8>,
     pending: Vec<(u64, Vec<u8>)>,
+    /// The length that an allocation since the last sync has given the file.
+    pending_length: Option<u64>,
 }
 
 impl Image {
+    fn of(durable: Vec<u8>) -> Image {
+        Image { durable, ..Image::default() }
+    }
+
+    fn extend_to(&mut self, length: u64) {
+        self.write(length, &[]);
+    }
+
     fn write(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset as usize + bytes.len();
         if self.durable.len() < end {
-            self.durable.resize(end, 0);
+            // Much faster than `resize` in a debug build.
+            self.durable.extend_from_slice(&vec![0; end - self.durable.len()]);
         }
         self.durable[offset as usize..end].copy_from_slice(bytes);
     }
@@ -73,6 +84,8 @@ struct Power {
     /// Whether a sync that fails leaves the pages to be written later, as if it had not been
     /// called.
     keep_unsynced: bool,
+    /// Allocations that have succeeded.
+    allocations: usize,
 }
 
 impl Power {
@@ -127,15 +140,20 @@ impl CrashDisk {
         self.0.lock().unwrap().calls
     }
 
-    /// The disk after a power loss that left the files of `dir`. The call count continues.
+    pub(crate) fn allocations(&self) -> usize {
+        self.0.lock().unwrap().allocations
+    }
+
+    /// The disk after a power loss that left the files of `dir`. The counts continue.
     pub(crate) fn after_the_loss(&self, dir: &Path) -> CrashDisk {
         let before = self.0.lock().unwrap();
-        let mut power = Power { calls: before.calls, fail: before.fail, ..Power::default() };
+        let Power { calls, fail, allocations, .. } = *before;
+        let mut power = Power { calls, fail, allocations, ..Power::default() };
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             power.by_inode.insert(fs::metadata(&path).unwrap().ino(), power.images.len());
             power.names.insert(path.clone(), power.images.len());
-            power.images.push(Image { durable: fs::read(&path).unwrap(), pending: Vec::new() });
+            power.images.push(Image::of(fs::read(&path).unwrap()));
         }
         CrashDisk(Mutex::new(power))
     }
@@ -152,7 +170,7 @@ impl CrashDisk {
         }
         for (path, image) in names {
             let image = &power.images[image];
-            let mut left = Image { durable: image.durable.clone(), pending: Vec::new() };
+            let mut left = Image::of(image.durable.clone());
             for (offset, bytes) in &image.pending {
                 let mut at = 0;
                 while at < bytes.len() {
@@ -168,6 +186,14 @@ impl CrashDisk {
                     }
                     at += piece.len();
                 }
+            }
+            if let Some(length) = image.pending_length {
+                // The length reaches the disk apart from the data, and cuts off what lies beyond.
+                let block = BLOCK_BYTES as u64;
+                let kept =
+                    if rng.percent(50) { length } else { rng.below(length / block + 1) * block };
+                left.extend_to(kept);
+                left.durable.truncate(image.durable.len().max(kept as usize));
             }
             fs::write(dir.join(path.file_name().unwrap()), &left.durable).unwrap();
         }
@@ -195,6 +221,19 @@ impl Disk for CrashDisk {
         Ok(())
     }
 
+    fn allocate(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+        let mut power = self.0.lock().unwrap();
+        power.call()?;
+        let metadata = file.metadata()?;
+        let length = metadata.len().max(offset + bytes);
+        // Reads the same as `fallocate`, which some file systems lack.
+        file.set_len(length)?;
+        let image = power.image_of(metadata.ino());
+        power.images[image].pending_length = Some(length);
+        power.allocations += 1;
+        Ok(())
+    }
+
     fn sync_data(&self, file: &File) -> io::Result<()> {
         let mut power = self.0.lock().unwrap();
         let result = power.call();
@@ -203,6 +242,11 @@ impl Disk for CrashDisk {
         }
         let image = power.image_of(file.metadata()?.ino());
         let image = &mut power.images[image];
+        if result.is_ok()
+            && let Some(length) = image.pending_length.take()
+        {
+            image.extend_to(length);
+        }
         // A failed sync marks the pages clean: the kernel shows the data and will never write it.
         for (offset, bytes) in std::mem::take(&mut image.pending) {
             if result.is_ok() {

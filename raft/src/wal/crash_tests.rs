@@ -55,6 +55,8 @@ struct Tested {
     options: WalOptions,
     wal: Option<Wal>,
     possible: Vec<Model>,
+    /// The share of entries that are so large that the log allocates their blocks.
+    large_percent: Option<u64>,
 }
 
 impl Tested {
@@ -73,7 +75,22 @@ impl Tested {
             entries: Vec::new(),
         };
         let disk = Arc::new(CrashDisk::default());
-        Tested { root, generation: 0, disk, options, wal: None, possible: vec![empty] }
+        let possible = vec![empty];
+        Tested { root, generation: 0, disk, options, wal: None, possible, large_percent: None }
+    }
+
+    /// A segment holds a few large entries, with small ones between them.
+    fn with_large_entries() -> Tested {
+        let mut tested = Tested { large_percent: Some(25), ..Tested::new() };
+        tested.options.segment_bytes = 300_000;
+        tested
+    }
+
+    fn random_data(&self, rng: &mut Rng) -> Vec<u8> {
+        let byte = rng.next() as u8;
+        let is_large = self.large_percent.is_some_and(|percent| rng.percent(percent));
+        let bytes = if is_large { 60_000 + rng.below(40_000) } else { rng.below(700) };
+        vec![byte; bytes as usize]
     }
 
     fn dir(&self) -> PathBuf {
@@ -138,7 +155,7 @@ impl Tested {
                         index,
                         term: model.hard_state.term,
                         kind: if rng.percent(10) { EntryKind::Noop } else { EntryKind::Command },
-                        data: vec![rng.next() as u8; rng.below(700) as usize].into(),
+                        data: self.random_data(rng).into(),
                     })
                     .collect();
                 if !entries.is_empty() {
@@ -202,6 +219,48 @@ fn every_synced_record_survives_random_losses_of_power() {
         }
         drop(context);
     }
+}
+
+/// Allocated blocks, unlike zeroes, are not durable before the records that fill them. Each call
+/// fails once, so that the log also writes zeroes in place of each allocation.
+#[test]
+#[ignore = "long: `make test-long`"]
+fn large_entries_survive_a_failure_and_a_crash_at_every_call() {
+    let mut allocations = 0;
+    for seed in 0..3 {
+        let _seed = SeedOnPanic(seed);
+        for call in 1.. {
+            let _call = SeedOnPanic(call as u64);
+            let (mut steps, mut crashes) = (Rng::new(seed), Rng::new(seed << 32 | call as u64));
+            let mut tested = Tested::with_large_entries();
+            tested.open().unwrap();
+            let failing = tested.disk.calls() + call;
+            tested.disk.fail_call(failing, EIO);
+            // The writes before a failing sync are in flight at the crash.
+            tested.disk.keep_unsynced(crashes.percent(70));
+            if let Err(error) = (0..25).try_for_each(|_| tested.step(&mut steps)) {
+                assert!(matches!(error, WalError::Io { .. }), "{error}");
+            }
+            let has_failed = tested.disk.calls() >= failing;
+            tested.disk.fail_no_call();
+            for _ in 0..2 {
+                if crashes.percent(30) {
+                    tested.kill();
+                } else {
+                    tested.lose_power(&mut crashes);
+                }
+                tested.open().unwrap();
+                (0..6).try_for_each(|_| tested.step(&mut crashes)).unwrap();
+            }
+            tested.lose_power(&mut crashes);
+            tested.open().unwrap();
+            if !has_failed {
+                allocations += tested.disk.allocations();
+                break;
+            }
+        }
+    }
+    assert!(allocations >= 10, "{allocations} allocations");
 }
 
 /// A crash between the new segment's rename and its entries must leave a vote floor.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::crash_disk::ENOSPC;
 use super::disk::{Disk, OsDisk};
@@ -19,10 +19,14 @@ const OPTIONS: WalOptions = WalOptions {
     reserve_bytes: 16 << 10,
 };
 
-/// While it is full, no file gets longer.
+/// While it is full, no file gets longer, except by a part of an allocation.
 #[derive(Default)]
 struct SmallDisk {
     is_full: AtomicBool,
+    /// What the next allocation on the full disk gets before it fails, as on ext4.
+    partial_bytes: AtomicU64,
+    /// Calls, whether they succeed or not.
+    allocations: AtomicU64,
 }
 
 impl SmallDisk {
@@ -45,10 +49,13 @@ impl Disk for SmallDisk {
     }
 
     fn allocate(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
-        match self.is_full.load(Ordering::Relaxed) {
-            true => Err(io::Error::from_raw_os_error(ENOSPC)),
-            false => OsDisk.allocate(file, offset, bytes),
+        self.allocations.fetch_add(1, Ordering::Relaxed);
+        if !self.is_full.load(Ordering::Relaxed) {
+            return OsDisk.allocate(file, offset, bytes);
         }
+        let length = offset + self.partial_bytes.swap(0, Ordering::Relaxed);
+        file.set_len(length.max(file.metadata()?.len()))?;
+        Err(io::Error::from_raw_os_error(ENOSPC))
     }
 
     fn sync_data(&self, file: &File) -> io::Result<()> {
@@ -99,6 +106,42 @@ fn an_entry_that_is_larger_than_the_reserve_leaves_it_as_it_is() {
     for index in next..next + 100 {
         wal.append(None, &[entry(index, 1000)]).unwrap();
         wal.sync().unwrap();
+    }
+}
+
+#[test]
+fn a_large_entry_is_refused_without_effect_or_has_all_its_blocks() {
+    let options = WalOptions { segment_bytes: 1 << 20, ..OPTIONS };
+    for partial_bytes in [0, 40 << 10] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(SmallDisk::default());
+        let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, options, false).unwrap();
+        let entries = [entry(1, 100_000), entry(2, 100), entry(3, 100_000)];
+        let (mut wal, _) = open();
+        wal.append(None, &entries[..1]).unwrap();
+        // The disk fills between the allocation and the write.
+        disk.fill(true);
+        wal.sync().unwrap();
+        assert_eq!(disk.allocations.load(Ordering::Relaxed), 1);
+
+        disk.partial_bytes.store(partial_bytes, Ordering::Relaxed);
+        for _ in 0..3 {
+            let refused = wal.append(None, &[entry(2, 200_000)]);
+            assert!(matches!(refused, Err(WalError::NoSpace { .. })), "{refused:?}");
+        }
+        assert_eq!(disk.allocations.load(Ordering::Relaxed), 4);
+        assert!(wal.has_reserve());
+        wal.append(None, &entries[1..2]).unwrap();
+        wal.sync().unwrap();
+        drop(wal);
+
+        let (mut wal, recovered) = open();
+        assert!(recovered.entries == entries[..2] && recovered.torn_tail.is_none());
+        disk.fill(false);
+        wal.append(None, &entries[2..]).unwrap();
+        wal.sync().unwrap();
+        drop(wal);
+        assert!(open().1.entries == entries);
     }
 }
 
