@@ -22,8 +22,8 @@ impl Worker {
     pub(super) fn idle(&self, shared: &Shared, spin: &mut Spin) -> bool {
         if spin.should_spin() && !self.driver_picks {
             let begin = Instant::now();
-            let found = self.spin(shared, begin);
-            spin.record(found, begin, Instant::now());
+            let (found, end) = self.spin(shared, begin);
+            spin.record(found, begin, end);
             if found {
                 return false;
             }
@@ -41,20 +41,20 @@ impl Worker {
         searches
     }
 
-    /// Polls for up to [`SPIN`]. Returns whether there is work.
-    fn spin(&self, shared: &Shared, begin: Instant) -> bool {
+    /// Polls for up to [`SPIN`]. Returns whether there is work, and when the last poll began.
+    fn spin(&self, shared: &Shared, begin: Instant) -> (bool, Instant) {
+        let mut now = begin;
         loop {
             self.poll(Some(Duration::ZERO));
             // SAFETY: on the worker's thread.
             let has_pinned = unsafe { self.owned(|owned| !owned.pinned.is_empty()) };
-            if has_pinned || self.has_work(shared) {
-                return true;
-            }
-            if begin.elapsed() >= SPIN {
-                return false;
+            let found = has_pinned || self.has_work(shared);
+            if found || now - begin >= SPIN {
+                return (found, now);
             }
             // The thread that produces the next work may need this CPU.
             sys::yield_thread();
+            now = Instant::now();
         }
     }
 
