@@ -431,7 +431,7 @@ impl Raft {
             let draw = || least + (random % u64::from(least)) as u32;
             let timeout = *self.election_timeout.get_or_insert_with(draw);
             let timeout = timeout.saturating_add(self.quiesce_grace);
-            if self.election_elapsed >= timeout && self.promotable() {
+            if (self.election_elapsed >= timeout || self.is_unopposed()) && self.promotable() {
                 self.pre_campaign();
             }
         }
@@ -888,6 +888,14 @@ impl Raft {
         self.request_votes(self.term + 1, request);
     }
 
+    /// Whether this follower is the only voter, so that no other node can lead or hold a lease. A
+    /// leader that removes itself does both until that change is committed.
+    fn is_unopposed(&self) -> bool {
+        self.role == Role::Follower
+            && self.is_membership_settled()
+            && self.membership.ids().all(|id| id == self.config.id || !self.quorum.contains(id))
+    }
+
     /// `transfer`: the leader requested this campaign.
     fn campaign(&mut self, transfer: bool) {
         if self.term + 1 >= POSITION_MAX {
@@ -1339,18 +1347,21 @@ impl Raft {
     fn quickest_quorum(&self) -> Vec<NodeId> {
         let mut ids = self.peer_ids();
         ids.sort_by_key(|id| Reverse(self.peers.get(id).map_or(0, |peer| peer.round)));
-        let suffices = |&count: &usize| {
-            self.membership
-                .has_quorum(|voter| voter == self.config.id || ids[..count].contains(&voter))
-        };
+        let suffices = |&count: &usize| self.has_quorum_with(|voter| ids[..count].contains(&voter));
         let count = (0..ids.len()).find(suffices).unwrap_or(ids.len());
         ids.truncate(count);
         ids
     }
 
+    /// Whether this node and the peers that satisfy the predicate form a quorum.
+    fn has_quorum_with(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
+        let vote = |voter| Some(voter == self.config.id || is_included(voter));
+        self.quorum.vote_result(vote) == VoteResult::Won
+    }
+
     /// The peers whose entries can wait, because those ahead of them form a quorum with this node.
     fn deferred_peers(&self) -> Vec<NodeId> {
-        if self.broadcast_due || self.transfer.is_some() {
+        if self.broadcast_due || self.transfer.is_some() || self.peers.is_empty() {
             return Vec::new();
         }
         let follows = |peer: &Progress| {
@@ -1364,10 +1375,7 @@ impl Raft {
             .collect();
         ahead.sort_unstable();
         let suffices = |&count: &usize| {
-            let is_asked = |voter| {
-                voter == self.config.id || ahead[..count].iter().any(|(_, id)| *id == voter)
-            };
-            self.membership.has_quorum(is_asked)
+            self.has_quorum_with(|voter| ahead[..count].iter().any(|(_, id)| *id == voter))
         };
         let count = (0..=ahead.len()).find(suffices).unwrap_or(ahead.len());
         ahead[count..].iter().map(|(_, id)| *id).collect()

@@ -812,6 +812,23 @@ fn a_group_of_one_elects_itself_commits_and_reads_alone() {
 }
 
 #[test]
+fn the_only_voter_campaigns_at_once_if_its_configuration_is_committed() {
+    let only_voter = Membership::of_voters([1]).encode();
+    let log = vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: only_voter }];
+    // Until the commit, node 2 may lead with a lease.
+    for (commit, role) in [(0, Role::Follower), (1, Role::Leader)] {
+        let hard_state = HardState { term: 1, vote: Some(2), commit };
+        let (snapshot, members) = (SnapshotMeta::default(), Membership::of_voters([1, 2]));
+        let mut raft =
+            Raft::new(Config::new(1), hard_state, snapshot, members, log.clone()).unwrap();
+        // The later ticks come before the vote is durable, and must not start it again.
+        (0..3).for_each(|_| raft.tick(0));
+        run(&mut raft);
+        assert_eq!((raft.soft_state().role, raft.soft_state().term), (role, 1 + commit));
+    }
+}
+
+#[test]
 fn appends_are_limited_in_bytes_and_in_flight() {
     let mut network = Network::new(2, 7, |config| {
         config.append_bytes_max = 10;
