@@ -26,6 +26,10 @@ impl Default for Histogram {
 impl Histogram {
     /// Counts a duration.
     pub fn record(&self, time: Duration) {
+        self.record_many(time, 1);
+    }
+
+    pub(super) fn record_many(&self, time: Duration, count: u64) {
         let ns = u64::try_from(time.as_nanos())
             .unwrap_or(u64::MAX)
             .clamp(1 << FIRST_POWER, (1 << LAST_POWER) - 1);
@@ -33,8 +37,8 @@ impl Histogram {
         // The bits after the leading one select the bucket within the power.
         let step = (ns >> (power - STEPS.ilog2())) as usize % STEPS;
         let bucket = (power - FIRST_POWER) as usize * STEPS + step;
-        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_ns.fetch_add(ns, Ordering::Relaxed);
+        self.buckets[bucket].fetch_add(count, Ordering::Relaxed);
+        self.sum_ns.fetch_add(ns * count, Ordering::Relaxed);
     }
 
     /// Returns a snapshot of the counts.

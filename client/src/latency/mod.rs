@@ -167,9 +167,55 @@ impl Latencies {
         self.total.record(times.total());
     }
 
+    /// Begins to count the writes of a log entry. Each brings its own `received` and `parsed`.
+    #[doc(hidden)]
+    pub fn of_entry(&self, timestamps: StageTimestamps) -> EntryLatencies<'_> {
+        let proposed = timestamps.proposed;
+        let shared = StageTimestamps { received: proposed, parsed: proposed, ..timestamps };
+        let shared = StageTimes::from(shared);
+        EntryLatencies { node: self, proposed, shared, shared_total: shared.total(), writes: 0 }
+    }
+
     /// Returns each stage's histogram by name, then that of the total.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
         Stage::ALL.into_iter().map(Stage::name).zip(&self.stages).chain([("total", &self.total)])
+    }
+}
+
+/// Counts the writes of one log entry. They share the stages from [`Stage::Queue`] on, which the
+/// drop counts for all of them.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct EntryLatencies<'a> {
+    node: &'a Latencies,
+    proposed: Instant,
+    /// Zero for the earlier stages.
+    shared: StageTimes,
+    shared_total: Duration,
+    writes: u64,
+}
+
+impl EntryLatencies<'_> {
+    /// Counts a write, and returns the durations of all its stages.
+    pub fn record(&mut self, received: Instant, parsed: Instant) -> StageTimes {
+        let parse = parsed.saturating_duration_since(received);
+        let propose = self.proposed.saturating_duration_since(parsed);
+        let mut times = self.shared;
+        for (stage, time) in [(Stage::Parse, parse), (Stage::Propose, propose)] {
+            times.0[stage as usize] = time;
+            self.node.stages[stage as usize].record(time);
+        }
+        self.node.total.record(parse + propose + self.shared_total);
+        self.writes += 1;
+        times
+    }
+}
+
+impl Drop for EntryLatencies<'_> {
+    fn drop(&mut self) {
+        for (stage, time) in self.shared.iter().skip(Stage::Queue as usize) {
+            self.node.stages[stage as usize].record_many(time, self.writes);
+        }
     }
 }
 
@@ -177,11 +223,10 @@ impl Latencies {
 mod tests {
     use super::*;
 
-    #[test]
-    fn total_excludes_the_wal_stage() {
-        let start = Instant::now();
+    /// The stages take 1, 2, 3, 10, 7, 1 and 6 ms.
+    fn timestamps(start: Instant) -> StageTimestamps {
         let after = |ms: u64| start + Duration::from_millis(ms);
-        let times = StageTimes::from(StageTimestamps {
+        StageTimestamps {
             received: start,
             parsed: after(1),
             proposed: after(3),
@@ -190,7 +235,26 @@ mod tests {
             committed: after(13),
             applied: after(14),
             woken: after(20),
-        });
+        }
+    }
+
+    #[test]
+    fn writes_of_an_entry_count_as_single_ones_do() {
+        let first = timestamps(Instant::now());
+        let second = StageTimestamps { received: first.parsed, parsed: first.proposed, ..first };
+        let (single, together) = (Latencies::default(), Latencies::default());
+        let mut entry = together.of_entry(first);
+        for write in [first, second] {
+            single.record(&write.into());
+            assert_eq!(entry.record(write.received, write.parsed), write.into());
+        }
+        drop(entry);
+        assert_eq!(format!("{together:?}"), format!("{single:?}"));
+    }
+
+    #[test]
+    fn total_excludes_the_wal_stage() {
+        let times = StageTimes::from(timestamps(Instant::now()));
         let ms: Vec<u128> = times.iter().map(|(_, time)| time.as_millis()).collect();
         assert_eq!(ms, [1, 2, 3, 10, 7, 1, 6]);
         assert_eq!(times.total().as_millis(), 20);

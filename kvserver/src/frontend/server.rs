@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use socket2::{SockRef, TcpKeepalive};
 use squall_rpc::tls::{Admission, Stream};
 
-use super::clients::Dismissal;
+use super::clients::{Client, Dismissal, OutputBuffer};
 use super::serve::serve;
 use super::settings::Tunable;
 use super::{Addresses, Connection, FrontEnd, Port, UnixSocket};
@@ -298,11 +298,21 @@ fn encrypt(stream: &Stream, addresses: &Addresses, front: &FrontEnd) -> io::Resu
     stream.socket().set_read_timeout(None)
 }
 
-fn serve_socket(
+fn serve_socket(stream: &Arc<Stream>, addresses: Addresses, front: &FrontEnd) -> io::Result<()> {
+    let (client, mut writer) = register(stream, addresses, front)?;
+    let result =
+        serve(&mut Connection::new(front, &mut writer, Arc::clone(&client)), &mut &*client);
+    writer.finish();
+    result
+}
+
+/// Sets the socket's options, and adds its client to the list.
+#[inline(never)] // As `encrypt`.
+fn register(
     stream: &Arc<Stream>,
     mut addresses: Addresses,
     front: &FrontEnd,
-) -> io::Result<()> {
+) -> io::Result<(Arc<Client>, OutputBuffer)> {
     let socket = stream.socket();
     if addresses.socket_path.is_none() {
         // Replies are batched already, so Nagle's algorithm would only delay them.
@@ -320,13 +330,10 @@ fn serve_socket(
     let bytes_max = front.options().output_bytes_max;
     let clients = front.clients();
     let client = clients.register(addresses, Some(Arc::clone(stream)));
-    let mut writer = clients
+    let writer = clients
         .output_buffer(Arc::clone(stream), &client, bytes_max, idle_timeout)
         .inspect_err(|_| clients.unregister(&client))?;
-    let result =
-        serve(&mut Connection::new(front, &mut writer, Arc::clone(&client)), &mut &*client);
-    writer.finish();
-    result
+    Ok((client, writer))
 }
 
 /// Returns a setting in seconds that 0 turns off.

@@ -6,11 +6,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use squall_api::features;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_client::latency::{StageTimes, StageTimestamps};
+use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
 use squall_raft::bugs::{Bug, planted};
+use squall_raft::group::ProposeError;
 
 use super::{Leader, opens_session};
 use crate::node::oneshot;
@@ -39,13 +40,20 @@ enum Memory {
     NotEvicted(ExecuteFailure),
 }
 
+/// An entry that this node has proposed.
+struct Proposed {
+    at: Instant,
+    /// Receives the result, and its time.
+    result: oneshot::Receiver<(Result<Output, ProposeError>, Instant)>,
+}
+
 /// An entry that this node has proposed and applied.
-struct Applied {
+struct Applied<'a> {
     /// One for each of its requests.
     results: std::vec::IntoIter<Served>,
     proposed: Instant,
-    /// Without the steps before `proposed`. `None` if the timeline no longer has the entry.
-    timestamps: Option<StageTimestamps>,
+    /// `None` if the timeline no longer has the entry.
+    latencies: Option<EntryLatencies<'a>>,
 }
 
 impl Memory {
@@ -69,6 +77,11 @@ fn may_need_memory(batch: &Batch) -> bool {
     batch.has(flag::DENYOOM | flag::LUA)
 }
 
+#[inline(never)] // Its frame would deepen the stack of every connection.
+fn encode_bundle(requests: &Parsed) -> Bytes {
+    Entry::encode_all(requests)
+}
+
 impl Leader {
     pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
         let write = Write { request: request.clone(), parsed: Instant::now() };
@@ -85,13 +98,13 @@ impl Leader {
     /// and no traces. One that is refused does not hold up the others.
     pub fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let (admissions, admitted) = self.admit_all(writes);
-        let applied = (!admitted.is_empty())
-            .then(|| self.propose(Entry::encode_all(&admitted), Some(admitted)));
-        self.finish_all(writes, admissions, applied)
+        let proposed =
+            (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
+        self.finish_all(writes, admissions, proposed)
     }
 
     /// Returns whether each write is admitted, and the requests of the entry.
-    #[inline(never)] // Its frame would deepen the stack of every connection.
+    #[inline(never)] // As `encode_bundle`.
     fn admit_all(&self, writes: &[Write]) -> (Vec<Admission>, Parsed) {
         let now_ms = match self.log_time_ms() {
             Ok(now_ms) => now_ms,
@@ -110,14 +123,15 @@ impl Leader {
         (writes.iter().map(admit).collect(), admitted)
     }
 
-    /// Returns the result of each write. `applied` is `None` if none was admitted.
-    #[inline(never)] // As `admit_all`.
+    /// Waits for the result of each write. `proposed` is `None` if none was admitted.
+    #[inline(never)] // As `encode_bundle`.
     fn finish_all(
         &self,
         writes: &[Write],
         admissions: Vec<Admission>,
-        mut applied: Option<Result<Applied, ExecuteFailure>>,
+        proposed: Option<Proposed>,
     ) -> Vec<ExecuteResult> {
+        let mut applied = proposed.map(|proposed| self.wait_for(proposed));
         let mut results = Vec::with_capacity(writes.len());
         for (write, admission) in writes.iter().zip(admissions) {
             results.push(match (admission, &mut applied) {
@@ -130,10 +144,10 @@ impl Leader {
         results
     }
 
-    #[inline(never)] // As `admit_all`.
+    #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
         let entry = self.admit_and_encode(&write.request)?;
-        self.finish(write, &mut self.propose(entry, None)?)
+        self.finish(write, &mut self.wait_for(self.propose(entry, None))?)
     }
 
     /// Returns the log entry of a write, in the format that all members read.
@@ -186,17 +200,22 @@ impl Leader {
         }
     }
 
-    /// Proposes an entry, and waits until it is applied.
-    fn propose(&self, entry: Bytes, parsed: Option<Parsed>) -> Result<Applied, ExecuteFailure> {
+    fn propose(&self, entry: Bytes, parsed: Option<Parsed>) -> Proposed {
         let group = &self.shared.group;
-        let (sender, receiver) = oneshot::pair();
+        let (sender, result) = oneshot::pair();
         let reply = move |output| sender.send((output, Instant::now()));
         match parsed {
             Some(parsed) => group.propose_parsed(entry, Box::new(parsed), reply),
             None => group.propose_with(entry, reply),
         }
-        let proposed = Instant::now();
-        let (output, applied) = receiver.wait().ok_or(ExecuteFailure::Stopped)?;
+        Proposed { at: Instant::now(), result }
+    }
+
+    /// Waits until an entry is applied.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn wait_for(&self, entry: Proposed) -> Result<Applied<'_>, ExecuteFailure> {
+        let Proposed { at: proposed, result } = entry;
+        let (output, applied) = result.wait().ok_or(ExecuteFailure::Stopped)?;
         let Output { index, mut results, .. } = output.map_err(from_propose_error)?;
         if planted(Bug::BundledRepliesSwapped) {
             results.reverse();
@@ -214,7 +233,8 @@ impl Leader {
                 woken: Instant::now(),
             })
         };
-        Ok(Applied { results: results.into_iter(), proposed, timestamps: timestamps() })
+        let latencies = timestamps().map(|timestamps| self.latencies.of_entry(timestamps));
+        Ok(Applied { results: results.into_iter(), proposed, latencies })
     }
 
     /// Takes the result of the next request of an entry, and records the durations of its stages.
@@ -223,11 +243,8 @@ impl Leader {
         let served = applied.results.next().expect("an entry has a result for each request");
         let replies = served.map_err(from_unserved)?.encode(&request.commands);
         self.trace(request, applied.proposed);
-        let timestamps = applied.timestamps.filter(|_| !opens_session(request));
-        let received = request.received;
-        let times = timestamps
-            .map(|of_entry| StageTimes::from(StageTimestamps { received, parsed, ..of_entry }))
-            .inspect(|times| self.latencies.record(times));
+        let latencies = applied.latencies.as_mut().filter(|_| !opens_session(request));
+        let times = latencies.map(|latencies| latencies.record(request.received, parsed));
         Ok(Executed { replies, times })
     }
 }
