@@ -38,9 +38,14 @@ struct Bundle<Q, R> {
 /// `None` until the bundle has run. Then each task takes its result.
 type Results<R> = Mutex<Option<Vec<Option<R>>>>;
 
-/// A bundle that runs. Its end wakes its tasks, also after a panic.
+/// Requests that run. The end, also by a panic, may release the next bundle.
 struct Flight<'a, Q, R> {
     bundler: &'a Bundler<Q, R>,
+    requests: usize,
+}
+
+/// The tasks of a bundle that runs. Its end wakes them, also after a panic.
+struct Members<R> {
     tasks: Vec<Thread>,
     /// The position of the task that runs it.
     runner: usize,
@@ -71,6 +76,11 @@ impl<Q, R> State<Q, R> {
         self.open.requests.len() >= self.in_flight / 2
     }
 
+    /// Whether a request that arrives now will probably have no company.
+    fn is_quiet(&self) -> bool {
+        !self.had_company && self.in_flight == 0 && self.open.requests.is_empty()
+    }
+
     /// Wakes the task of the open bundle's first request, if its wait has just ended.
     fn wake_opener(&self, was_worthwhile: bool) {
         if let Some(opener) = self.open.tasks.first()
@@ -95,6 +105,10 @@ impl<Q, R> Bundler<Q, R> {
     ) -> Option<R> {
         debug_assert!(bytes <= REQUEST_BYTES_MAX);
         let mut state = self.0.lock();
+        if state.is_quiet() {
+            let _flight = self.begin_flight(state, 1);
+            return run(vec![request]).pop();
+        }
         let was_worthwhile = state.is_worthwhile();
         let position = state.open.requests.len();
         let results = Arc::clone(&state.open.results);
@@ -121,7 +135,7 @@ impl<Q, R> Bundler<Q, R> {
     /// Waits for others to join the bundle with these `results`. Returns whether it is still open.
     fn gather(state: &mut MutexGuard<State<Q, R>>, results: &Arc<Results<R>>) -> bool {
         let is_open = |state: &State<Q, R>| Arc::ptr_eq(&state.open.results, results);
-        if (state.had_company || state.in_flight > 0) && state.is_worthwhile() {
+        if state.is_worthwhile() {
             MutexGuard::unlocked(state, thread::yield_now);
         }
         while is_open(state) && !state.is_worthwhile() {
@@ -140,24 +154,36 @@ impl<Q, R> Bundler<Q, R> {
         let count = state.open.requests.len();
         let Bundle { requests, tasks, results, .. } =
             std::mem::replace(&mut state.open, Bundle::with_capacity(count));
-        state.in_flight += count;
-        state.had_company = count > 1;
-        drop(state);
-        let flight = Flight { bundler: self, tasks, runner, results };
+        let members = Members { tasks, runner, results };
+        // Ends first, so that the next bundle is on its way while this one's tasks reply.
+        let _flight = self.begin_flight(state, count);
         let results = run(requests).into_iter().map(Some).collect();
-        *flight.results.lock() = Some(results);
+        *members.results.lock() = Some(results);
+    }
+
+    fn begin_flight(
+        &self,
+        mut state: MutexGuard<State<Q, R>>,
+        requests: usize,
+    ) -> Flight<'_, Q, R> {
+        state.in_flight += requests;
+        state.had_company = requests > 1;
+        Flight { bundler: self, requests }
     }
 }
 
 impl<Q, R> Drop for Flight<'_, Q, R> {
     fn drop(&mut self) {
-        self.results.lock().get_or_insert_default();
         let mut state = self.bundler.0.lock();
         let was_worthwhile = state.is_worthwhile();
-        state.in_flight -= self.tasks.len();
-        // First, so that the next bundle is on its way while this one's tasks reply.
+        state.in_flight -= self.requests;
         state.wake_opener(was_worthwhile);
-        drop(state);
+    }
+}
+
+impl<R> Drop for Members<R> {
+    fn drop(&mut self) {
+        self.results.lock().get_or_insert_default();
         for (position, task) in self.tasks.iter().enumerate() {
             if position != self.runner {
                 task.unpark();
