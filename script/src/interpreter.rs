@@ -57,6 +57,8 @@ pub(crate) struct Interpreter {
     run: Function,
     /// `internal.register` of `lua/run.lua`.
     register: Function,
+    /// `internal.finish` of `lua/calls.lua`, if the dialect has that file.
+    finish: Option<Function>,
     shared: Arc<Shared>,
     /// The heap size that limits do not count.
     baseline_bytes: usize,
@@ -82,12 +84,14 @@ impl Interpreter {
         count_instructions(&lua, shared.clone())?;
         let run = internal.raw_get("run")?;
         let register = internal.raw_get("register")?;
+        let finish = dialect.has_shortcuts().then(|| internal.raw_get("finish")).transpose()?;
         let live_bytes = meter::collect(&lua)?;
         Ok(Self {
             chunks: BTreeMap::new(),
             loaded: LoadedLibraries::default(),
             run,
             register,
+            finish,
             shared,
             baseline_bytes: live_bytes,
             live_bytes,
@@ -142,7 +146,21 @@ impl Interpreter {
         self.live_bytes.saturating_sub(self.baseline_bytes)
     }
 
-    /// Runs `work` under the limits. After a stop, the interpreter must not run again.
+    /// Removes what a stopped run has left. Returns whether the interpreter may run again.
+    ///
+    /// A stop unwinds the user's code as any error does, but also skips the end of the run: the
+    /// reset in Lua, and that of the allocator's limit. The next run has its own [`RunState`].
+    pub fn recover(&mut self) -> bool {
+        let Some(finish) = &self.finish else { return false };
+        let reset = || {
+            self.lua.set_memory_limit(0)?;
+            // The hook would fail, but a new coroutine does not reach it.
+            self.lua.create_thread(finish.clone())?.resume::<()>(())
+        };
+        reset().is_ok()
+    }
+
+    /// Runs `work` under the limits. After a stop, only [`Interpreter::recover`] may follow.
     fn metered<T>(&self, run: Run, work: impl FnOnce(Context) -> Result<T>) -> Metered<T> {
         let lua = &self.lua;
         self.shared.enter(lua, |context| {
@@ -175,13 +193,12 @@ impl Interpreter {
             Ok(library) => library,
             Err(reply) => return Ok(reply),
         };
-        let (reply, is_changed) = self.metered(run, |context| {
-            Ok((self.call(context, &library, host, invocation)?, library.raw_get("#changed")?))
-        })?;
-        if is_changed {
+        let result = self.metered(run, |context| self.call(context, &library, host, invocation));
+        // The mark precedes the write, so a stopped call has it too.
+        if library.raw_get("#changed").unwrap_or(true) {
             self.loaded.remove(&self.lua, invocation.sha)?;
         }
-        Ok(reply)
+        result
     }
 
     /// Returns the result of a top level. Only some replicas run it, so its steps do not count.

@@ -25,7 +25,7 @@ pub(crate) struct Code<'a> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Runner {
-    /// Starts at first use. No run has been stopped in it.
+    /// Starts at first use. It has no state of a stopped run.
     warm: Option<Interpreter>,
 }
 
@@ -68,7 +68,13 @@ impl Runner {
         let (interpreter, chunk) = compile_in(&mut self.warm, code)?;
         let result = attempt(interpreter, &chunk);
         drop(chunk);
-        if result.is_err() {
+        let is_usable = match result {
+            Ok(_) => true,
+            // These are routine: each trial of a script that writes or is long ends in a stop.
+            Err(Stop::Steps | Stop::ObjectKey) => interpreter.recover(),
+            Err(Stop::Memory | Stop::Stack) => false,
+        };
+        if !is_usable {
             self.discard_warm();
         }
         Ok(result)

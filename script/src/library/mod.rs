@@ -96,8 +96,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "9028d06b5c39d0552e217fb6ab64a92eb3c771f6",
-                "880e9549b89a92e3f19c6bc358a7da60d61798e4"
+                "fcfa20878442ba529bf286d4682e5386fb5193f1",
+                "7afa8fdae535479af8c3ad98718926a9a6cd2d84"
             ]
         );
     }

@@ -77,7 +77,9 @@ end
 
 -- Entry points ----------------------------------------------------------------------------------
 
---- Forgets everything about the run, and passes on its results.
+--- Forgets everything about the run, and passes on its results. A stop can end these files at any
+--- instruction, and Rust then calls this. So it must reset each variable that a run reads before it
+--- writes it.
 local function finish(...)
   host, library = nil, nil
   for_scripts.KEYS, for_scripts.ARGV = false, false
@@ -85,6 +87,7 @@ local function finish(...)
   reset_sandbox()
   return ...
 end
+internal.finish = finish
 
 -- Runs the chunk of a script, or the function `name` of what `register` has returned.
 --- Returns what `protect` returns.

@@ -4,6 +4,7 @@ use squall_resp::Frame;
 use squall_script::Limits;
 
 use crate::Replica;
+use crate::log_lines::LogLines;
 
 fn with_library(top_level: &str, body: &str) -> Replica {
     let mut replica = Replica::new();
@@ -94,28 +95,9 @@ fn replaced_library_runs_its_own_top_level() {
     assert_eq!(call(&mut replica), Frame::Integer(2));
 }
 
-/// Counts the lines of `redis.log`, by which a top level shows that it runs.
-struct Lines(std::sync::atomic::AtomicUsize);
-
-impl log::Log for Lines {
-    fn enabled(&self, _: &log::Metadata) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record) {
-        if record.args().to_string().contains("top level runs") {
-            self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        }
-    }
-
-    fn flush(&self) {}
-}
-
 #[test]
 fn top_level_runs_once_for_calls_that_write_only_their_own_values() {
-    static LINES: Lines = Lines(std::sync::atomic::AtomicUsize::new(0));
-    log::set_logger(&LINES).unwrap();
-    log::set_max_level(log::LevelFilter::Warn);
+    let lines = LogLines::start();
     let mut replica = with_library(
         "redis.log(redis.LOG_WARNING, 'top level runs')
         local names, class = {'a', 'b'}, {} class.__index = class
@@ -129,5 +111,5 @@ fn top_level_runs_once_for_calls_that_write_only_their_own_values() {
         assert_eq!(call(&mut replica), Frame::Integer(2));
     }
     // Once for `FUNCTION LOAD`, and once for the calls.
-    assert_eq!(LINES.0.load(std::sync::atomic::Ordering::Relaxed), 2);
+    assert_eq!(lines.count(), 2);
 }

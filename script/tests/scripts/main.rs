@@ -4,9 +4,11 @@ mod catalog;
 mod determinism;
 mod libraries;
 mod limits;
+mod log_lines;
 mod replies;
 mod rules;
 mod shortcuts;
+mod stops;
 mod valkey;
 
 use bytes::Bytes;
