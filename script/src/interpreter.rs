@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mlua::{
-    BString, Either, FromLuaMulti, Function, HookTriggers, IntoLua, IntoLuaMulti, Lua, LuaOptions,
-    LuaString, RegistryKey, Result, StdLib, Table, Value, VmState,
+    BString, Either, FromLuaMulti, Function, IntoLua, IntoLuaMulti, Lua, LuaOptions, LuaString,
+    RegistryKey, Result, StdLib, Table, Value,
 };
 use squall_resp::{Frame, error};
 
@@ -20,8 +20,9 @@ use crate::guard::Writes;
 use crate::host_call::{Access, call_host};
 use crate::library::{self, Random};
 use crate::loaded::LoadedLibraries;
-use crate::meter::{self, HOOK_STEPS, Meter, Metered, Mode, Stop};
+use crate::meter::{self, Meter, Metered, Mode, Stop};
 use crate::native::{Context, Raised, RunState, Shared};
+use crate::root::Root;
 use crate::shebang::{self, FlagSet};
 use crate::{Host, Limits, Outcome, Run, convert, one_line};
 
@@ -57,8 +58,8 @@ pub(crate) struct Interpreter {
     run: Function,
     /// `internal.register` of `lua/run.lua`.
     register: Function,
-    /// `internal.finish` of `lua/calls.lua`, if the dialect has that file.
-    finish: Option<Function>,
+    /// Without shortcuts, each run has a new coroutine instead.
+    root: Option<Root>,
     shared: Arc<Shared>,
     /// The heap size that limits do not count.
     baseline_bytes: usize,
@@ -81,17 +82,18 @@ impl Interpreter {
             unordered: lua.create_table()?,
         });
         let internal = shared.enter(&lua, library::install)?;
-        count_instructions(&lua, shared.clone())?;
+        shared.clone().count_instructions(&lua)?;
         let run = internal.raw_get("run")?;
         let register = internal.raw_get("register")?;
-        let finish = dialect.has_shortcuts().then(|| internal.raw_get("finish")).transpose()?;
+        let new_root = || Root::new(&lua, internal.raw_get("finish")?);
+        let root = dialect.has_shortcuts().then(new_root).transpose()?;
         let live_bytes = meter::collect(&lua)?;
         Ok(Self {
             chunks: BTreeMap::new(),
             loaded: LoadedLibraries::default(),
             run,
             register,
-            finish,
+            root,
             shared,
             baseline_bytes: live_bytes,
             live_bytes,
@@ -151,31 +153,53 @@ impl Interpreter {
     /// A stop unwinds the user's code as any error does, but also skips the end of the run: the
     /// reset in Lua, and that of the allocator's limit. The next run has its own [`RunState`].
     pub fn recover(&mut self) -> bool {
-        let Some(finish) = &self.finish else { return false };
-        let reset = || {
-            self.lua.set_memory_limit(0)?;
-            // The hook would fail, but a new coroutine does not reach it.
-            self.lua.create_thread(finish.clone())?.resume::<()>(())
-        };
-        reset().is_ok()
+        let Some(root) = &mut self.root else { return false };
+        self.lua.set_memory_limit(0).is_ok() && root.renew(&self.lua).is_ok()
     }
 
     /// Runs `work` under the limits. After a stop, only [`Interpreter::recover`] may follow.
-    fn metered<T>(&self, run: Run, work: impl FnOnce(Context) -> Result<T>) -> Metered<T> {
+    fn metered<T>(
+        &mut self,
+        run: Run,
+        work: impl FnOnce(&Self, Context) -> Result<T>,
+    ) -> Metered<T> {
         let lua = &self.lua;
-        self.shared.enter(lua, |context| {
+        let (value, steps) = self.shared.enter(lua, |context| {
             let measure = || {
                 let meter =
                     Meter::start(lua, run.limits, self.baseline_bytes, self.mode, self.dialect())?;
                 meter.lift(lua)?;
                 *context.state() =
                     RunState { meter, random: Random::new(run.seed), ..RunState::default() };
-                let value = work(context)?;
-                context.state().meter.finish(lua)?;
-                Ok(value)
+                let value = work(self, context)?;
+                let meter = &mut context.state().meter;
+                let steps = meter.steps();
+                meter.finish(lua)?;
+                Ok((value, steps))
             };
             measure().map_err(|error| context.state().meter.record(Stop::of(&error)))
-        })
+        })?;
+        if let Some(root) = &mut self.root {
+            root.pass_on(lua, steps)?;
+        }
+        Ok(value)
+    }
+
+    /// Calls `entry` in a coroutine whose hook and stack limit do not depend on earlier runs.
+    fn enter<R: FromLuaMulti>(
+        &self,
+        context: Context,
+        entry: &Function,
+        arguments: impl IntoLuaMulti,
+    ) -> Result<R> {
+        let thread = match &self.root {
+            Some(root) => root.prepare(entry)?,
+            None => &self.lua.create_thread(entry.clone())?,
+        };
+        context.state().meter.impose(&self.lua)?;
+        let results = thread.resume(arguments);
+        context.state().meter.lift(&self.lua)?;
+        results
     }
 
     /// Runs a script or function. An error that it raises is a reply; `Err` stops the run.
@@ -187,13 +211,14 @@ impl Interpreter {
         invocation: &Invocation,
     ) -> Metered<Frame> {
         if invocation.kind == Kind::Script || !self.dialect().has_shortcuts() {
-            return self.metered(run, |context| self.call(context, chunk, host, invocation));
+            return self.metered(run, |this, context| this.call(context, chunk, host, invocation));
         }
         let library = match self.load(run, chunk, invocation.sha)? {
             Ok(library) => library,
             Err(reply) => return Ok(reply),
         };
-        let result = self.metered(run, |context| self.call(context, &library, host, invocation));
+        let result =
+            self.metered(run, |this, context| this.call(context, &library, host, invocation));
         // The mark precedes the write, so a stopped call has it too.
         if library.raw_get("#changed").unwrap_or(true) {
             self.loaded.remove(&self.lua, invocation.sha)?;
@@ -207,8 +232,8 @@ impl Interpreter {
             return Ok(Ok(library));
         }
         let limits = Limits { steps_max: RELOAD_STEPS_MAX, ..run.limits };
-        let result =
-            self.metered(Run { limits, ..run }, |context| self.run_top_level(context, chunk))?;
+        let result = self
+            .metered(Run { limits, ..run }, |this, context| this.run_top_level(context, chunk))?;
         if let Ok(library) = &result {
             let heap_bytes = self.lua.used_memory().saturating_sub(self.baseline_bytes);
             self.loaded.offer(&self.lua, sha, library, heap_bytes, limits)?;
@@ -235,7 +260,7 @@ impl Interpreter {
                 let call_host = scope.create_function_mut(|_, request| {
                     call_host(context, host, invocation.access, request)
                 })?;
-                enter(context, &self.run, (code, call_host, keys, arguments, function_name))
+                self.enter(context, &self.run, (code, call_host, keys, arguments, function_name))
             })?;
 
         if let Some(failure) = failure {
@@ -251,8 +276,8 @@ impl Interpreter {
     }
 
     /// Runs the top level of a library, and returns its functions or the error reply.
-    pub fn register(&self, run: Run, chunk: &Function) -> Metered<Outcome<Vec<FunctionInfo>>> {
-        self.metered(run, |context| match self.run_top_level(context, chunk)? {
+    pub fn register(&mut self, run: Run, chunk: &Function) -> Metered<Outcome<Vec<FunctionInfo>>> {
+        self.metered(run, |this, context| match this.run_top_level(context, chunk)? {
             Ok(entries) => {
                 let infos = entries.sequence_values().map(|entry| function_info(context, entry?));
                 infos.collect::<Result<_>>().map(Ok)
@@ -262,21 +287,13 @@ impl Interpreter {
     }
 
     fn run_top_level(&self, context: Context, chunk: &Function) -> Result<Outcome<Table>> {
-        let (entries, failure): (Table, Option<BString>) = enter(context, &self.register, chunk)?;
+        let (entries, failure): (Table, Option<BString>) =
+            self.enter(context, &self.register, chunk)?;
         Ok(match failure {
             Some(text) => Err(error!("ERR Error registering functions: {}", one_line(&text))),
             None => Ok(entries),
         })
     }
-}
-
-/// Installs the hook that charges for instructions, in all coroutines.
-fn count_instructions(lua: &Lua, shared: Arc<Shared>) -> Result<()> {
-    let triggers = HookTriggers::new().every_nth_instruction(HOOK_STEPS);
-    lua.set_global_hook(triggers, move |lua, _| {
-        shared.enter(lua, |context| context.safepoint(HOOK_STEPS as usize))?;
-        Ok(VmState::Continue)
-    })
 }
 
 /// Reads an entry that `lua/register.lua` has made.
@@ -293,19 +310,6 @@ fn create_list(lua: &Lua, strings: &[Bytes]) -> Result<Table> {
         Ok(text) => Either::Left(text),
         Err(_) => Either::Right(LuaString::wrap(bytes)),
     }))
-}
-
-/// Uses a new coroutine, whose hook counter and stack sizes do not depend on earlier runs.
-fn enter<R: FromLuaMulti>(
-    context: Context,
-    entry: &Function,
-    arguments: impl IntoLuaMulti,
-) -> Result<R> {
-    let thread = context.lua.create_thread(entry.clone())?;
-    context.state().meter.impose(context.lua)?;
-    let results = thread.resume(arguments);
-    context.state().meter.lift(context.lua)?;
-    results
 }
 
 fn syntax_error_reply(kind: Kind, message: &str) -> Frame {

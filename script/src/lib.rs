@@ -30,6 +30,7 @@
 // engine       the commands; `catalog` has the state that they change
 // runner       the choice of an interpreter, and repeats
 // interpreter  one Lua state; `compiler` and `guard/` prepare the user's code for it
+// root         the coroutine in which its runs take place
 // loaded       the results of top levels that it keeps
 // library/     what that code can call, with `lua/`; `native` is their base
 // meter        steps and memory
@@ -56,6 +57,7 @@ mod meter;
 mod native;
 mod numerals;
 mod query;
+mod root;
 mod runner;
 mod shebang;
 mod snapshot;

@@ -161,6 +161,10 @@ impl Meter {
         }
     }
 
+    pub fn steps(&self) -> u64 {
+        self.steps
+    }
+
     /// Returns the time that the steps so far stand for.
     pub fn seconds(&self) -> f64 {
         const STEPS_PER_SECOND: f64 = 250e6;

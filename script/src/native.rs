@@ -7,13 +7,16 @@ use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use mlua::{BorrowedBytes, Either, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
+use mlua::{
+    BorrowedBytes, Either, Error, HookTriggers, IntoLuaMulti, Lua, MultiValue, Result, Table,
+    Value, VmState,
+};
 use parking_lot::ReentrantMutex;
 use squall_resp::Protocol;
 
 use crate::dialect::Dialect;
 use crate::library::{JsonSettings, Random};
-use crate::meter::{Meter, STEP_BYTES, Stop};
+use crate::meter::{HOOK_STEPS, Meter, STEP_BYTES, Stop};
 
 /// The cost of a call into Rust, or of moving one value between Lua and Rust.
 pub(crate) const VALUE_STEPS: usize = 30;
@@ -51,6 +54,16 @@ impl Shared {
     #[inline]
     pub fn enter<T>(self: &Arc<Self>, lua: &Lua, work: impl FnOnce(Context) -> T) -> T {
         work(Context { lua, shared: self, state: &self.state.lock() })
+    }
+
+    /// Installs the hook that charges for instructions, in the running coroutine and all later
+    /// ones. The count of the running one starts again.
+    pub fn count_instructions(self: Arc<Self>, lua: &Lua) -> Result<()> {
+        let triggers = HookTriggers::new().every_nth_instruction(HOOK_STEPS);
+        lua.set_global_hook(triggers, move |lua, _| {
+            self.enter(lua, |context| context.safepoint(HOOK_STEPS as usize))?;
+            Ok(VmState::Continue)
+        })
     }
 
     fn call<R>(

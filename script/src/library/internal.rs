@@ -41,6 +41,7 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         table.raw_set("SHORT_BYTES", SHORT_BYTES)?;
         define_power(context, table)?;
         context.define(table, "is_in_lua", is_in_lua)?;
+        define_restart_hook(context, table)?;
     }
     define_explain(context, table)
 }
@@ -51,6 +52,13 @@ fn define_power(context: Context, table: &Table) -> Result<()> {
     context.define_numeric(table, "power", power, move |call| {
         Ok(call.try_number(1)?.zip(call.try_number(2)?).and_then(|operands| power(operands.into())))
     })
+}
+
+/// `restart_hook()` restarts the count of instructions. It is free, and works after a stop.
+fn define_restart_hook(context: Context, table: &Table) -> Result<()> {
+    let shared = context.shared.clone();
+    let restart = move |lua: &Lua, ()| shared.clone().count_instructions(lua);
+    table.raw_set("restart_hook", context.lua.create_function(restart)?)
 }
 
 /// `is_in_lua(value)` returns whether it is a function whose instructions the hook counts.

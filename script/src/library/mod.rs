@@ -96,8 +96,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "fcfa20878442ba529bf286d4682e5386fb5193f1",
-                "7afa8fdae535479af8c3ad98718926a9a6cd2d84"
+                "42890bd149bcc7d99ff3391d4ca5ea3363d2522d",
+                "33b50512fe0331c8de4de7945dce891ea25bf4a5"
             ]
         );
     }

@@ -6,6 +6,7 @@ local internal = ...
 local base, environment, protect = internal.base, internal.environment, internal.protect
 local scope, for_scripts, for_functions, for_loading, loading_redis = unpack(internal.scopes)
 local lower, reset_sandbox, select = string.lower, internal.reset_sandbox, select
+local restart_hook = internal.restart_hook
 
 -- Set only during a run.
 --- `host` is `call_host` of host_call.rs. `library` has the entries of register.lua.
@@ -79,13 +80,14 @@ end
 
 --- Forgets everything about the run, and passes on its results. A stop can end these files at any
 --- instruction, and Rust then calls this. So it must reset each variable that a run reads before it
---- writes it.
-local function finish(...)
+--- writes it. Call it only as a tail call: the instructions after it would count for the next run.
+local function finish(result, problem, place)
+  if library then environment["#kept"], environment["#keep"] = NOTHING, false end
   host, library = nil, nil
   for_scripts.KEYS, for_scripts.ARGV = false, false
-  environment["#kept"], environment["#keep"] = NOTHING, false
   reset_sandbox()
-  return ...
+  restart_hook()
+  return result, problem, place
 end
 internal.finish = finish
 
@@ -97,7 +99,8 @@ function internal.run(code, call_host, keys, arguments, name)
     scope.__index, for_scripts.KEYS, for_scripts.ARGV = for_scripts, keys, arguments
     return finish(protect(code))
   end
-  scope.__index, library, environment["#kept"] = for_functions, code, code["#kept"]
+  library = code
+  scope.__index, environment["#kept"] = for_functions, code["#kept"]
   return finish(protect(function() return library[lower(name)].callback(keys, arguments) end))
 end
 

@@ -53,6 +53,17 @@ fn step_limit_has_the_same_edge_in_every_interpreter() {
 }
 
 #[test]
+fn short_runs_do_not_move_the_moments_of_charges() {
+    let script = "local n = 0 for i = 1, 300 do n = n + os.clock() end return n .. ''";
+    let expected = Replica::new().eval(script);
+    let mut warm = Replica::new();
+    for earlier in ["return 1", "for i = 1, 777 do end", "error('mine')", "redis.call('set')"] {
+        warm.eval(earlier);
+        assert_eq!(warm.eval(script), expected, "{earlier}");
+    }
+}
+
+#[test]
 fn shared_tables_refuse_every_kind_of_write() {
     let mut replica = Replica::new();
     for table in
