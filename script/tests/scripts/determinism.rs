@@ -64,6 +64,13 @@ fn short_runs_do_not_move_the_moments_of_charges() {
 }
 
 #[test]
+fn overflow_of_the_stack_does_not_move_the_next_one() {
+    let script = "local n = 0 local function f() n = n + 1 f() end pcall(f) return n";
+    let mut replica = Replica::new();
+    assert_eq!(replica.eval(script), replica.eval(script));
+}
+
+#[test]
 fn shared_tables_refuse_every_kind_of_write() {
     let mut replica = Replica::new();
     for table in
