@@ -4,7 +4,7 @@
 //! or `map` stands for a type that Lua lacks.
 
 use bytes::Bytes;
-use mlua::{IntoLua, Result, Table, Value};
+use mlua::{BString, Either, IntoLua, Result, Table, Value};
 use squall_resp::{Frame, Protocol, format_double, format_short};
 
 use crate::native::{Context, VALUE_STEPS, as_number, canonical, to_signed};
@@ -18,22 +18,22 @@ const TABLE_STEPS: usize = 7 * VALUE_STEPS;
 /// A verbatim string starts with a format of this length, such as `txt`, and a colon.
 const FORMAT_BYTES: usize = 3;
 
+/// An argument of `redis.call`.
+pub(crate) type Word = Either<BString, Value>;
+
 /// Returns the arguments of `redis.call`, or the error reply.
 pub(crate) fn to_command(
     context: Context,
-    values: impl ExactSizeIterator<Item = Result<Value>>,
+    words: impl Iterator<Item = Result<Word>>,
 ) -> Result<Outcome<Vec<Bytes>>> {
-    if values.len() == 0 {
-        return Ok(Err(Frame::error(
-            "ERR Please specify at least one argument for this redis lib call",
-        )));
-    }
-    let mut arguments = Vec::with_capacity(values.len());
+    let mut arguments = Vec::with_capacity(words.size_hint().0);
     let mut total_bytes = 0;
-    for value in values {
-        let value = value?;
-        let argument = match (&value, as_number(&value)) {
-            (Value::String(string), _) => Bytes::copy_from_slice(&string.as_bytes()),
+    for word in words {
+        let word = word?;
+        let number = word.as_ref().right().and_then(as_number);
+        let argument = match (word, number) {
+            (Word::Left(bytes), _) => Vec::from(bytes).into(),
+            (Word::Right(Value::String(string)), _) => Bytes::copy_from_slice(&string.as_bytes()),
             // Redis 8 passes a whole number as an integer, which has no sign of zero.
             (_, Some(0.0)) if context.shared.dialect.follows_redis_8() => "0".into(),
             (_, Some(number)) => double_text(context, number).into(),
@@ -46,6 +46,11 @@ pub(crate) fn to_command(
         context.charge_bytes(total_bytes, argument.len())?;
         total_bytes += argument.len();
         arguments.push(argument);
+    }
+    if arguments.is_empty() {
+        return Ok(Err(Frame::error(
+            "ERR Please specify at least one argument for this redis lib call",
+        )));
     }
     Ok(Ok(arguments))
 }

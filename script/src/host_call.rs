@@ -1,8 +1,11 @@
 //! The way of `redis.call` from Lua to the [`Host`] and back. `interpreter.rs` binds it for a run.
 
+use std::iter::once;
+
 use mlua::{MultiValue, Result, Table, Value};
 use squall_resp::Frame;
 
+use crate::convert::Word;
 use crate::native::{Context, VALUE_STEPS};
 use crate::{Host, convert};
 
@@ -17,31 +20,29 @@ pub(crate) enum Access {
 }
 
 /// A table with the words of a command, their count, and whether only the user's permission is
-/// wanted. Without a table the words follow.
-type Request = (Option<Table>, usize, bool, MultiValue);
+/// wanted. Without a table and count, the command's name and its arguments follow.
+///
+/// mlua reads the name as bytes, without the handle of a [`Value`]. That would round a number,
+/// so it does not suit the arguments.
+type Request = (Option<Table>, Option<usize>, bool, Option<Word>, MultiValue);
 
 /// The function `host` of `lua/`. Returns the reply and whether it is an error.
 pub(crate) fn call_host(
     context: Context,
     host: &mut dyn Host,
     access: Access,
-    request: Request,
+    (table, count, is_acl_check, name, values): Request,
 ) -> Result<(Value, bool)> {
     context.safepoint(HOST_CALL_STEPS)?;
-    context.lifted(|| answer(context, host, access, request))
-}
-
-fn answer(
-    context: Context,
-    host: &mut dyn Host,
-    access: Access,
-    (table, count, is_acl_check, values): Request,
-) -> Result<(Value, bool)> {
-    let command = match &table {
-        Some(table) => {
-            convert::to_command(context, (0..count).map(|index| table.raw_get(index + 1)))?
+    let command = match table.as_ref().zip(count) {
+        Some((table, count)) => {
+            let words = (0..count).map(|index| table.raw_get(index + 1).map(Word::Right));
+            convert::to_command(context, words)?
         }
-        None => convert::to_command(context, values.into_iter().map(Ok))?,
+        None => {
+            let name = once(name.unwrap_or(Word::Right(Value::Nil)));
+            convert::to_command(context, name.chain(values.into_iter().map(Word::Right)).map(Ok))?
+        }
     };
     let protocol = context.state().protocol;
     let reply = match command {
@@ -59,5 +60,10 @@ fn answer(
     };
     context.charge(host.take_steps() as usize)?;
     let is_error = reply.is_error();
-    Ok((convert::to_lua(context, reply, protocol)?, is_error))
+    let value = match reply {
+        // Only an allocation gains from lifting the limit.
+        Frame::Integer(_) => convert::to_lua(context, reply, protocol)?,
+        _ => context.lifted(|| convert::to_lua(context, reply, protocol))?,
+    };
+    Ok((value, is_error))
 }

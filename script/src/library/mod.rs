@@ -96,8 +96,8 @@ mod tests {
             [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
             [
                 "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
-                "42890bd149bcc7d99ff3391d4ca5ea3363d2522d",
-                "33b50512fe0331c8de4de7945dce891ea25bf4a5"
+                "305b5cda43445998c5d5199cf4e182044a8b9345",
+                "e679994e630381716453275dc3735cfff184b66a"
             ]
         );
     }

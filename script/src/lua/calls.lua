@@ -15,29 +15,28 @@ local host, library
 -- Commands --------------------------------------------------------------------------------------
 
 --- More arguments go into a table: with those on its stack, a function in Rust has no room left.
+--- So does an empty call, which `host` could not tell from one with the name nil.
 local DIRECT_MAX = 64
-
-local function call_host(is_acl_check, ...)
-  local count = select("#", ...)
-  if count > DIRECT_MAX then return host({ ... }, count, is_acl_check) end
-  return host(nil, count, is_acl_check, ...)
-end
 
 function redis.call(...)
   local count, reply, is_error = select("#", ...)
-  if count > DIRECT_MAX then
-    reply, is_error = call_host(false, ...)
+  if count > DIRECT_MAX or count == 0 then
+    reply, is_error = host({ ... }, count)
   else
-    reply, is_error = host(nil, count, false, ...)
+    reply, is_error = host(nil, nil, false, ...)
   end
   if is_error then error(reply) end
   return reply
 end
 
-function redis.pcall(...) return (call_host(false, ...)) end
+function redis.pcall(...)
+  local count = select("#", ...)
+  if count > DIRECT_MAX or count == 0 then return (host({ ... }, count)) end
+  return (host(nil, nil, false, ...))
+end
 
 function redis.acl_check_cmd(...)
-  local reply, is_error = call_host(true, ...)
+  local reply, is_error = host({ ... }, select("#", ...), true)
   if is_error then error(reply) end
   return reply
 end

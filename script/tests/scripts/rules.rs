@@ -52,6 +52,6 @@ fn memory_of_released_rules_does_not_change() {
     let limits = Limits { memory_bytes_max: 96 << 10, ..Limits::DEFAULT };
     assert_eq!(
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-memory-max")),
-        [[292, 217, 84, 416, 482, 36, 283, 165, 178], [299, 221, 81, 410, 491, 38, 290, 122, 246]]
+        [[292, 217, 84, 416, 482, 36, 283, 165, 178], [299, 221, 81, 410, 491, 38, 290, 121, 246]]
     );
 }

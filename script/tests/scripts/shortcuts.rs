@@ -141,6 +141,23 @@ fn table_functions_have_the_general_results() {
 }
 
 #[test]
+fn commands_have_the_general_words() {
+    assert_same(
+        "local many = {} for i = 1, 70 do many[i] = i end
+        for _, call in ipairs({redis.call, redis.pcall, redis.acl_check_cmd}) do
+          local function show(...)
+            local succeeded, reply = pcall(call, ...)
+            note(succeeded, type(reply) == 'table' and cjson.encode(reply) or reply)
+          end
+          show() show(nil) show('set', nil) show('set', unpack(many)) show('echo', unpack(many))
+          each({'set', '', '\\255', 7, true, false, {}, type}, function(word)
+            show(word) show(word, 'a') show('echo', word, 2^53)
+          end)
+        end",
+    );
+}
+
+#[test]
 fn serialized_strings_keep_all_bytes() {
     assert_same(
         r#"each({'', 'é', '\255', 'a"b', '\0', '\n'}, function(s)
