@@ -111,7 +111,29 @@ fn line(out: &mut impl Write, kind: u8, text: &str) -> io::Result<()> {
 }
 
 fn number(out: &mut impl Write, kind: u8, number: i64) -> io::Result<()> {
-    out.write_all(&[kind])?;
-    out.write_all(itoa::Buffer::new().format(number).as_bytes())?;
-    out.write_all(b"\r\n")
+    let digit = |digit: i64| b'0' + digit as u8;
+    // Most lengths and counts are short, and then take one write of a constant size.
+    match number {
+        0..10 => out.write_all(&[kind, digit(number), b'\r', b'\n']),
+        10..100 => out.write_all(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']),
+        _ => {
+            out.write_all(&[kind])?;
+            out.write_all(itoa::Buffer::new().format(number).as_bytes())?;
+            out.write_all(b"\r\n")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_and_long_numbers_are_decimal() {
+        for integer in (-101..=101).chain([i64::MIN, i64::MAX]) {
+            let mut out = Vec::new();
+            Frame::Integer(integer).encode(Protocol::Resp2, &mut out);
+            assert_eq!(out, format!(":{integer}\r\n").as_bytes());
+        }
+    }
 }
