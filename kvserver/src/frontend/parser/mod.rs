@@ -175,6 +175,10 @@ impl RequestParser {
             && self.spare_commands.len() < SPARE_COMMANDS_MAX
         {
             arguments.clear();
+            if self.spare_commands.capacity() == 0 {
+                // Most clients send one command at a time, and keep this while they are idle.
+                self.spare_commands.reserve_exact(1);
+            }
             self.spare_commands.push(arguments);
         }
     }
