@@ -9,7 +9,8 @@ pub mod store;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
-use nix::unistd::{SysconfVar, sysconf};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::{Pid, SysconfVar, sysconf};
 use squall_bench_harness::cpu_time;
 use std::io::Read;
 use std::net::TcpStream;
@@ -143,7 +144,8 @@ fn cpu_times(servers: &[u32]) -> Result<[Duration; 4]> {
             *time += Duration::from_millis(ticks * 1000 / ticks_per_second);
         }
         if index == 0 {
-            times[3] = times[0] + times[1];
+            // The goal is a ratio of this time, so it needs finer steps than ticks.
+            times[3] = clock_getcpuclockid(Pid::from_raw(process.cast_signed()))?.now()?.into();
         }
     }
     Ok(times)

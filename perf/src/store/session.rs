@@ -200,9 +200,14 @@ impl Session<'_> {
         let contenders = select(contenders, load.servers);
         let results = self.compare(load.title, contenders, rounds, |session, contender| {
             let figures = session.generate(contender, &load, &period(seconds))?;
-            if contender.kind() == Kind::Redis
-                && contender.info(0, "aof_current_size") > Some(REDIS_LOG_BYTES_MAX)
-            {
+            let should_compact = match contender.kind() {
+                Kind::Redis => contender.info(0, "aof_current_size") > Some(REDIS_LOG_BYTES_MAX),
+                // An idle node would do so by itself, during the next contender's round. With many
+                // keys, the rounds write too little for that.
+                Kind::Squall => load.keys < MANY_KEYS.keys,
+                Kind::Etcd => false,
+            };
+            if should_compact {
                 contender.compact()?;
             }
             Ok(figures)
