@@ -890,8 +890,12 @@ impl Raft {
 
     /// Whether this follower is the only voter, so that no other node can lead or hold a lease. A
     /// leader that removes itself does both until that change is committed.
+    ///
+    /// A node without its own vote may be a founder that has lost its disk. It waits, so that the
+    /// group's leader can reach it first.
     fn is_unopposed(&self) -> bool {
         self.role == Role::Follower
+            && self.vote == Some(self.config.id)
             && self.is_membership_settled()
             && self.membership.ids().all(|id| id == self.config.id || !self.quorum.contains(id))
     }

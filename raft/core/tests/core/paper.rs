@@ -812,19 +812,24 @@ fn a_group_of_one_elects_itself_commits_and_reads_alone() {
 }
 
 #[test]
-fn the_only_voter_campaigns_at_once_if_its_configuration_is_committed() {
+fn the_only_voter_campaigns_at_once_after_a_restart() {
     let only_voter = Membership::of_voters([1]).encode();
     let log = vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: only_voter }];
-    // Until the commit, node 2 may lead with a lease.
-    for (commit, role) in [(0, Role::Follower), (1, Role::Leader)] {
-        let hard_state = HardState { term: 1, vote: Some(2), commit };
+    for (commit, vote, expected) in [
+        (1, Some(1), (Role::Leader, 2)),
+        // Until the commit, node 2 may lead with a lease.
+        (0, Some(1), (Role::Follower, 1)),
+        // It may have lost its disk.
+        (1, None, (Role::Follower, 1)),
+    ] {
+        let hard_state = HardState { term: 1, vote, commit };
         let (snapshot, members) = (SnapshotMeta::default(), Membership::of_voters([1, 2]));
         let mut raft =
             Raft::new(Config::new(1), hard_state, snapshot, members, log.clone()).unwrap();
         // The later ticks come before the vote is durable, and must not start it again.
         (0..3).for_each(|_| raft.tick(0));
         run(&mut raft);
-        assert_eq!((raft.soft_state().role, raft.soft_state().term), (role, 1 + commit));
+        assert_eq!((raft.soft_state().role, raft.soft_state().term), expected);
     }
 }
 
