@@ -219,8 +219,10 @@ impl Interpreter {
         };
         let result =
             self.metered(run, |this, context| this.call(context, &library, host, invocation));
-        // The mark precedes the write, so a stopped call has it too.
-        if library.raw_get("#changed").unwrap_or(true) {
+        // The mark precedes the write, so a stopped call has it too. The other stops end the
+        // interpreter, which may have no memory left.
+        let stays = !matches!(result, Err(Stop::Memory | Stop::Stack));
+        if stays && library.raw_get("#changed").unwrap_or(true) {
             self.loaded.remove(&self.lua, invocation.sha)?;
         }
         result
