@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod archive;
 #[doc(hidden)]
 pub mod cost;
 pub mod features;
@@ -12,6 +13,9 @@ mod session;
 #[doc(hidden)]
 pub mod status;
 
+pub use archive::ArchiveReport;
+#[doc(hidden)]
+pub use archive::ArchiveRequest;
 pub use session::SessionError;
 
 /// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.

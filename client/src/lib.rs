@@ -54,7 +54,7 @@ pub use kv_client::{KvClient, KvClientError};
 pub use resp_client::RespClient;
 #[doc(hidden)]
 pub use squall_api::status;
-pub use squall_api::{SessionError, features, limits, prefix_end};
+pub use squall_api::{ArchiveReport, SessionError, features, limits, prefix_end};
 pub use squall_resp::Reply;
 
 /// Formats an error with those of its causes that its message does not already contain.

@@ -1,5 +1,6 @@
 //! The admin client: membership changes, leadership transfer, compaction and backups.
 
+mod archives;
 #[cfg(feature = "kvctl")]
 mod inspect;
 mod members;
