@@ -3,3 +3,5 @@
 #![forbid(unsafe_code)]
 
 pub mod bucket;
+pub mod envelope;
+mod text;

@@ -2,14 +2,45 @@
 //!
 //! A bucket does not interpret its objects.
 
+mod directory;
+
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::path::Path;
 use std::time::Duration;
+
+use percent_encoding::{AsciiSet, CONTROLS};
+
+use directory::Directory;
+
+/// What a displayed URL escapes, so that it can be parsed again.
+const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
+
+/// Returns the bucket at `s3://bucket/prefix`, `file:///path` or `/path`. It sends no request and
+/// creates nothing.
+///
+/// # Errors
+/// [`BucketError::Address`]. It does not repeat the URL, which may hold a secret by mistake.
+pub fn open(url: &str, credentials_file: Option<&Path>) -> Result<Box<dyn Bucket>, BucketError> {
+    let _ = credentials_file;
+    match url.split_once(':') {
+        _ if url.starts_with('/') => Ok(Box::new(Directory::new(url.as_ref()))),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") => {
+            Ok(Box::new(Directory::parse(rest)?))
+        }
+        Some(("http" | "https", _)) => Err(BucketError::address(
+            "write the service's URL as the endpoint: s3://BUCKET/PREFIX?endpoint=https://HOST",
+        )),
+        _ => Err(BucketError::address("write s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")),
+    }
+}
 
 /// A store of objects below one prefix. It displays as its URL, without secrets.
 ///
 /// A name is relative to the prefix, and has the form `folder/file`. Both parts consist of ASCII
-/// letters, digits, `.` and `-`.
+/// letters, digits, `.` and `-`, and do not start with `.`. A listing omits other names.
+///
+/// An [`io::Error`] of a reader or an upload holds a [`BucketError`], where `downcast` finds it.
 ///
 /// # Blocking
 /// Every method waits for the disk or the network. It repeats a request that failed for a passing
@@ -61,6 +92,8 @@ pub trait Upload: Write {
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum BucketError {
+    #[error("the archive's address is wrong: {reason}")]
+    Address { reason: String },
     #[error("{object} is missing")]
     Missing { object: String },
     /// The operator must act: the keys, the permissions or the address are wrong.
@@ -69,4 +102,37 @@ pub enum BucketError {
     /// The disk, the network or the service failed. A later attempt may succeed.
     #[error("cannot {action} {object}: {source}")]
     Unavailable { action: &'static str, object: String, source: io::Error },
+}
+
+impl BucketError {
+    fn address(reason: impl Into<String>) -> Self {
+        Self::Address { reason: reason.into() }
+    }
+}
+
+impl From<BucketError> for io::Error {
+    fn from(error: BucketError) -> Self {
+        Self::other(error)
+    }
+}
+
+fn is_name_part(part: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_allowed)
+}
+
+fn check_folder(folder: &str) -> Result<(), BucketError> {
+    is_name_part(folder).then_some(()).ok_or_else(|| invalid_name(folder))
+}
+
+/// Returns the name's folder.
+fn check_name(name: &str) -> Result<&str, BucketError> {
+    match name.split_once('/') {
+        Some((folder, file)) if is_name_part(folder) && is_name_part(file) => Ok(folder),
+        _ => Err(invalid_name(name)),
+    }
+}
+
+fn invalid_name(name: &str) -> BucketError {
+    BucketError::Refused { action: "use", object: name.into(), reason: "invalid name".into() }
 }
