@@ -122,3 +122,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a wrong clock"
           description: "Check NTP on its host."
+      # The lowest age counts, because a node that the reports do not reach keeps an old one.
+      - alert: SquallArchiveOld
+        expr: >-
+          min by (job, location) (squall_archive_age_seconds)
+          > max by (job, location) (squall_archive_age_limit_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.location }} has had no backup for {{ $value | humanizeDuration }}"
+          description: >-
+            `kvctl doctor` names the cause. If the archive was ended on purpose, run
+            `kvctl backup forget`.
+      - alert: SquallArchiveFailing
+        expr: max by (job, location) (squall_archive_failing) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup process of {{ $labels.location }} reports a failure"
+          description: "`kvctl doctor` shows it."

@@ -1,6 +1,7 @@
-# `promtool test rules`: every alert fires for the bad node, and none for the good one.
+# For `promtool test rules`.
 rule_files: [alerts.yml]
 tests:
+  # Every alert about a node fires for the bad one, and none for the good one.
   - interval: 1m
     input_series:
       - series: up{job="squall",instance="good"}
@@ -99,3 +100,37 @@ tests:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{instance="bad"}', value: 17 }]
+
+  # Node 2 gets no reports of the good archive. Another is taking its first snapshot.
+  - interval: 1m
+    input_series:
+      - series: squall_archive_age_seconds{job="squall",instance="1",location="good"}
+        values: "5x30"
+      - series: squall_archive_age_limit_seconds{job="squall",instance="1",location="good"}
+        values: "90x30"
+      - series: squall_archive_failing{job="squall",instance="1",location="good"}
+        values: "0x30"
+      - series: squall_archive_age_seconds{job="squall",instance="2",location="good"}
+        values: "0+60x30"
+      - series: squall_archive_age_limit_seconds{job="squall",instance="2",location="good"}
+        values: "90x30"
+      - series: squall_archive_age_seconds{job="squall",instance="1",location="first"}
+        values: "0+60x30"
+      - series: squall_archive_age_limit_seconds{job="squall",instance="1",location="first"}
+        values: "21600x30"
+      - series: squall_archive_age_seconds{job="squall",instance="1",location="dead"}
+        values: "0+60x30"
+      - series: squall_archive_age_limit_seconds{job="squall",instance="1",location="dead"}
+        values: "90x30"
+      - series: squall_archive_age_seconds{job="squall",instance="1",location="denied"}
+        values: "5x30"
+      - series: squall_archive_age_limit_seconds{job="squall",instance="1",location="denied"}
+        values: "90x30"
+      - series: squall_archive_failing{job="squall",instance="1",location="denied"}
+        values: "1x30"
+    promql_expr_test:
+      - expr: count by (alertname, location) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallArchiveOld",location="dead"}', value: 1 }
+          - { labels: '{alertname="SquallArchiveFailing",location="denied"}', value: 1 }

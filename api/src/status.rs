@@ -51,6 +51,8 @@ pub struct NodeStatus {
     pub origin: Option<String>,
     /// The nodes whose messages this one refuses, because they have another origin.
     pub refused_nodes: Vec<u64>,
+    /// The archives about which a backup process has reported to this node.
+    pub archives: Vec<ArchiveStatus>,
     /// `None` once the node has stopped.
     #[serde(flatten)]
     pub raft: Option<RaftStatus>,
@@ -257,6 +259,53 @@ pub enum ComparisonResult {
     Unknown,
 }
 
+/// An archive, as the last report of its backup process describes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ArchiveStatus {
+    pub location: String,
+    pub state: ArchiveState,
+    /// The time up to which it can restore; `None` before the first snapshot is complete.
+    pub newest_unix_ms: Option<u64>,
+    /// The time since `newest_unix_ms` or, without one, since the first report.
+    pub age_ms: u64,
+    /// A higher age needs an operator's attention.
+    pub age_ms_max: u64,
+    /// The time since the last report.
+    pub report_age_ms: u64,
+    pub failure: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ArchiveState {
+    Current,
+    /// The first snapshot is in progress.
+    Starting,
+    /// The archive is too old, though the process reports no failure.
+    Behind,
+    Failing,
+    /// The reports have ended.
+    Silent,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl ArchiveState {
+    /// Returns the name in the JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Starting => "starting",
+            Self::Behind => "behind",
+            Self::Failing => "failing",
+            Self::Silent => "silent",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
@@ -289,9 +338,12 @@ mod tests {
 
     #[test]
     fn names_are_those_of_the_json() {
-        use {PeerRole::*, Role::*};
+        use {ArchiveState::*, PeerRole::*, Role::*};
         for role in [Follower, PreCandidate, Candidate, Leader, Stopped] {
             assert_eq!(json!(role), role.name());
+        }
+        for state in [Current, Starting, Behind, Failing, Silent] {
+            assert_eq!(json!(state), state.name());
         }
         for role in [Voter, Learner, Incoming, Outgoing] {
             assert_eq!(json!(role), role.name());

@@ -9,7 +9,7 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, replicas};
+use crate::{SlowRequests, Workload, archives, replicas};
 
 const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Besides the space for a snapshot of the store.
@@ -62,6 +62,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
 
     let mut findings = examination.findings;
     findings.extend(replicas::examine(&statuses, language));
+    findings.extend(archives::examine(&statuses, language));
     findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     findings
 }
@@ -334,7 +335,7 @@ mod tests {
         });
         let status = json!({
             "term": 1, "disk_full": true, "damaged_files": 1, "store_bytes": 95,
-            "clock_is_off": true,
+            "clock_is_off": true, "archives": [{ "state": "silent" }],
         });
         let certificate = |expires_at_ms| Certificate { key: "tls_key".into(), expires_at_ms };
         let certificates = [0, 1, u64::MAX].map(certificate).into();

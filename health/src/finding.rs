@@ -17,6 +17,7 @@ pub enum Kind {
     Unreachable,
     Isolated,
     Lag,
+    Archive,
     DiskLow,
     DamagedFiles,
     Memory,
@@ -93,6 +94,15 @@ impl<Topic: Ord + DeserializeOwned> Wording<Topic> {
         let Texts { problem, remedy } = &self.texts[topic][&self.language];
         Texts { problem: fill(problem, values), remedy: fill(remedy, values) }
     }
+}
+
+/// Formats a length of time in one unit, rounded down, such as `90 s` or `3 h`.
+pub fn rough_period(ms: u64) -> String {
+    const UNITS: [(u64, &str); 3] = [(86_400, "d"), (3600, "h"), (60, "min")];
+    let seconds = ms / 1000;
+    let (length, unit) =
+        UNITS.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{} {unit}", seconds / length)
 }
 
 /// Replaces the placeholders in one pass, because a value such as a key may look like one.

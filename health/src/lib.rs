@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod advice;
+mod archives;
 mod availability;
 pub mod certificates;
 mod finding;
@@ -19,8 +20,9 @@ mod report;
 mod workload;
 
 pub use advice::{examine, examine_own_certificates};
+pub use archives::{describe_archive, latest_archives};
 pub use availability::{Availability, Outage, Record, Service, Span, Summary, Totals};
-pub use finding::{Finding, Kind, Language, Severity};
+pub use finding::{Finding, Kind, Language, Severity, rough_period};
 pub use inspect::{InspectError, InspectRequest};
 pub use report::{HISTORY_MS, Report, Reports, Sample, Window};
 pub use workload::{SlowRequests, Tally, Workload};

@@ -47,7 +47,7 @@ pub struct Report {
 
 impl Report {
     /// A page that cannot be read counts as an empty one.
-    pub(crate) fn node_status(&self) -> NodeStatus {
+    pub fn node_status(&self) -> NodeStatus {
         NodeStatus::deserialize(&self.status).unwrap_or_default()
     }
 }

@@ -11,6 +11,7 @@ mod admin_port;
 mod arrays;
 mod auth;
 mod backup;
+mod backup_age;
 mod bad_input;
 mod basics;
 mod bench;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::backup_age::{deliver, report_of};
 use crate::harness::{Cluster, Reply, http_get};
 
 /// Returns the name and the type in a table row about a metric.
@@ -21,6 +22,7 @@ fn page_matches_the_metrics_of_a_node() {
 
     // Metrics with labels may be absent until they have a sample.
     let cluster = Cluster::start_with_all_features();
+    deliver(&cluster, &report_of("s3://bucket", 0));
     let mut metrics = String::new();
     for id in cluster.ids() {
         assert_eq!(cluster.redis(id).call(&["SET", "a", "1"]), Reply::ok());

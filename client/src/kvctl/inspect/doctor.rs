@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use serde_json::json;
 use squall_health::{
-    Finding, HISTORY_MS, InspectRequest, Language, Severity, Window, examine,
-    examine_own_certificates,
+    Finding, HISTORY_MS, InspectRequest, Language, Report, Severity, Window, describe_archive,
+    examine, examine_own_certificates, latest_archives,
 };
 
 use crate::kvctl::Cluster;
 use crate::kvctl::output::{Column, OutputFormat, Table, say, utc};
+use crate::status::{ArchiveState, ArchiveStatus};
 
 const FINDINGS: Table<2> = Table([Column::left("severity", 8), Column::last("text")]);
 
@@ -34,16 +35,22 @@ impl Doctor {
         let mut findings = examine(&reports, Language::English);
         findings.extend(examine_own_certificates(cluster.config.settings.tls.as_ref(), &reports));
         findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
+        let statuses = Vec::from_iter(reports.values().flatten().map(Report::node_status));
+        let archives = latest_archives(&statuses);
         match cluster.format {
-            OutputFormat::Text if findings.is_empty() => say!(
-                "The cluster is healthy: all members respond, and the last {since} show no problem."
-            ),
             OutputFormat::Text => {
-                for finding in &findings {
-                    print_finding(finding);
+                if findings.is_empty() {
+                    say!(
+                        "The cluster is healthy: all members respond, and the last {since} show \
+                        no problem."
+                    );
                 }
+                findings.iter().for_each(print_finding);
+                print_healthy_archives(&archives);
             }
-            OutputFormat::Json => say!("{:#}", json!({ "findings": findings })),
+            OutputFormat::Json => {
+                say!("{:#}", json!({ "findings": findings, "archives": archives }));
+            }
         }
         let worst = findings.iter().map(|finding| finding.severity).max();
         Ok(worst.map_or(ExitCode::SUCCESS, |severity| ExitCode::from(severity as u8)))
@@ -58,4 +65,13 @@ fn print_finding(finding: &Finding) {
     };
     say!("{}", FINDINGS.row([&severity, &problem]));
     say!("{}", FINDINGS.row([&"", &finding.remedy]));
+}
+
+/// The findings have the age of the others.
+fn print_healthy_archives(archives: &[ArchiveStatus]) {
+    for archive in archives {
+        if matches!(archive.state, ArchiveState::Current | ArchiveState::Starting) {
+            say!("{}", describe_archive(archive, Language::English));
+        }
+    }
 }

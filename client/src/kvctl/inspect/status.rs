@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use squall_health::{latest_archives, rough_period};
 
 use crate::config::NodeConfig;
 use crate::explain;
 use crate::http::StatusError;
-use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say, warn_about_node};
+use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say, utc, warn_about_node};
 use crate::kvctl::refusal::is_refusal;
 use crate::kvctl::{Cluster, FAILED, NO_LEADER_HINT};
 use crate::status::{NodeStatus, RaftStatus};
@@ -30,6 +31,13 @@ const NODES: Table<10> = Table([
     Column::right("log MiB", 9),
     Column::right("snapshot MiB", 13),
     Column::last("redis").gap(2),
+]);
+
+const ARCHIVES: Table<4> = Table([
+    Column::left("backups", 9),
+    Column::right("age", 8),
+    Column::left("newest", 20).gap(2),
+    Column::last("archive").gap(2),
 ]);
 
 #[derive(clap::Args)]
@@ -72,6 +80,7 @@ impl Status {
         match cluster.format {
             OutputFormat::Text => {
                 print_table(&members);
+                print_archives(&members);
                 print_warnings(&members);
             }
             OutputFormat::Json => {
@@ -179,6 +188,25 @@ fn print_table(members: &[Member]) {
     say!("{}", NODES.header());
     for member in members {
         say!("{}", member.to_row());
+    }
+}
+
+fn print_archives(members: &[Member]) {
+    let archives = latest_archives(members.iter().filter_map(Member::status));
+    if !archives.is_empty() {
+        say!("\n{}", ARCHIVES.header());
+    }
+    for archive in &archives {
+        let (age, newest) = (rough_period(archive.age_ms), archive.newest_unix_ms.map(utc));
+        say!(
+            "{}",
+            ARCHIVES.row([&archive.state.name(), &age, &or_dash(newest), &archive.location])
+        );
+    }
+    for archive in &archives {
+        if let Some(failure) = &archive.failure {
+            eprintln!("kvctl: archive {}: {failure}", archive.location);
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
+use squall_api::status::{ArchiveState, ArchiveStatus};
 use squall_client::latency::{Counted, Latencies};
 use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
 use squall_health::certificates::Certificate;
@@ -51,6 +52,7 @@ fn collect(admin: &Admin) -> Registry {
     register_rpc_counters(&mut registry, &admin.rpc_metrics);
     register_workers(&mut registry, &fibers.workers);
     register_users(&mut registry, &admin.shared.front_state);
+    register_archives(&mut registry, &admin.history.archives(admin.shared.cluster_time_ms()));
 
     let writes = admin.router.leader.latencies.clone();
     let requests = admin.shared.front_state.stats.lock().activity.latency.counted();
@@ -179,12 +181,52 @@ fn register_rpc_counters(registry: &mut Registry, rpc: &RpcMetrics) {
 
 type Labels = Vec<(&'static str, String)>;
 
+/// For the labels' values, which the encoder does not escape.
+fn escape(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
+}
+
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1000.0
+}
+
+/// Registers a gauge that has a sample for each set of labels.
+fn register_family(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+    samples: impl IntoIterator<Item = (Labels, f64)>,
+) {
+    let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+    for (labels, value) in samples {
+        family.get_or_create(&labels).set(value);
+    }
+    registry.register(name, help, family);
+}
+
+fn register_archives(registry: &mut Registry, archives: &[ArchiveStatus]) {
+    let mut gauge = |name, help, value: fn(&ArchiveStatus) -> f64| {
+        let sample =
+            |each: &ArchiveStatus| (vec![("location", escape(&each.location))], value(each));
+        register_family(registry, name, help, archives.iter().map(sample));
+    };
+    gauge("archive_age_seconds", "Age of the newest object", |archive| seconds(archive.age_ms));
+    gauge("archive_age_limit_seconds", "A higher age is a fault", |archive| {
+        seconds(archive.age_ms_max)
+    });
+    gauge("archive_report_age_seconds", "Time since the backup process reported", |archive| {
+        seconds(archive.report_age_ms)
+    });
+    gauge("archive_failing", "1 while the backup process reports a failure", |archive| {
+        f64::from(archive.state == ArchiveState::Failing)
+    });
+}
+
 fn register_users(registry: &mut Registry, front_state: &SharedState) {
     let connections = Family::<Labels, Gauge>::default();
     let refusals = Family::<Labels, Counter>::default();
     for usage in squall_kvserver_core::host::paced(front_state.access.usage()) {
-        // The encoder does not escape values. A name has no line break.
-        let name = String::from_utf8_lossy(&usage.name).replace('\\', r"\\").replace('"', "\\\"");
+        let name = escape(&String::from_utf8_lossy(&usage.name));
         connections.get_or_create(&vec![("user", name.clone())]).set(usage.connections as i64);
         for (reason, count) in usage.refusals {
             let labels = vec![("user", name.clone()), ("reason", reason.into())];

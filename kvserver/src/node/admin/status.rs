@@ -49,6 +49,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         repaired: repair.has_discarded,
         origin: origins.own().map(|origin| origin.to_string()),
         refused_nodes: origins.refused(),
+        archives: admin.history.archives(shared.cluster_time_ms()),
         ..NodeStatus::default()
     };
     // This waits for the Raft loop.

@@ -60,6 +60,12 @@ impl Service {
         Ok(proto::encode(&self.members.serve(&proto::decode(body)?, majority)))
     }
 
+    fn serve_archive(&self, body: &[u8]) -> Result<Bytes, Status> {
+        let request = serde_json::from_slice(body).map_err(failed)?;
+        let forgotten = self.admin.history.serve_archive(&request, self.shared.cluster_time_ms());
+        serde_json::to_vec(&forgotten.map_err(failed)?).map(Bytes::from).map_err(failed)
+    }
+
     fn serve_inspect(&self, body: &[u8]) -> Result<Bytes, Status> {
         let request = serde_json::from_slice(body).map_err(failed)?;
         admin::inspect(&self.admin, &request).map(Bytes::from).map_err(failed)
@@ -115,6 +121,7 @@ impl Handler for Service {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
             }
             (Method::KV_INSPECT, _) => self.serve_inspect(&body),
+            (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
             (Method::RAFT_SNAPSHOT_CHUNK, _) => {
                 Ok(proto::encode(&receive_snapshot_chunk(group, node, &proto::decode(body)?)?))
             }

@@ -14,7 +14,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use squall_client::{AdminClient, AdminError};
 use squall_health::{
-    InspectError, InspectRequest, Language, Reports, Span, Summary, Window, Workload, examine,
+    InspectError, InspectRequest, Language, Report, Reports, Span, Summary, Window, Workload,
+    examine, latest_archives,
 };
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
@@ -129,7 +130,7 @@ pub(super) fn serve(
     Ok(Outcome::Respond(Response::ok("application/json", value.to_string())))
 }
 
-/// Returns the reports of all nodes, their merged workload, and the findings.
+/// Returns the reports of all nodes, their merged workload and archives, and the findings.
 fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Language) -> Value {
     // A user that may have been deleted sees the cluster's health, but no data.
     let hides_keys = request.may_be_revoked();
@@ -141,7 +142,13 @@ fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Lan
         }
         workload.merge(&report.workload);
     }
-    json!({ "nodes": nodes, "workload": workload, "findings": examine(&nodes, language) })
+    let statuses = Vec::from_iter(nodes.values().flatten().map(Report::node_status));
+    json!({
+        "nodes": nodes,
+        "workload": workload,
+        "findings": examine(&nodes, language),
+        "archives": latest_archives(&statuses),
+    })
 }
 
 fn hide_keys(workload: &mut Workload) {

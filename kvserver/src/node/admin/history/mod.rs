@@ -1,8 +1,9 @@
-//! A node's record of itself: the last hour in detail in memory; a week of its load, and its
-//! availability, on disk.
+//! A node's record of itself: the last hour in detail in memory; a week of its load, its
+//! availability, and the reports about archives, on disk.
 //!
 //! One task writes them, and reminds of certificates that expire. Reports and metrics read them.
 
+mod archives;
 mod journal;
 mod reminder;
 mod samples;
@@ -15,12 +16,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use squall_api::ArchiveRequest;
+use squall_api::status::ArchiveStatus;
 use squall_client::config::Settings;
 use squall_client::latency::Latencies;
 use squall_health::certificates::Certificate;
 use squall_health::{Sample, Service, Span, Totals, Window, Workload};
 use squall_raft::core::types::NodeId;
 
+use self::archives::Archives;
 use self::journal::Journal;
 use self::reminder::Reminder;
 pub(super) use self::samples::resident_bytes;
@@ -30,6 +34,7 @@ use crate::frontend::FrontEnd;
 use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 
+const ARCHIVES_FILE: &str = "archives.json";
 const JOURNAL_FILE: &str = "availability.jsonl";
 const WEEK_FILE: &str = "history.bin";
 const TICK: Duration = Duration::from_millis(250);
@@ -41,18 +46,28 @@ pub(crate) struct History {
     samples: Samples,
     journal: Mutex<Journal>,
     week: Mutex<Week>,
-    /// The node's directory. Locked while the files are written.
-    dir: StdMutex<PathBuf>,
+    archives: Mutex<Archives>,
+    /// Locked while they are written.
+    files: StdMutex<Files>,
+}
+
+struct Files {
+    /// The node's directory.
+    dir: PathBuf,
+    /// What the file has. A node that has never had a report has no file.
+    saved_archives: Archives,
 }
 
 impl History {
     /// Loads the records in a node's directory. One that cannot be read begins again.
     pub fn open(dir: &Path) -> Self {
+        let archives = load_archives(&dir.join(ARCHIVES_FILE));
         Self {
             samples: Samples::default(),
             journal: Mutex::new(Journal::load(&dir.join(JOURNAL_FILE))),
             week: Mutex::new(load_week(&dir.join(WEEK_FILE))),
-            dir: StdMutex::new(dir.to_owned()),
+            archives: Mutex::new(archives.clone()),
+            files: StdMutex::new(Files { dir: dir.to_owned(), saved_archives: archives }),
         }
     }
 
@@ -116,6 +131,34 @@ impl History {
         self.journal.lock().totals()
     }
 
+    pub(super) fn archives(&self, now_ms: u64) -> Vec<ArchiveStatus> {
+        self.archives.lock().statuses(now_ms)
+    }
+
+    /// Serves the RPC `KV_ARCHIVE`, and returns the locations that it has forgotten.
+    ///
+    /// # Blocking
+    /// A report never waits for the disk. Forgetting does, because nothing repeats it.
+    pub fn serve_archive(&self, request: &ArchiveRequest, now_ms: u64) -> io::Result<Vec<String>> {
+        match request {
+            ArchiveRequest::Report(report) => {
+                let dropped = self.archives.lock().record(report, now_ms);
+                if let Some(location) = &dropped {
+                    log::warn!("too many archives are reported: forgetting {location}");
+                }
+                Ok(Vec::from_iter(dropped))
+            }
+            ArchiveRequest::Forget(location) => {
+                let forgotten = self.archives.lock().forget(location.as_deref());
+                for location in &forgotten {
+                    log::info!("forgetting the archive {location}, as requested");
+                }
+                self.save_archives(&mut self.files.lock())?;
+                Ok(forgotten)
+            }
+        }
+    }
+
     /// Saves the records periodically until the group stops. It has a task of its own, because a
     /// slow disk must not delay [`Self::record`].
     pub fn keep_saved(&self, shared: &Shared) {
@@ -125,22 +168,58 @@ impl History {
                 self.week.lock().thin_out(shared.cluster_time_ms());
                 self.save();
                 saved_at = Instant::now();
+            } else {
+                self.save_new_archives();
             }
             std::thread::sleep(SAVE_POLL_INTERVAL);
         }
     }
 
+    /// An archive that a crash erased from all nodes would never raise an alert.
+    fn save_new_archives(&self) {
+        let mut files = self.files.lock();
+        let is_saved = self.archives.lock().has_locations_of(&files.saved_archives);
+        if !is_saved {
+            // `save` tries again, and logs the failure.
+            _ = self.save_archives(&mut files);
+        }
+    }
+
+    fn save_archives(&self, files: &mut Files) -> io::Result<()> {
+        let archives = self.archives.lock().clone();
+        if archives != files.saved_archives {
+            replace(&files.dir.join(ARCHIVES_FILE), &serde_json::to_vec(&archives)?)?;
+            files.saved_archives = archives;
+        }
+        Ok(())
+    }
+
     pub fn save(&self) {
-        let dir = self.dir.lock();
+        let mut files = self.files.lock();
+        if let Err(error) = self.save_archives(&mut files) {
+            let file = files.dir.join(ARCHIVES_FILE);
+            log::warn!("cannot save the record {}: {error}", file.display());
+        }
         let week = self.week.lock().to_file();
         let journal = journal::to_file(&self.spans_since(0));
         for (name, content) in [(JOURNAL_FILE, journal), (WEEK_FILE, Ok(week))] {
-            let file = dir.join(name);
+            let file = files.dir.join(name);
             if let Err(error) = content.and_then(|content| replace(&file, &content)) {
                 log::warn!("cannot save the record {}: {error}", file.display());
             }
         }
     }
+}
+
+fn load_archives(file: &Path) -> Archives {
+    let archives = fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    archives.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            let file = file.display();
+            log::warn!("archives are unknown until their next report: cannot read {file}: {error}");
+        }
+        Archives::default()
+    })
 }
 
 fn load_week(file: &Path) -> Week {

@@ -133,18 +133,40 @@ function nodeTable(report) {
   );
 }
 
+/** @param {any} report */
+function archiveCard({ archives }) {
+  if (archives.length === 0) return [];
+  /** @type {Record<string, string[]>} */
+  const states = {
+    current: [t("up to date"), "good"],
+    starting: [t("first snapshot in progress"), ""],
+    behind: [t("behind"), "warning"],
+    failing: [t("fails"), "warning"],
+    silent: [t("no reports"), "warning"],
+  };
+  const rows = [...archives].map(({ location, state, age_ms, newest_unix_ms: newestMs }) => {
+    const [text, look] = states[state] ?? ["–", ""];
+    const times = newestMs === null ? ["–", "–"] : [timeSpan(age_ms), moment(newestMs)];
+    return [isolated(location), h("b", { class: look }, text), ...times];
+  });
+  const heads = [t("Archive"), t("State"), t("Age"), t("Restores up to")];
+  return card(t("Continuous backups"), table(heads, rows));
+}
+
 /** @returns {View} */
 function overviewView() {
   const top = h("section");
   const nodes = h("div");
+  const archives = h("div");
   const charts = h("div", { class: "grid" });
   timeline.momentMs = null;
   return {
-    element: h("div", {}, top, card(t("Nodes"), nodes), periodControls(false), charts),
+    element: h("div", {}, top, card(t("Nodes"), nodes), archives, periodControls(false), charts),
     prepare: keepStored,
     update(report) {
       patch(top, summary(report));
       patch(nodes, nodeTable(report));
+      patch(archives, archiveCard(report));
       patch(
         charts,
         requestCharts(),
