@@ -40,6 +40,8 @@ impl Method {
     pub const KV_PROBE: Method = Method(32);
     /// Between nodes, from feature level 6 on: `kv::BundleRequest` → `kv::BundleResponse`.
     pub const KV_EXECUTE_BUNDLE: Method = Method(33);
+    /// `kv::CommittedRequest` → `kv::CommittedResponse`.
+    pub const KV_COMMITTED: Method = Method(34);
     /// `squall_api::ArchiveRequest` → the locations that the node has forgotten, both as JSON.
     pub const KV_ARCHIVE: Method = Method(35);
 
@@ -60,6 +62,7 @@ impl Method {
             Method::KV_MEMBERS_FORCED => "kv_members_forced",
             Method::KV_PROBE => "kv_probe",
             Method::KV_EXECUTE_BUNDLE => "kv_execute_bundle",
+            Method::KV_COMMITTED => "kv_committed",
             Method::KV_ARCHIVE => "kv_archive",
             _ => "unknown",
         }

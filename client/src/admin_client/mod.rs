@@ -6,6 +6,8 @@ mod inspect;
 mod members;
 mod nodes;
 mod snapshots;
+#[cfg(feature = "kvctl")]
+mod source;
 
 use std::io;
 use std::time::Duration;
@@ -17,6 +19,9 @@ use crate::runtime::Rounded;
 pub use members::MemberInfo;
 use nodes::Nodes;
 pub use snapshots::{BackupProgress, Compaction};
+#[cfg(feature = "kvctl")]
+#[doc(hidden)]
+pub use source::ClusterSource;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -9,7 +9,7 @@ use squall_rpc::{Method, RpcError};
 
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Attempts per backup chunk, for transient errors.
 const CHUNK_ATTEMPTS: u32 = 5;
 
@@ -82,7 +82,11 @@ impl AdminClient {
     }
 
     /// Returns an empty chunk at the end of the backup.
-    fn fetch_chunk(&mut self, id: u64, request: &BackupRequest) -> Result<Bytes, RpcError> {
+    pub(super) fn fetch_chunk(
+        &mut self,
+        id: u64,
+        request: &BackupRequest,
+    ) -> Result<Bytes, RpcError> {
         let mut attempt = 1;
         loop {
             match self.nodes.call(id, Method::KV_BACKUP, request, self.timeout) {

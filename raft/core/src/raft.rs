@@ -387,6 +387,17 @@ impl Raft {
         self.log.term(index)
     }
 
+    /// Returns committed entries from `first` on: as many as fit in `bytes_max`, but at least one
+    /// if there is any. `None` if `first` is compacted.
+    pub fn committed_entries(&self, first: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+        if first < self.log.first_index() {
+            return None;
+        }
+        let (mut entries, _) = self.log.slice(first, bytes_max);
+        entries.truncate(entries.partition_point(|entry| entry.index <= self.committed()));
+        Some(entries)
+    }
+
     /// Returns the state for display.
     pub fn status(&self) -> Status {
         let peer = |(&id, peer): (&NodeId, &Progress)| PeerStatus {

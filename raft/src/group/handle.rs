@@ -28,7 +28,7 @@ use super::schedule::SnapshotReply;
 use super::scrubber::{Damage, Scrubber};
 use super::snapshot_worker::SnapshotWorker;
 use super::traits::{Observer, ReadCheck, RecoveredState, StateMachine, Transport};
-use crate::core::types::{Index, NodeId, SnapshotMeta};
+use crate::core::types::{Entry, Index, NodeId, SnapshotMeta};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
@@ -57,6 +57,11 @@ pub(super) enum Event<M: StateMachine> {
         reply: MemberReply<NodeId>,
     },
     Status(Sender<GroupStatus>),
+    CommittedEntries {
+        after: Option<Index>,
+        bytes_max: usize,
+        reply: Sender<CommittedEntries>,
+    },
     /// From the log writer: everything up to this write is durable.
     Persisted(u64),
     /// From the log writer: writes wait for space, but the log has a durable snapshot here.
@@ -169,6 +174,20 @@ pub struct GroupStatus {
     pub snapshot_running: bool,
     /// Number of invalid messages from peers.
     pub messages_refused: u64,
+}
+
+/// The result of [`GroupHandle::committed_entries`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct CommittedEntries {
+    /// The last entry that this member knows to be committed.
+    pub committed: Index,
+    /// The index before the entries.
+    pub after: Index,
+    /// The entry at that index, if it is committed and not compacted.
+    pub previous: Option<Entry>,
+    /// `None` if the first of them is compacted.
+    pub entries: Option<Vec<Entry>>,
 }
 
 /// Starts groups.
@@ -575,6 +594,20 @@ impl<M: StateMachine> GroupHandle<M> {
     #[must_use]
     pub fn status(&self) -> Option<GroupStatus> {
         self.request(Event::Status)
+    }
+
+    /// Returns the committed entries that follow `after`, by default the commit index: as many as
+    /// fit in `bytes_max`, but at least one if there is any. `None` if the group has stopped.
+    ///
+    /// # Blocking
+    /// Until the Raft loop has responded.
+    #[must_use]
+    pub fn committed_entries(
+        &self,
+        after: Option<Index>,
+        bytes_max: usize,
+    ) -> Option<CommittedEntries> {
+        self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
     }
 
     /// Returns whether the Raft loop runs, and responds within `timeout`.

@@ -45,7 +45,7 @@ use crate::error::RaftError;
 
 pub use crate::compat::*;
 pub use disk_space::DiskSpace;
-pub use handle::{Group, GroupHandle, GroupStatus};
+pub use handle::{CommittedEntries, Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
 pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};

@@ -13,7 +13,7 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::GroupConfig;
 use super::applier::ApplyJob;
-use super::handle::{Event, GroupStatus, MemberReply, Shared};
+use super::handle::{CommittedEntries, Event, GroupStatus, MemberReply, Shared};
 use super::lease;
 use super::log_writer::{LogJob, Write};
 use super::reply::{
@@ -284,6 +284,9 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::SnapshotSent { ok: false, .. } if planted(Bug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => drop(reply.send(self.status())),
+            Event::CommittedEntries { after, bytes_max, reply } => {
+                drop(reply.send(self.committed_entries(after, bytes_max)));
+            }
             Event::Died(error) => return Err(error),
             Event::Shutdown => {}
         }
@@ -659,6 +662,14 @@ impl<M: StateMachine> RaftLoop<M> {
             }
         }
         RaftError::TaskPanicked { task }
+    }
+
+    fn committed_entries(&self, after: Option<Index>, bytes_max: usize) -> CommittedEntries {
+        let committed = self.core.committed();
+        let after = after.unwrap_or(committed);
+        let previous = self.core.committed_entries(after, 0).and_then(|it| it.into_iter().next());
+        let entries = self.core.committed_entries(after.saturating_add(1), bytes_max);
+        CommittedEntries { committed, after, previous, entries }
     }
 
     fn status(&self) -> GroupStatus {

@@ -184,6 +184,44 @@ pub struct BackupResponse {
     pub data: Bytes,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
+pub struct CommittedRequest {
+    #[prost(uint64, optional, tag = 1)]
+    pub after: Option<u64>,
+    #[prost(uint64, tag = 2)]
+    pub offset: u64,
+    #[prost(bool, tag = 3)]
+    pub confirm: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct CommittedResponse {
+    #[prost(bytes = "bytes", tag = 1)]
+    pub cluster_id: Bytes,
+    #[prost(bool, tag = 2)]
+    pub leads: bool,
+    #[prost(uint64, tag = 3)]
+    pub committed: u64,
+    #[prost(uint64, optional, tag = 4)]
+    pub confirmed: Option<u64>,
+    #[prost(bool, tag = 5)]
+    pub is_compacted: bool,
+    #[prost(uint64, tag = 6)]
+    pub previous: u64,
+    #[prost(uint64, tag = 7)]
+    pub last: u64,
+    #[prost(uint64, tag = 8)]
+    pub fingerprint: u64,
+    #[prost(uint64, tag = 9)]
+    pub until_ms: u64,
+    #[prost(sint64, tag = 10)]
+    pub skew_ms: i64,
+    #[prost(bytes = "bytes", tag = 11)]
+    pub records: Bytes,
+    #[prost(uint64, tag = 12)]
+    pub total_bytes: u64,
+}
+
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ExecuteResponse {
     #[prost(bytes = "bytes", repeated, tag = 1)]

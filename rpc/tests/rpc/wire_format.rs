@@ -24,7 +24,7 @@ fn specified(package: &str) -> BTreeSet<String> {
     let numbered = lines(format!("proto/{package}.proto"))
         .into_iter()
         .filter(|(_, words)| words.last().is_some_and(|word| word.parse::<u32>().is_ok()));
-    // Only messages are optional here, and every message field is optional in proto3.
+    // The label does not change the encoding of a value.
     numbered
         .map(|(item, words)| format!("{item} {}", words.join(" ").replace("optional ", "")))
         .collect()

@@ -1,6 +1,7 @@
 //! The RPC port: admits peers and clients, and dispatches their calls.
 
 mod backups;
+mod committed;
 mod compaction;
 mod execute;
 mod failure;
@@ -119,6 +120,11 @@ impl Handler for Service {
             (Method::KV_COMPACT, _) => Ok(proto::encode(&compaction::compact(group)?)),
             (Method::KV_BACKUP, _) => {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
+            }
+            (Method::KV_COMMITTED, _) => {
+                let (cluster_id, request) =
+                    (self.admin.config.settings.cluster_id, proto::decode(body)?);
+                Ok(proto::encode(&committed::serve(&self.shared, cluster_id, &request)?))
             }
             (Method::KV_INSPECT, _) => self.serve_inspect(&body),
             (Method::KV_ARCHIVE, _) => self.serve_archive(&body),

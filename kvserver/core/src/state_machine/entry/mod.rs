@@ -123,7 +123,7 @@ impl<Commands: Borrow<Batch>> Entry<Commands> {
     }
 
     /// Returns the skew, if this is an entry of [`Proposal::set_skew`].
-    pub(super) fn skew_ms(&self) -> Option<i64> {
+    pub fn skew_ms(&self) -> Option<i64> {
         match self.batch().calls.first()?.args.as_slice() {
             [name, skew_ms] if name == SET_SKEW => squall_resp::parse_integer(skew_ms),
             _ => None,
@@ -156,6 +156,12 @@ impl Proposal {
             decode_commands(entry, rest)?
         };
         Ok(head.proposal.map(|()| commands))
+    }
+
+    /// Returns the leader's time in an entry, without decoding its commands.
+    #[doc(hidden)]
+    pub fn time_ms(mut entry: &[u8]) -> Option<u64> {
+        Some(Head::take(&mut entry).ok()?.proposal.now_ms)
     }
 
     /// Returns each command's first argument, usually a key. Stops at malformed bytes, and finds

@@ -1,0 +1,245 @@
+//! The task that reads committed entries from the cluster, and makes log objects of them.
+
+use std::io::{self, Read, Write};
+use std::mem;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use squall_raft_core::types::Index;
+
+use super::{Archiver, LogPiece, LogRequest, Phase, RETRY_PAUSE, Source, Work};
+use crate::log_object::Header;
+use crate::name::LogName;
+use crate::{ArchiveError, Utc, envelope};
+
+/// An object ends once its records have this size.
+const RECORDS_BYTES_MAX: usize = 4 << 20;
+/// The pause between two requests. It is short while entries arrive, because a compaction keeps
+/// only the last few.
+const POLL_BUSY: Duration = Duration::from_millis(50);
+const POLL_IDLE: Duration = Duration::from_millis(200);
+
+impl Archiver {
+    /// Reads the log until the archiver stops. Failures that can pass are logged and repeated.
+    ///
+    /// # Errors
+    /// Another cluster has replaced the one of the archive. The other tasks then end, too.
+    ///
+    /// # Blocking
+    /// Until [`Archiver::stop`].
+    pub fn follow_log(&self, source: &mut dyn Source) -> Result<(), ArchiveError> {
+        let next = self.resumed.map(successor);
+        let mut follower = Follower { archiver: self, source, next, records: Vec::new() };
+        let result = follower.run();
+        self.update(|state| state.phase = Phase::Draining);
+        result
+    }
+}
+
+struct Follower<'a> {
+    archiver: &'a Archiver,
+    source: &'a mut dyn Source,
+    /// The object that is being filled. `None` before the first one, and after a gap.
+    next: Option<Header>,
+    /// Invariant: those of the entries that `next` names.
+    records: Vec<u8>,
+}
+
+/// What a request has shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reached {
+    /// More entries are waiting.
+    Middle,
+    /// The end of the log, with new entries.
+    End,
+    /// The end of the log, without any.
+    SameEnd,
+}
+
+impl Follower<'_> {
+    fn run(&mut self) -> Result<(), ArchiveError> {
+        let archiver = self.archiver;
+        let mut due_at = Instant::now();
+        loop {
+            let is_last = !archiver.is_running();
+            if mem::take(&mut archiver.state().wants_log) {
+                due_at = Instant::now();
+            }
+            let started = Instant::now();
+            let is_due = is_last || started >= due_at;
+            let result = self.fetch(is_due);
+            archiver.record(Work::Follow, &result);
+            let pause = match result {
+                Ok(Reached::Middle) => {
+                    if self.records.len() >= RECORDS_BYTES_MAX {
+                        self.seal()?;
+                    }
+                    continue;
+                }
+                Ok(reached) => {
+                    if is_due || self.records.len() >= RECORDS_BYTES_MAX {
+                        self.seal()?;
+                        due_at = started + archiver.schedule.log_every;
+                    }
+                    let poll = if reached == Reached::End { POLL_BUSY } else { POLL_IDLE };
+                    poll.min(due_at.saturating_duration_since(Instant::now()))
+                }
+                Err(error) => {
+                    // These entries may be all that is left of the cluster.
+                    if !self.records.is_empty() {
+                        self.seal()?;
+                    }
+                    let is_replaced = matches!(
+                        error,
+                        ArchiveError::OtherCluster { .. } | ArchiveError::OtherHistory { .. }
+                    );
+                    if is_replaced || is_last {
+                        return Err(error);
+                    }
+                    POLL_IDLE
+                }
+            };
+            if is_last {
+                return Ok(());
+            }
+            archiver.pause(pause, |state| state.wants_log);
+        }
+    }
+
+    fn fetch(&mut self, confirm: bool) -> Result<Reached, ArchiveError> {
+        let Some(next) = self.next else { return self.begin().map(|()| Reached::Middle) };
+        let after = next.name.last;
+        let piece = self.source.read_log(LogRequest { after: Some(after), offset: 0, confirm })?;
+        self.check_cluster(&piece)?;
+        let differs = matches!((piece.previous, next.fingerprint), (Some(a), Some(b)) if a != b);
+        if differs || piece.confirmed.is_some_and(|confirmed| confirmed < after) {
+            let url = self.archiver.archive.to_string();
+            return Err(ArchiveError::OtherHistory { url, index: after });
+        }
+        if piece.is_compacted {
+            log::warn!(
+                "the nodes have compacted entry {} before it was archived: there is a gap from {} \
+                 to the next snapshot",
+                after + 1,
+                Utc(next.name.until_ms)
+            );
+            if !self.records.is_empty() {
+                self.seal()?;
+            }
+            self.next = None;
+            return Ok(Reached::Middle);
+        }
+        // Entries that arrive during the request can wait for the next one.
+        let reached = match piece.last {
+            last if last < piece.confirmed.unwrap_or(piece.committed) => Reached::Middle,
+            last if last > after => Reached::End,
+            _ => Reached::SameEnd,
+        };
+        if piece.total_bytes > piece.records.len() as u64 {
+            self.store_large(next, piece)?;
+        } else {
+            self.records.extend_from_slice(&piece.records);
+            self.next = Some(extended(next, &piece));
+        }
+        Ok(reached)
+    }
+
+    /// Begins at the current end of the log, with a mark. Once that is stored, a snapshot is due.
+    fn begin(&mut self) -> Result<(), ArchiveError> {
+        let end = self.source.read_log(LogRequest::END)?;
+        self.check_cluster(&end)?;
+        let LogPiece { cluster_id, last, until_ms, skew_ms, fingerprint, .. } = end;
+        let name = LogName { cluster_id, after: last, last, until_ms, is_first: true };
+        self.next = Some(Header { name, skew_ms, fingerprint });
+        self.seal()
+    }
+
+    fn check_cluster(&self, piece: &LogPiece) -> Result<(), ArchiveError> {
+        let (found, own) = (self.archiver.cluster_id, piece.cluster_id);
+        if found == own {
+            return Ok(());
+        }
+        Err(ArchiveError::OtherCluster { url: self.archiver.archive.to_string(), found, own })
+    }
+
+    /// Queues the object that is being filled. Blocks while the queue is full.
+    fn seal(&mut self) -> Result<(), ArchiveError> {
+        let Some(header) = self.next else { return Ok(()) };
+        let key = self.archiver.archive.key.as_ref();
+        let mut out = envelope::Writer::new(Vec::new(), &header.name.to_string(), key)?;
+        out.write_all(&header.encode())?;
+        out.write_all(&self.records)?;
+        self.archiver.enqueue(header.name, out.finish()?);
+        self.records.clear();
+        self.next = Some(successor(header));
+        Ok(())
+    }
+
+    /// Streams an entry that comes in several parts to an object of its own, past the queue.
+    fn store_large(&mut self, mut next: Header, first: LogPiece) -> Result<(), ArchiveError> {
+        let archiver = self.archiver;
+        if !self.records.is_empty() {
+            self.seal()?;
+            next = successor(next);
+        }
+        // Objects are stored in order, so that a kill leaves no hole.
+        drop(archiver.wait_until(|state| state.queued_bytes == 0));
+        let header = extended(next, &first);
+        let LogPiece { records: part, total_bytes, .. } = first;
+        let after = header.name.after;
+        let parts = Parts { source: self.source, after, part, offset: 0, total_bytes };
+        let mut content = Read::chain(io::Cursor::new(header.encode()), parts);
+        let stored = archiver.archive.upload(&header.name, total_bytes, &mut content);
+        if stored.is_err() {
+            archiver.pause(RETRY_PAUSE, |_| false);
+        }
+        let bytes = stored?;
+        archiver.update(|state| state.add_log(header.name, bytes));
+        self.next = Some(successor(header));
+        Ok(())
+    }
+}
+
+/// Returns the header of the still empty object that follows.
+fn successor(header: Header) -> Header {
+    Header { name: LogName { after: header.name.last, is_first: false, ..header.name }, ..header }
+}
+
+fn extended(header: Header, piece: &LogPiece) -> Header {
+    // The cluster's time goes back when a wrong clock is corrected.
+    let until_ms = if piece.until_ms == 0 { header.name.until_ms } else { piece.until_ms };
+    Header {
+        name: LogName { last: piece.last, until_ms, ..header.name },
+        skew_ms: piece.skew_ms,
+        fingerprint: piece.fingerprint.or(header.fingerprint),
+    }
+}
+
+/// Reads the record of the entry that follows `after`.
+struct Parts<'a> {
+    source: &'a mut dyn Source,
+    after: Index,
+    /// What is received, and not read yet.
+    part: Bytes,
+    /// The bytes that were read.
+    offset: u64,
+    total_bytes: u64,
+}
+
+impl Read for Parts<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.part.is_empty() && self.offset < self.total_bytes {
+            let request =
+                LogRequest { after: Some(self.after), offset: self.offset, confirm: false };
+            let piece = self.source.read_log(request).map_err(io::Error::other)?;
+            if piece.total_bytes != self.total_bytes || piece.records.is_empty() {
+                let reason = format!("no node has the rest of entry {}", self.after + 1);
+                return Err(io::Error::other(ArchiveError::Source(reason)));
+            }
+            self.part = piece.records;
+        }
+        let count = (&mut self.part).reader().read(out)?;
+        self.offset += count as u64;
+        Ok(count)
+    }
+}

@@ -1,0 +1,106 @@
+//! The task that stores a snapshot when one is due, and then applies the retention.
+
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use squall_raft_core::types::Index;
+
+use super::{Archiver, RETRY_PAUSE, Snapshot, Source, State, Work};
+use crate::ArchiveError;
+use crate::name::SnapshotName;
+
+/// A snapshot is due once the log after the last one is larger than both that one and this. That
+/// bounds the time of a restore, and snapshots take at most as much space as the log.
+const LOG_BYTES_MIN: u64 = 64 << 20;
+/// The longest time between two passes of the retention.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
+/// The limit of the backoff after failures. Each attempt makes a node write its whole state.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+impl Archiver {
+    /// Stores snapshots and deletes old objects. Failures are logged and repeated.
+    ///
+    /// # Blocking
+    /// Until [`Archiver::stop`], and until a node has finished the snapshot that it is taking.
+    pub fn keep_snapshots(&self, source: &mut dyn Source) {
+        let mut retention_at = Instant::now();
+        let mut backoff = RETRY_PAUSE;
+        while self.is_running() {
+            let started = Instant::now();
+            let due = self.snapshot_due(&self.state());
+            let result = if let Some(index_min) = due {
+                let result = self.store_snapshot(source, index_min);
+                self.record(Work::Snapshot, &result);
+                retention_at = started;
+                // If gaps keep coming, the nodes spend at most half of their time on snapshots.
+                self.pause(started.elapsed().min(RETRY_PAUSE_MAX), |_| false);
+                result
+            } else if started >= retention_at {
+                let result = self.apply_retention();
+                self.record(Work::Retention, &result);
+                if !matches!(&result, Err(error) if error.is_transient()) {
+                    retention_at = started + RETENTION_INTERVAL;
+                }
+                result
+            } else {
+                self.pause(retention_at - started, |state| self.snapshot_due(state).is_some());
+                continue;
+            };
+            if result.is_ok() {
+                backoff = RETRY_PAUSE;
+            } else {
+                self.pause(backoff, |_| false);
+                backoff = (backoff * 2).min(RETRY_PAUSE_MAX);
+            }
+        }
+    }
+
+    /// If a snapshot is due, returns the entry from which the log could continue it.
+    pub(super) fn snapshot_due(&self, state: &State) -> Option<Index> {
+        let catalog = &state.catalog;
+        let (index_min, now_ms) = (catalog.last_stretch_after()?, catalog.tip?.until_ms);
+        let is_due = catalog.snapshots().last().is_none_or(|newest| {
+            // A snapshot from the future shows a clock that was corrected since.
+            let age = Duration::from_millis(newest.name.time_ms.abs_diff(now_ms));
+            let is_passed = catalog.tip.is_some_and(|tip| tip.last >= newest.name.index);
+            newest.name.index < index_min
+                || (is_passed && age >= self.schedule.snapshot_every)
+                || catalog.log_bytes_after_snapshot > newest.bytes.max(LOG_BYTES_MIN)
+        });
+        // While the bucket fails, a node would take the snapshot in vain.
+        let can_store = !state.failures.contains_key(&Work::Upload);
+        ((is_due || state.wants_snapshot) && can_store).then_some(index_min)
+    }
+
+    fn store_snapshot(
+        &self,
+        source: &mut dyn Source,
+        index_min: Index,
+    ) -> Result<(), ArchiveError> {
+        let Snapshot { index, time_ms, bytes, content } = source.snapshot(index_min)?;
+        // The log then reaches the snapshot's time before the snapshot appears.
+        self.update(|state| state.wants_log = true);
+        let name = SnapshotName { cluster_id: self.cluster_id, index, time_ms };
+        let mut content = UntilStop { archiver: self, content };
+        let stored_bytes = self.archive.upload(&name, bytes, &mut content)?;
+        log::info!("stored the snapshot at entry {index}: {stored_bytes} bytes, from {bytes}");
+        self.update(|state| {
+            state.catalog.add_snapshot(name, stored_bytes);
+            state.wants_snapshot = false;
+        });
+        Ok(())
+    }
+}
+
+/// Fails once the archiver stops, which discards the upload.
+struct UntilStop<'a, R> {
+    archiver: &'a Archiver,
+    content: R,
+}
+
+impl<R: Read> Read for UntilStop<'_, R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.archiver.check_running()?;
+        self.content.read(out)
+    }
+}

@@ -1,0 +1,78 @@
+//! What the archiver needs of a cluster. `squall-client` implements it with RPCs.
+
+use std::io::Read;
+
+use bytes::Bytes;
+use squall_raft_core::types::Index;
+
+use crate::{ArchiveError, Fingerprint};
+
+/// A cluster. Nothing that it returns makes a node keep an entry or a snapshot for longer.
+///
+/// # Errors
+/// [`ArchiveError::Source`]. The archiver repeats the request, so a source need not.
+///
+/// # Blocking
+/// Each method waits for the nodes, for a bounded time.
+pub trait Source {
+    /// Reads committed entries.
+    fn read_log(&mut self, request: LogRequest) -> Result<LogPiece, ArchiveError>;
+
+    /// Has a node take a snapshot that includes entry `index_min`.
+    fn snapshot(&mut self, index_min: Index) -> Result<Snapshot<'_>, ArchiveError>;
+}
+
+/// Selects committed entries.
+#[derive(Clone, Copy, Debug)]
+pub struct LogRequest {
+    /// The entry before them. `None` stands for the last committed one.
+    pub after: Option<Index>,
+    /// The bytes of their records that have been received.
+    pub offset: u64,
+    /// Requests [`LogPiece::confirmed`]. That costs a round of heartbeats.
+    pub confirm: bool,
+}
+
+impl LogRequest {
+    /// Requests only the current end of the log, and the time.
+    pub const END: Self = Self { after: None, offset: 0, confirm: true };
+}
+
+/// The entries that follow the requested one.
+#[derive(Clone, Debug)]
+pub struct LogPiece {
+    /// The cluster's id.
+    pub cluster_id: u128,
+    /// The last entry that the node knows to be committed.
+    pub committed: Index,
+    /// An index that includes every write acknowledged before the request.
+    pub confirmed: Option<Index>,
+    /// A compaction has removed the next entry, so the piece is empty.
+    pub is_compacted: bool,
+    /// Of the entry before the piece, if the node has it.
+    pub previous: Option<Fingerprint>,
+    /// The last entry of the piece; the requested one if there is none.
+    pub last: Index,
+    /// Of entry `last`, if the node has it.
+    pub fingerprint: Option<Fingerprint>,
+    /// No entry after `last` was acknowledged before this Unix time; 0 if nothing is known.
+    pub until_ms: u64,
+    /// Log time minus Unix time.
+    pub skew_ms: i64,
+    /// The records from the request's offset on. Only a single large entry comes in several parts.
+    pub records: Bytes,
+    /// The size of all parts.
+    pub total_bytes: u64,
+}
+
+/// A snapshot file on a node.
+pub struct Snapshot<'a> {
+    /// The last entry that it includes.
+    pub index: Index,
+    /// The cluster's time after it was taken, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Its size.
+    pub bytes: u64,
+    /// The file. It fails instead of ending early.
+    pub content: Box<dyn Read + 'a>,
+}

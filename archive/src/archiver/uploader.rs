@@ -1,0 +1,84 @@
+//! The queue of log objects, and the task that stores them. The queue bridges an outage of the
+//! bucket. When it is full the follower waits, and the nodes keep their log as long as they would.
+
+use std::io::Write;
+
+use super::{Archiver, Phase, RETRY_PAUSE, State, Work};
+use crate::ArchiveError;
+use crate::name::LogName;
+
+/// The size of the queue, after compression.
+const QUEUED_BYTES_MAX: usize = 24 << 20;
+
+/// A log object in its envelope.
+pub(super) struct Queued {
+    name: LogName,
+    content: Box<[u8]>,
+}
+
+impl State {
+    pub(super) fn add_log(&mut self, name: LogName, bytes: u64) {
+        self.catalog.add_log(name, bytes);
+        if let Some(stored) = &mut self.stored_meanwhile {
+            stored.push((name, bytes));
+        }
+    }
+}
+
+impl Archiver {
+    /// Blocks while the queue is full.
+    pub(super) fn enqueue(&self, name: LogName, content: Vec<u8>) {
+        let content = content.into_boxed_slice();
+        let mut state = self.wait_until(|state| {
+            state.queued_bytes == 0 || state.queued_bytes + content.len() <= QUEUED_BYTES_MAX
+        });
+        if state.queue.back().is_some_and(|earlier| name.replaces(&earlier.name))
+            && let Some(mark) = state.queue.pop_back()
+        {
+            state.queued_bytes -= mark.content.len();
+        }
+        state.queued_bytes += content.len();
+        state.queue.push_back(Queued { name, content });
+        self.changed.notify_all();
+    }
+
+    /// Stores log objects until [`Archiver::follow_log`] has ended, and none is left.
+    ///
+    /// # Blocking
+    /// Until then. It repeats a failed upload without limit.
+    pub fn upload_log(&self) {
+        // An idle cluster gets a mark in each interval, of which only the newest stays.
+        let mut previous = self.resumed.map(|header| header.name);
+        while let Some(object) = self.dequeue() {
+            loop {
+                let result = self.put(&object);
+                self.record(Work::Upload, &result);
+                if result.is_ok() {
+                    break;
+                }
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            self.update(|state| {
+                state.queued_bytes -= object.content.len();
+                state.add_log(object.name, object.content.len() as u64);
+            });
+            if let Some(mark) = previous.replace(object.name)
+                && object.name.replaces(&mark)
+                && let Err(error) = self.archive.bucket.delete(&mark.to_string())
+            {
+                log::debug!("an old mark stays: {error}");
+            }
+        }
+    }
+
+    fn dequeue(&self) -> Option<Queued> {
+        let is_ready = |state: &State| !state.queue.is_empty() || state.phase == Phase::Draining;
+        self.wait_until(is_ready).queue.pop_front()
+    }
+
+    fn put(&self, Queued { name, content }: &Queued) -> Result<(), ArchiveError> {
+        let mut upload = self.archive.bucket.create(&name.to_string(), content.len() as u64)?;
+        upload.write_all(content)?;
+        Ok(upload.finish()?)
+    }
+}

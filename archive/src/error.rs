@@ -1,0 +1,89 @@
+//! Why an archive cannot be written or read.
+
+use std::fmt::Display;
+use std::io;
+use std::ops::RangeInclusive;
+
+use squall_raft_core::types::Index;
+
+use crate::bucket::BucketError;
+use crate::envelope::EnvelopeError;
+
+/// Why an archive cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
+pub enum ArchiveError {
+    // The storage.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Envelope(#[from] EnvelopeError),
+    #[error("{object} is damaged: {reason}")]
+    Damaged { object: String, reason: String },
+    #[error("the log objects with entries {} to {} are missing", .0.start(), .0.end())]
+    LogMissing(RangeInclusive<Index>),
+    #[error("{object} has format {version}; use a newer release")]
+    NewerFormat { object: String, version: u32 },
+    #[error("from entry {index} on, the data have feature level {level}; use a newer release")]
+    NewerLevel { index: Index, level: u32 },
+    #[error(transparent)]
+    Io(io::Error),
+
+    // The operator.
+    #[error("{0} has no snapshot: check the address, or wait for `kvctl backup run` to store one")]
+    Empty(String),
+    #[error("{url} has objects of several clusters: {ids}; choose one with --cluster")]
+    SeveralClusters { url: String, ids: String },
+    #[error(
+        "{url} is the archive of cluster {found:032x}, and this cluster is {own:032x}; give each \
+         cluster, also a restored one, a prefix of its own"
+    )]
+    OtherCluster { url: String, found: u128, own: u128 },
+    #[error(
+        "{url} has an entry {index} that this cluster does not have, so it is the archive of an \
+         earlier cluster with the same id; use another prefix"
+    )]
+    OtherHistory { url: String, index: Index },
+    #[error("the archive cannot restore {point}: {reason}; `kvctl backup list` shows what it can")]
+    Outside { point: String, reason: String },
+    #[error("the backup process stops")]
+    Stopped,
+
+    // The cluster.
+    #[error("cannot read from the cluster: {0}")]
+    Source(String),
+}
+
+impl ArchiveError {
+    /// Creates [`ArchiveError::Damaged`].
+    pub fn damaged(object: impl Display, reason: impl Display) -> Self {
+        Self::Damaged { object: object.to_string(), reason: reason.to_string() }
+    }
+
+    /// Returns whether an object is missing, cut or damaged.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Bucket(BucketError::Missing { .. })
+                | Self::Envelope(EnvelopeError::Damaged { .. } | EnvelopeError::Cut { .. })
+                | Self::Damaged { .. }
+                | Self::LogMissing(_)
+        )
+    }
+
+    /// Returns whether the same request may succeed later, without an operator.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Bucket(BucketError::Unavailable { .. }) | Self::Source(_))
+    }
+}
+
+impl From<io::Error> for ArchiveError {
+    /// Unwraps the errors that have passed through a stream.
+    fn from(error: io::Error) -> Self {
+        (error.downcast::<Self>())
+            .or_else(|error| error.downcast().map(Self::Bucket))
+            .or_else(|error| error.downcast().map(Self::Envelope))
+            .unwrap_or_else(Self::Io)
+    }
+}

@@ -1,0 +1,92 @@
+//! Serves committed entries to the backup process, from the log in memory.
+//!
+//! The node keeps no state for that process, so a slow one cannot hold back a compaction.
+
+use bytes::BytesMut;
+use squall_archive::{fingerprint, record_head};
+use squall_kvserver_core::state_machine::Proposal;
+use squall_raft::core::types::{Entry, EntryKind, Index};
+use squall_raft::group::{CommittedEntries, ReadError};
+use squall_rpc::Status;
+use squall_rpc::proto::kv::{CommittedRequest, CommittedResponse};
+
+use super::failure::failed;
+use crate::node::shared::Shared;
+
+/// The data of the entries that share a response.
+const ENTRIES_BYTES_MAX: usize = 1 << 20;
+/// The record of a single larger entry is sent in parts of this size.
+const PART_BYTES: usize = 2 << 20;
+
+/// A read index, and the cluster's time before it was confirmed.
+#[derive(Clone, Copy)]
+struct Confirmed {
+    index: Index,
+    time_ms: u64,
+}
+
+/// # Blocking
+/// For the Raft loop, and with `confirm` for a round of heartbeats.
+pub(super) fn serve(
+    shared: &Shared,
+    cluster_id: u128,
+    request: &CommittedRequest,
+) -> Result<CommittedResponse, Status> {
+    let confirmed = request.confirm.then(|| confirm(shared)).transpose().map_err(failed)?;
+    let CommittedEntries { committed, after, previous, entries, .. } = (shared.group)
+        .committed_entries(request.after, ENTRIES_BYTES_MAX)
+        .ok_or_else(|| failed(ReadError::Stopped))?;
+    let is_compacted = entries.is_none();
+    let entries = entries.unwrap_or_default();
+    let last = entries.last().map_or(after, |entry| entry.index);
+
+    let skew_ms = shared.gauges.skew_ms();
+    let by_entries = entries.iter().rev().find_map(|entry| time_before(entry, skew_ms));
+    let by_quorum = confirmed.filter(|read| read.index <= last).map(|read| read.time_ms);
+    let (records, total_bytes) = records(&entries, request.offset);
+    Ok(CommittedResponse {
+        cluster_id: cluster_id.to_be_bytes().to_vec().into(),
+        leads: shared.is_leader(),
+        committed,
+        confirmed: confirmed.map(|read| read.index),
+        is_compacted,
+        previous: previous.as_ref().map_or(0, |entry| fingerprint(entry).get()),
+        last,
+        fingerprint: entries.last().or(previous.as_ref()).map_or(0, |last| fingerprint(last).get()),
+        until_ms: by_entries.max(by_quorum).unwrap_or(0),
+        skew_ms,
+        records: records.freeze(),
+        total_bytes,
+    })
+}
+
+fn confirm(shared: &Shared) -> Result<Confirmed, ReadError> {
+    // This sets the clock of a new leader.
+    shared.log_time_ms()?;
+    let time_ms = shared.cluster_time_ms();
+    Ok(Confirmed { index: shared.group.read_index()?, time_ms })
+}
+
+/// Returns the millisecond before that of `entry`, which later entries may share.
+fn time_before(entry: &Entry, skew_ms: i64) -> Option<u64> {
+    let log_time_ms =
+        Proposal::time_ms(&entry.data).filter(|_| entry.kind == EntryKind::Command)?;
+    Some(log_time_ms.saturating_add_signed(skew_ms.saturating_neg()).saturating_sub(1))
+}
+
+/// Returns the records from `offset` on, and the size of all of them.
+fn records(entries: &[Entry], offset: u64) -> (BytesMut, u64) {
+    let bytes_max = if entries.len() == 1 { PART_BYTES } else { usize::MAX };
+    let total_bytes: usize =
+        entries.iter().map(|entry| record_head(entry).len() + entry.data.len()).sum();
+    let mut to_skip = usize::try_from(offset).unwrap_or(usize::MAX);
+    let mut out = BytesMut::with_capacity(total_bytes.saturating_sub(to_skip).min(bytes_max));
+    for entry in entries {
+        for bytes in [&record_head(entry)[..], &entry.data] {
+            let rest = bytes.get(to_skip..).unwrap_or_default();
+            to_skip = to_skip.saturating_sub(bytes.len());
+            out.extend_from_slice(&rest[..rest.len().min(bytes_max - out.len())]);
+        }
+    }
+    (out, total_bytes as u64)
+}
