@@ -14,6 +14,7 @@
 
 #![forbid(unsafe_code)]
 
+mod archived;
 pub mod backup;
 pub mod change_feed;
 mod compat;
@@ -29,6 +30,8 @@ pub mod supervisor;
 mod sync;
 mod trace_parent;
 
+#[doc(hidden)]
+pub use archived::StoreReplayer;
 pub use compat::*;
 #[doc(hidden)]
 pub use scratch::scratch_store;

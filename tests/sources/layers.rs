@@ -19,6 +19,7 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "compat",
             "supervisor",
             "recover",
+            "archived",
             "scratch",
             "export",
             "backup",

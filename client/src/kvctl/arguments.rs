@@ -8,7 +8,7 @@ use super::admin::{compact, log_level, members, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
-use super::{bench, export, import};
+use super::{backup, bench, export, import};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -24,6 +24,7 @@ Examples:
   kvctl slowlog --count 20               kvctl status --wait
   kvctl doctor                           kvctl status --since 30d
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
+  kvctl backup run --to s3://bucket/shop kvctl backup --help
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
 With the nodes' file, writes are applied exactly once, even across failovers. With --url, --user or
@@ -91,6 +92,9 @@ pub enum Action {
     /// Save, verify or restore a backup.
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
+    /// Back up continuously, and restore any moment.
+    #[command(subcommand, after_help = backup::HELP)]
+    Backup(backup::Subcommands),
     /// Import an RDB file, or follow a running Redis and switch over.
     Import(import::Import),
     /// Write all data as an RDB file that Redis loads.

@@ -2,9 +2,9 @@
 //!
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 //!
-//! `arguments.rs` lists the subcommands, whose files are in `data/`, `inspect/`, `admin/`, `bench/`
-//! and `import/`. They reach the nodes through `cluster.rs`, and print through `output/`. Those in
-//! `data/` use a `session/`, which also works with the URL of a server (`remote/`).
+//! `arguments.rs` lists the subcommands, whose files are in `data/`, `inspect/`, `admin/`, `bench/`,
+//! `backup/` and `import/`. They reach the nodes through `cluster.rs`, and print through `output/`.
+//! Those in `data/` use a `session/`, which also works with the URL of a server (`remote/`).
 
 /// Builds a [`Command`] from strings and bytes.
 macro_rules! command {
@@ -13,6 +13,7 @@ macro_rules! command {
 
 mod admin;
 mod arguments;
+mod backup;
 mod bench;
 mod cluster;
 mod data;
@@ -36,11 +37,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{CommandFactory, Parser};
+use squall_archive::ArchiveError;
 
 use crate::config::{ClusterConfig, ConfigError};
 use crate::{AdminError, KvClientError, explain};
 use admin::snapshot::{self, Snapshot};
 use arguments::{Action, Arguments};
+#[doc(hidden)]
+pub use backup::replayer;
 use cluster::Cluster;
 use output::OutputFormat;
 use refusal::is_refusal;
@@ -58,6 +62,10 @@ const NOT_DONE: u8 = 1;
 /// The exit code for every other failure.
 const FAILED: u8 = 2;
 
+/// Only `kvctl backup` has events to log.
+const LOG_FILTER: &str =
+    "error,squall_archive=info,squall_client::kvctl::backup=info,squall_kvserver::archived=info";
+
 const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes; if it is lost for good, see \
     `kvserver recover --help`";
 
@@ -66,7 +74,7 @@ const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it n
 
 /// Runs `kvctl` with the arguments of this process.
 pub fn main(server: &'static dyn Server) -> ExitCode {
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error")).init();
+    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(LOG_FILTER)).init();
     match run(parse_arguments(), server) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -75,7 +83,9 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
             if may_lack_majority(&error) {
                 eprintln!("{NO_LEADER_HINT}");
             }
-            ExitCode::from(if server.is_damage(&error) { NOT_DONE } else { FAILED })
+            let is_damage = server.is_damage(&error)
+                || error.downcast_ref().is_some_and(ArchiveError::is_damage);
+            ExitCode::from(if is_damage { NOT_DONE } else { FAILED })
         }
     }
 }
@@ -156,6 +166,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Snapshot(Snapshot::Restore { input, data_dir, id }) => {
             snapshot::restore(server, &config()?, &input, &data_dir, id, format)
         }
+        Action::Backup(backup) => backup.run(server, &cluster_of_file, &target, format),
         Action::Import(import) => import.run(&running_cluster()?, &target),
         Action::Export(export) => match target.remote()? {
             Some(remote) => export.download(&remote, timeout, format),

@@ -8,6 +8,7 @@ use anyhow::{Error, Result};
 use bytes::Bytes;
 use squall_rdb::Format;
 
+use super::replayer::Replayer;
 use crate::admin_client::BackupProgress;
 use crate::limits::Limits;
 use crate::{AdminClient, ClusterConfig, Reply};
@@ -41,6 +42,11 @@ pub trait Server {
     /// Returns an empty store at a feature level, whose time stays at a Unix time.
     fn scratch_store(&self, _level: u32, _: Limits, _now_ms: u64) -> Result<Box<dyn ScratchStore>> {
         anyhow::bail!("this program has no store to verify an import in")
+    }
+    /// Returns what runs the log of an archive.
+    #[doc(hidden)]
+    fn replayer(&self) -> Result<&'static dyn Replayer> {
+        anyhow::bail!("this program has no store to replay an archive in")
     }
 }
 

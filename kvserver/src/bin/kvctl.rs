@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Error, Result};
 use bytes::Bytes;
 use squall_client::admin_client::BackupProgress;
+use squall_client::kvctl::replayer::Replayer;
 use squall_client::kvctl::{self, Backup, CommandKind, ScratchStore};
 use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
@@ -66,6 +67,10 @@ impl kvctl::Server for Server {
         now_ms: u64,
     ) -> Result<Box<dyn ScratchStore>> {
         Ok(squall_kvserver::scratch_store(level, limits, now_ms))
+    }
+
+    fn replayer(&self) -> Result<&'static dyn Replayer> {
+        Ok(&squall_kvserver::StoreReplayer)
     }
 
     fn is_damage(&self, error: &Error) -> bool {

@@ -53,6 +53,10 @@ impl StagingDir {
         Ok(Self { _lock: lock, dir, parent, target: target.to_owned() })
     }
 
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }

@@ -85,7 +85,8 @@ impl Progress {
         };
     }
 
-    fn clear(&self) {
+    /// Removes the line, before other output.
+    pub fn clear(&self) {
         if self.is_terminal {
             let _ = write!(io::stderr(), "{CLEAR_LINE}");
         }

@@ -1,0 +1,53 @@
+//! The options that name an archive and its keys. Keys are never arguments, which others can see.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use squall_archive::envelope::Key;
+use squall_archive::{Archive, Catalog, bucket};
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Keys")]
+pub struct Keys {
+    /// A file with the key of an encrypted archive, as `openssl rand -hex 32` writes it. By default
+    /// the variable SQUALL_BACKUP_KEY has the key; without either, there is no encryption.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// A file with S3 credentials, in the format of ~/.aws/credentials. By default the variables
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN have them.
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+}
+
+impl Keys {
+    /// Makes no request.
+    pub fn open(&self, url: &str) -> Result<Archive> {
+        let key = match &self.key_file {
+            Some(file) => Some(Key::from_file(file)?),
+            None => Key::from_environment()?,
+        };
+        Ok(Archive::new(bucket::open(url, self.credentials_file.as_deref())?, key))
+    }
+}
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Archive")]
+pub struct Location {
+    /// The archive: s3://BUCKET/PREFIX or file:///PATH.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// The id of the cluster, if the archive has the objects of several.
+    #[arg(long, value_name = "ID", value_parser = |id: &str| u128::from_str_radix(id, 16))]
+    cluster: Option<u128>,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+impl Location {
+    /// Lists the archive.
+    pub fn open(&self) -> Result<(Archive, Catalog)> {
+        let archive = self.keys.open(&self.from)?;
+        let catalog = archive.catalog(self.cluster)?;
+        Ok((archive, catalog))
+    }
+}

@@ -1,0 +1,77 @@
+//! What `kvctl backup` needs of the server's crate: the state machine, and the form of an entry.
+
+#![allow(missing_docs, reason = "only the `kvctl` executable uses these")]
+
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use squall_archive::{Archive, ArchiveError, Catalog, Point};
+
+/// Runs the log of an archive. Scripts in it need a stack of [`Replayer::stack_bytes`].
+pub trait Replayer: Sync {
+    /// Returns the size of the stack that the other methods need.
+    fn stack_bytes(&self) -> usize;
+    /// Writes the state at `point` as an ordinary backup, somewhere in `job.dir`.
+    fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError>;
+    /// Replays each period from the last snapshot before `since_ms` on, and compares the result
+    /// with each later snapshot.
+    fn verify(&self, job: Job, since_ms: u64) -> Result<Rehearsal, ArchiveError>;
+    /// Passes the commands of one entry to `visit`, except those that only read. Fails with the
+    /// reason if the entry is malformed.
+    fn commands(&self, entry: &Bytes, visit: &mut dyn FnMut(LoggedCommand)) -> Result<(), String>;
+}
+
+/// What a replay works with.
+pub struct Job<'a> {
+    pub archive: &'a Archive,
+    pub catalog: &'a Catalog,
+    /// A directory for temporary files, which the caller removes.
+    pub dir: &'a Path,
+    pub progress: &'a dyn Fn(Step),
+}
+
+/// What a replay is doing.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    Downloading { bytes: u64, total_bytes: u64 },
+    Loading,
+    Replaying { index: u64, time_ms: u64 },
+    Writing,
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+pub struct Restored {
+    pub file: PathBuf,
+    /// The last entry that it includes, and the Unix time of the last write.
+    pub index: u64,
+    pub time_ms: u64,
+    pub keys: u64,
+    /// The entries that were applied to the snapshot.
+    pub replayed: u64,
+}
+
+/// The result of a verification.
+#[derive(Debug, Default)]
+pub struct Rehearsal {
+    /// The snapshots that have loaded, and those of them that equal the replayed state.
+    pub snapshots: u64,
+    pub compared: u64,
+    pub replayed: u64,
+    /// The objects that are missing or damaged.
+    pub problems: Vec<ArchiveError>,
+}
+
+/// A command in a log entry. Its other arguments may be secrets, so they are not here.
+pub struct LoggedCommand<'a> {
+    /// Its request's number from 1, if several share the entry.
+    pub request: Option<NonZeroU32>,
+    pub log_time_ms: u64,
+    pub database: u64,
+    /// Entries name the user only while the cluster restricts one.
+    pub user: Option<&'a [u8]>,
+    /// In lower case, such as `set` or `config|set`.
+    pub name: &'static str,
+    pub keys: &'a [&'a Bytes],
+}

@@ -1,0 +1,214 @@
+//! `kvctl backup run`: starts the archiver's tasks, reports to the nodes, and stops on a signal.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+use squall_archive::{Archiver, Retention, Schedule, Status, Utc};
+
+use super::location::Keys;
+use super::time::parse_duration;
+use crate::ArchiveReport;
+use crate::admin_client::ClusterSource;
+use crate::kvctl::output::{OutputFormat, Progress};
+use crate::kvctl::{Cluster, is_refusal};
+
+const KEEP_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Without `--keep-snapshots`. One damaged snapshot must not be the end of the archive.
+const SNAPSHOTS_DEFAULT: u16 = 2;
+const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
+/// How often the main thread checks for a signal and a new status.
+const TICK: Duration = Duration::from_millis(100);
+/// The nodes regard a longer silence as the death of this process.
+const REPORT_EVERY_MAX: Duration = Duration::from_secs(10);
+const OPEN_PAUSE: Duration = Duration::from_secs(1);
+/// The time for a snapshot's upload to be discarded at a stop.
+const DISCARD_GRACE: Duration = Duration::from_secs(2);
+
+const HELP: &str = "\
+It continues where the archive ends, also after a kill. SIGTERM or Ctrl-C first stores the latest
+writes. An object stays as long as --keep or --keep-snapshots needs it.
+
+Examples:
+  kvctl -f cluster.conf backup run --to file:///backup/shop
+  kvctl -f cluster.conf backup run --to s3://bucket/shop --keep 30d --key-file backup.key
+  kvctl -f cluster.conf backup run --to 's3://bucket/shop?endpoint=https://s3.example:9000'";
+
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub struct Run {
+    /// The archive: s3://BUCKET/PREFIX or file:///PATH. Each cluster needs its own.
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Store the log this often. The loss of all nodes loses at most this much.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    log_every: Duration,
+    /// Store a snapshot this often, and earlier if the log has outgrown the last one.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    snapshot_every: Duration,
+    /// Keep every moment of this age restorable. By default 7d, unless --keep-snapshots is given.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    keep: Option<Duration>,
+    /// Keep this many snapshots, with the log after them. By default 2.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    keep_snapshots: Option<u16>,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+impl Run {
+    pub fn run(self, mut cluster: Cluster) -> Result<ExitCode> {
+        ensure!(self.log_every >= LOG_EVERY_MIN, "--log-every must be at least 10ms");
+        ensure!(self.snapshot_every >= self.log_every, "--snapshot-every is below --log-every");
+        let progress = Progress::interruptible(cluster.format)?;
+        let report = ArchiveReport::new(self.keys.open(&self.to)?.to_string(), self.log_every);
+        let Some(archiver) = self.open(&mut cluster, &progress, report.clone())? else {
+            return Ok(ExitCode::SUCCESS);
+        };
+        log::info!("archiving to {}", report.location);
+        let tasks = Tasks::start(Arc::new(archiver), &cluster)?;
+        let mut reporter = Reporter::new(&cluster, report);
+        while progress.check_interrupted().is_ok() && !tasks.have_ended() {
+            reporter.report(tasks.archiver.status(), &progress);
+            thread::sleep(TICK);
+        }
+        let archiver = Arc::clone(&tasks.archiver);
+        let stopped = tasks.stop(cluster.timeout);
+        let mut status = archiver.status();
+        if let Err(error) = &stopped {
+            status.failure = Some(error.to_string());
+        }
+        reporter.report(status.clone(), &progress);
+        stopped?;
+        match status.newest_ms {
+            Some(time_ms) => log::info!("stopped; the archive reaches {}", Utc(time_ms)),
+            None => log::warn!("stopped before the first snapshot was stored"),
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn schedule(&self) -> Schedule {
+        let age_default = if self.keep_snapshots.is_some() { Duration::ZERO } else { KEEP_DEFAULT };
+        let retention = Retention {
+            age: self.keep.unwrap_or(age_default),
+            snapshots: self.keep_snapshots.unwrap_or(SNAPSHOTS_DEFAULT).into(),
+        };
+        Schedule { log_every: self.log_every, snapshot_every: self.snapshot_every, retention }
+    }
+
+    /// Waits until the cluster and the bucket respond. Returns `None` after a signal.
+    fn open(
+        &self,
+        cluster: &mut Cluster,
+        progress: &Progress,
+        mut report: ArchiveReport,
+    ) -> Result<Option<Archiver>> {
+        while progress.check_interrupted().is_ok() {
+            let mut source = ClusterSource::new(&cluster.config, cluster.timeout);
+            let error =
+                match Archiver::open(self.keys.open(&self.to)?, self.schedule(), &mut source) {
+                    Ok(archiver) => return Ok(Some(archiver)),
+                    Err(error) => error,
+                };
+            // The nodes may have started meanwhile, with an id that the file does not give.
+            let id = cluster.config.settings.cluster_id;
+            cluster.config.adopt_running_id();
+            let is_refused =
+                is_refusal(&error.to_string()) && cluster.config.settings.cluster_id == id;
+            if !error.is_transient() || is_refused {
+                return Err(error.into());
+            }
+            if report.failure.replace(error.to_string()).is_none() {
+                log::warn!("{error}; trying until it works");
+            }
+            cluster.admin().report_archive(&report);
+            thread::sleep(OPEN_PAUSE);
+        }
+        Ok(None)
+    }
+}
+
+struct Tasks {
+    archiver: Arc<Archiver>,
+    follower: JoinHandle<Result<()>>,
+    uploader: JoinHandle<()>,
+    snapshots: JoinHandle<()>,
+}
+
+impl Tasks {
+    fn start(archiver: Arc<Archiver>, cluster: &Cluster) -> Result<Self> {
+        let named = |name: &str| thread::Builder::new().name(name.into());
+        let parts =
+            || (Arc::clone(&archiver), ClusterSource::new(&cluster.config, cluster.timeout));
+        let (own, mut source) = parts();
+        let follower = named("follower").spawn(move || Ok(own.follow_log(&mut source)?))?;
+        let (own, mut source) = parts();
+        let snapshots = named("snapshots").spawn(move || own.keep_snapshots(&mut source))?;
+        let own = Arc::clone(&archiver);
+        let uploader = named("uploader").spawn(move || own.upload_log())?;
+        Ok(Self { archiver, follower, uploader, snapshots })
+    }
+
+    /// Whether any task has. Before a stop that is an error or a panic.
+    fn have_ended(&self) -> bool {
+        self.follower.is_finished() || self.uploader.is_finished() || self.snapshots.is_finished()
+    }
+
+    /// Fails unless the archive then has all writes that preceded this call.
+    fn stop(self, timeout: Duration) -> Result<()> {
+        self.archiver.stop();
+        let is_stored = ends_within(&self.uploader, timeout);
+        let has_panicked =
+            ends_within(&self.snapshots, DISCARD_GRACE) && self.snapshots.join().is_err();
+        if !is_stored {
+            let reason = self.archiver.status().failure.unwrap_or("the time is up".into());
+            bail!("the latest writes are not in the archive: {reason}");
+        }
+        ensure!(!has_panicked && self.uploader.join().is_ok(), "a task has panicked");
+        self.follower.join().unwrap_or_else(|_| bail!("a task has panicked"))
+    }
+}
+
+fn ends_within(task: &JoinHandle<()>, timeout: Duration) -> bool {
+    let started = Instant::now();
+    while !task.is_finished() && started.elapsed() < timeout {
+        thread::sleep(TICK / 10);
+    }
+    task.is_finished()
+}
+
+/// Sends the status to the nodes when it changes, and in between as a sign of life.
+struct Reporter {
+    admin: crate::AdminClient,
+    format: OutputFormat,
+    report: ArchiveReport,
+    interval: Duration,
+    sent_at: Option<Instant>,
+}
+
+impl Reporter {
+    fn new(cluster: &Cluster, report: ArchiveReport) -> Self {
+        let interval = report.log_every.min(REPORT_EVERY_MAX);
+        Self { admin: cluster.admin(), format: cluster.format, report, interval, sent_at: None }
+    }
+
+    fn report(&mut self, status: Status, progress: &Progress) {
+        let report = &mut self.report;
+        let has_changed =
+            (report.newest_unix_ms, &report.failure) != (status.newest_ms, &status.failure);
+        if !has_changed && self.sent_at.is_some_and(|at| at.elapsed() < self.interval) {
+            return;
+        }
+        (report.newest_unix_ms, report.failure) = (status.newest_ms, status.failure);
+        if has_changed && self.format == OutputFormat::Json {
+            let line =
+                json!({ "newest_unix_ms": report.newest_unix_ms, "failure": report.failure });
+            progress.report(line, format_args!(""));
+        }
+        self.sent_at = Some(Instant::now());
+        self.admin.report_archive(report);
+    }
+}

@@ -1,0 +1,75 @@
+//! Parses times and durations as operators write them.
+
+use std::time::Duration;
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, Zoned};
+
+pub const HELP: &str = "\
+A TIME is one of:
+  2026-03-01T14:05:30Z    2026-03-01T22:05:30.250+08:00    '10 min ago'    @1772373930
+  '2026-03-01 14:05:30'   in this machine's time zone";
+
+/// Returns milliseconds since the Unix epoch.
+pub fn parse_time(text: &str) -> Result<u64, String> {
+    let time = parse_at(text.trim(), Timestamp::now(), TimeZone::try_system().ok())?;
+    time.as_millisecond().try_into().map_err(|_| "it is before 1970".into())
+}
+
+fn parse_at(text: &str, now: Timestamp, zone: Option<TimeZone>) -> Result<Timestamp, String> {
+    const FORMS: &str = "write it as 2026-03-01T14:05:30Z, '10 min ago' or @UNIX-SECONDS";
+    if let Some(age) = text.strip_suffix("ago") {
+        return now.checked_sub(parse_duration(age)?).map_err(|error| error.to_string());
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        return Timestamp::strptime("%s%.f", seconds).map_err(|_| FORMS.into());
+    }
+    let text = text.strip_suffix("UTC").map_or(text.into(), |time| format!("{}Z", time.trim_end()));
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time);
+    }
+    if let Ok(time) = text.parse::<Zoned>() {
+        return Ok(time.timestamp());
+    }
+    let local: DateTime = text.parse().map_err(|_| FORMS)?;
+    // A container often has no time zone, and its clock shows UTC.
+    let time = zone.unwrap_or(TimeZone::UTC).to_ambiguous_timestamp(local).unambiguous();
+    time.map_err(|_| "the clocks change at that time; add the offset, such as +01:00".into())
+}
+
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    /// Longer ones would overflow the clocks.
+    const YEARS_100: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
+    match humantime::parse_duration(text.trim()) {
+        Ok(duration) if duration <= YEARS_100 => Ok(duration),
+        Ok(_) => Err("it is longer than 100 years".into()),
+        Err(_) => Err("write it with a unit, such as 10s, 15min, 24h or 7d".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_gives_the_same_time_and_an_ambiguous_one_is_refused() {
+        let now = Timestamp::from_second(1_772_374_530).unwrap();
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let parse = |text| parse_at(text, now, Some(berlin.clone())).map(Timestamp::as_millisecond);
+        for text in [
+            "2026-03-01T14:05:30Z",
+            "2026-03-01 14:05:30 UTC",
+            "2026-03-01T22:05:30+08:00",
+            "2026-03-01 15:05:30",
+            "10 min ago",
+            "@1772373930",
+        ] {
+            assert_eq!(parse(text), Ok(1_772_373_930_000), "{text}");
+        }
+        assert_eq!(parse("@1772373930.25"), Ok(1_772_373_930_250));
+        for text in ["2026-10-25 02:30:00", "14:05", "1772373930", "10 ago", ""] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `kvctl backup verify`: rehearses a restore, and reports each object that would prevent one.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use squall_archive::{Point, Utc};
+
+use super::location::Location;
+use super::replayer::{Job, Rehearsal, Replayer};
+use super::{show_step, time};
+use crate::kvctl::NOT_DONE;
+use crate::kvctl::admin::staging::StagingDir;
+use crate::kvctl::output::{OutputFormat, Progress, or_dash};
+
+const HELP: &str = "\
+It loads each snapshot, replays the log up to the next one, and compares the two byte by byte. It
+needs as much memory as a node, and space for one snapshot in TMPDIR.
+
+Example, for a nightly job:
+  kvctl backup verify --from s3://bucket/shop --since '1 day ago'";
+
+#[derive(clap::Args)]
+#[command(after_help = format!("{HELP}\n\n{}", time::HELP))]
+pub struct Verify {
+    /// Begin with the last snapshot before this time, instead of the oldest.
+    #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
+    since: Option<u64>,
+    #[command(flatten)]
+    location: Location,
+}
+
+impl Verify {
+    pub fn run(self, replayer: &dyn Replayer, format: OutputFormat) -> Result<ExitCode> {
+        let staging = StagingDir::beside(&std::env::temp_dir().join("kvctl-verify"))
+            .context("cannot create a temporary directory; set TMPDIR")?;
+        let (archive, catalog) = self.location.open()?;
+        let line = Progress::new(format);
+        let progress = &|step| show_step(&line, step);
+        let job = Job { archive: &archive, catalog: &catalog, dir: staging.dir(), progress };
+        let Rehearsal { snapshots, compared, replayed, mut problems } =
+            replayer.verify(job, self.since.unwrap_or(0))?;
+        if problems.is_empty() {
+            problems.extend(catalog.locate(Point::Latest).err());
+        }
+
+        let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
+        for problem in &problems {
+            line.warn(format_args!("{problem}"));
+        }
+        let (periods, newest_ms) = (catalog.periods().len(), catalog.newest_ms());
+        let verdict = match (problems.len(), periods) {
+            (0, 1) => format!("the archive is intact up to {}", or_dash(newest_ms.map(Utc))),
+            (0, _) => "the archive is intact, with gaps that `kvctl backup list` shows".into(),
+            (count, _) => format!("problems: {count}; some states cannot be restored"),
+        };
+        let result = json!({
+            "snapshots": snapshots,
+            "compared_snapshots": compared,
+            "replayed_entries": replayed,
+            "periods": periods,
+            "newest_unix_ms": newest_ms,
+            "problems": problems,
+        });
+        line.report(
+            result,
+            format_args!(
+                "snapshots loaded: {snapshots}; equal to the replayed log: {compared}; entries \
+                 replayed: {replayed}\n{verdict}"
+            ),
+        );
+        Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })
+    }
+}

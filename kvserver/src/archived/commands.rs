@@ -1,0 +1,35 @@
+//! Lists the commands of a log entry, for `kvctl backup log`.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use squall_client::kvctl::replayer::LoggedCommand;
+use squall_kvserver_core::command::{Call, flag};
+use squall_kvserver_core::state_machine::{Entry, ProposalError};
+
+pub(super) fn list(
+    entry: &Bytes,
+    visit: &mut dyn FnMut(LoggedCommand),
+) -> Result<(), ProposalError> {
+    let requests = Entry::decode_all(entry)?;
+    for request in requests.iter().filter(|request| request.skew_ms().is_none()) {
+        let batch = request.batch();
+        let mut database = batch.database.into();
+        for call in batch.calls.iter().flat_map(Call::all) {
+            if call.spec.name == "select" {
+                let index = squall_resp::parse_integer(&call.args[1]);
+                database = index.and_then(|index| index.try_into().ok()).unwrap_or(database);
+            } else if !call.is_transaction() && !call.spec.has(flag::READONLY) {
+                visit(LoggedCommand {
+                    request: NonZeroU32::new(request.position + 1).filter(|_| requests.len() > 1),
+                    log_time_ms: request.proposal.now_ms,
+                    database,
+                    user: batch.caller.as_ref().map(|caller| &caller.user[..]),
+                    name: call.spec.name,
+                    keys: &call.keys().collect::<Vec<_>>(),
+                });
+            }
+        }
+    }
+    Ok(())
+}
