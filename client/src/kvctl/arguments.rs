@@ -110,3 +110,11 @@ pub enum Action {
         shell: clap_complete::Shell,
     },
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_option_of_a_subcommand_hides_a_global_one() {
+        <super::Arguments as clap::CommandFactory>::command().debug_assert();
+    }
+}

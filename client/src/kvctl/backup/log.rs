@@ -41,7 +41,7 @@ retries of one write: the first of those is the one that ran. Exit code 1: nothi
 
 Examples:
   kvctl backup log --from s3://bucket/shop --command flushall
-  kvctl backup log --from s3://bucket/shop --key 'user:42*' --since '2 hours ago'";
+  kvctl backup log --from s3://bucket/shop --match 'user:42*' --since '2 hours ago'";
 
 #[derive(clap::Args)]
 #[command(after_help = format!("{HELP}\n\n{}", time::HELP))]
@@ -56,7 +56,7 @@ pub struct Log {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     command: Vec<String>,
     /// Only writes of keys that match, as for KEYS; also FLUSHALL, FLUSHDB and SWAPDB.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long = "match", value_name = "PATTERN")]
     key: Option<OsString>,
     /// Stop after this many.
     #[arg(long, value_name = "COUNT", default_value_t = u64::MAX, hide_default_value = true)]
