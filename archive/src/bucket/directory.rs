@@ -1,6 +1,5 @@
 //! A bucket in a directory: `file:///path`. Only the owner can read what it creates.
 
-use std::collections::BinaryHeap;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, DirBuilder, DirEntry, File};
@@ -13,12 +12,12 @@ use std::time::Duration;
 use percent_encoding::{percent_decode_str, percent_encode};
 use tempfile::NamedTempFile;
 
-use super::{Bucket, BucketError, ESCAPED_IN_PATH, Upload, check_folder, check_name, is_name_part};
+use super::{
+    Bucket, BucketError, ESCAPED_IN_PATH, Upload, check_folder, check_name, is_name_part, order,
+};
 
 /// No object's name starts like this.
 const TEMPORARY_PREFIX: &str = ".upload_";
-/// A listing sorts this many names at a time, in about 6 MB, and reads the folder again for more.
-const NAMES_PER_PASS: usize = if cfg!(test) { 4 } else { 1 << 16 };
 
 pub(super) struct Directory {
     root: PathBuf,
@@ -57,22 +56,8 @@ impl Bucket for Directory {
     fn list(&self, folder: &str, visit: &mut dyn FnMut(&str, u64)) -> Result<(), BucketError> {
         check_folder(folder)?;
         let path = self.root.join(folder);
-        let failed = |error| failure("list", &path, error);
-        let mut after = String::new();
-        loop {
-            let files = first_names(&path, &after).map_err(failed)?;
-            let is_last_pass = files.len() < NAMES_PER_PASS;
-            for file in files {
-                let metadata = if_present(fs::metadata(path.join(&file))).map_err(failed)?;
-                if let Some(metadata) = metadata.filter(fs::Metadata::is_file) {
-                    visit(&format!("{folder}/{file}"), metadata.len());
-                }
-                after = file;
-            }
-            if is_last_pass {
-                return Ok(());
-            }
-        }
+        list_files(&path, |file, bytes| visit(&format!("{folder}/{file}"), bytes))
+            .map_err(|error| failure("list", &path, error))
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn Read + '_>, BucketError> {
@@ -117,17 +102,50 @@ impl Bucket for Directory {
     }
 }
 
-/// Returns the lowest names above `after`, in ascending order.
-fn first_names(folder: &Path, after: &str) -> io::Result<Vec<String>> {
-    let mut lowest = BinaryHeap::new();
+/// A scan during writes may see a new file and miss the one before it, which would look like a gap.
+/// So the listing ends at a file that existed before the scan.
+fn list_files(folder: &Path, mut visit: impl FnMut(&str, u64)) -> io::Result<()> {
+    let mut listed = String::new();
+    loop {
+        let last = highest_name(folder)?;
+        if last <= listed {
+            return Ok(());
+        }
+        let scan = |found: &mut dyn FnMut(&str, ())| {
+            for_each_name(folder, |name| {
+                if listed < name && name <= last {
+                    found(&name, ());
+                }
+            })
+        };
+        let mut result = Ok(());
+        order::ascending(scan, |name, ()| match if_present(fs::metadata(folder.join(name))) {
+            Ok(Some(metadata)) if metadata.is_file() => visit(name, metadata.len()),
+            Ok(_) => {}
+            Err(error) => result = Err(error),
+        })?;
+        // Otherwise a newer file may have replaced the last one.
+        if result.is_err() || folder.join(&last).exists() {
+            return result;
+        }
+        listed = last;
+    }
+}
+
+fn for_each_name(folder: &Path, mut visit: impl FnMut(String)) -> io::Result<()> {
     for entry in entries(folder)? {
-        let name = entry?.file_name().into_string().ok();
-        lowest.extend(name.filter(|name| name.as_str() > after && is_name_part(name)));
-        if lowest.len() > NAMES_PER_PASS {
-            lowest.pop();
+        if let Some(name) = entry?.file_name().into_string().ok().filter(|name| is_name_part(name))
+        {
+            visit(name);
         }
     }
-    Ok(lowest.into_sorted_vec())
+    Ok(())
+}
+
+fn highest_name(folder: &Path) -> io::Result<String> {
+    let mut highest = String::new();
+    for_each_name(folder, |name| highest = name.max(std::mem::take(&mut highest)))?;
+    Ok(highest)
 }
 
 fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<DirEntry>>> {
@@ -221,26 +239,5 @@ impl Upload for FileUpload {
             sync_folder(&self.folder)
         });
         result.map_err(|error| failure("write", &self.path, error))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn listing_in_several_passes_is_sorted_and_complete() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("log")).unwrap();
-        let mut names = Vec::new();
-        for number in 0..3 * NAMES_PER_PASS + 1 {
-            names.push(format!("log/{}", number * 7 % 17));
-            fs::write(root.path().join(&names[names.len() - 1]), "").unwrap();
-            names.sort();
-            let mut listed = Vec::new();
-            let mut visit = |name: &str, _| listed.push(name.to_owned());
-            Directory::new(root.path()).list("log", &mut visit).unwrap();
-            assert_eq!(listed, names);
-        }
     }
 }

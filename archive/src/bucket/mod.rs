@@ -3,6 +3,8 @@
 //! A bucket does not interpret its objects.
 
 mod directory;
+mod order;
+mod s3;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -12,6 +14,7 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, CONTROLS};
 
 use directory::Directory;
+use s3::S3;
 
 /// What a displayed URL escapes, so that it can be parsed again.
 const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
@@ -19,14 +22,21 @@ const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b
 /// Returns the bucket at `s3://bucket/prefix`, `file:///path` or `/path`. It sends no request and
 /// creates nothing.
 ///
+/// S3 takes the options `?endpoint=URL&region=NAME&style=path|host&timeout=10s`, and AWS's
+/// environment variables. Its keys come from `credentials_file`, or else from the environment. A
+/// request to S3 lowers the process's [`log::max_level`] to DEBUG, because ureq traces secrets.
+///
 /// # Errors
-/// [`BucketError::Address`]. It does not repeat the URL, which may hold a secret by mistake.
+/// [`BucketError::Credentials`] or [`BucketError::Address`]. Neither repeats the URL, which may
+/// hold a secret by mistake.
 pub fn open(url: &str, credentials_file: Option<&Path>) -> Result<Box<dyn Bucket>, BucketError> {
-    let _ = credentials_file;
     match url.split_once(':') {
         _ if url.starts_with('/') => Ok(Box::new(Directory::new(url.as_ref()))),
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") => {
             Ok(Box::new(Directory::parse(rest)?))
+        }
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
+            Ok(Box::new(S3::parse(rest, credentials_file)?))
         }
         Some(("http" | "https", _)) => Err(BucketError::address(
             "write the service's URL as the endpoint: s3://BUCKET/PREFIX?endpoint=https://HOST",
@@ -94,6 +104,8 @@ pub trait Upload: Write {
 pub enum BucketError {
     #[error("the archive's address is wrong: {reason}")]
     Address { reason: String },
+    #[error("S3 needs credentials: {reason}")]
+    Credentials { reason: String },
     #[error("{object} is missing")]
     Missing { object: String },
     /// The operator must act: the keys, the permissions or the address are wrong.

@@ -1,6 +1,8 @@
-//! What the tests of several crates share: skipping, and a process for one test. For tests only.
+//! What the tests of several crates share: skipping, a process for one test, and S3 servers.
 
 #![forbid(unsafe_code)]
+
+pub mod s3;
 
 use std::io::Write;
 use std::process::Command;
