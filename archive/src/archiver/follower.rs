@@ -14,8 +14,7 @@ use crate::{ArchiveError, Utc, envelope};
 
 /// An object ends once its records have this size.
 const RECORDS_BYTES_MAX: usize = 4 << 20;
-/// The pause between two requests. It is short while entries arrive, because a compaction keeps
-/// only the last few.
+/// The pause between two requests, while entries arrive and otherwise.
 const POLL_BUSY: Duration = Duration::from_millis(50);
 const POLL_IDLE: Duration = Duration::from_millis(200);
 
@@ -109,7 +108,10 @@ impl Follower<'_> {
     fn fetch(&mut self, confirm: bool) -> Result<Reached, ArchiveError> {
         let Some(next) = self.next else { return self.begin().map(|()| Reached::Middle) };
         let after = next.name.last;
-        let piece = self.source.read_log(LogRequest { after: Some(after), offset: 0, confirm })?;
+        // Another process may be further.
+        let stored = self.archiver.state().catalog.tip.map_or(0, |tip| tip.last).min(after);
+        let request = LogRequest { after: Some(after), offset: 0, confirm, stored: Some(stored) };
+        let piece = self.source.read_log(request)?;
         self.check_cluster(&piece)?;
         let differs = matches!((piece.previous, next.fingerprint), (Some(a), Some(b)) if a != b);
         if differs || piece.confirmed.is_some_and(|confirmed| confirmed < after) {
@@ -229,8 +231,12 @@ struct Parts<'a> {
 impl Read for Parts<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.part.is_empty() && self.offset < self.total_bytes {
-            let request =
-                LogRequest { after: Some(self.after), offset: self.offset, confirm: false };
+            let request = LogRequest {
+                after: Some(self.after),
+                offset: self.offset,
+                confirm: false,
+                stored: None,
+            };
             let piece = self.source.read_log(request).map_err(io::Error::other)?;
             if piece.total_bytes != self.total_bytes || piece.records.is_empty() {
                 let reason = format!("no node has the rest of entry {}", self.after + 1);

@@ -7,7 +7,7 @@ use squall_raft_core::types::Index;
 
 use crate::{ArchiveError, Fingerprint};
 
-/// A cluster. Nothing that it returns makes a node keep an entry or a snapshot for longer.
+/// A cluster.
 ///
 /// # Errors
 /// [`ArchiveError::Source`]. The archiver repeats the request, so a source need not.
@@ -31,11 +31,13 @@ pub struct LogRequest {
     pub offset: u64,
     /// Requests [`LogPiece::confirmed`]. That costs a round of heartbeats.
     pub confirm: bool,
+    /// The last entry in the archive. A process that replaces this one needs those after it.
+    pub stored: Option<Index>,
 }
 
 impl LogRequest {
     /// Requests only the current end of the log, and the time.
-    pub const END: Self = Self { after: None, offset: 0, confirm: true };
+    pub const END: Self = Self { after: None, offset: 0, confirm: true, stored: None };
 }
 
 /// The entries that follow the requested one.

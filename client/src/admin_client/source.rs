@@ -36,8 +36,8 @@ impl ClusterSource {
     }
 
     fn call(&mut self, id: u64, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
-        let LogRequest { after, offset, confirm } = request;
-        let request = CommittedRequest { after, offset, confirm };
+        let LogRequest { after, offset, confirm, stored } = request;
+        let request = CommittedRequest { after, offset, confirm, stored };
         let response = self.admin.nodes.call(id, Method::KV_COMMITTED, &request, LOG_TIMEOUT);
         response.map_err(|error| match error {
             RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {

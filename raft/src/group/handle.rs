@@ -48,6 +48,8 @@ pub(super) enum Event<M: StateMachine> {
     Receive(Message),
     Unreachable(NodeId),
     Unquiesce,
+    /// A reader of committed entries needs those after this one.
+    HoldAfter(Index),
     ChangeMembers {
         changes: Vec<MemberChange>,
         reply: MemberReply<Arc<Membership>>,
@@ -608,6 +610,13 @@ impl<M: StateMachine> GroupHandle<M> {
         bytes_max: usize,
     ) -> Option<CommittedEntries> {
         self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
+    }
+
+    /// Keeps the entries after `stored` readable by [`committed_entries`](Self::committed_entries)
+    /// although they are compacted: in memory only, up to `snapshot_log_bytes` of them, and for 5
+    /// minutes after the last call. Does not block.
+    pub fn hold_entries_after(&self, stored: Index) {
+        let _ = self.events.send(Event::HoldAfter(stored));
     }
 
     /// Returns whether the Raft loop runs, and responds within `timeout`.

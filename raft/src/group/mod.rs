@@ -23,6 +23,7 @@
 mod applier;
 mod disk_space;
 mod handle;
+mod held_entries;
 mod incoming;
 mod lease;
 mod log_writer;

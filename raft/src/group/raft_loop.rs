@@ -14,6 +14,7 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use super::GroupConfig;
 use super::applier::ApplyJob;
 use super::handle::{CommittedEntries, Event, GroupStatus, MemberReply, Shared};
+use super::held_entries::HeldEntries;
 use super::lease;
 use super::log_writer::{LogJob, Write};
 use super::reply::{
@@ -110,6 +111,7 @@ pub(super) struct RaftLoop<M: StateMachine> {
     /// Callers that wait for a leadership transfer, with its target.
     transfers: Vec<(NodeId, MemberReply<NodeId>)>,
     schedule: SnapshotSchedule,
+    held: HeldEntries,
     /// The snapshot after which the log on disk begins.
     log_snapshot: Index,
     /// The log is damaged up to this entry: compactions keep nothing until they have passed it.
@@ -138,6 +140,7 @@ impl<M: StateMachine> RaftLoop<M> {
         RaftLoop {
             soft_state: core.soft_state(),
             schedule: SnapshotSchedule::new(&config),
+            held: HeldEntries::new(config.snapshot_log_bytes),
             core,
             config,
             channels,
@@ -286,6 +289,9 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Status(reply) => drop(reply.send(self.status())),
             Event::CommittedEntries { after, bytes_max, reply } => {
                 drop(reply.send(self.committed_entries(after, bytes_max)));
+            }
+            Event::HoldAfter(index) => {
+                self.has_compacted |= self.held.release(index, Instant::now())
             }
             Event::Died(error) => return Err(error),
             Event::Shutdown => {}
@@ -526,6 +532,7 @@ impl<M: StateMachine> RaftLoop<M> {
     /// Frees the log's memory while that delays no client.
     fn use_idle_time(&mut self, now: Instant) {
         let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
+        self.has_compacted |= self.held.expire(now);
         if self.schedule.check_idle(now, snapshot_bytes) && mem::take(&mut self.has_compacted) {
             let _ = self.channels.snapshot_jobs.send(SnapshotJob::ReleaseMemory);
         }
@@ -560,6 +567,7 @@ impl<M: StateMachine> RaftLoop<M> {
             let keep_from = self
                 .keep_from_on_full_disks(snapshot.index)
                 .map_or(keep_from, |from| from.max(keep_from));
+            self.hold_entries_before(keep_from);
             self.core.compacted(snapshot, keep_from);
             self.has_compacted = true;
             for peer in self.core.status().peers {
@@ -592,6 +600,16 @@ impl<M: StateMachine> RaftLoop<M> {
             self.schedule.retry_at(now + DISCARD_GRACE);
         }
         Ok(())
+    }
+
+    /// Saves what a reader of committed entries needs from the compaction that follows.
+    fn hold_entries_before(&mut self, keep_from: Index) {
+        let Some(after) = self.held.needed_after() else { return };
+        let last = keep_from - 1;
+        let (count, bytes_max) = (last.saturating_sub(after), self.config.snapshot_log_bytes);
+        let first = self.core.keep_from(last, count, bytes_max, 0);
+        let entries = self.core.committed_entries(first, usize::MAX).unwrap_or_default();
+        self.held.hold(entries.into_iter().take_while(|entry| entry.index <= last));
     }
 
     /// If any disk is full, returns the first entry that an active peer with free space needs.
@@ -667,8 +685,12 @@ impl<M: StateMachine> RaftLoop<M> {
     fn committed_entries(&self, after: Option<Index>, bytes_max: usize) -> CommittedEntries {
         let committed = self.core.committed();
         let after = after.unwrap_or(committed);
-        let previous = self.core.committed_entries(after, 0).and_then(|it| it.into_iter().next());
-        let entries = self.core.committed_entries(after.saturating_add(1), bytes_max);
+        let read = |first, bytes_max| {
+            let in_log = self.core.committed_entries(first, bytes_max);
+            in_log.or_else(|| self.held.read(first, bytes_max))
+        };
+        let previous = read(after, 0).and_then(|entries| entries.into_iter().next());
+        let entries = read(after.saturating_add(1), bytes_max);
         CommittedEntries { committed, after, previous, entries }
     }
 

@@ -8,7 +8,7 @@ use super::reply::TakeSnapshotError;
 use crate::core::types::{Entry, Index, SnapshotMeta};
 
 /// Log bytes charged per entry in addition to its command.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
+pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// Exponential backoff after a failed snapshot. Retries do not wait for the log to grow, because on
 /// a full disk the snapshot frees the space of deleted keys.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(2);

@@ -192,6 +192,8 @@ pub struct CommittedRequest {
     pub offset: u64,
     #[prost(bool, tag = 3)]
     pub confirm: bool,
+    #[prost(uint64, optional, tag = 4)]
+    pub stored: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

@@ -1,6 +1,6 @@
 //! Serves committed entries to the backup process, from the log in memory.
 //!
-//! The node keeps no state for that process, so a slow one cannot hold back a compaction.
+//! No compaction waits for that process. If it is too far behind, its archive gets a gap.
 
 use bytes::BytesMut;
 use squall_archive::{fingerprint, record_head};
@@ -32,6 +32,9 @@ pub(super) fn serve(
     cluster_id: u128,
     request: &CommittedRequest,
 ) -> Result<CommittedResponse, Status> {
+    if let Some(stored) = request.stored {
+        shared.group.hold_entries_after(stored);
+    }
     let confirmed = request.confirm.then(|| confirm(shared)).transpose().map_err(failed)?;
     let CommittedEntries { committed, after, previous, entries, .. } = (shared.group)
         .committed_entries(request.after, ENTRIES_BYTES_MAX)

@@ -1,0 +1,119 @@
+//! Compacted entries that stay in memory for a reader outside the group, such as a backup process.
+//!
+//! A compaction never waits for that reader, and frees the disk as usual. These entries only spare
+//! it a gap when it is a few seconds behind, or is restarting. The Raft loop owns them.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::schedule::ENTRY_OVERHEAD_BYTES;
+use crate::core::types::{Entry, Index};
+
+/// A reader is gone after this long without a request.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+pub(super) struct HeldEntries {
+    /// The last entry that the reader no longer needs, and when it reported that.
+    reader: Option<(Index, Instant)>,
+    /// Invariant: consecutive, and committed.
+    entries: VecDeque<Entry>,
+    /// Invariant: the size of `entries`, at most `bytes_max`.
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl HeldEntries {
+    pub fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    /// Records that the reader needs only the entries after `stored`. Returns whether any is freed.
+    pub fn release(&mut self, stored: Index, now: Instant) -> bool {
+        self.reader = Some((stored, now));
+        let bytes_before = self.bytes;
+        while self.entries.front().is_some_and(|entry| entry.index <= stored) {
+            self.pop_oldest();
+        }
+        self.entries.shrink_to(2 * self.entries.len());
+        self.bytes < bytes_before
+    }
+
+    /// Forgets a silent reader. Returns whether any entry is freed.
+    pub fn expire(&mut self, now: Instant) -> bool {
+        let is_gone = self.reader.is_some_and(|(_, seen_at)| now >= seen_at + SILENCE_MAX);
+        is_gone && std::mem::replace(self, Self::new(self.bytes_max)).bytes > 0
+    }
+
+    /// Returns the entry after which the reader needs the log; `None` without a reader.
+    pub fn needed_after(&self) -> Option<Index> {
+        self.reader.map(|(stored, _)| stored)
+    }
+
+    /// Takes consecutive entries that a compaction drops. Beyond the limit, the oldest are freed.
+    pub fn hold(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        for entry in entries {
+            if self.entries.back().is_some_and(|last| last.index + 1 != entry.index) {
+                (self.entries, self.bytes) = (VecDeque::new(), 0);
+            }
+            self.bytes += size(&entry);
+            self.entries.push_back(entry);
+            while self.bytes > self.bytes_max {
+                self.pop_oldest();
+            }
+        }
+    }
+
+    fn pop_oldest(&mut self) {
+        self.bytes -= self.entries.pop_front().as_ref().map_or(0, size);
+    }
+
+    /// As `Raft::committed_entries`; `None` if `first` is not held.
+    pub fn read(&self, first: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+        let at = usize::try_from(first.checked_sub(self.entries.front()?.index)?).ok()?;
+        let mut bytes = self.entries.get(at)?.data.len();
+        let fits = |entry: &&Entry| {
+            bytes += entry.data.len();
+            bytes <= bytes_max
+        };
+        let count = 1 + self.entries.range(at + 1..).take_while(fits).count();
+        Some(self.entries.range(at..at + count).cloned().collect())
+    }
+}
+
+fn size(entry: &Entry) -> u64 {
+    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::types::EntryKind;
+
+    fn entry(index: Index) -> Entry {
+        Entry { index, term: 1, kind: EntryKind::Command, data: vec![0; 36].into() }
+    }
+
+    fn read(held: &HeldEntries, first: Index, bytes_max: usize) -> Option<Vec<Index>> {
+        Some(held.read(first, bytes_max)?.iter().map(|entry| entry.index).collect())
+    }
+
+    #[test]
+    fn entries_are_bounded_consecutive_and_freed_with_their_reader() {
+        let (mut held, now) = (HeldEntries::new(400), Instant::now());
+        assert!(!held.release(0, now));
+        held.hold((1..=6).map(entry));
+        assert_eq!((read(&held, 2, 999), read(&held, 7, 999)), (None, None));
+        assert_eq!(read(&held, 3, 999), Some(vec![3, 4, 5, 6]));
+        assert_eq!((read(&held, 4, 0), read(&held, 4, 72)), (Some(vec![4]), Some(vec![4, 5])));
+
+        assert!(held.release(4, now));
+        assert_eq!((read(&held, 4, 999), read(&held, 5, 999)), (None, Some(vec![5, 6])));
+        held.hold([entry(9)]);
+        assert_eq!((read(&held, 6, 999), read(&held, 9, 999)), (None, Some(vec![9])));
+
+        assert!(!held.expire(now + SILENCE_MAX / 2));
+        assert!(held.expire(now + SILENCE_MAX));
+        assert_eq!((held.needed_after(), read(&held, 9, 999)), (None, None));
+    }
+}
