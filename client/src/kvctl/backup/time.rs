@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, Zoned};
 
 pub const HELP: &str = "\
 A TIME is one of:
@@ -23,7 +23,8 @@ fn parse_at(text: &str, now: Timestamp, zone: Option<TimeZone>) -> Result<Timest
         return now.checked_sub(parse_duration(age)?).map_err(|error| error.to_string());
     }
     if let Some(seconds) = text.strip_prefix('@') {
-        return Timestamp::strptime("%s%.f", seconds).map_err(|_| FORMS.into());
+        let since_epoch: SignedDuration = format!("PT{seconds}S").parse().map_err(|_| FORMS)?;
+        return Timestamp::from_duration(since_epoch).map_err(|_| FORMS.into());
     }
     let text = text.strip_suffix("UTC").map_or(text.into(), |time| format!("{}Z", time.trim_end()));
     if let Ok(time) = text.parse::<Timestamp>() {
