@@ -48,7 +48,7 @@ pub use backup::replayer;
 use cluster::Cluster;
 use output::OutputFormat;
 use refusal::is_refusal;
-pub use server::{Backup, CommandKind, ScratchStore, Server};
+pub use server::{Backup, BackupContent, CommandKind, ScratchStore, Server};
 use session::Session;
 
 #[cfg(fuzzing)]

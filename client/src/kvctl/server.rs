@@ -48,6 +48,27 @@ pub trait Server {
     fn replayer(&self) -> Result<&'static dyn Replayer> {
         anyhow::bail!("this program has no store to replay an archive in")
     }
+    /// Verifies a backup and loads it into memory. `progress` receives the bytes read so far.
+    fn open_backup(
+        &self,
+        _file: &Path,
+        _progress: &mut dyn FnMut(u64),
+    ) -> Result<Box<dyn BackupContent>> {
+        anyhow::bail!("this program has no store to load a backup into")
+    }
+}
+
+/// The keys and functions of a backup. Times are Unix times, and a key that has expired at `now_ms`
+/// gives `None`.
+pub trait BackupContent {
+    /// Returns the database and the name of each key, in the order of the databases.
+    fn keys(&self) -> Box<dyn Iterator<Item = (u64, &[u8])> + '_>;
+    /// Returns the memory of a key that counts towards the limits of a cluster.
+    fn store_bytes(&self, database: u64, key: &[u8], now_ms: u64) -> Option<u64>;
+    /// Returns a key's reply to `DUMP`, and its expiry.
+    fn dump(&self, database: u64, key: &[u8], now_ms: u64) -> Option<(Vec<u8>, Option<u64>)>;
+    /// Returns the reply to `FUNCTION DUMP`.
+    fn function_dump(&self) -> Bytes;
 }
 
 /// A store in this process, which no node shares.

@@ -9,7 +9,7 @@ use anyhow::{Error, Result};
 use bytes::Bytes;
 use squall_client::admin_client::BackupProgress;
 use squall_client::kvctl::replayer::Replayer;
-use squall_client::kvctl::{self, Backup, CommandKind, ScratchStore};
+use squall_client::kvctl::{self, Backup, BackupContent, CommandKind, ScratchStore};
 use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
 use squall_kvserver::backup::{self, BackupError, BackupInfo};
@@ -71,6 +71,14 @@ impl kvctl::Server for Server {
 
     fn replayer(&self) -> Result<&'static dyn Replayer> {
         Ok(&squall_kvserver::StoreReplayer)
+    }
+
+    fn open_backup(
+        &self,
+        file: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Box<dyn BackupContent>> {
+        Ok(squall_kvserver::export::open(file, progress)?)
     }
 
     fn is_damage(&self, error: &Error) -> bool {

@@ -16,6 +16,7 @@ mod bad_input;
 mod basics;
 mod bench;
 mod blocking;
+mod bring_back;
 mod bundles;
 mod certificates;
 mod check_config;

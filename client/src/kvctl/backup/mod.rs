@@ -3,6 +3,7 @@
 //! `squall-archive` has the backup process and the formats. This folder has the options and the
 //! output.
 
+mod bring_back;
 mod list;
 mod location;
 mod log;
@@ -42,6 +43,8 @@ pub enum Subcommands {
     Log(log::Log),
     /// Write the state at a time, or before an entry, as an ordinary backup.
     Restore(restore::Restore),
+    /// Copy the keys of a backup, or some of them, into the running cluster.
+    BringBack(bring_back::BringBack),
     /// Rehearse a restore of all that an archive has. Exit code 1: it is damaged.
     Verify(verify::Verify),
 }
@@ -63,6 +66,7 @@ impl Subcommands {
                 anyhow::ensure!(target.db.is_none(), restore::WHOLE_STATE);
                 on_large_stack(server, |replayer| restore.run(replayer, format))
             }
+            Self::BringBack(bring_back) => bring_back.run(&cluster()?, target),
             Self::Verify(verify) => on_large_stack(server, |replayer| verify.run(replayer, format)),
         }
     }

@@ -6,6 +6,7 @@
 //! `scan.rs` follows a server that allows no replicas. `commands.rs` reads the commands that follow
 //! RDB data, and `translate/` adapts them.
 //! `settings/` imports a `redis.conf` or an ACL file instead of data.
+//! `kvctl backup bring-back` uses `load.rs` and `target.rs` too.
 
 mod append_only;
 mod commands;
@@ -37,10 +38,13 @@ use super::output::Progress;
 use super::session::TargetOptions;
 use super::switch::{SwitchOver, SwitchRequest};
 use super::{Cluster, Command, NOT_DONE, words};
-use load::{LoadOptions, Loader};
+pub(super) use load::{Destination, LoadOptions, Loader};
+pub(super) use memory::Memory;
+pub(super) use metrics::feature_level;
 use settings::Effect;
 use source::{Endpoint, NoReplicas};
-use target::{ExistingKeys, Target};
+use target::ExistingKeys;
+pub(super) use target::{DATABASES, Target};
 
 /// The database in which a connection starts. Commands that concern no database run there.
 const DEFAULT_DATABASE: u64 = 0;

@@ -12,7 +12,7 @@ use super::{Cluster, Command, DEFAULT_DATABASE, DatabaseCommand};
 use crate::kvctl::replies::integer;
 use crate::{KvClient, Reply};
 
-const DATABASES: u64 = 16;
+pub const DATABASES: u64 = 16;
 /// A batch of this size is full.
 const BATCH_BYTES: usize = 512 << 10;
 /// Bounds what a log entry adds to a command, including a change of the database.
@@ -121,6 +121,20 @@ impl Target {
         execute(&self.client, commands)
     }
 
+    /// Runs commands in a database as one log entry, outside the batch. Returns a reply for each,
+    /// which may be an error.
+    pub fn execute_in(&self, database: u64, mut commands: Vec<Command>) -> Result<Vec<Reply>> {
+        commands.insert(0, select(database));
+        let count = commands.len();
+        let mut replies =
+            self.client.write_batch(commands, None).context("cannot write to the cluster")?;
+        ensure!(replies.len() == count, "the cluster has not answered each command");
+        if let Reply::Error(text) = replies.remove(0) {
+            bail!("the cluster refuses to select database {database}: {text}");
+        }
+        Ok(replies)
+    }
+
     /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
     pub fn begin(&mut self, existing: ExistingKeys) -> Result<()> {
         self.flush()?;
@@ -144,7 +158,10 @@ impl Target {
     }
 
     /// Adds commands to one batch, if their size allows it.
-    pub fn push_transaction(&mut self, transaction: Vec<DatabaseCommand>) -> Result<Delivery> {
+    pub(super) fn push_transaction(
+        &mut self,
+        transaction: Vec<DatabaseCommand>,
+    ) -> Result<Delivery> {
         let bytes: usize = transaction.iter().map(|each| entry_bytes(&each.command)).sum();
         // A log entry has space for the largest request and a full batch.
         let delivery =

@@ -83,7 +83,7 @@ impl ExportView {
     }
 
     /// Returns the records that have not expired, each after the index of its database.
-    fn live_records(&self) -> impl Iterator<Item = (u64, &Record)> {
+    pub(super) fn live_records(&self) -> impl Iterator<Item = (u64, &Record)> {
         let records = self.databases.iter().zip(0..).flat_map(|(database, index)| {
             bucket::records_from(&database.buckets, 0, HASH_BITS).map(move |record| (index, record))
         });

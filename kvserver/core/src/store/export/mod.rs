@@ -9,12 +9,14 @@
 //! | `file.rs` | Writes a view as an RDB file. |
 //! | `keys.rs` | Finds the keys in which two views differ; writes commands or checks for them. |
 //! | `values.rs`, `lists.rs`, `streams.rs` | The commands that turn one value into another. |
+//! | `payloads.rs` | Offers single keys as `DUMP` does. |
 //! | `commands.rs` | Forms those commands. |
 
 mod commands;
 mod file;
 mod keys;
 mod lists;
+mod payloads;
 mod streams;
 mod values;
 
