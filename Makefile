@@ -9,7 +9,7 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 
 .PHONY: all run check test test-long test-scenarios compat differential million connections \
 	models arm64 allocators glibc soak sim scenarios planted bench bench-runtime bench-store \
-	bench-page instructions perf clean console install-c deb release fiberize FORCE
+	bench-page bench-backups instructions perf clean console install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -202,6 +202,10 @@ bench-store: bin/store_bench
 bench-page: bin/store_bench
 	bin/store_bench --page --out perf/results --renew perf/store.md,README.md,README.zh-CN.md \
 		$(BENCH)
+
+# Measures the archive and a standby site, and renews the tables of perf/backups.md.
+bench-backups: bin/kvserver bin/kvctl bin/squall-bench
+	perf/backups/benchmark.py --renew perf/backups.md $(BENCH)
 
 # Compares instruction counts with the recorded ones. Needs valgrind; takes 40 s.
 # `make instructions BENCH=--renew` records them.

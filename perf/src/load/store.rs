@@ -8,7 +8,7 @@ use clap::{Parser, ValueEnum};
 use serde::{Deserialize, Serialize};
 use squall_bench_harness::raise_descriptor_limit;
 use std::collections::VecDeque;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Follow each batch with WAIT and WAITAOF, for the primary and this many replicas.
     #[arg(long, value_name = "REPLICAS")]
     wait_aof: Option<u8>,
+    /// Log in with AUTH and this password.
+    #[arg(long)]
+    password: Option<String>,
     /// Number of clients. Each waits for its responses before it sends again.
     #[arg(long, default_value_t = 64)]
     clients: usize,
@@ -112,6 +115,15 @@ impl<'a> Connection<'a> {
     }
 }
 
+fn log_in(mut stream: &TcpStream, password: &str) -> anyhow::Result<()> {
+    let request = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
+    stream.write_all(request.as_bytes())?;
+    let mut reply = String::new();
+    BufReader::new(stream).read_line(&mut reply)?;
+    ensure!(reply.starts_with('+'), "the reply is `{}`", reply.trim_end());
+    Ok(())
+}
+
 pub fn main(arguments: Arguments) -> anyhow::Result<()> {
     let least = arguments.clients.min(arguments.pipeline).min(arguments.share);
     ensure!(
@@ -125,8 +137,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
     let value_bytes = arguments.value_bytes as usize;
     if arguments.protocol == ProtocolKind::Etcd {
         ensure!(
-            arguments.command.is_none() && arguments.wait_aof.is_none(),
-            "--command and --wait-aof need the Redis protocol"
+            arguments.command.is_none()
+                && arguments.wait_aof.is_none()
+                && arguments.password.is_none(),
+            "--command, --wait-aof and --password need the Redis protocol"
         );
         ensure!(
             value_bytes <= etcd::VALUE_BYTES_MAX,
@@ -151,6 +165,9 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         let stream =
             TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true)?;
+        if let Some(password) = &arguments.password {
+            log_in(&stream, password).with_context(|| format!("logging in at {address}"))?;
+        }
         streams.push(stream);
     }
     let Arguments { keys, fill, pipeline, ref servers, ref period, .. } = arguments;
