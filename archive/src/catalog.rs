@@ -20,6 +20,8 @@ pub struct Catalog {
     stretches: Vec<Stretch>,
     /// The log object that reaches furthest.
     pub(crate) tip: Option<LogName>,
+    /// The highest `after` of a first object. The log before it may be lost or damaged.
+    begun_after: Index,
     /// The stored size of the log objects, and of those after the newest snapshot.
     log_bytes: u64,
     pub(crate) log_bytes_after_snapshot: u64,
@@ -51,8 +53,10 @@ impl Stretch {
         if later.after > self.last {
             return false;
         }
-        self.last = self.last.max(later.last);
-        self.until_ms = self.until_ms.max(later.until_ms);
+        // Not the highest time, which may be that of a clock that was corrected since.
+        if later.last >= self.last {
+            (self.last, self.until_ms) = (later.last, later.until_ms);
+        }
         self.is_first |= later.is_first && later.after == self.after;
         true
     }
@@ -116,6 +120,9 @@ impl Catalog {
         if self.tip.is_none_or(|tip| (tip.last, tip.after) <= (last, after)) {
             self.tip = Some(name);
         }
+        if is_first {
+            self.begun_after = self.begun_after.max(after);
+        }
         self.log_bytes += bytes;
         if self.snapshots.last().is_some_and(|newest| newest.name.index < last) {
             self.log_bytes_after_snapshot += bytes;
@@ -144,9 +151,14 @@ impl Catalog {
         self.tip.map_or(0, |tip| tip.last).max(of_snapshot)
     }
 
-    /// Returns the entry after which the newest log objects have no hole.
-    pub(crate) fn last_stretch_after(&self) -> Option<Index> {
-        self.stretches.last().map(|stretch| stretch.after)
+    /// Returns the oldest snapshot index from which the latest state can be restored.
+    pub(crate) fn snapshot_index_min(&self) -> Option<Index> {
+        self.stretches.last().map(|stretch| stretch.after.max(self.begun_after))
+    }
+
+    /// Returns whether there is a log object. The archiver stores one before any snapshot.
+    pub fn has_log(&self) -> bool {
+        self.tip.is_some()
     }
 
     /// Returns the periods, oldest first. The states between them cannot be restored.

@@ -23,6 +23,13 @@ pub enum ArchiveError {
     Damaged { object: String, reason: String },
     #[error("the log objects with entries {} to {} are missing", .0.start(), .0.end())]
     LogMissing(RangeInclusive<Index>),
+    #[error("the archive has snapshots, but its folder log/ is missing")]
+    NoLog,
+    #[error(
+        "{0} is intact, but differs from the result of the log before it; keep both, and compare \
+         the nodes with `kvctl check`"
+    )]
+    Differs(String),
     #[error("{object} has format {version}; use a newer release")]
     NewerFormat { object: String, version: u32 },
     #[error("from entry {index} on, the data have feature level {level}; use a newer release")]
@@ -41,10 +48,10 @@ pub enum ArchiveError {
     )]
     OtherCluster { url: String, found: u128, own: u128 },
     #[error(
-        "{url} has an entry {index} that this cluster does not have, so it is the archive of an \
-         earlier cluster with the same id; use another prefix"
+        "{0} is the archive of an earlier cluster with the same id, whose log this cluster does \
+         not continue; use another prefix"
     )]
-    OtherHistory { url: String, index: Index },
+    OtherHistory(String),
     #[error("the archive cannot restore {point}: {reason}; `kvctl backup list` shows what it can")]
     Outside { point: String, reason: String },
     #[error("the backup process stops")]
@@ -69,6 +76,8 @@ impl ArchiveError {
                 | Self::Envelope(EnvelopeError::Damaged { .. } | EnvelopeError::Cut { .. })
                 | Self::Damaged { .. }
                 | Self::LogMissing(_)
+                | Self::NoLog
+                | Self::Differs(_)
         )
     }
 

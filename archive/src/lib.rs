@@ -26,7 +26,9 @@ mod text;
 mod time;
 
 pub use archive::Archive;
-pub use archiver::{Archiver, LogPiece, LogRequest, Retention, Schedule, Snapshot, Source, Status};
+pub use archiver::{
+    Archiver, LogPiece, LogRequest, Retention, Schedule, Snapshot, Source, Status, Stored,
+};
 pub use catalog::{Catalog, Period, Point, StoredSnapshot};
 pub use error::ArchiveError;
 pub use log_object::{Fingerprint, LogObject, fingerprint, record_head};

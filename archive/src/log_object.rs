@@ -9,6 +9,7 @@
 //! until        u64
 //! skew         i64    log time minus Unix time when the entries were read, in milliseconds
 //! fingerprint  u64    of entry `last`; 0 if it is unknown
+//! disks        u64    8 times: the members' incarnations then; 0 for an unused place
 //! records             one for each entry:
 //!   kind       u8     1: a command; 2: a new leader's first entry; 3: members
 //!   term       u64
@@ -28,7 +29,8 @@ use crate::name::LogName;
 
 const MAGIC: [u8; 8] = *b"SQUALLOG";
 const VERSION: u32 = 1;
-pub(crate) const HEADER_BYTES: usize = 68;
+pub(crate) const HEADER_BYTES: usize = 132;
+const DISKS_MAX: usize = 8;
 const RECORD_HEAD_BYTES: usize = 17;
 /// The start of a command has its session and its time.
 const FINGERPRINT_BYTES: usize = 256;
@@ -75,13 +77,34 @@ pub(crate) struct Header {
     pub name: LogName,
     pub skew_ms: i64,
     pub fingerprint: Option<Fingerprint>,
+    pub disks: Disks,
+}
+
+/// The incarnations of some members. A cluster that was created anew has none of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Disks([Option<NonZeroU64>; DISKS_MAX]);
+
+impl Disks {
+    pub fn of(incarnations: &[u64]) -> Self {
+        Self(std::array::from_fn(|at| incarnations.get(at).copied().and_then(NonZeroU64::new)))
+    }
+
+    /// False if either side knows no disk.
+    pub fn are_all_gone(&self, incarnations: &[u64]) -> bool {
+        let mut known = self.0.iter().flatten().peekable();
+        known.peek().is_some()
+            && !incarnations.is_empty()
+            && known.all(|disk| !incarnations.contains(&disk.get()))
+    }
 }
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Self::fixed_part(&self.name);
         out.put_i64_le(self.skew_ms);
-        out.put_u64_le(self.fingerprint.map_or(0, NonZeroU64::get));
+        for number in [self.fingerprint].into_iter().chain(self.disks.0) {
+            out.put_u64_le(number.map_or(0, NonZeroU64::get));
+        }
         debug_assert_eq!(out.len(), HEADER_BYTES);
         out
     }
@@ -109,7 +132,9 @@ impl Header {
             return Err(ArchiveError::damaged(name, "it has the content of another object"));
         };
         let skew_ms = rest.get_i64_le();
-        Ok(Self { name, skew_ms, fingerprint: NonZeroU64::new(rest.get_u64_le()) })
+        let fingerprint = NonZeroU64::new(rest.get_u64_le());
+        let disks = Disks(std::array::from_fn(|_| NonZeroU64::new(rest.get_u64_le())));
+        Ok(Self { name, skew_ms, fingerprint, disks })
     }
 }
 
@@ -147,8 +172,12 @@ mod tests {
             Entry { index: 5, term: 2, kind: EntryKind::Noop, data: Bytes::new() },
             Entry { index: 6, term: 2, kind: EntryKind::Command, data: "abc".into() },
         ];
-        let header =
-            Header { name: NAME, skew_ms: -3, fingerprint: Some(fingerprint(&entries[1])) };
+        let header = Header {
+            name: NAME,
+            skew_ms: -3,
+            fingerprint: Some(fingerprint(&entries[1])),
+            disks: Disks::of(&[7, 8]),
+        };
         let mut content = header.encode();
         for entry in &entries {
             content.extend(record_head(entry));

@@ -58,7 +58,8 @@ impl fmt::Display for SnapshotName {
 }
 
 impl LogName {
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    /// Returns `None` for the name of anything else.
+    pub fn parse(name: &str) -> Option<Self> {
         let fields = name.strip_prefix(LOG)?.trim_end_matches(FIRST);
         let (cluster_id, [after, last, until_ms]) = parse_fields(fields)?;
         let parsed = Self { cluster_id, after, last, until_ms, is_first: name.ends_with(FIRST) };
@@ -68,7 +69,7 @@ impl LogName {
     /// Whether `earlier` is a mark that this object makes useless.
     pub(crate) fn replaces(&self, earlier: &Self) -> bool {
         let is_plain_mark = earlier.after == earlier.last && !earlier.is_first;
-        is_plain_mark && self.after == earlier.last && self.until_ms > earlier.until_ms
+        is_plain_mark && self.after == earlier.last && self != earlier
     }
 }
 

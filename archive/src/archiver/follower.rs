@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use squall_raft_core::types::Index;
 
-use super::{Archiver, LogPiece, LogRequest, Phase, RETRY_PAUSE, Source, Work};
-use crate::log_object::Header;
+use super::{
+    Archiver, LogPiece, LogRequest, Phase, RETRY_PAUSE, Source, State, Stored, Work, continues,
+};
+use crate::log_object::{Disks, Header};
 use crate::name::LogName;
 use crate::{ArchiveError, Utc, envelope};
 
@@ -17,6 +19,8 @@ const RECORDS_BYTES_MAX: usize = 4 << 20;
 /// The pause between two requests, while entries arrive and otherwise.
 const POLL_BUSY: Duration = Duration::from_millis(50);
 const POLL_IDLE: Duration = Duration::from_millis(200);
+/// Well below the time for which a node holds entries for a silent process.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Archiver {
     /// Reads the log until the archiver stops. Failures that can pass are logged and repeated.
@@ -106,17 +110,17 @@ impl Follower<'_> {
     }
 
     fn fetch(&mut self, confirm: bool) -> Result<Reached, ArchiveError> {
-        let Some(next) = self.next else { return self.begin().map(|()| Reached::Middle) };
+        let Some(mut next) = self.next else { return self.begin().map(|()| Reached::Middle) };
         let after = next.name.last;
-        // Another process may be further.
-        let stored = self.archiver.state().catalog.tip.map_or(0, |tip| tip.last).min(after);
-        let request = LogRequest { after: Some(after), offset: 0, confirm, stored: Some(stored) };
-        let piece = self.source.read_log(request)?;
+        let stored = Some(self.stored());
+        let piece =
+            self.source.read_log(LogRequest { after: Some(after), offset: 0, confirm, stored })?;
         self.check_cluster(&piece)?;
-        let differs = matches!((piece.previous, next.fingerprint), (Some(a), Some(b)) if a != b);
-        if differs || piece.confirmed.is_some_and(|confirmed| confirmed < after) {
-            let url = self.archiver.archive.to_string();
-            return Err(ArchiveError::OtherHistory { url, index: after });
+        if !continues(&next, &piece) {
+            return Err(ArchiveError::OtherHistory(self.archiver.archive.to_string()));
+        }
+        if piece.committed < after {
+            return Ok(Reached::SameEnd);
         }
         if piece.is_compacted {
             log::warn!(
@@ -137,7 +141,12 @@ impl Follower<'_> {
             last if last > after => Reached::End,
             _ => Reached::SameEnd,
         };
-        if piece.total_bytes > piece.records.len() as u64 {
+        let is_large = piece.total_bytes > piece.records.len() as u64;
+        if (is_large || piece.skew_ms != next.skew_ms) && !self.records.is_empty() {
+            self.seal()?;
+            next = successor(next);
+        }
+        if is_large {
             self.store_large(next, piece)?;
         } else {
             self.records.extend_from_slice(&piece.records);
@@ -152,7 +161,8 @@ impl Follower<'_> {
         self.check_cluster(&end)?;
         let LogPiece { cluster_id, last, until_ms, skew_ms, fingerprint, .. } = end;
         let name = LogName { cluster_id, after: last, last, until_ms, is_first: true };
-        self.next = Some(Header { name, skew_ms, fingerprint });
+        self.next =
+            Some(Header { name, skew_ms, fingerprint, disks: Disks::of(&end.incarnations) });
         self.seal()
     }
 
@@ -171,21 +181,36 @@ impl Follower<'_> {
         let mut out = envelope::Writer::new(Vec::new(), &header.name.to_string(), key)?;
         out.write_all(&header.encode())?;
         out.write_all(&self.records)?;
-        self.archiver.enqueue(header.name, out.finish()?);
+        let content = out.finish()?.into_boxed_slice();
+        self.wait_for_uploads(|state| state.has_room_for(content.len()));
+        self.archiver.update(|state| state.enqueue(header.name, content));
         self.records.clear();
         self.next = Some(successor(header));
         Ok(())
     }
 
-    /// Streams an entry that comes in several parts to an object of its own, past the queue.
-    fn store_large(&mut self, mut next: Header, first: LogPiece) -> Result<(), ArchiveError> {
-        let archiver = self.archiver;
-        if !self.records.is_empty() {
-            self.seal()?;
-            next = successor(next);
+    /// Keeps the leader holding its entries during the wait.
+    fn wait_for_uploads(&mut self, is_ready: impl Fn(&State) -> bool) {
+        while !self.archiver.wait_for(RENEWAL_INTERVAL, &is_ready) {
+            let request =
+                LogRequest { confirm: false, stored: Some(self.stored()), ..LogRequest::END };
+            let _ = self.source.read_log(request);
         }
+    }
+
+    fn stored(&self) -> Stored {
+        let in_catalog = self.archiver.state().catalog.tip.map_or(0, |tip| tip.last);
+        // Another process may be further than this one.
+        let index = self.next.map_or(in_catalog, |next| next.name.last.min(in_catalog));
+        let archive = crc32c::crc32c(self.archiver.archive.to_string().as_bytes()).into();
+        Stored { archive, index }
+    }
+
+    /// Streams an entry that comes in several parts to an object of its own, past the queue.
+    fn store_large(&mut self, next: Header, first: LogPiece) -> Result<(), ArchiveError> {
+        let archiver = self.archiver;
         // Objects are stored in order, so that a kill leaves no hole.
-        drop(archiver.wait_until(|state| state.queued_bytes == 0));
+        self.wait_for_uploads(|state| state.queued_bytes == 0);
         let header = extended(next, &first);
         let LogPiece { records: part, total_bytes, .. } = first;
         let after = header.name.after;
@@ -214,6 +239,7 @@ fn extended(header: Header, piece: &LogPiece) -> Header {
         name: LogName { last: piece.last, until_ms, ..header.name },
         skew_ms: piece.skew_ms,
         fingerprint: piece.fingerprint.or(header.fingerprint),
+        disks: Disks::of(&piece.incarnations),
     }
 }
 

@@ -23,7 +23,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use retention::Retention;
-pub use source::{LogPiece, LogRequest, Snapshot, Source};
+pub use source::{LogPiece, LogRequest, Snapshot, Source, Stored};
 
 use self::uploader::Queued;
 use crate::log_object::Header;
@@ -78,8 +78,6 @@ struct State {
     stored_meanwhile: Option<Vec<(LogName, u64)>>,
     /// A log object is due at once.
     wants_log: bool,
-    /// A snapshot is due at once.
-    wants_snapshot: bool,
     failures: BTreeMap<Work, String>,
 }
 
@@ -128,13 +126,16 @@ impl Archiver {
     ) -> Result<Self, ArchiveError> {
         let cluster_id = source.read_log(LogRequest::END)?.cluster_id;
         let catalog = archive.catalog_of(cluster_id)?;
-        // After the listing, because another process may be adding to the archive.
-        if source.read_log(LogRequest::END)?.last < catalog.last_index() {
-            let (url, index) = (archive.to_string(), catalog.last_index());
-            return Err(ArchiveError::OtherHistory { url, index });
-        }
         let resumed = read_tip(&archive, &catalog)?;
-        let state = State { catalog, wants_snapshot: resumed.is_none(), ..State::default() };
+        // After the listing, because another process may be adding to the archive.
+        let after = resumed.map(|header| header.name.last);
+        let piece = source.read_log(LogRequest { after, ..LogRequest::END })?;
+        if piece.committed < catalog.last_index()
+            || resumed.is_some_and(|tip| !continues(&tip, &piece))
+        {
+            return Err(ArchiveError::OtherHistory(archive.to_string()));
+        }
+        let state = State { catalog, ..State::default() };
         let (state, changed) = (Mutex::new(state), Condvar::new());
         Ok(Self { archive, schedule, cluster_id, resumed, state, changed })
     }
@@ -166,15 +167,16 @@ impl Archiver {
         result
     }
 
-    fn wait_until(&self, is_ready: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
-        let waited = self.changed.wait_while(self.state(), |state| !is_ready(state));
-        waited.unwrap_or_else(PoisonError::into_inner)
+    /// Returns whether `is_ready` holds within `timeout`.
+    fn wait_for(&self, timeout: Duration, is_ready: impl Fn(&State) -> bool) -> bool {
+        let waited =
+            self.changed.wait_timeout_while(self.state(), timeout, |state| !is_ready(state));
+        is_ready(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
     /// Waits for `duration`, or until the archiver stops or `is_ready`.
     fn pause(&self, duration: Duration, is_ready: impl Fn(&State) -> bool) {
-        let must_wait = |state: &mut State| state.phase == Phase::Running && !is_ready(state);
-        drop(self.changed.wait_timeout_while(self.state(), duration, must_wait));
+        self.wait_for(duration, |state| state.phase != Phase::Running || is_ready(state));
     }
 
     fn is_running(&self) -> bool {
@@ -193,6 +195,20 @@ impl Archiver {
             (Err(error), None) => log::warn!("{} failed, and is repeated: {error}", work.name()),
             _ => {}
         }
+    }
+}
+
+/// Whether `piece`, which was requested after the last entry of `header`, is of the same log. A
+/// cluster that is created again from the same file has the same id, and counts its entries anew.
+fn continues(header: &Header, piece: &LogPiece) -> bool {
+    let last = header.name.last;
+    if piece.committed < last {
+        // Only a confirmed leader cannot be behind.
+        return piece.confirmed.is_none();
+    }
+    match (header.fingerprint, piece.previous) {
+        (Some(stored), Some(found)) => stored == found,
+        _ => !header.disks.are_all_gone(&piece.incarnations),
     }
 }
 

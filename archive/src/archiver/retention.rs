@@ -1,9 +1,9 @@
 //! Deletes the snapshots that are not kept, and the log before the oldest one that is.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use super::Archiver;
+use super::{Archiver, Work};
 use crate::name;
 use crate::{ArchiveError, Catalog, StoredSnapshot};
 
@@ -27,7 +27,7 @@ impl Retention {
         let oldest_ms = now_ms.saturating_sub(self.age.as_millis().try_into().unwrap_or(u64::MAX));
         // The last snapshot before that time is the start for restores to it.
         let older = snapshots.iter().take_while(|snapshot| snapshot.name.time_ms <= oldest_ms);
-        let by_age = older.count().saturating_sub(1);
+        let by_age = if self.age.is_zero() { usize::MAX } else { older.count().saturating_sub(1) };
         by_age.min(snapshots.len().saturating_sub(self.snapshots.max(1)))
     }
 }
@@ -37,7 +37,10 @@ impl Archiver {
         let bucket = &self.archive.bucket;
         let catalog = self.reload_catalog()?;
         let snapshots = catalog.snapshots();
-        let expired = self.schedule.retention.expired(snapshots, catalog.newest_ms().unwrap_or(0));
+        // One wrong clock, the cluster's or this host's, deletes nothing early.
+        let own_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+        let now_ms = catalog.newest_ms().unwrap_or(0).min(own_ms);
+        let expired = self.schedule.retention.expired(snapshots, now_ms);
         let Some(oldest) = snapshots.get(expired) else { return Ok(()) };
         if expired > 0 {
             let verified =
@@ -74,7 +77,7 @@ impl Archiver {
         Ok(catalog)
     }
 
-    /// Yields to a snapshot that becomes due; the retention runs again after that.
+    /// Yields to a snapshot that is due and has not failed. The retention runs again after that.
     fn delete_log_before(&self, oldest: &StoredSnapshot) -> Result<(), ArchiveError> {
         loop {
             let mut names = Vec::new();
@@ -87,7 +90,10 @@ impl Archiver {
             for name in &names {
                 self.check_running()?;
                 self.archive.bucket.delete(&name.to_string())?;
-                if self.snapshot_due(&self.state()).is_some() {
+                let state = self.state();
+                if self.snapshot_due(&state).is_some()
+                    && !state.failures.contains_key(&Work::Snapshot)
+                {
                     return Ok(());
                 }
             }

@@ -14,6 +14,7 @@ use crate::name::SnapshotName;
 const LOG_BYTES_MIN: u64 = 64 << 20;
 /// The longest time between two passes of the retention.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
+const RETENTION_RETRY: Duration = Duration::from_secs(10);
 /// The limit of the backoff after failures. Each attempt makes a node write its whole state.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -23,34 +24,33 @@ impl Archiver {
     /// # Blocking
     /// Until [`Archiver::stop`], and until a node has finished the snapshot that it is taking.
     pub fn keep_snapshots(&self, source: &mut dyn Source) {
-        let mut retention_at = Instant::now();
+        // The earliest times of the next attempts.
+        let (mut snapshot_at, mut retention_at) = (Instant::now(), Instant::now());
         let mut backoff = RETRY_PAUSE;
         while self.is_running() {
-            let started = Instant::now();
+            let now = Instant::now();
             let due = self.snapshot_due(&self.state());
-            let result = if let Some(index_min) = due {
+            if let Some(index_min) = due.filter(|_| now >= snapshot_at) {
                 let result = self.store_snapshot(source, index_min);
                 self.record(Work::Snapshot, &result);
-                retention_at = started;
-                // If gaps keep coming, the nodes spend at most half of their time on snapshots.
-                self.pause(started.elapsed().min(RETRY_PAUSE_MAX), |_| false);
-                result
-            } else if started >= retention_at {
+                // However often gaps or failures come, snapshots take at most half of the time.
+                let (pause, next_backoff) = match result {
+                    Ok(()) => (now.elapsed(), RETRY_PAUSE),
+                    Err(_) => (backoff + 3 * now.elapsed(), (2 * backoff).min(RETRY_PAUSE_MAX)),
+                };
+                (snapshot_at, backoff) = (Instant::now() + pause, next_backoff);
+                // Also after a failure, which may be for lack of space.
+                retention_at = now;
+            } else if now >= retention_at {
                 let result = self.apply_retention();
                 self.record(Work::Retention, &result);
-                if !matches!(&result, Err(error) if error.is_transient()) {
-                    retention_at = started + RETENTION_INTERVAL;
-                }
-                result
+                let is_transient = result.is_err_and(|error| error.is_transient());
+                retention_at =
+                    now + if is_transient { RETENTION_RETRY } else { RETENTION_INTERVAL };
+            } else if due.is_some() {
+                self.pause(snapshot_at.min(retention_at) - now, |_| false);
             } else {
-                self.pause(retention_at - started, |state| self.snapshot_due(state).is_some());
-                continue;
-            };
-            if result.is_ok() {
-                backoff = RETRY_PAUSE;
-            } else {
-                self.pause(backoff, |_| false);
-                backoff = (backoff * 2).min(RETRY_PAUSE_MAX);
+                self.pause(retention_at - now, |state| self.snapshot_due(state).is_some());
             }
         }
     }
@@ -58,7 +58,7 @@ impl Archiver {
     /// If a snapshot is due, returns the entry from which the log could continue it.
     pub(super) fn snapshot_due(&self, state: &State) -> Option<Index> {
         let catalog = &state.catalog;
-        let (index_min, now_ms) = (catalog.last_stretch_after()?, catalog.tip?.until_ms);
+        let (index_min, now_ms) = (catalog.snapshot_index_min()?, catalog.tip?.until_ms);
         let is_due = catalog.snapshots().last().is_none_or(|newest| {
             // A snapshot from the future shows a clock that was corrected since.
             let age = Duration::from_millis(newest.name.time_ms.abs_diff(now_ms));
@@ -69,7 +69,7 @@ impl Archiver {
         });
         // While the bucket fails, a node would take the snapshot in vain.
         let can_store = !state.failures.contains_key(&Work::Upload);
-        ((is_due || state.wants_snapshot) && can_store).then_some(index_min)
+        (is_due && can_store).then_some(index_min)
     }
 
     fn store_snapshot(
@@ -84,10 +84,7 @@ impl Archiver {
         let mut content = UntilStop { archiver: self, content };
         let stored_bytes = self.archive.upload(&name, bytes, &mut content)?;
         log::info!("stored the snapshot at entry {index}: {stored_bytes} bytes, from {bytes}");
-        self.update(|state| {
-            state.catalog.add_snapshot(name, stored_bytes);
-            state.wants_snapshot = false;
-        });
+        self.update(|state| state.catalog.add_snapshot(name, stored_bytes));
         Ok(())
     }
 }

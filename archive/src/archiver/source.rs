@@ -31,8 +31,17 @@ pub struct LogRequest {
     pub offset: u64,
     /// Requests [`LogPiece::confirmed`]. That costs a round of heartbeats.
     pub confirm: bool,
-    /// The last entry in the archive. A process that replaces this one needs those after it.
-    pub stored: Option<Index>,
+    /// Makes the node hold the entries that the archive lacks.
+    pub stored: Option<Stored>,
+}
+
+/// How far an archive is.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored {
+    /// Identifies the archive among those of the cluster.
+    pub archive: u64,
+    /// Its last entry. A process that replaces this one continues there.
+    pub index: Index,
 }
 
 impl LogRequest {
@@ -65,6 +74,8 @@ pub struct LogPiece {
     pub records: Bytes,
     /// The size of all parts.
     pub total_bytes: u64,
+    /// The random numbers that identify the members' disks.
+    pub incarnations: Vec<u64>,
 }
 
 /// A snapshot file on a node.

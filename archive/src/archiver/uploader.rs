@@ -2,6 +2,7 @@
 //! bucket. When it is full the follower waits, and the nodes keep their log as long as they would.
 
 use std::io::Write;
+use std::sync::PoisonError;
 
 use super::{Archiver, Phase, RETRY_PAUSE, State, Work};
 use crate::ArchiveError;
@@ -23,25 +24,23 @@ impl State {
             stored.push((name, bytes));
         }
     }
+
+    pub(super) fn has_room_for(&self, bytes: usize) -> bool {
+        self.queued_bytes == 0 || self.queued_bytes + bytes <= QUEUED_BYTES_MAX
+    }
+
+    pub(super) fn enqueue(&mut self, name: LogName, content: Box<[u8]>) {
+        if self.queue.back().is_some_and(|earlier| name.replaces(&earlier.name))
+            && let Some(mark) = self.queue.pop_back()
+        {
+            self.queued_bytes -= mark.content.len();
+        }
+        self.queued_bytes += content.len();
+        self.queue.push_back(Queued { name, content });
+    }
 }
 
 impl Archiver {
-    /// Blocks while the queue is full.
-    pub(super) fn enqueue(&self, name: LogName, content: Vec<u8>) {
-        let content = content.into_boxed_slice();
-        let mut state = self.wait_until(|state| {
-            state.queued_bytes == 0 || state.queued_bytes + content.len() <= QUEUED_BYTES_MAX
-        });
-        if state.queue.back().is_some_and(|earlier| name.replaces(&earlier.name))
-            && let Some(mark) = state.queue.pop_back()
-        {
-            state.queued_bytes -= mark.content.len();
-        }
-        state.queued_bytes += content.len();
-        state.queue.push_back(Queued { name, content });
-        self.changed.notify_all();
-    }
-
     /// Stores log objects until [`Archiver::follow_log`] has ended, and none is left.
     ///
     /// # Blocking
@@ -72,8 +71,9 @@ impl Archiver {
     }
 
     fn dequeue(&self) -> Option<Queued> {
-        let is_ready = |state: &State| !state.queue.is_empty() || state.phase == Phase::Draining;
-        self.wait_until(is_ready).queue.pop_front()
+        let is_idle = |state: &mut State| state.queue.is_empty() && state.phase != Phase::Draining;
+        let waited = self.changed.wait_while(self.state(), is_idle);
+        waited.unwrap_or_else(PoisonError::into_inner).queue.pop_front()
     }
 
     fn put(&self, Queued { name, content }: &Queued) -> Result<(), ArchiveError> {

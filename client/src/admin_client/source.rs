@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use squall_archive::{ArchiveError, LogPiece, LogRequest, Snapshot, Source};
+use squall_raft::snapshot::FileChecksum;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CommittedRequest, CommittedResponse};
 use squall_rpc::{Method, RpcError, StatusCode};
 
@@ -37,7 +38,9 @@ impl ClusterSource {
 
     fn call(&mut self, id: u64, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
         let LogRequest { after, offset, confirm, stored } = request;
-        let request = CommittedRequest { after, offset, confirm, stored };
+        let (archive, stored) = stored.map(|it| (it.archive, it.index)).unzip();
+        let archive = archive.unwrap_or_default();
+        let request = CommittedRequest { after, offset, confirm, stored, archive };
         let response = self.admin.nodes.call(id, Method::KV_COMMITTED, &request, LOG_TIMEOUT);
         response.map_err(|error| match error {
             RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
@@ -95,6 +98,7 @@ impl Source for ClusterSource {
             skew_ms: response.skew_ms,
             records: response.records,
             total_bytes: response.total_bytes,
+            incarnations: response.incarnations,
         })
     }
 
@@ -111,7 +115,14 @@ impl Source for ClusterSource {
         self.leader = None;
         let time_ms = self.read_log(LogRequest::END)?.until_ms;
         let request = BackupRequest { backup_id, offset: 0, any_node: true };
-        let content = Chunks { source: self, id, request, total_bytes, chunk: Bytes::new() };
+        let content = Chunks {
+            source: self,
+            id,
+            request,
+            total_bytes,
+            chunk: Bytes::new(),
+            checksum: FileChecksum::default(),
+        };
         Ok(Snapshot { index, time_ms, bytes: total_bytes, content: Box::new(content) })
     }
 }
@@ -125,17 +136,23 @@ struct Chunks<'a> {
     total_bytes: u64,
     /// What is received, and not read yet.
     chunk: Bytes,
+    checksum: FileChecksum,
 }
 
 impl Chunks<'_> {
     fn fetch(&mut self) -> Result<(), ArchiveError> {
         let fetched = self.source.admin.fetch_chunk(self.id, &self.request);
         self.chunk = fetched.map_err(|error| node_failed(self.id, error))?;
-        if self.chunk.is_empty() {
-            return Err(ArchiveError::Source(format!("the snapshot of node {} is cut", self.id)));
-        }
         self.request.offset += self.chunk.len() as u64;
-        if self.request.offset >= self.total_bytes {
+        self.checksum.update(&self.chunk);
+        let is_last = self.request.offset >= self.total_bytes;
+        if self.chunk.is_empty() || (is_last && !self.checksum.is_intact()) {
+            return Err(ArchiveError::Source(format!(
+                "the snapshot of node {} is damaged",
+                self.id
+            )));
+        }
+        if is_last {
             // A read at the end releases the file. Otherwise the node does that later.
             let _ = self.source.admin.fetch_chunk(self.id, &self.request);
             self.source.attempts = 0;

@@ -11,6 +11,7 @@ use squall_client::kvctl::replayer::{Job, Step};
 use squall_kvserver_core::state_machine::{
     EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Proposal, ProposalError,
 };
+use squall_kvserver_core::store;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
@@ -62,6 +63,10 @@ impl Drop for Downloaded {
     }
 }
 
+fn is_wrong_content(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
 pub(super) struct State {
     pub machine: KvStateMachine,
     /// The last entry that it includes.
@@ -78,8 +83,17 @@ impl State {
         // The order of the keys, which commands such as `SPOP` depend on, follows this key.
         let hash_key = snapshot.name.cluster_id;
         let options = MachineOptions { hash_key, sessions: SessionLimits::DEFAULT };
-        let machine = KvStateMachine::read_snapshot(options, &mut reader)
-            .map_err(|error| ArchiveError::damaged(snapshot.name, error))?;
+        let machine =
+            KvStateMachine::read_snapshot(options, &mut reader).map_err(|error| match error {
+                store::SnapshotError::UnknownVersion { found, .. } => {
+                    ArchiveError::NewerFormat { object: snapshot.name.to_string(), version: found }
+                }
+                // The temporary file has failed.
+                store::SnapshotError::Io(error) if !is_wrong_content(&error) => {
+                    ArchiveError::Io(error)
+                }
+                error => ArchiveError::damaged(snapshot.name, error),
+            })?;
         reader.finish().map_err(|error| snapshot.failure(error))?;
         let state = Self { machine, last, identity, members };
         state.check_level().map(|()| state)

@@ -14,6 +14,9 @@ pub(super) fn verify(job: &Job, since_ms: u64) -> Result<Rehearsal, ArchiveError
         .result
         .problems
         .extend(job.catalog.missing().into_iter().map(ArchiveError::LogMissing));
+    if !job.catalog.has_log() {
+        verifier.result.problems.push(ArchiveError::NoLog);
+    }
     let mut periods = job.catalog.periods();
     let is_earlier = |snapshot: &StoredSnapshot| snapshot.name.time_ms <= since_ms;
     let first = periods.iter().rposition(|period| is_earlier(&period.snapshots[0])).unwrap_or(0);
@@ -86,8 +89,7 @@ fn compare(replayed: &State, snapshot: &Downloaded) -> Result<(), ArchiveError> 
     if written.is_ok() && comparison.expected.read(&mut [0]).is_ok_and(|count| count == 0) {
         return Ok(());
     }
-    let reason = "it differs from the result of the log before it; run `kvctl check`";
-    Err(ArchiveError::damaged(snapshot.name, reason))
+    Err(ArchiveError::Differs(snapshot.name.to_string()))
 }
 
 /// Fails at the first write that differs from `expected`.

@@ -137,7 +137,12 @@ impl Log {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        self.entries.get(self.position(index)?).map(|e| e.term)
+        self.get(index).map(|e| e.term)
+    }
+
+    /// `None` if `index` is compacted or beyond the log.
+    pub fn get(&self, index: Index) -> Option<&Entry> {
+        self.entries.get(self.position(index)?)
     }
 
     /// The latest configuration, and the index of its entry or snapshot.

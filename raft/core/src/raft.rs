@@ -387,6 +387,11 @@ impl Raft {
         self.log.term(index)
     }
 
+    /// Returns the entry at `index`, or `None` if it is compacted or beyond the log.
+    pub fn entry(&self, index: Index) -> Option<&Entry> {
+        self.log.get(index)
+    }
+
     /// Returns committed entries from `first` on: as many as fit in `bytes_max`, but at least one
     /// if there is any. `None` if `first` is compacted.
     pub fn committed_entries(&self, first: Index, bytes_max: usize) -> Option<Vec<Entry>> {

@@ -48,8 +48,11 @@ pub(super) enum Event<M: StateMachine> {
     Receive(Message),
     Unreachable(NodeId),
     Unquiesce,
-    /// A reader of committed entries needs those after this one.
-    HoldAfter(Index),
+    /// A reader of committed entries needs those from `first` on.
+    Hold {
+        reader: u64,
+        first: Index,
+    },
     ChangeMembers {
         changes: Vec<MemberChange>,
         reply: MemberReply<Arc<Membership>>,
@@ -612,11 +615,11 @@ impl<M: StateMachine> GroupHandle<M> {
         self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
     }
 
-    /// Keeps the entries after `stored` readable by [`committed_entries`](Self::committed_entries)
+    /// Keeps the entries from `first` on for [`committed_entries`](Self::committed_entries)
     /// although they are compacted: in memory only, up to `snapshot_log_bytes` of them, and for 5
-    /// minutes after the last call. Does not block.
-    pub fn hold_entries_after(&self, stored: Index) {
-        let _ = self.events.send(Event::HoldAfter(stored));
+    /// minutes after the last call with this id of a reader. Does not block.
+    pub fn hold_entries(&self, reader: u64, first: Index) {
+        let _ = self.events.send(Event::Hold { reader, first });
     }
 
     /// Returns whether the Raft loop runs, and responds within `timeout`.

@@ -3,7 +3,7 @@
 //! A compaction never waits for that reader, and frees the disk as usual. These entries only spare
 //! it a gap when it is a few seconds behind, or is restarting. The Raft loop owns them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::schedule::ENTRY_OVERHEAD_BYTES;
@@ -11,11 +11,13 @@ use crate::core::types::{Entry, Index};
 
 /// A reader is gone after this long without a request.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// Further readers get only what the log and these readers keep.
+const READERS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct HeldEntries {
-    /// The last entry that the reader no longer needs, and when it reported that.
-    reader: Option<(Index, Instant)>,
+    /// By id: the first entry that the reader needs, and when it reported that.
+    readers: BTreeMap<u64, (Index, Instant)>,
     /// Invariant: consecutive, and committed.
     entries: VecDeque<Entry>,
     /// Invariant: the size of `entries`, at most `bytes_max`.
@@ -28,26 +30,32 @@ impl HeldEntries {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Records that the reader needs only the entries after `stored`. Returns whether any is freed.
-    pub fn release(&mut self, stored: Index, now: Instant) -> bool {
-        self.reader = Some((stored, now));
-        let bytes_before = self.bytes;
-        while self.entries.front().is_some_and(|entry| entry.index <= stored) {
+    /// Records that a reader needs the entries from `first` on.
+    pub fn set_reader(&mut self, id: u64, first: Index, now: Instant) {
+        if self.readers.len() < READERS_MAX || self.readers.contains_key(&id) {
+            self.readers.insert(id, (first, now));
+        }
+    }
+
+    /// Forgets silent readers, and frees what no reader needs. Returns whether it has freed any.
+    pub fn trim(&mut self, now: Instant) -> bool {
+        if self.readers.is_empty() {
+            return false;
+        }
+        self.readers.retain(|_, (_, seen_at)| now < *seen_at + SILENCE_MAX);
+        let (first, bytes_before) = (self.first_needed().unwrap_or(Index::MAX), self.bytes);
+        while self.entries.front().is_some_and(|entry| entry.index < first) {
             self.pop_oldest();
         }
-        self.entries.shrink_to(2 * self.entries.len());
+        if self.entries.is_empty() {
+            self.entries.shrink_to_fit();
+        }
         self.bytes < bytes_before
     }
 
-    /// Forgets a silent reader. Returns whether any entry is freed.
-    pub fn expire(&mut self, now: Instant) -> bool {
-        let is_gone = self.reader.is_some_and(|(_, seen_at)| now >= seen_at + SILENCE_MAX);
-        is_gone && std::mem::replace(self, Self::new(self.bytes_max)).bytes > 0
-    }
-
-    /// Returns the entry after which the reader needs the log; `None` without a reader.
-    pub fn needed_after(&self) -> Option<Index> {
-        self.reader.map(|(stored, _)| stored)
+    /// Returns `None` without a reader.
+    pub fn first_needed(&self) -> Option<Index> {
+        self.readers.values().map(|(first, _)| *first).min()
     }
 
     /// Takes consecutive entries that a compaction drops. Beyond the limit, the oldest are freed.
@@ -99,21 +107,24 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_bounded_consecutive_and_freed_with_their_reader() {
+    fn entries_are_bounded_consecutive_and_freed_with_their_readers() {
         let (mut held, now) = (HeldEntries::new(400), Instant::now());
-        assert!(!held.release(0, now));
+        held.set_reader(1, 1, now);
         held.hold((1..=6).map(entry));
         assert_eq!((read(&held, 2, 999), read(&held, 7, 999)), (None, None));
         assert_eq!(read(&held, 3, 999), Some(vec![3, 4, 5, 6]));
         assert_eq!((read(&held, 4, 0), read(&held, 4, 72)), (Some(vec![4]), Some(vec![4, 5])));
 
-        assert!(held.release(4, now));
+        held.set_reader(2, 6, now);
+        assert!(!held.trim(now), "the slower reader counts");
+        held.set_reader(1, 5, now);
+        assert!(held.trim(now));
         assert_eq!((read(&held, 4, 999), read(&held, 5, 999)), (None, Some(vec![5, 6])));
         held.hold([entry(9)]);
         assert_eq!((read(&held, 6, 999), read(&held, 9, 999)), (None, Some(vec![9])));
 
-        assert!(!held.expire(now + SILENCE_MAX / 2));
-        assert!(held.expire(now + SILENCE_MAX));
-        assert_eq!((held.needed_after(), read(&held, 9, 999)), (None, None));
+        assert!(!held.trim(now + SILENCE_MAX / 2));
+        assert!(held.trim(now + SILENCE_MAX));
+        assert_eq!((held.first_needed(), read(&held, 9, 999)), (None, None));
     }
 }

@@ -290,9 +290,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::CommittedEntries { after, bytes_max, reply } => {
                 drop(reply.send(self.committed_entries(after, bytes_max)));
             }
-            Event::HoldAfter(index) => {
-                self.has_compacted |= self.held.release(index, Instant::now())
-            }
+            Event::Hold { reader, first } => self.held.set_reader(reader, first, Instant::now()),
             Event::Died(error) => return Err(error),
             Event::Shutdown => {}
         }
@@ -532,7 +530,7 @@ impl<M: StateMachine> RaftLoop<M> {
     /// Frees the log's memory while that delays no client.
     fn use_idle_time(&mut self, now: Instant) {
         let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
-        self.has_compacted |= self.held.expire(now);
+        self.has_compacted |= self.held.trim(now);
         if self.schedule.check_idle(now, snapshot_bytes) && mem::take(&mut self.has_compacted) {
             let _ = self.channels.snapshot_jobs.send(SnapshotJob::ReleaseMemory);
         }
@@ -604,12 +602,11 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// Saves what a reader of committed entries needs from the compaction that follows.
     fn hold_entries_before(&mut self, keep_from: Index) {
-        let Some(after) = self.held.needed_after() else { return };
-        let last = keep_from - 1;
-        let (count, bytes_max) = (last.saturating_sub(after), self.config.snapshot_log_bytes);
-        let first = self.core.keep_from(last, count, bytes_max, 0);
-        let entries = self.core.committed_entries(first, usize::MAX).unwrap_or_default();
-        self.held.hold(entries.into_iter().take_while(|entry| entry.index <= last));
+        let Some(needed) = self.held.first_needed() else { return };
+        let (count, bytes_max) = (keep_from.saturating_sub(needed), self.config.snapshot_log_bytes);
+        let first = self.core.keep_from(keep_from - 1, count, bytes_max, 0);
+        let core = &self.core;
+        self.held.hold((first..keep_from).filter_map(|index| core.entry(index).cloned()));
     }
 
     /// If any disk is full, returns the first entry that an active peer with free space needs.

@@ -109,6 +109,25 @@ impl Encoder {
     }
 }
 
+/// Verifies a whole snapshot file while it is copied, by the checksum at its end.
+#[derive(Debug, Default)]
+pub struct FileChecksum(u32);
+
+impl FileChecksum {
+    /// Adds the file's next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0 = crc32c::crc32c_append(self.0, bytes);
+    }
+
+    /// Returns whether the bytes so far are an intact file.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        /// The CRC-32C of any bytes that end with their own.
+        const RESIDUE: u32 = 0x4867_4bc7;
+        self.0 == RESIDUE
+    }
+}
+
 /// Reads and verifies blocks.
 pub(super) struct Decoder<R> {
     source: R,
@@ -238,12 +257,19 @@ mod tests {
         Ok(body)
     }
 
+    fn is_intact(file: &[u8]) -> bool {
+        let mut checksum = FileChecksum::default();
+        checksum.update(file);
+        checksum.is_intact()
+    }
+
     #[test]
     fn a_file_round_trips_and_no_cut_flip_or_addition_passes() {
         let bodies: [&[&[u8]]; 4] = [&[], &[b"x"], &[b"12345678", b"90"], &[b"same", b"same"]];
         for blocks in bodies {
             let file = file(blocks);
             assert_eq!(read(&file).unwrap(), blocks.concat());
+            assert!(is_intact(&file));
             for length in 0..file.len() {
                 assert!(matches!(read(&file[..length]), Err(Bad::Damaged(..))), "cut at {length}");
             }
@@ -251,6 +277,7 @@ mod tests {
                 let mut flipped = file.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 assert!(matches!(read(&flipped), Err(Bad::Damaged(..))), "bit {bit}");
+                assert!(!is_intact(&flipped), "bit {bit}");
             }
             assert!(read(&[&file[..], b"\0"].concat()).is_err());
         }

@@ -61,6 +61,8 @@ use crate::wal::Identity;
 use crate::wal::disk::{Access, DirLock, Disk, DiskFault, OsDisk, create_dir_durably, file_names};
 use crate::wal::reader::{Reader, is_unreadable};
 pub use error::SnapshotError;
+#[doc(hidden)]
+pub use format::FileChecksum;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
 
 type Result<T, E = SnapshotError> = std::result::Result<T, E>;

@@ -194,6 +194,8 @@ pub struct CommittedRequest {
     pub confirm: bool,
     #[prost(uint64, optional, tag = 4)]
     pub stored: Option<u64>,
+    #[prost(uint64, tag = 5)]
+    pub archive: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
@@ -222,6 +224,8 @@ pub struct CommittedResponse {
     pub records: Bytes,
     #[prost(uint64, tag = 12)]
     pub total_bytes: u64,
+    #[prost(uint64, repeated, tag = 13)]
+    pub incarnations: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

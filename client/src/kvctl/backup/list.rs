@@ -67,7 +67,7 @@ impl List {
 
 fn gap(catalog: &Catalog, period: &Period, next: Option<&Period>) -> Option<Gap> {
     let first = period.entries.end() + 1;
-    let last = next.map_or(catalog.last_index(), |next| next.entries.start() - 1);
+    let last = next.map_or(catalog.last_index(), |next| first.max(next.entries.start() - 1));
     (first <= last).then(|| Gap {
         entries: first..=last,
         from_ms: times(period).1,

@@ -99,6 +99,14 @@ impl Log {
         let mut search =
             Search { options: &self, target, replayer, format, progress, reached: None, found: 0 };
         let mut is_complete = true;
+        let first = names.first().map_or(u64::MAX, |name| name.after);
+        let last = names.last().map_or(0, |name| name.last);
+        for entries in catalog.missing() {
+            if *entries.end() >= first && *entries.start() <= last {
+                search.progress.warn(format_args!("{}", ArchiveError::LogMissing(entries)));
+                is_complete = false;
+            }
+        }
         let ended = archive.read_log(&names, |name, object| {
             match object.and_then(|object| search.scan(name, &object)) {
                 Ok(()) => {}

@@ -33,7 +33,8 @@ pub(super) fn serve(
     request: &CommittedRequest,
 ) -> Result<CommittedResponse, Status> {
     if let Some(stored) = request.stored {
-        shared.group.hold_entries_after(stored);
+        // That entry too, for its fingerprint.
+        shared.group.hold_entries(request.archive, stored);
     }
     let confirmed = request.confirm.then(|| confirm(shared)).transpose().map_err(failed)?;
     let CommittedEntries { committed, after, previous, entries, .. } = (shared.group)
@@ -47,6 +48,8 @@ pub(super) fn serve(
     let by_entries = entries.iter().rev().find_map(|entry| time_before(entry, skew_ms));
     let by_quorum = confirmed.filter(|read| read.index <= last).map(|read| read.time_ms);
     let (records, total_bytes) = records(&entries, request.offset);
+    let members = shared.members.get();
+    let incarnations = members.iter().map(|(_, member, _)| member.incarnation);
     Ok(CommittedResponse {
         cluster_id: cluster_id.to_be_bytes().to_vec().into(),
         leads: shared.is_leader(),
@@ -60,6 +63,7 @@ pub(super) fn serve(
         skew_ms,
         records: records.freeze(),
         total_bytes,
+        incarnations: incarnations.filter(|bound| *bound != 0).collect(),
     })
 }
 
