@@ -24,6 +24,8 @@ pub const MEMBERS_MAX: usize = 127;
 
 const IS_VOTER: u8 = 1;
 const IS_OUTGOING: u8 = 2;
+/// Only together with `IS_OUTGOING` alone.
+const IS_DEMOTED: u8 = 4;
 
 /// The identity and address of a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,7 +46,7 @@ pub enum PeerRole {
     Learner,
     /// Votes only in the new half of a joint configuration.
     Incoming,
-    /// Votes only in the old half of a joint configuration, and is removed after it.
+    /// Votes only in the old half of a joint configuration, and is removed or a learner after it.
     Outgoing,
 }
 
@@ -101,6 +103,8 @@ pub struct Membership {
     members: BTreeMap<NodeId, Member>,
     voters: BTreeSet<NodeId>,
     outgoing: BTreeSet<NodeId>,
+    /// Those of `outgoing` that are not in `voters`, and stay as learners.
+    demoted: BTreeSet<NodeId>,
 }
 
 impl Membership {
@@ -110,7 +114,7 @@ impl Membership {
         let member = |(id, address)| (id, Member { incarnation: 0, address });
         let members: BTreeMap<_, _> = voters.into_iter().map(member).collect();
         let voters = members.keys().copied().collect();
-        Membership { voters, members, outgoing: BTreeSet::new() }
+        Membership { voters, members, ..Membership::default() }
     }
 
     /// Creates a configuration without addresses.
@@ -249,12 +253,37 @@ impl Membership {
         Ok(next)
     }
 
+    /// Returns the configuration in which these members replace the voters, which become learners.
+    /// It is joint if the voters change.
+    ///
+    /// # Errors
+    /// `voters` is empty, or has a node that is not a member.
+    ///
+    /// # Panics
+    /// If this configuration is joint.
+    pub fn with_voters(&self, voters: &[NodeId]) -> Result<Membership, MembershipError> {
+        assert!(!self.is_joint(), "a change is in progress");
+        if let Some(&id) = voters.iter().find(|id| !self.contains(**id)) {
+            return Err(MembershipError::NotAMember { id });
+        }
+        if voters.is_empty() {
+            return Err(MembershipError::NoVoterLeft);
+        }
+        let mut next = Membership { voters: voters.iter().copied().collect(), ..self.clone() };
+        if next.voters != self.voters {
+            next.outgoing = self.voters.clone();
+            next.demoted = &self.voters - &next.voters;
+        }
+        Ok(next)
+    }
+
     /// Returns the configuration after leaving the joint one.
     #[must_use]
     pub fn left(&self) -> Membership {
         let mut next = self.clone();
         let outgoing = core::mem::take(&mut next.outgoing);
-        next.members.retain(|id, _| next.voters.contains(id) || !outgoing.contains(id));
+        let removed = &outgoing - &core::mem::take(&mut next.demoted);
+        next.members.retain(|id, _| next.voters.contains(id) || !removed.contains(id));
         next
     }
 
@@ -271,8 +300,8 @@ impl Membership {
     }
 
     /// Encodes for a log entry or snapshot, little-endian: version (1 byte), member count (2), then
-    /// by ascending id: id (8), incarnation (8), flags (1; bit 0 voter, bit 1 outgoing), address
-    /// length (2), address.
+    /// by ascending id: id (8), incarnation (8), flags (1; bit 0 voter, bit 1 outgoing, bit 2
+    /// demoted), address length (2), address.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -280,7 +309,8 @@ impl Membership {
         out.put_u16_le(self.members.len() as u16);
         for (id, member) in &self.members {
             let flags = IS_VOTER * u8::from(self.voters.contains(id))
-                + IS_OUTGOING * u8::from(self.outgoing.contains(id));
+                + IS_OUTGOING * u8::from(self.outgoing.contains(id))
+                + IS_DEMOTED * u8::from(self.demoted.contains(id));
             out.put_u64_le(*id);
             out.put_u64_le(member.incarnation);
             out.put_u8(flags);
@@ -304,7 +334,8 @@ impl Membership {
             let incarnation = bytes.try_get_u64_le().ok()?;
             let flags = bytes.try_get_u8().ok()?;
             let length = usize::from(bytes.try_get_u16_le().ok()?);
-            if id <= last_id || flags > IS_VOTER + IS_OUTGOING || length > ADDRESS_BYTES_MAX {
+            let are_known = flags <= IS_VOTER + IS_OUTGOING || flags == IS_OUTGOING + IS_DEMOTED;
+            if id <= last_id || !are_known || length > ADDRESS_BYTES_MAX {
                 return None;
             }
             let address = Bytes::copy_from_slice(bytes.get(..length)?);
@@ -316,6 +347,9 @@ impl Membership {
             }
             if flags & IS_OUTGOING != 0 {
                 membership.outgoing.insert(id);
+            }
+            if flags & IS_DEMOTED != 0 {
+                membership.demoted.insert(id);
             }
         }
         let sound = membership.voters.is_empty() == membership.members.is_empty();
@@ -375,6 +409,19 @@ mod tests {
         assert_eq!(joint.peer_role(1), Some(PeerRole::Outgoing));
         assert_eq!(joint.left().to_string(), "voters 2 3 4, learners 5");
         assert_eq!(joint.left().get(4).unwrap().address, "host-4");
+    }
+
+    #[test]
+    fn replaced_voters_stay_as_learners() {
+        let before = Membership::of_voters([1, 2]).changed(&[add(3), add(4)]).unwrap();
+        let joint = before.with_voters(&[2, 3]).unwrap();
+        assert_eq!(joint.to_string(), "voters 2 3, outgoing 1 2, learners 4");
+        let stored = Membership::decode(&joint.encode()).unwrap();
+        assert_eq!(stored.left().to_string(), "voters 2 3, learners 1 4");
+        assert_eq!(stored.left().with_voters(&[1, 2]).unwrap().left(), before);
+        assert_eq!(before.with_voters(&[2, 1]), Ok(before.clone()));
+        assert_eq!(before.with_voters(&[]), Err(MembershipError::NoVoterLeft));
+        assert_eq!(before.with_voters(&[5]), Err(MembershipError::NotAMember { id: 5 }));
     }
 
     #[test]

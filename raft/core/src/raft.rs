@@ -511,6 +511,23 @@ impl Raft {
     /// # Errors
     /// [`ChangeError`]; nothing has changed.
     pub fn change_members(&mut self, changes: &[MemberChange]) -> Result<Index, ChangeError> {
+        self.start_change(|membership| membership.changed(changes))
+    }
+
+    /// Starts a change like [`change_members`](Self::change_members), in which these members
+    /// replace the voters. The others become learners, and a leader among them then transfers
+    /// leadership. Every member must run a release that has this method.
+    ///
+    /// # Errors
+    /// [`ChangeError`]; nothing has changed.
+    pub fn replace_voters(&mut self, voters: &[NodeId]) -> Result<Index, ChangeError> {
+        self.start_change(|membership| membership.with_voters(voters))
+    }
+
+    fn start_change(
+        &mut self,
+        change: impl FnOnce(&Membership) -> Result<Membership, MembershipError>,
+    ) -> Result<Index, ChangeError> {
         if self.role != Role::Leader {
             return Err(ChangeError::NotLeader { leader: self.leader });
         }
@@ -520,10 +537,9 @@ impl Raft {
         if !self.is_membership_settled() {
             return Err(ChangeError::UnderWay);
         }
-        let next = self.membership.changed(changes)?;
+        let next = change(&self.membership)?;
         let last_index = self.log.last_index();
-        for change in changes {
-            let MemberChange::Promote { id } = *change else { continue };
+        for id in next.ids().filter(|id| next.is_voter(*id) && !self.membership.is_voter(*id)) {
             let peer = self.peers.get(&id);
             let matched = peer.map_or(0, |peer| peer.matched);
             let ready = peer
@@ -983,6 +999,9 @@ impl Raft {
             // The target may still win an election, but proposals resume.
             if transfer.elapsed >= self.config.election_ticks {
                 self.transfer = None;
+                if self.is_demoted() {
+                    return self.transfer_and_step_down();
+                }
             }
         }
         self.watch_disk();
@@ -1297,8 +1316,8 @@ impl Raft {
         }
     }
 
-    /// Notifies removed members once their removal is committed. A removed leader steps down then
-    /// (dissertation, 4.2.2).
+    /// Notifies removed members once their removal is committed. A leader that is removed or
+    /// demoted steps down then (dissertation, 4.2.2).
     ///
     /// A follower cannot infer its removal from its log: a later entry may add it again.
     fn notify_removed(&mut self) {
@@ -1313,7 +1332,16 @@ impl Raft {
         if !self.membership.admits(self.config.id, self.config.incarnation) {
             self.is_removed = true;
             self.transfer_and_step_down();
+        } else if self.is_demoted() && self.transfer.is_none() {
+            // It stays a member, so it can wait until its successor has the whole log.
+            self.transfer = self.successor().map(|to| Transfer { to, elapsed: 0, notified: false });
+            self.maybe_transfer_leadership();
         }
+    }
+
+    /// Whether a committed change has made this leader a learner.
+    fn is_demoted(&self) -> bool {
+        !self.membership.is_voter(self.config.id) && self.is_membership_settled()
     }
 
     pub(crate) fn matched(&self, id: NodeId) -> Index {

@@ -57,6 +57,10 @@ pub(super) enum Event<M: StateMachine> {
         changes: Vec<MemberChange>,
         reply: MemberReply<Arc<Membership>>,
     },
+    ReplaceVoters {
+        voters: Vec<NodeId>,
+        reply: MemberReply<Arc<Membership>>,
+    },
     Transfer {
         to: Option<NodeId>,
         reply: MemberReply<NodeId>,
@@ -674,6 +678,15 @@ impl<M: StateMachine> GroupHandle<M> {
         changes: Vec<MemberChange>,
     ) -> Result<Arc<Membership>, MemberError> {
         self.request(|reply| Event::ChangeMembers { changes, reply })
+            .unwrap_or(Err(MemberError::Stopped))
+    }
+
+    /// Makes these members the only voters; see [`Raft::replace_voters`].
+    ///
+    /// # Blocking
+    /// As [`change_members`](Self::change_members). A leadership transfer may follow.
+    pub fn replace_voters(&self, voters: Vec<NodeId>) -> Result<Arc<Membership>, MemberError> {
+        self.request(|reply| Event::ReplaceVoters { voters, reply })
             .unwrap_or(Err(MemberError::Stopped))
     }
 

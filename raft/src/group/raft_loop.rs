@@ -270,6 +270,13 @@ impl<M: StateMachine> RaftLoop<M> {
                 }
             }
             Event::ChangeMembers { changes, reply } => self.change_members(&changes, reply),
+            Event::ReplaceVoters { voters, reply } => match self.core.replace_voters(&voters) {
+                Ok(index) => {
+                    log::info!("node {} replaces the voters with entry {index}", self.core.id());
+                    self.change = Some((self.core.soft_state().term, reply));
+                }
+                Err(error) => drop(reply.send(Err(error.into()))),
+            },
             Event::Transfer { to, reply } => match self.core.transfer_leadership(to) {
                 Ok(to) => {
                     log::info!("node {} hands leadership over to node {to}", self.core.id());

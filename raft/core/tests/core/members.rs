@@ -644,3 +644,35 @@ fn a_new_member_far_behind_is_sent_a_snapshot_and_then_entries() {
     let peer = status.peers.iter().find(|peer| peer.id == 4).unwrap();
     assert_eq!((peer.state, peer.matched), (ProgressState::Replicate, status.last_index));
 }
+
+#[test]
+fn demoted_leader_hands_over_without_an_election_timeout_and_stays_a_learner() {
+    let (mut network, old) = founded(6, 3);
+    change(&mut network, old, &[add(4), add(5), add(6)]);
+    network.propose(old, "before");
+    network.raft(old).replace_voters(&[4, 5, 6]).unwrap();
+    network.drain(old);
+    network.settle();
+    let new = network.leader().unwrap();
+    assert!(new >= 4, "node {new} leads");
+    network.propose(new, "after");
+    (0..3).for_each(|_| network.round());
+    assert_eq!(members(&network), "voters 4 5 6, learners 1 2 3");
+    assert_eq!(network.commands(old), ["before", "after"]);
+}
+
+#[test]
+fn next_leader_completes_a_swap_and_removes_no_member() {
+    let (mut network, old) = founded(6, 3);
+    change(&mut network, old, &[add(4), add(5), add(6)]);
+    network.raft(old).replace_voters(&[4, 5, 6]).unwrap();
+    // The joint configuration reaches only the old voters, so it cannot be committed yet.
+    (4..=6).for_each(|id| network.isolate(id));
+    network.drain(old);
+    network.settle();
+    network.heal();
+    network.isolate(old);
+    (0..100).for_each(|_| network.round());
+    assert_eq!(members(&network), "voters 4 5 6, learners 1 2 3");
+    assert!(network.leader().is_some_and(|leader| leader >= 4));
+}
