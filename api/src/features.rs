@@ -42,6 +42,9 @@ pub const SAFEGUARDS: u32 = 6;
 /// From this level on commands and scripts follow Redis 8.8, and below it Redis 7.0.
 pub const REDIS_8: u32 = 6;
 
+/// From this level on nodes may have a site, and a change of members may make voters learners.
+pub const SITES: u32 = 6;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

@@ -11,6 +11,8 @@ pub mod features;
 pub mod limits;
 mod session;
 #[doc(hidden)]
+pub mod sites;
+#[doc(hidden)]
 pub mod status;
 
 pub use archive::ArchiveReport;

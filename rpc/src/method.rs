@@ -44,6 +44,12 @@ impl Method {
     pub const KV_COMMITTED: Method = Method(34);
     /// `squall_api::ArchiveRequest` → the locations that the node has forgotten, both as JSON.
     pub const KV_ARCHIVE: Method = Method(35);
+    /// From a learner with a site to a voter: its progress → its lag, both as JSON.
+    pub const KV_SITE_REPORT: Method = Method(36);
+    /// Nothing → the members' sites and lags, as JSON.
+    pub const KV_SITES: Method = Method(37);
+    /// The site that is to have the voters, as JSON → `kv::MembersResponse`.
+    pub const KV_SITE_SWITCH: Method = Method(38);
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
@@ -64,6 +70,9 @@ impl Method {
             Method::KV_EXECUTE_BUNDLE => "kv_execute_bundle",
             Method::KV_COMMITTED => "kv_committed",
             Method::KV_ARCHIVE => "kv_archive",
+            Method::KV_SITE_REPORT => "kv_site_report",
+            Method::KV_SITES => "kv_sites",
+            Method::KV_SITE_SWITCH => "kv_site_switch",
             _ => "unknown",
         }
     }

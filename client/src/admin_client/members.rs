@@ -38,7 +38,7 @@ pub struct MemberInfo {
 }
 
 /// The outcome of one attempt at a change that did not fail for good.
-enum Attempt {
+pub(super) enum Attempt {
     Done(MembersResponse),
     /// No leader received the request, for this reason if there is one to report.
     NoLeader(Option<String>),
@@ -174,7 +174,15 @@ impl AdminClient {
             Ok(leader) => leader,
             Err(last) => return Ok(Attempt::NoLeader(Some(last.message))),
         };
-        let response = match self.send_change(leader, request) {
+        let response = self.send_change(leader, request);
+        self.classify(response)
+    }
+
+    pub(super) fn classify(
+        &mut self,
+        response: Result<MembersResponse, RpcError>,
+    ) -> Result<Attempt, AdminError> {
+        let response = match response {
             Ok(response) => response,
             Err(RpcError::Closed) => return Ok(Attempt::NoLeader(None)),
             Err(error) if error.definitely_not_executed() => {

@@ -5,6 +5,8 @@ mod archives;
 mod inspect;
 mod members;
 mod nodes;
+#[cfg(feature = "kvctl")]
+mod sites;
 mod snapshots;
 #[cfg(feature = "kvctl")]
 mod source;

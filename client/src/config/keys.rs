@@ -32,6 +32,7 @@ const TEXT_KEYS: &[(&str, Setter)] = &[
 
 const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("sentinel_name", set_sentinel_name),
+    ("standby_site", set_standby_site),
     ("log_format", set_log_format),
     ("log_level", set_log_level),
     ("unix_socket_permissions", set_unix_socket_permissions),
@@ -63,6 +64,7 @@ pub(super) const NODE_KEYS: &[&str] = &[
     "announce_sentinel_port",
     "announce_cluster_port",
     "unix_socket",
+    "site",
 ];
 
 /// Old keys that files may still use, each with its current name.
@@ -201,13 +203,22 @@ fn set_admin_hosts(settings: &mut Settings, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_sentinel_name(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+pub(super) fn parse_name(value: &str) -> Result<String, String> {
     // Spaces separate the fields of Sentinel's events, and commas those of its `INFO`.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if value.is_empty() || !value.bytes().all(is_plain) {
         return Err(format!("`{value}` is not a name of letters, digits, `.`, `-` and `_`"));
     }
-    server.sentinel_name = value.to_owned();
+    Ok(value.to_owned())
+}
+
+fn set_sentinel_name(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+    server.sentinel_name = parse_name(value)?;
+    Ok(())
+}
+
+fn set_standby_site(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+    server.standby_site = Some(parse_name(value)?);
     Ok(())
 }
 

@@ -18,6 +18,7 @@ mod raw;
 mod redis;
 mod report;
 mod settings;
+mod sites;
 mod suggest;
 #[cfg(test)]
 mod tests;
@@ -139,6 +140,8 @@ pub struct NodeSettings {
     pub announce_cluster_port: Option<u16>,
     /// The path of a Unix socket that serves what the Redis port does, if it is to be open.
     pub unix_socket: Option<PathBuf>,
+    /// The name of the node's site, such as a data centre.
+    pub site: Option<String>,
 }
 
 /// A validated configuration.

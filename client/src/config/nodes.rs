@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::{NODE_KEYS, parse_ip};
+use super::keys::{NODE_KEYS, parse_ip, parse_name};
 use super::problem::{Problem, Problems};
 use super::raw::{Format, RawSetting};
 use super::suggest::unknown_key;
@@ -166,6 +166,7 @@ impl<'a> RawNodes<'a> {
             sentinel_port: sentinel.map(|port| port.number),
             cluster_port: cluster.map(|port| port.number),
             unix_socket: raw.get("unix_socket").map(reserve_socket).transpose()?,
+            site: raw.get("site").copied().map(parse_site).transpose()?,
         };
         Ok((MemberAddress { node, name }, settings))
     }
@@ -185,6 +186,10 @@ fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Problem>
         ));
     }
     Ok((ip, None))
+}
+
+fn parse_site(setting: &RawSetting) -> Result<String, Problem> {
+    parse_name(&setting.value).map_err(|problem| setting.malformed(problem))
 }
 
 /// Only clients resolve this name.

@@ -97,6 +97,8 @@ macro_rules! settings {
         pub struct ServerSettings {
             /// The name by which Sentinel clients request the cluster.
             pub sentinel_name: String,
+            /// The site whose nodes are learners in a new or restored cluster.
+            pub standby_site: Option<String>,
             /// The form of the log's lines.
             pub log_format: LogFormat,
             /// The levels of the log at the start, such as `info,squall_raft=debug`.
@@ -115,6 +117,7 @@ macro_rules! settings {
             fn default() -> Self {
                 Self {
                     sentinel_name: SENTINEL_NAME_DEFAULT.to_owned(),
+                    standby_site: None,
                     log_format: LogFormat::default(),
                     log_level: LOG_LEVEL_DEFAULT.to_owned(),
                     unix_socket_permissions: None,

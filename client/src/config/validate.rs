@@ -13,7 +13,7 @@ use super::nodes::RawNodes;
 use super::problem::{Problem, Problems};
 use super::raw::{Flaw, Format, RawSetting};
 use super::suggest::unknown_key;
-use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, credentials};
+use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, credentials, sites};
 
 /// Election timeouts last at least this many heartbeat intervals.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 3;
@@ -69,12 +69,19 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
         config.settings.cluster_id = derived_cluster_id(&config);
         config.settings.cluster_id_is_derived = true;
     }
+    let file = ConfigFile { cluster: config, server };
+    // An error may have removed a node.
+    if problems.errors.is_empty()
+        && let Some(setting) = given.of_cluster("standby_site")
+    {
+        problems.keep(sites::check_standby(&file, format).map_err(|why| setting.problem(why)));
+    }
     if has_lost_lines && problems.errors.len() > 1 {
         // What seems to be missing may be on a line that cannot be read.
         let first = problems.errors[0].clone();
         problems.errors.retain(|error| error.line.is_some() || *error == first);
     }
-    Validated { file: ConfigFile { cluster: config, server }, given, problems }
+    Validated { file, given, problems }
 }
 
 fn check_syntax(setting: &RawSetting) -> Result<(), Problem> {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::admin::{compact, log_level, members, snapshot, wal};
+use super::admin::{compact, log_level, members, site, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
@@ -87,6 +87,9 @@ pub enum Action {
     Member(members::Member),
     /// Transfer leadership to a node, by default to the most up-to-date one.
     Transfer(members::Transfer),
+    /// Show the sites, add a standby site, or switch to it.
+    #[command(subcommand)]
+    Site(site::Site),
     /// Compare the checksums of all nodes' states at the same log entry.
     Check,
     /// Save, verify or restore a backup.

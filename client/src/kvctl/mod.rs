@@ -39,7 +39,7 @@ use anyhow::ensure;
 use clap::{CommandFactory, Parser};
 use squall_archive::ArchiveError;
 
-use crate::config::{ClusterConfig, ConfigError};
+use crate::config::{ConfigError, ConfigFile};
 use crate::{AdminError, KvClientError, explain};
 use admin::snapshot::{self, Snapshot};
 use arguments::{Action, Arguments};
@@ -125,7 +125,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         load_config(&file)
     };
     let cluster_of_file = || -> anyhow::Result<Cluster> {
-        let mut config = config()?;
+        let mut config = config()?.cluster;
         config.adopt_running_id();
         Ok(Cluster::new(server, config, timeout, format))
     };
@@ -157,6 +157,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Trace(trace) => trace.run(&running_cluster()?),
         Action::Member(member) => member.run(&running_cluster()?),
         Action::Transfer(transfer) => transfer.run(&running_cluster()?),
+        Action::Site(site) => site.run(&running_cluster()?, &config()?),
         Action::Check => inspect::check::run(&running_cluster()?),
         Action::Snapshot(Snapshot::Save { output, node }) => {
             snapshot::save(&running_cluster()?, &output, node)
@@ -179,9 +180,9 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
     }
 }
 
-fn load_config(file: &Path) -> anyhow::Result<ClusterConfig> {
+fn load_config(file: &Path) -> anyhow::Result<ConfigFile> {
     ensure!(!file.to_string_lossy().contains("://"), "-f takes a file; a URL belongs after --url");
-    ClusterConfig::load(file).map_err(|error| match &error {
+    ConfigFile::load(file).map_err(|error| match &error {
         ConfigError::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => {
             anyhow::anyhow!("{error}; name the cluster's file with -f")
         }

@@ -189,6 +189,17 @@ pub(crate) trait Cluster: Send + Sync {
         SyncedCopies::default()
     }
 
+    /// Counts the standby nodes that have applied the entry at `index`. Broadcasts have no
+    /// responses from them, unless this node is one; then the count is 0.
+    fn standby_copies(&self, _index: u64) -> usize {
+        0
+    }
+
+    /// Whether this node is at the standby site.
+    fn is_standby(&self) -> bool {
+        false
+    }
+
     /// Whether this node lacks the space to write its log.
     fn is_disk_full(&self) -> bool {
         false

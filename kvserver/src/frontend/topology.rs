@@ -41,6 +41,7 @@ pub(crate) struct Member {
     pub addresses: ClientAddresses,
     /// It has responded to the latest probe, and is not stopping.
     pub is_up: bool,
+    pub is_standby: bool,
     pub applied_index: u64,
 }
 
@@ -81,17 +82,23 @@ impl Member {
 }
 
 impl Topology {
+    /// Has the Sentinel ports of both sites. Of the standby's other ports it has only this node's,
+    /// so that no client sends its reads there.
     pub fn listeners(&self, port: Port) -> impl Iterator<Item = Listener<'_>> {
-        self.members.iter().filter_map(move |member| member.listener(port))
+        let is_listed = move |member: &&Member| {
+            !member.is_standby || port == Port::Sentinel || member.id == self.own_id
+        };
+        self.members.iter().filter(is_listed).filter_map(move |member| member.listener(port))
     }
 
     /// Returns where the clients of `port` should send their commands: to the leader, which saves a
-    /// hop. While the leader lacks the port, as in a rolling upgrade, the first member that has it
-    /// stands in.
+    /// hop. While the leader lacks the port, as in a rolling upgrade, the first member at its
+    /// site that has it stands in.
     pub fn primary(&self, port: Port) -> Option<Listener<'_>> {
         let leader_id = self.leader_id?;
-        let of_leader = self.listeners(port).find(|listener| listener.member.id == leader_id);
-        of_leader.or_else(|| self.listeners(port).find(|listener| listener.member.is_up))
+        let active = || self.listeners(port).filter(|listener| !listener.member.is_standby);
+        let of_leader = active().find(|listener| listener.member.id == leader_id);
+        of_leader.or_else(|| active().find(|listener| listener.member.is_up))
     }
 
     /// Returns a member's name in Redis's form of 40 hexadecimal digits. Tools show the first 8.
@@ -113,7 +120,7 @@ mod tests {
     fn member(id: u64, cluster_port: Option<u16>, is_up: bool) -> Member {
         let host = format!("node{id}");
         let addresses = ClientAddresses { host, redis_port: 1, sentinel_port: None, cluster_port };
-        Member { id, addresses, is_up, applied_index: 0 }
+        Member { id, addresses, is_up, is_standby: false, applied_index: 0 }
     }
 
     #[test]
@@ -124,6 +131,9 @@ mod tests {
         let primary = |topology: &Topology, port| Some(topology.primary(port)?.member.id);
         assert_eq!(primary(&topology, Port::Redis), Some(2));
         assert_eq!(primary(&topology, Port::Cluster), Some(3));
+        topology.members[2].is_standby = true;
+        assert_eq!(primary(&topology, Port::Cluster), None);
+        topology.members[2].is_standby = false;
         topology.leader_id = None;
         assert_eq!(primary(&topology, Port::Cluster), None);
     }

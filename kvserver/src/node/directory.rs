@@ -2,8 +2,8 @@
 //! cluster port report it.
 //!
 //! Only a node's own file is sure to have its announced addresses: members may join later. So
-//! nodes exchange a [`Report`] in a probe, outside the log. A node without those ports only
-//! responds.
+//! nodes exchange a [`Report`] in a probe, outside the log. A node with neither those ports nor a
+//! site only responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,6 +96,8 @@ impl Directory {
             // A quiesced group would notice late that its leader has failed.
             self.shared.group.unquiesce();
             if let Some(leader) = self.shared.leader()
+                // After a switch it leads only until the new site has taken over.
+                && !self.shared.sites.is_standby(leader)
                 && self.is_up_after(leader, since)
                 && let topology = self.topology()
                 && topology.leader_id == Some(leader)
@@ -118,9 +120,11 @@ impl Directory {
         self.encoded_report()
     }
 
-    /// Probes the peers until the group has stopped, if this node has a port that needs it.
+    /// Probes the peers until the group has stopped, if this node needs their addresses.
     pub fn run(self: &Arc<Self>) {
-        if self.own.sentinel_port.is_none() && self.own.cluster_port.is_none() {
+        // A standby node names the leader in `ROLE`.
+        let has_site = self.shared.sites.of(self.shared.id).is_some();
+        if self.own.sentinel_port.is_none() && self.own.cluster_port.is_none() && !has_site {
             return;
         }
         while self.shared.is_running() {
@@ -134,16 +138,19 @@ impl Directory {
         }
     }
 
-    /// Sends Sentinel clients away from former leaders that have failed. One that has only lost its
-    /// leadership still serves, and the event would make its clients close their connections.
+    /// Sends Sentinel clients away from former leaders that have failed, or are at the standby site
+    /// now. One that has only lost its leadership still serves well, and the event would make its
+    /// clients close their connections.
     fn announce_switches(&self) {
         let topology = self.topology();
         let Some(new) = topology.primary(Port::Redis) else { return };
         let members = self.shared.members.get();
         let mut named = self.named.lock();
         named.insert(new.member.id);
+        let serves =
+            |id| members.contains(id) && self.is_up(id) && !self.shared.sites.is_standby(id);
         let (serving, failed): (BTreeSet<_>, BTreeSet<_>) =
-            named.iter().partition(|id| members.contains(**id) && self.is_up(**id));
+            named.iter().partition(|id| serves(**id));
         *named = serving;
         drop(named);
         for old in failed.into_iter().filter_map(|id| self.member(id)) {
@@ -160,7 +167,13 @@ impl Directory {
         } else {
             self.peers.lock().get(&id)?.report.clone()?
         };
-        Some(Member { id, addresses, is_up: self.is_up(id), applied_index })
+        Some(Member {
+            id,
+            addresses,
+            is_up: self.is_up(id),
+            is_standby: self.shared.sites.is_standby(id),
+            applied_index,
+        })
     }
 
     fn is_up(&self, id: NodeId) -> bool {

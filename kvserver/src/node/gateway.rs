@@ -202,6 +202,14 @@ impl Cluster for Gateway {
         SyncedCopies { is_local, others: synced().count() - usize::from(is_local) }
     }
 
+    fn standby_copies(&self, index: u64) -> usize {
+        if self.is_standby() { 0 } else { self.shared.sites.standbys_with(index) }
+    }
+
+    fn is_standby(&self) -> bool {
+        self.shared.sites.is_standby(self.shared.id)
+    }
+
     fn is_disk_full(&self) -> bool {
         self.shared.group.status().is_some_and(|status| status.disk_full)
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use squall_api::limits::APPEND_BYTES_MAX;
-use squall_client::config::{ClusterConfig, ServerSettings, Settings};
-use squall_raft::core::Membership;
+use squall_client::config::{ConfigFile, ServerSettings, Settings};
 use squall_raft::core::types::NodeId;
+use squall_raft::core::{MemberChange, Membership};
 use squall_raft::group::{GroupConfig, Observer, ReadMode};
 use squall_raft::wal::WalOptions;
 use squall_rpc::{ClientConfig, RpcMetrics, ServerConfig};
@@ -42,9 +42,9 @@ pub struct NodeOptions {
     pub log_keep_bytes: Option<u64>,
 }
 
-pub(super) fn group(config: &ClusterConfig, id: NodeId, options: NodeOptions) -> GroupConfig {
+pub(super) fn group(file: &ConfigFile, id: NodeId, options: NodeOptions) -> GroupConfig {
     let NodeOptions { join, observer, append_bytes_max, log_keep_bytes } = options;
-    let settings = &config.settings;
+    let settings = &file.cluster.settings;
     let tick_ms = (settings.heartbeat_ms / TICKS_PER_HEARTBEAT).max(1);
     let ticks = |ms: u64| u32::try_from(ms.div_ceil(tick_ms)).unwrap_or(u32::MAX);
     let defaults = GroupConfig::new(squall_raft::core::Config {
@@ -62,11 +62,7 @@ pub(super) fn group(config: &ClusterConfig, id: NodeId, options: NodeOptions) ->
     // A small limit on the log also limits what compaction keeps.
     let within_log = |bytes: u64| bytes.min(settings.snapshot_log_bytes);
     GroupConfig {
-        initial_members: if join {
-            Membership::default()
-        } else {
-            Membership::bootstrap(config.initial_members())
-        },
+        initial_members: if join { Membership::default() } else { initial_members(file) },
         observer,
         scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
         tick: Duration::from_millis(tick_ms),
@@ -78,6 +74,23 @@ pub(super) fn group(config: &ClusterConfig, id: NodeId, options: NodeOptions) ->
         log_keep_lagging_bytes: within_log(defaults.log_keep_lagging_bytes),
         ..defaults
     }
+}
+
+/// Returns the nodes of the file: as voters, or at the standby site as learners.
+fn initial_members(file: &ConfigFile) -> Membership {
+    let (standby, voters): (Vec<_>, Vec<_>) =
+        file.cluster.initial_members().partition(|(id, _)| file.starts_as_standby(*id));
+    let add = |(id, address)| MemberChange::AddLearner { id, address, incarnation: 0 };
+    let voters = Membership::bootstrap(voters);
+    // This fails only without voters, which a validated file has.
+    voters.changed(&Vec::from_iter(standby.into_iter().map(add))).unwrap_or(voters)
+}
+
+/// Whether the other voters can supply what this node's disk has lost. They are at its site, if
+/// the other one is a standby.
+pub(super) fn peers_have_quorum(file: &ConfigFile, id: NodeId) -> bool {
+    let is_near = |other| file.starts_as_standby(other) == file.starts_as_standby(id);
+    file.cluster.nodes.iter().filter(|node| is_near(node.id)).count() > 2
 }
 
 /// Returns the limit on all proposals in flight.

@@ -2,8 +2,9 @@
 //! methods combine the values of several handles.
 
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
+use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
@@ -11,7 +12,7 @@ use squall_raft::group::{GroupStatus, ReadError, Timeline};
 
 use super::cluster::{
     Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
-    Peers, RaftTransport,
+    Peers, RaftTransport, Sites, reported_peer_role,
 };
 use super::replica::{Gauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
@@ -33,6 +34,7 @@ pub(super) struct Shared {
     pub transport: Arc<RaftTransport>,
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
+    pub sites: Arc<Sites>,
     pub origins: Arc<Origins>,
     pub clock: Arc<Clock>,
     pub disks: Arc<DiskAdmission>,
@@ -93,6 +95,38 @@ impl Shared {
         self.clock.offset_ms(self.gauges.skew_ms())
     }
 
+    /// Returns the time since an entry's log time; `None` for 0, which precedes the first write.
+    pub fn age_of(&self, log_time_ms: u64) -> Option<Duration> {
+        let now_ms = self.cluster_time_ms().saturating_add_signed(self.gauges.skew_ms());
+        (log_time_ms > 0).then(|| Duration::from_millis(now_ms.saturating_sub(log_time_ms)))
+    }
+
+    /// Returns for how long a standby node may have missed writes. Voters know that of each such
+    /// node, and a standby node of itself.
+    pub fn lag(&self, id: NodeId) -> Option<Duration> {
+        if id == self.id {
+            self.sites.lag(id, self.age_of(self.gauges.log_time_ms()))
+        } else {
+            self.sites.lag(id, None).filter(|_| self.members.get().is_voter(self.id))
+        }
+    }
+
+    pub fn site_status(&self) -> SiteStatus {
+        let describe = |(node_id, _, role)| SiteMember {
+            node_id,
+            site: self.sites.of(node_id),
+            peer_role: reported_peer_role(role),
+            is_standby: self.sites.is_standby(node_id),
+            lag_seconds: self.lag(node_id).map(|lag| lag.as_millis() as f64 / 1000.0),
+        };
+        SiteStatus {
+            // A learner names its last leader for ever.
+            leader_id: self.leader().filter(|_| self.leader_loss().is_none()),
+            active_site: self.sites.active(),
+            members: self.members.get().iter().map(describe).collect(),
+        }
+    }
+
     /// Returns the feature level that all members have, if the cluster's is lower.
     pub fn level_to_raise(&self) -> Option<u32> {
         let level = self.gauges.level();
@@ -110,12 +144,14 @@ impl Shared {
             gauges: self.gauges.clone(),
             peers: self.peers.clone(),
             clock: self.clock.clone(),
+            sites: self.sites.clone(),
         })
     }
 
     /// Creates a sender with its own record of the members that do not respond.
     pub fn new_broadcast(&self) -> Broadcast {
-        Broadcast::new(self.front_state.owner.run, self.peers.clone(), self.members.clone())
+        let Self { peers, members, sites, front_state, .. } = self;
+        Broadcast::new(front_state.owner, peers.clone(), members.clone(), sites.clone())
     }
 }
 

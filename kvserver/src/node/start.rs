@@ -20,7 +20,8 @@ use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 
 use super::admin::{self, Admin, AdminServer, History};
 use super::cluster::{
-    Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers, RaftTransport,
+    ChunkSizes, Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers,
+    RaftTransport, Sites,
 };
 use super::directory::Directory;
 use super::error::NodeError;
@@ -61,8 +62,10 @@ pub(super) fn start(
     let redis_listeners = startup.listen_for_redis_clients(&config.server)?;
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let unix_socket = listen_on_unix_socket(&config.server, id)?;
+    // Only voters bootstrap. The leader sends a standby node all that it needs.
+    let options = NodeOptions { join: options.join || config.starts_as_standby(id), ..options };
     let shared = Arc::new(startup.start_group(options)?);
-    let admin = Arc::new(startup.build_upper_parts(&shared, config));
+    let admin = Arc::new(startup.build_upper_parts(&shared));
     let rpc =
         startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
     start_background_tasks(&admin, &config.server);
@@ -108,6 +111,7 @@ fn listen_on_unix_socket(
 
 /// What the steps of a start have in common.
 struct Startup<'a> {
+    file: &'a ConfigFile,
     config: &'a ClusterConfig,
     transition: &'a Transition,
     node: &'a NodeConfig,
@@ -141,7 +145,16 @@ impl<'a> Startup<'a> {
             feature_level: settings.feature_level_max as u32,
         };
         let dir = data_dir(data, id);
-        Ok(Self { config, transition, node, bind_ip, dir, identity, rpc_metrics: Arc::default() })
+        Ok(Self {
+            file,
+            config,
+            transition,
+            node,
+            bind_ip,
+            dir,
+            identity,
+            rpc_metrics: Arc::default(),
+        })
     }
 
     fn listen(&self, port: u16, purpose: &'static str) -> Result<TcpListener, NodeError> {
@@ -179,7 +192,9 @@ impl<'a> Startup<'a> {
 
         let members = Arc::<Members>::default();
         let disk_space = Arc::<DiskSpace>::default();
-        let disks = Arc::new(DiskAdmission::new(id, disk_space.clone(), members.clone()));
+        let sites = Arc::new(Sites::new(self.file));
+        let disks =
+            Arc::new(DiskAdmission::new(id, disk_space.clone(), members.clone(), sites.clone()));
         let clock = Arc::new(Clock::new(id));
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
         let peers = Arc::new(self.create_peers()?);
@@ -192,11 +207,12 @@ impl<'a> Startup<'a> {
         let transport = Arc::new(RaftTransport {
             peers: peers.clone(),
             members: members.clone(),
+            sites: sites.clone(),
             disks: disks.clone(),
             clock: clock.clone(),
             origins: origins.clone(),
             leader_watch: LeaderWatch::new(id, settings),
-            snapshot_log_bytes: settings.snapshot_log_bytes,
+            chunk_sizes: ChunkSizes::new(settings),
         });
 
         let gauges = Arc::<Gauges>::default();
@@ -218,7 +234,7 @@ impl<'a> Startup<'a> {
         let group_config = GroupConfig {
             disk_space,
             timeline: timeline.clone(),
-            ..options::group(self.config, id, options)
+            ..options::group(self.file, id, options)
         };
         let group = Group::start(group_config, storage, transport.clone(), machine)
             .map_err(|source| self.data_error(source))?;
@@ -237,7 +253,8 @@ impl<'a> Startup<'a> {
             origins,
             clock,
             disks,
-            levels: FeatureLevels::new(id, level_max),
+            levels: FeatureLevels::new(id, level_max, sites.clone()),
+            sites,
         })
     }
 
@@ -251,7 +268,7 @@ impl<'a> Startup<'a> {
         let settings = &self.config.settings;
         let identity =
             Identity { cluster_id: settings.cluster_id.to_be_bytes(), node_id: self.node.id };
-        let peers_have_quorum = self.config.nodes.len() > 2;
+        let peers_have_quorum = options::peers_have_quorum(self.file, self.node.id);
         Storage::open_replica(&self.dir, identity, options::wal(settings), peers_have_quorum)
             .map_err(|source| self.data_error(source))
     }
@@ -267,7 +284,8 @@ impl<'a> Startup<'a> {
     }
 
     /// Builds the request path, the front end and the history. [`Admin`] holds all of them.
-    fn build_upper_parts(&self, shared: &Arc<Shared>, file: &ConfigFile) -> Admin {
+    fn build_upper_parts(&self, shared: &Arc<Shared>) -> Admin {
+        let file = self.file;
         let settings = &self.config.settings;
         let router = Arc::new(Router::start(shared.clone(), settings));
         let spans = SpanQueue::new(settings).map(Arc::new);
@@ -345,6 +363,9 @@ fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
     });
     spawn("directory", |admin, _| admin.directory.run());
     spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
+    if admin.shared.sites.of(admin.node.id).is_some() {
+        spawn("standby", |admin, _| upkeep::report_progress(&admin.shared, &admin.config));
+    }
     if admin.config.settings.tls.is_some() {
         spawn("certificates", |admin, _| upkeep::watch_certificates(&admin.shared, &admin.config));
     }

@@ -68,6 +68,7 @@ mod rolling;
 mod scripts;
 mod server_commands;
 mod service;
+mod sites;
 mod stop;
 mod stored;
 mod tracking;

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::percent_received;
 use super::staging::StagingDir;
+use crate::config::{self, ConfigFile};
 use crate::kvctl::output::{Column, OutputFormat, Table, say};
 use crate::kvctl::{Backup, Cluster, Server};
-use crate::{ClusterConfig, config, signals};
+use crate::signals;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -128,17 +129,23 @@ pub fn status(server: &dyn Server, input: &Path, format: OutputFormat) -> Result
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates the data of `node`, by default of all nodes, of the new cluster that `config` describes.
+/// Creates the data of `node`, by default of all nodes, of the new cluster that `file` describes.
+/// Its standby nodes start empty.
 pub fn restore(
     server: &dyn Server,
-    config: &ClusterConfig,
+    file: &ConfigFile,
     input: &Path,
     data_dir: &Path,
     node: Option<u64>,
     format: OutputFormat,
 ) -> Result<ExitCode> {
+    let config = &file.without_standby();
     let ids = match node {
-        Some(id) => vec![config.node(id)?.id],
+        Some(id) if file.starts_as_standby(id) => anyhow::bail!(
+            "node {id} is at the standby site, and needs no backup: start it without data, and \
+             run `kvctl site add` once the other site runs"
+        ),
+        Some(id) => vec![file.cluster.node(id)?.id],
         None => config.nodes.iter().map(|node| node.id).collect(),
     };
     signals::remove_new_on_stop(ids.iter().map(|id| config::data_dir(data_dir, *id)))?;
@@ -149,6 +156,9 @@ pub fn restore(
             say!("{} keys for node {names} in {}: start them", backup.keys, data_dir.display());
             if ids.len() < config.nodes.len() {
                 say!("restore the same backup for every other node before it starts");
+            }
+            if let Some(site) = &file.server.standby_site {
+                say!("the nodes at {site} start without data, and join by `kvctl site add {site}`");
             }
         }
         OutputFormat::Json => say!("{:#}", json!({ "backup": to_json(&backup), "nodes": ids })),

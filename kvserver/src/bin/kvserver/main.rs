@@ -12,6 +12,8 @@ mod one_node;
 mod own_id;
 mod recover;
 mod signals;
+mod successor;
+mod takeover;
 
 use std::io;
 use std::net::SocketAddr;
@@ -58,6 +60,7 @@ fn main() -> ExitCode {
         }
         Some(error) if error.is_removed() => EXIT_REMOVED,
         Some(error) if error.is_permanent() => EXIT_PERMANENT,
+        _ if error.is::<successor::Replaced>() => EXIT_REMOVED,
         _ if is_recovery || error.is::<ConfigError>() || error.is::<SupervisorError>() => {
             EXIT_PERMANENT
         }

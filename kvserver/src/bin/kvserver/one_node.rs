@@ -11,10 +11,12 @@ use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
 use crate::arguments::NodeArguments;
 use crate::files::Files;
 use crate::logger::Logger;
+use crate::successor::{self, Replaced};
 use crate::{newcomer, own_id, signals};
 
 enum Event {
     Ended(Result<(), NodeError>),
+    Replaced(Replaced),
     Stop,
 }
 
@@ -85,6 +87,8 @@ pub fn run(
     if arguments.supervised {
         stop_with_supervisor(sender.clone())?;
     }
+    let replaced = sender.clone();
+    successor::watch(&config, id, move |cause| drop(replaced.send(Event::Replaced(cause))))?;
 
     // From here on everything runs on fibers: what a fiber spawns becomes a fiber.
     let data = files.data.clone();
@@ -130,6 +134,10 @@ fn wait_for_end(id: u64, node: Arc<Node>, events: &mpsc::Receiver<Event>) -> any
                 stop();
             }
             Ok(result?)
+        }
+        Event::Replaced(cause) => {
+            stop();
+            Err(cause.into())
         }
         Event::Stop => {
             log::info!("node {id} stops");

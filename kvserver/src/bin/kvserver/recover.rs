@@ -4,15 +4,18 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use squall_kvserver::config::ClusterConfig;
+use squall_kvserver::config::ConfigFile;
 use squall_kvserver::recover::{BACKUP_NAME, Omissions, Place, Recovered, Survivor, Target};
+
+use crate::takeover::Takeover;
 
 /// The end of the year 9999, after which RFC 3339 has no form.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 const AFTER_HELP: &str = "\
-Use it if a majority of the nodes is lost for good, or if a log entry stops every node that applies
-it. If the nodes can return, start them instead: that loses nothing.
+Use it if a majority of the nodes is lost for good, as with the active one of two sites, or if a log
+entry stops every node that applies it. If the nodes can return, start them instead: that loses
+nothing.
 
 The old directory is only read. The new cluster lacks the acknowledged writes that this node had not
 received, and may have writes whose clients got an error.
@@ -22,6 +25,8 @@ received, and may have writes whose clients got an error.
        kvserver recover /var/lib/squall/node-1 --dry-run
   3. Write new.conf with the new cluster's nodes and a new cluster_id. Without one, step 4 proposes
      an id. The new nodes may have the old addresses.
+     With two sites, skip this, and name the old file in step 4. It writes cluster.recovered.conf
+     for the later steps: the survivor's site has the voters, and the other one is the standby.
   4. Create the new node of this host; without --id, all nodes of new.conf:
        kvserver recover /var/lib/squall/node-1 -f new.conf --data-dir /srv/new --id 1
   5. Copy /srv/new/recovered.snap to each other host, and restore it there:
@@ -37,9 +42,12 @@ names it. Then add --skip with its index to step 4:
 pub struct Recover {
     /// The directory of a stopped node, such as squall-data/node-1.
     node_dir: PathBuf,
-    /// Create only this node of the new cluster; by default all nodes of the file.
+    /// Create only this node of the new cluster; by default all nodes of the file but the standby.
     #[arg(long)]
     id: Option<u64>,
+    /// With two sites: where to write the new cluster's file; by default beside the old one.
+    #[arg(long, value_name = "FILE")]
+    new_config: Option<PathBuf>,
     /// Replay the log and report the result, but write nothing. Needs no configuration.
     #[arg(long)]
     dry_run: bool,
@@ -97,28 +105,56 @@ impl Recover {
         let Some((file, data)) = file.zip(data) else {
             anyhow::bail!("name the new cluster's file with -f and its directory with --data-dir");
         };
-        let config = &ClusterConfig::load(file)?;
+        let old = ConfigFile::load(file)?;
+        let identity = survivor.identity();
+        let node = self.id.unwrap_or(identity.node_id);
+        let takeover = Takeover::plan(&old, node, u128::from_be_bytes(identity.cluster_id))?;
+        let Some(takeover) = takeover else { return self.create(&survivor, &old, file, data) };
+        let mut new = takeover.write(file, self.new_config.as_deref())?;
+        self.create(&survivor, &ConfigFile::load(&new.path)?, &new.path, data)?;
+        new.is_kept = true;
+        say!("{} is new. It replaces the old file on every host.", new.path.display());
+        Ok(())
+    }
+
+    /// Creates nodes of the cluster that `file`, which was read from `path`, describes.
+    fn create(
+        &self,
+        survivor: &Survivor,
+        file: &ConfigFile,
+        path: &Path,
+        data: &Path,
+    ) -> anyhow::Result<()> {
+        let config = &file.without_standby();
         let nodes = match self.id {
-            Some(id) => vec![config.node(id)?.id],
+            Some(id) => vec![file.cluster.node(id)?.id],
             None => config.nodes.iter().map(|node| node.id).collect(),
         };
         let target = Target { config, nodes: &nodes, data };
         survivor.check(&target)?;
-        let recovered = self.replay(&survivor)?;
+        let recovered = self.replay(survivor)?;
         squall_client::signals::remove_new_on_stop(target.dirs())?;
         recovered.install(&target)?;
 
         let backup = data.join(BACKUP_NAME);
-        let file = file.display();
+        let path = path.display();
         let data = data.display();
         let ids: Vec<_> = nodes.iter().map(u64::to_string).collect();
         say!("Created node {} in {data}. The old directory is unchanged.", ids.join(" "));
-        if nodes.len() < config.nodes.len() {
-            say!("Copy {} to the host of each other node, and run there:", backup.display());
-            say!("  kvctl -f {file} snapshot restore {BACKUP_NAME} --data-dir {data} --id ID");
+        let others = config.nodes.iter().filter(|node| !nodes.contains(&node.id));
+        for (nth, node) in others.enumerate() {
+            if nth == 0 {
+                say!("Copy {} and {path} to the other hosts, and run there:", backup.display());
+            }
+            let id = node.id;
+            say!("  kvctl -f {path} snapshot restore {BACKUP_NAME} --data-dir {data} --id {id}");
         }
         say!("Keep the old nodes stopped, and start the new ones:");
-        say!("  kvserver -f {file} --data-dir {data}");
+        say!("  kvserver -f {path} --data-dir {data}");
+        if let Some(site) = &file.server.standby_site {
+            say!("When site {site} returns, start its nodes with that file and no data, and run:");
+            say!("  kvctl -f {path} site add {site}");
+        }
         Ok(())
     }
 
@@ -148,6 +184,9 @@ impl Recover {
         }
         if last < end.index {
             say!("Left out: entries {} to {}.", last + 1, end.index);
+        }
+        if omissions.skip.is_empty() {
+            say!("Complete up to {committed_time}.");
         }
         say!("May be lost: every write that the old cluster acknowledged after {committed_time}.");
         if survivor.committed() < last {

@@ -1,7 +1,8 @@
 //! Redis's commands about replication, as far as they have a meaning in a Raft cluster.
 //!
 //! Every node takes writes, so each presents itself as a master, and the others as its replicas.
-//! One without a leader presents itself as a replica that has lost its master.
+//! One without a leader presents itself as a replica that has lost its master, and a standby
+//! node as a replica of the leader.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         let applied = front.broadcast([BroadcastRequest::AppliedIndex]).remove(0);
         let goal = *goal.get_or_insert_with(|| integers(&applied).max().unwrap_or(0));
         let nodes = integers(&applied).filter(|index| *index >= goal).count();
-        let replicas = nodes.saturating_sub(1) as i64;
+        let replicas = (nodes.saturating_sub(1) + front.cluster.standby_copies(goal as u64)) as i64;
         (replicas.into(), replicas >= wanted)
     })
 }
@@ -151,7 +152,7 @@ fn responding_replicas(front: &FrontEnd) -> usize {
 pub enum Role {
     /// Every node takes writes, so a client that searches for a master has found one.
     Master,
-    /// At the cluster port, of the primary at this address.
+    /// At the cluster port or the standby site, of the primary at this address.
     Replica { host: String, port: u16 },
     /// Without a leader: a replica whose link is down, so that clients search on.
     CutOff,
@@ -162,11 +163,11 @@ impl Role {
         if !front.is_available() {
             return Role::CutOff;
         }
-        if port != Port::Cluster {
+        if port != Port::Cluster && !front.cluster.is_standby() {
             return Role::Master;
         }
         let topology = front.cluster.topology();
-        match topology.primary(Port::Cluster) {
+        match topology.primary(port) {
             Some(primary) if primary.member.id == topology.own_id => Role::Master,
             Some(Listener { host, port, .. }) => Role::Replica { host: host.to_owned(), port },
             None => Role::CutOff,

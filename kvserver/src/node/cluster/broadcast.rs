@@ -1,5 +1,7 @@
 //! Carries published messages and other requests of the front end to all other members, outside
 //! the log. Delivery is at most once. `inbox.rs` is the receiving side.
+//!
+//! Standby nodes receive them, too, but the active site never waits for their responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_hook::spawn_named;
+use squall_kvserver_core::command::Owner;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::{Client, Method, RpcError, UNTRACED};
@@ -14,6 +17,7 @@ use squall_rpc::{Client, Method, RpcError, UNTRACED};
 use super::inbox::{Stamp, VACANT, encode_broadcast};
 use super::members::Members;
 use super::peers::Peers;
+use super::sites::Sites;
 use crate::frontend::VACANCY_RELIED_ON;
 use crate::sync::StdMutex;
 
@@ -21,10 +25,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Broadcast {
-    /// Identifies this run of the process in a [`Stamp`].
-    run: u64,
+    /// This node, and the run of its process for a [`Stamp`].
+    own: Owner,
     peers: Arc<Peers>,
     members: Arc<Members>,
+    sites: Arc<Sites>,
     /// The holder sends.
     links: Arc<StdMutex<BTreeMap<NodeId, Link>>>,
 }
@@ -34,6 +39,8 @@ struct Link {
     /// The member has missed a response, and a task probes it. It still receives, but no client
     /// waits for it.
     is_silent: bool,
+    /// The member is a standby node, and this one is not.
+    is_remote: bool,
     /// The number of the latest [`Stamp`].
     stamp: u64,
     /// The member guarantees that it has no subscribers until then.
@@ -54,8 +61,8 @@ enum Mode {
 }
 
 impl Broadcast {
-    pub fn new(run: u64, peers: Arc<Peers>, members: Arc<Members>) -> Self {
-        Self { run, peers, members, links: Arc::default() }
+    pub fn new(own: Owner, peers: Arc<Peers>, members: Arc<Members>, sites: Arc<Sites>) -> Self {
+        Self { own, peers, members, sites, links: Arc::default() }
     }
 
     /// Whether another member may have subscribers.
@@ -70,7 +77,7 @@ impl Broadcast {
         self.send(request, Mode::Notify);
     }
 
-    /// Sends `request`, and returns the responses of the members that are not silent.
+    /// Sends `request`, and returns the responses of the members that are awaited.
     pub fn call(&self, request: &Frame) -> Vec<Frame> {
         self.send(request, Mode::Call)
     }
@@ -84,19 +91,25 @@ impl Broadcast {
     fn send(&self, request: &Frame, mode: Mode) -> Vec<Frame> {
         let encoded = Bytes::from(encode_broadcast(request));
         let body = |number| match mode {
-            Mode::CallInOrder => Stamp { run: self.run, number }.append_to(&encoded),
+            Mode::CallInOrder => Stamp { run: self.own.run, number }.append_to(&encoded),
             Mode::Call | Mode::Notify => encoded.clone(),
         };
         let mut responses = Vec::new();
+        let is_active = !self.sites.is_standby(self.own.node_id);
         for id in self.members.get().ids() {
             let Some(client) = self.peers.client(id) else { continue };
+            let is_remote = is_active && self.sites.is_standby(id);
             let mut links = self.links.lock();
             let link = links.entry(id).or_default();
+            if std::mem::replace(&mut link.is_remote, is_remote) && !is_remote {
+                // After a switch, as after a silence, calls wait for the one-way messages.
+                link.stamp += 1;
+            }
             let sent_at = Instant::now();
             if mode == Mode::CallInOrder && link.is_vacant(sent_at) {
                 continue;
             }
-            if mode == Mode::Notify || link.is_silent {
+            if mode == Mode::Notify || link.is_silent || is_remote {
                 // Under the lock, so that the stamps ascend on the connection.
                 let sent = client.notify(Method::KV_BROADCAST, body(link.stamp + 1));
                 if sent.is_ok() && mode == Mode::CallInOrder {

@@ -16,6 +16,7 @@ use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
 use super::members::Members;
+use super::sites::Sites;
 
 /// A peer that is silent for this long no longer counts as having free space.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -24,6 +25,7 @@ pub(crate) struct DiskAdmission {
     id: NodeId,
     own: Arc<DiskSpace>,
     members: Arc<Members>,
+    sites: Arc<Sites>,
     /// Whether any of `reports` shows a full disk. While none does, admission takes no lock.
     is_any_peer_short: AtomicBool,
     reports: Mutex<Reports>,
@@ -48,9 +50,9 @@ impl Report {
 }
 
 impl DiskAdmission {
-    pub fn new(id: NodeId, own: Arc<DiskSpace>, members: Arc<Members>) -> Self {
+    pub fn new(id: NodeId, own: Arc<DiskSpace>, members: Arc<Members>, sites: Arc<Sites>) -> Self {
         let reports = Mutex::new(Reports { latest: BTreeMap::new(), since: Instant::now() });
-        Self { id, own, members, is_any_peer_short: AtomicBool::new(false), reports }
+        Self { id, own, members, sites, is_any_peer_short: AtomicBool::new(false), reports }
     }
 
     pub fn is_own_short(&self) -> bool {
@@ -62,6 +64,15 @@ impl DiskAdmission {
         self.own.is_short()
             || (self.is_any_peer_short.load(Ordering::Relaxed)
                 && self.members.get().ids().any(|id| self.is_short(id)))
+    }
+
+    /// As [`Self::is_any_short`], without the standby nodes, on which no write depends.
+    #[inline]
+    pub fn may_block_writes(&self) -> bool {
+        let is_short = |id| self.is_short(id) && !self.sites.is_standby(id);
+        self.own.is_short()
+            || (self.is_any_peer_short.load(Ordering::Relaxed)
+                && self.members.get().ids().any(is_short))
     }
 
     pub fn is_short(&self, peer: NodeId) -> bool {
@@ -115,7 +126,12 @@ impl DiskAdmission {
             return None;
         }
         let members = self.members.get();
+        let active: Vec<_> = members.ids().filter(|id| !self.sites.is_standby(*id)).collect();
         let reports = self.reports.lock();
+        let was_short = |id| reports.latest.get(id).is_some_and(|report| report.is_short);
+        if !self.own.is_short() && !active.iter().any(was_short) {
+            return None;
+        }
         let has_space = |id: NodeId| match reports.latest.get(&id) {
             _ if id == self.id => !self.own.is_short(),
             Some(report) => !report.is_short && report.is_recent(),
@@ -124,7 +140,7 @@ impl DiskAdmission {
         if members.has_quorum(has_space) {
             return None;
         }
-        Some(members.ids().filter(|id| !has_space(*id)).collect())
+        Some(active.into_iter().filter(|id| !has_space(*id)).collect())
     }
 }
 
@@ -135,10 +151,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn full_standby_blocks_nothing_even_if_the_voters_are_quiet() {
+        let (sites, membership) = crate::node::cluster::sites::tests::sites(3, "aaab");
+        let members = Arc::<Members>::default();
+        members.set(&membership);
+        let disks = DiskAdmission::new(1, Arc::default(), members, sites);
+        disks.record(4, true);
+        disks.reports.lock().since -= SILENCE_MAX;
+        assert!(disks.is_any_short() && !disks.may_block_writes() && disks.has_quorum());
+    }
+
+    #[test]
     fn writes_are_refused_when_no_quorum_has_space_and_deletes_never() {
         let members = Arc::<Members>::default();
         members.set(&Membership::of_voters([1, 2, 3]));
-        let disk_admission = DiskAdmission::new(1, Arc::default(), members);
+        let disk_admission = DiskAdmission::new(1, Arc::default(), members, Arc::default());
         let command = |line: &str| {
             Batch::from(vec![line.split(' ').map(|word| word.to_owned().into()).collect()])
         };

@@ -1,12 +1,15 @@
 //! Tracks the feature level that each member sends in its handshake. See [`squall_api::features`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use squall_api::features::{LEVEL, LEVEL_FIRST};
+use squall_api::features::{LEVEL, LEVEL_FIRST, SITES};
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
+
+use super::sites::Sites;
 
 /// The level of an initial member that has never started, so that a majority can serve without it.
 /// Consecutive releases work together, so the member may turn out to run the previous one.
@@ -20,12 +23,13 @@ pub(crate) struct FeatureLevels {
     own: u32,
     /// From the latest handshake of each peer.
     reported: Mutex<BTreeMap<NodeId, u32>>,
+    sites: Arc<Sites>,
     started: Instant,
 }
 
 impl FeatureLevels {
-    pub fn new(id: NodeId, own: u32) -> Self {
-        Self { id, own, reported: Mutex::default(), started: Instant::now() }
+    pub fn new(id: NodeId, own: u32, sites: Arc<Sites>) -> Self {
+        Self { id, own, reported: Mutex::default(), sites, started: Instant::now() }
     }
 
     pub fn own(&self) -> u32 {
@@ -55,9 +59,13 @@ impl FeatureLevels {
     /// Returns the level that a member has, or may be assumed to have.
     pub fn of_member(&self, members: &Membership, id: NodeId) -> Option<u32> {
         // A leader binds the incarnation at the first message, so a node that is down has one.
-        let never_started =
-            members.is_voter(id) && members.get(id).is_some_and(|member| member.incarnation == 0);
-        let is_assumed = never_started && self.started.elapsed() >= START_WAIT;
+        let never_started = members.get(id).is_some_and(|member| member.incarnation == 0);
+        if self.sites.is_standby(id) {
+            // It must not hold up the active site, and only releases with sites can be one.
+            return self.common([id]).or(Some(if never_started { LEVEL } else { SITES }));
+        }
+        let is_assumed =
+            never_started && members.is_voter(id) && self.started.elapsed() >= START_WAIT;
         self.common([id]).or(is_assumed.then_some(LEVEL_ASSUMED))
     }
 
@@ -74,7 +82,7 @@ mod tests {
 
     #[test]
     fn common_level_is_the_lowest_once_all_are_known() {
-        let levels = FeatureLevels::new(1, 5);
+        let levels = FeatureLevels::new(1, 5, Arc::default());
         assert_eq!(levels.common([1]), Some(5));
         assert_eq!(levels.common([1, 2]), None);
         levels.record(2, 9);
@@ -86,8 +94,18 @@ mod tests {
     }
 
     #[test]
+    fn standby_holds_the_level_down_only_if_it_reports_a_lower_one() {
+        let (sites, members) = crate::node::cluster::sites::tests::sites(1, "ab");
+        let levels = FeatureLevels::new(1, LEVEL, sites);
+        assert_eq!(levels.usable(&members), Some(LEVEL));
+        assert_eq!(levels.usable(&members.bound(&[(2, 7)])), Some(SITES));
+        levels.record(2, 5);
+        assert_eq!(levels.usable(&members), Some(5));
+    }
+
+    #[test]
     fn level_is_assumed_only_for_a_voter_that_never_started() {
-        let mut levels = FeatureLevels::new(1, LEVEL);
+        let mut levels = FeatureLevels::new(1, LEVEL, Arc::default());
         levels.record(2, LEVEL);
         let new = Membership::of_voters([1, 2, 3]).bound(&[(1, 7), (2, 8)]);
         levels.started -= START_WAIT;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use squall_api::sites::SwitchRequest;
 use squall_client::config::MemberAddress;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{ChangeError, MemberChange, Status, TransferError};
@@ -16,7 +17,7 @@ use super::members::reported_peer_role;
 use super::peers::Peers;
 use crate::node::replica::RaftGroup;
 
-/// Whether a change must leave a majority that responds.
+/// Whether a change must leave a majority that responds, and must not promote a standby node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MajorityCheck {
     Required,
@@ -42,7 +43,24 @@ impl MemberChanges {
 
     /// Serves a request. Blocks until a change is complete, rejected or in doubt.
     pub fn serve(&self, request: &MembersRequest, majority: MajorityCheck) -> MembersResponse {
-        let error = self.act(request, majority).err();
+        self.respond(self.act(request, majority).err())
+    }
+
+    /// Makes the nodes of a site the voters, and the others learners. Blocks like [`Self::serve`].
+    pub fn serve_switch(&self, request: &SwitchRequest) -> MembersResponse {
+        self.respond(self.switch(request).map_err(from_refusal).err())
+    }
+
+    fn switch(&self, request: &SwitchRequest) -> Result<(), Refusal> {
+        let _changing = self.changing.try_lock().ok_or(ChangeError::UnderWay)?;
+        if let Some(voters) = self.checks.check_switch(request)? {
+            log::info!("node {} switches to site {}", self.group.id(), request.site);
+            self.group.replace_voters(voters)?;
+        }
+        Ok(())
+    }
+
+    fn respond(&self, error: Option<MembersError>) -> MembersResponse {
         let Some(status) = self.group.status() else {
             // This node has just removed itself, or is stopping for another reason.
             return MembersResponse { error, ..MembersResponse::default() };
@@ -88,7 +106,7 @@ impl MemberChanges {
             return Err(ChangeError::UnderWay.into());
         };
         if majority == MajorityCheck::Required {
-            self.checks.check_majority(&change)?;
+            self.checks.check_change(&change)?;
         }
         self.group.change_members(vec![change])?;
         Ok(())
@@ -137,7 +155,9 @@ fn error(kind: Kind, message: impl ToString) -> MembersError {
 fn from_refusal(refusal: Refusal) -> MembersError {
     match refusal {
         Refusal::Raft(cause) => from_raft(cause),
-        Refusal::NoMajority { may_pass: true, .. } => error(Kind::NotNow, refusal),
+        Refusal::NoMajority { may_pass: true, .. } | Refusal::NotCaughtUp { .. } => {
+            error(Kind::NotNow, refusal)
+        }
         _ => error(Kind::Refused, refusal),
     }
 }

@@ -5,7 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use squall_api::features;
+use squall_api::sites::SwitchRequest;
 use squall_client::config::{MemberAddress, NodeConfig};
+use squall_hook::Rounded;
 use squall_kvserver_core::state_machine::Proposal;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
@@ -14,11 +17,16 @@ use squall_raft::group::MemberError;
 
 use super::clock::Clock;
 use super::peers::Peers;
+use super::sites::Sites;
 use crate::node::replica::{Gauges, RaftGroup};
 
 /// The time that voters have to acknowledge a new entry.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Writes wait during a switch until the new voters have caught up.
+const SWITCH_LAG_MAX: Duration = Duration::from_secs(1);
+/// This many voters survive a failure.
+const VOTERS_MIN: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
@@ -36,6 +44,33 @@ pub(super) enum Refusal {
     },
     #[error("node {id} cannot have port {port} of {member}; nothing was changed")]
     AddressInUse { id: NodeId, port: u16, member: String },
+    #[error(
+        "node {id} is at the standby site {site}, and writes would wait for it as a voter, so \
+         nothing was changed. `kvctl site switch {site}` swaps the sites; `--force` in kvctl \
+         promotes this node alone"
+    )]
+    Standby { id: NodeId, site: String },
+    #[error("no member is at site {site}; `kvctl site status` lists the sites")]
+    UnknownSite { site: String },
+    #[error(
+        "site {site} is not a standby, because the voters are at several sites; `--force` in \
+         kvctl makes its nodes the only voters"
+    )]
+    NotAStandby { site: String },
+    #[error(
+        "site {site} has only {nodes} of the {wanted} members that it needs to replace the voters; \
+         add nodes there, or accept fewer with `--force` in kvctl"
+    )]
+    SmallSite { site: String, nodes: usize, wanted: usize },
+    #[error(
+        "the leader knows no site of {member}, so there would be no way back; give every node a \
+         site in the file, and restart the voters one by one"
+    )]
+    NoSite { member: String },
+    #[error("a switch needs feature level {}; upgrade all members first", features::SITES)]
+    OldMembers,
+    #[error("{member} {state}, so nothing was changed; wait for it, start it or remove it")]
+    NotCaughtUp { member: String, state: String },
     #[error(transparent)]
     Raft(#[from] MemberError),
 }
@@ -51,14 +86,82 @@ pub(crate) struct MemberChecks {
     pub gauges: Arc<Gauges>,
     pub peers: Arc<Peers>,
     pub clock: Arc<Clock>,
+    pub sites: Arc<Sites>,
 }
 
 impl MemberChecks {
-    /// Checks that a majority of the voters after `change` acknowledges a new entry.
-    ///
-    /// Earlier messages prove too little: an idle leader sends few, and a node with a full, hanging
-    /// or replaced disk still responds to heartbeats.
-    pub(super) fn check_majority(&self, change: &MemberChange) -> Result<(), Refusal> {
+    pub(super) fn check_change(&self, change: &MemberChange) -> Result<(), Refusal> {
+        if let MemberChange::Promote { id } = *change {
+            self.refuse_standby(id)?;
+            self.check_majority(change)?;
+            // The first report of a node that has just started may have come meanwhile.
+            return self.refuse_standby(id);
+        }
+        self.check_majority(change)
+    }
+
+    fn refuse_standby(&self, id: NodeId) -> Result<(), Refusal> {
+        match self.sites.of(id) {
+            Some(site) if self.sites.is_standby(id) => Err(Refusal::Standby { id, site }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the voters after a switch; `None` if they are the present ones.
+    pub(super) fn check_switch(
+        &self,
+        request: &SwitchRequest,
+    ) -> Result<Option<Vec<NodeId>>, Refusal> {
+        let before = self.leader_status()?;
+        let members = &before.membership;
+        if members.is_joint() {
+            return Err(ChangeError::UnderWay.into());
+        }
+        let site = request.site.clone();
+        let is_there = |id: &NodeId| self.sites.of(*id).as_ref() == Some(&site);
+        let old: Vec<_> = members.ids().filter(|id| members.is_voter(*id)).collect();
+        let new: Vec<_> = members.ids().filter(is_there).collect();
+        if new.is_empty() {
+            return Err(Refusal::UnknownSite { site });
+        }
+        if old.iter().all(is_there) {
+            return Ok(None);
+        }
+        if let Some(id) = old.iter().find(|id| self.sites.of(**id).is_none()) {
+            return Err(Refusal::NoSite { member: self.peers.describe(*id) });
+        }
+        if self.gauges.level() < features::SITES {
+            return Err(Refusal::OldMembers);
+        }
+        if !request.is_forced && !new.iter().all(|id| self.sites.is_standby(*id)) {
+            return Err(Refusal::NotAStandby { site });
+        }
+        let wanted = old.len().min(VOTERS_MIN);
+        if !request.is_forced && new.len() < wanted {
+            return Err(Refusal::SmallSite { site, nodes: new.len(), wanted });
+        }
+        new.iter().try_for_each(|id| self.check_lag(*id))?;
+        let joint = members.with_voters(&new).map_err(ChangeError::from)?;
+        // The last chance to see a full or hanging disk there, so `--force` does not skip it.
+        self.await_majority(&before, &joint, String::new).map_err(|refusal| match refusal {
+            Refusal::NoMajority { missing, .. } => {
+                Refusal::NotCaughtUp { member: missing, state: "acknowledged no new entry".into() }
+            }
+            other => other,
+        })?;
+        Ok(Some(new))
+    }
+
+    fn check_lag(&self, id: NodeId) -> Result<(), Refusal> {
+        let state = match self.sites.lag(id, None) {
+            _ if self.sites.is_silent(id) => "does not respond".to_owned(),
+            Some(lag) if lag > SWITCH_LAG_MAX => format!("lags by {}", Rounded(lag)),
+            _ => return Ok(()),
+        };
+        Err(Refusal::NotCaughtUp { member: self.peers.describe(id), state })
+    }
+
+    fn check_majority(&self, change: &MemberChange) -> Result<(), Refusal> {
         let before = self.leader_status()?;
         if before.membership.is_joint() {
             return Err(ChangeError::UnderWay.into());
@@ -71,6 +174,23 @@ impl MemberChecks {
         if !changes_voters || planted(Bug::RemovalUnchecked) {
             return Ok(());
         }
+        let is_removal = matches!(change, MemberChange::Remove { .. });
+        let verb = if is_removal { "removing" } else { "promoting" };
+        self.await_majority(&before, &joint, || {
+            format!("{verb} {}", self.peers.describe(change.id()))
+        })
+    }
+
+    /// Checks that a majority of the voters after `joint` acknowledges a new entry.
+    ///
+    /// Earlier messages prove too little: an idle leader sends few, and a node with a full, hanging
+    /// or replaced disk still responds to heartbeats.
+    fn await_majority(
+        &self,
+        before: &Status,
+        joint: &Membership,
+        describe: impl FnOnce() -> String,
+    ) -> Result<(), Refusal> {
         let after = joint.left();
         let started = Instant::now();
         self.group.propose_with(Proposal::tick(self.gauges.log_time_ms()).encode(), drop);
@@ -89,24 +209,24 @@ impl MemberChecks {
                 return Ok(());
             }
             if started.elapsed() >= RESPONSE_TIMEOUT {
-                return Err(self.no_majority(change, &after, has_acknowledged));
+                return Err(self.no_majority(describe(), joint, has_acknowledged));
             }
         }
     }
 
     fn no_majority(
         &self,
-        change: &MemberChange,
-        after: &Membership,
+        change: String,
+        joint: &Membership,
         has_acknowledged: impl Fn(NodeId) -> bool,
     ) -> Refusal {
-        let is_removal = matches!(change, MemberChange::Remove { .. });
-        let verb = if is_removal { "removing" } else { "promoting" };
+        let after = joint.left();
+        let is_removal = after.ids().count() < joint.ids().count();
         let voters = || after.ids().filter(|id| after.is_voter(*id));
         let missing = voters().filter(|id| !has_acknowledged(*id));
         let runs = |id| id == self.group.id() || self.clock.has_sample_within(id, RESPONSE_TIMEOUT);
         Refusal::NoMajority {
-            change: format!("{verb} {}", self.peers.describe(change.id())),
+            change,
             voters: voters().map(|id| id.to_string()).collect::<Vec<_>>().join(" "),
             missing: missing.map(|id| self.peers.describe(id)).collect::<Vec<_>>().join(", "),
             // A promotion waits for its learner, which may not have started yet.

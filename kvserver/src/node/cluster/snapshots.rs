@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use squall_client::config::Settings;
 use squall_hook::spawn_named;
 use squall_raft::core::types::{NodeId, Term};
 use squall_raft::group::{IncomingError, SnapshotHeader, SnapshotTransfer};
@@ -18,6 +19,8 @@ use super::wire;
 use crate::node::replica::RaftGroup;
 
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
+/// Each chunk takes a round trip. At 50 ms, small ones would be slower than the log grows.
+const REMOTE_CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// A chunk is at most this fraction of `snapshot_log_bytes`, so small snapshots get small chunks.
 const CHUNK_FRACTION: u64 = 4;
 /// The timeout per chunk. For the last one the peer verifies and syncs the whole file.
@@ -42,6 +45,25 @@ enum SendError {
     OutOfRange { wanted: u64, total: u64 },
     #[error("the peer's response is malformed")]
     Undecodable,
+}
+
+/// The size of a snapshot's chunks.
+#[derive(Clone, Copy)]
+pub(crate) struct ChunkSizes {
+    pub(super) local_bytes: u64,
+    /// For a standby node.
+    pub(super) remote_bytes: u64,
+}
+
+impl ChunkSizes {
+    pub fn new(settings: &Settings) -> Self {
+        let bytes = settings.snapshot_log_bytes / CHUNK_FRACTION;
+        let fitting_bytes = bytes.min(settings.limits().command_bytes_max() as u64);
+        Self {
+            local_bytes: bytes.clamp(1, CHUNK_BYTES_MAX),
+            remote_bytes: fitting_bytes.clamp(1, REMOTE_CHUNK_BYTES_MAX),
+        }
+    }
 }
 
 /// A part of the file. The default, which is empty, requests the offset that the peer needs.
@@ -92,9 +114,8 @@ pub(super) fn start_sending(
     client: Arc<Client>,
     to: NodeId,
     transfer: SnapshotTransfer,
-    snapshot_log_bytes: u64,
+    chunk_bytes: u64,
 ) {
-    let chunk_bytes = (snapshot_log_bytes / CHUNK_FRACTION).clamp(1, CHUNK_BYTES_MAX);
     spawn_named(format!("snapshot-to-{to}"), move || {
         let index = transfer.header.snapshot.index;
         let bytes = transfer.header.total_bytes;

@@ -14,18 +14,20 @@ use super::leader_watch::LeaderWatch;
 use super::members::Members;
 use super::origin::{Origin, Origins};
 use super::peers::Peers;
-use super::{snapshots, wire};
+use super::sites::Sites;
+use super::snapshots::{self, ChunkSizes};
+use super::wire;
 use crate::node::replica::RaftGroup;
 
 pub(crate) struct RaftTransport {
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
+    pub sites: Arc<Sites>,
     pub disks: Arc<DiskAdmission>,
     pub clock: Arc<Clock>,
     pub origins: Arc<Origins>,
     pub leader_watch: LeaderWatch,
-    /// The setting, which determines the size of a snapshot's chunks.
-    pub snapshot_log_bytes: u64,
+    pub chunk_sizes: ChunkSizes,
 }
 
 impl RaftTransport {
@@ -74,6 +76,7 @@ fn is_from_a_leader(batch: &MessageBatch) -> bool {
 impl Transport for RaftTransport {
     fn members_changed(&self, members: &Membership) {
         self.members.set(members);
+        self.sites.set_members(self.members.get());
         self.peers.learn_members(members);
     }
 
@@ -97,7 +100,9 @@ impl Transport for RaftTransport {
 
     fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer) {
         if let Some(client) = self.peers.client(to) {
-            snapshots::start_sending(client, to, transfer, self.snapshot_log_bytes);
+            let ChunkSizes { local_bytes, remote_bytes } = self.chunk_sizes;
+            let chunk_bytes = if self.sites.is_standby(to) { remote_bytes } else { local_bytes };
+            snapshots::start_sending(client, to, transfer, chunk_bytes);
         }
     }
 }

@@ -21,7 +21,7 @@ const SCRIPT_BYTES: usize = 512;
 /// Returns the size of a write that should join a bundle at this node.
 pub(super) fn joining_bytes(shared: &Shared, request: &Request<Batch>) -> Option<usize> {
     // Bundles in flight may never commit on full disks, and a refusal must not wait for them.
-    write_bytes(request, shared.gauges.level()).filter(|_| !shared.disks.is_any_short())
+    write_bytes(request, shared.gauges.level()).filter(|_| !shared.disks.may_block_writes())
 }
 
 /// Returns the size of a write that a bundle may have in a cluster at `level`.

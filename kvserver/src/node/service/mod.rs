@@ -20,7 +20,7 @@ use super::admin::{self, Admin};
 use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
 use super::request::serve_read_index;
 use super::shared::Shared;
-use super::upkeep::serve_presence;
+use super::upkeep::{serve_presence, serve_report};
 
 pub(super) struct Service {
     shared: Arc<Shared>,
@@ -116,6 +116,16 @@ impl Handler for Service {
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
             (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
             (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
+            (Method::KV_SITE_REPORT, Some(from)) => {
+                serve_report(&self.shared, from, &body).map_err(failed)
+            }
+            (Method::KV_SITES, _) => {
+                serde_json::to_vec(&self.shared.site_status()).map(Bytes::from).map_err(failed)
+            }
+            (Method::KV_SITE_SWITCH, _) => {
+                let request = serde_json::from_slice(&body).map_err(failed)?;
+                Ok(proto::encode(&self.members.serve_switch(&request)))
+            }
             (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(&self.shared))),
             (Method::KV_COMPACT, _) => Ok(proto::encode(&compaction::compact(group)?)),
             (Method::KV_BACKUP, _) => {

@@ -10,6 +10,7 @@ mod leader_wait;
 mod names;
 mod presence;
 mod rounds;
+mod standby;
 
 pub use self::certificates::reload_certificates;
 pub(super) use self::certificates::watch_certificates;
@@ -18,3 +19,4 @@ pub(super) use self::free_space::free_space;
 pub(super) use self::names::resolve_names;
 pub(super) use self::presence::serve_presence;
 pub(super) use self::rounds::run_rounds;
+pub(super) use self::standby::{report_progress, serve_report};

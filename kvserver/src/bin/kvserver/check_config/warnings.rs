@@ -19,6 +19,7 @@ pub fn find(report: &ConfigReport, path: &Path, id: Option<u64>) -> Vec<Problem>
     let mut search = Search { report, warnings: report.warnings.clone() };
     // An error may have removed a node or the password.
     if report.errors.is_empty() {
+        search.check_voters(&report.file);
         search.check_nodes(&report.file.cluster);
         search.check_exposure(&report.file);
     }
@@ -50,14 +51,23 @@ impl Search<'_> {
         self.warnings.push(warning);
     }
 
-    fn check_nodes(&mut self, config: &ClusterConfig) {
-        let count = config.nodes.len();
+    fn check_voters(&mut self, file: &ConfigFile) {
+        if file.sites().len() == 2 && file.server.standby_site.is_none() {
+            self.warn(
+                "with voters at two sites, the loss of one can stop the cluster; use three sites, \
+                 or set standby_site",
+            );
+        }
+        let count = file.without_standby().nodes.len();
         if count.is_multiple_of(2) {
             self.warn(format!(
                 "{count} nodes survive no more failures than {}; use an odd number",
                 count - 1
             ));
         }
+    }
+
+    fn check_nodes(&mut self, config: &ClusterConfig) {
         let (unresolved, resolved): (Vec<_>, Vec<_>) =
             config.nodes.iter().partition(|node| node.ip.is_unspecified());
         for node in unresolved {

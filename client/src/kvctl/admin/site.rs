@@ -1,0 +1,125 @@
+//! `kvctl site`: shows the sites and the standby's lag, adds a standby, and swaps the sites.
+
+use std::process::ExitCode;
+
+use anyhow::{Result, ensure};
+use clap::Subcommand;
+use squall_api::sites::{SiteMember, SiteStatus, SwitchRequest};
+
+use crate::config::ConfigFile;
+use crate::kvctl::Cluster;
+use crate::kvctl::output::{Column, OutputFormat, Progress, Table, or_dash, say};
+
+const MEMBERS: Table<4> = Table([
+    Column::left("node", 5),
+    Column::left("site", 12),
+    Column::left("role", 9),
+    Column::right("lag s", 9),
+]);
+
+const SWITCH_HELP: &str = "\
+The leader first checks that the site has enough nodes, and that all of them are up and caught up.
+One change of members then swaps voters and learners, and leadership follows. No acknowledged write
+is lost, and clients stay connected. It is safe to interrupt the command, and to repeat it.
+
+Both sites must run. If the active one is lost, see `kvserver recover --help`.";
+
+#[derive(Subcommand)]
+pub enum Site {
+    /// Show each member's site, and by how many seconds the standby nodes lag.
+    Status,
+    /// Add the file's nodes at a site as learners, which makes it the standby.
+    Add {
+        /// The site, as in the lines node3site=… of the file.
+        name: String,
+    },
+    /// Make the standby the active site, and the active site the standby.
+    #[command(after_help = SWITCH_HELP)]
+    Switch {
+        /// The site that is to have the voters.
+        name: String,
+        /// Even if the site has fewer than three nodes, or the voters are at several sites.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl Site {
+    pub fn run(self, cluster: &Cluster, file: &ConfigFile) -> Result<ExitCode> {
+        let status = match self {
+            Site::Status => cluster.admin().sites()?,
+            Site::Add { name } => add(cluster, file, &name)?,
+            Site::Switch { name, force } => {
+                switch(cluster, file, &SwitchRequest { site: name, is_forced: force })?
+            }
+        };
+        print(&status, cluster.format)?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
+    ensure!(
+        file.sites().contains(site),
+        "the file has no node at site {site}; add lines such as node3site={site}"
+    );
+    let mut admin = cluster.admin();
+    // An earlier release would take the nodes for future voters.
+    let members = admin.sites()?.members;
+    let is_new = |id| members.iter().all(|member| member.node_id != id);
+    for node in &cluster.config.nodes {
+        if file.site_of(node.id) == Some(site) && is_new(node.id) {
+            admin.add(node)?;
+            eprintln!("added {}", admin.describe(node.id));
+        }
+    }
+    Ok(admin.sites()?)
+}
+
+fn switch(cluster: &Cluster, file: &ConfigFile, request: &SwitchRequest) -> Result<SiteStatus> {
+    let progress = Progress::new(cluster.format);
+    let mut is_first = true;
+    let status = cluster.admin().switch_site(request, |reason| {
+        // The first reason appears at once, also in a log.
+        if std::mem::take(&mut is_first) {
+            progress.warn(format_args!("waiting: {reason}"));
+        } else {
+            let _ = progress.show(format_args!("waiting: {reason}"));
+        }
+    })?;
+    let standby = status.members.iter().find(|member| member.is_standby);
+    if file.server.standby_site.as_ref() == Some(&request.site)
+        && let Some(SiteMember { site: Some(standby), .. }) = standby
+    {
+        progress.warn(format_args!(
+            "now set standby_site={standby} in every node's file, so that nodes which lose their \
+             disks there cannot start a second cluster; this needs no restart"
+        ));
+    }
+    Ok(status)
+}
+
+fn print(status: &SiteStatus, format: OutputFormat) -> Result<()> {
+    if format == OutputFormat::Json {
+        say!("{}", serde_json::to_string_pretty(status)?);
+        return Ok(());
+    }
+    say!("{}", MEMBERS.header());
+    for member in &status.members {
+        let role = match member {
+            SiteMember { node_id, .. } if Some(*node_id) == status.leader_id => "leader",
+            SiteMember { is_standby: true, .. } => "standby",
+            SiteMember { peer_role, .. } => peer_role.name(),
+        };
+        let lag = or_dash(member.lag_seconds.map(|seconds| format!("{seconds:.3}")));
+        say!("{}", MEMBERS.row([&member.node_id, &or_dash(member.site.as_ref()), &role, &lag]));
+    }
+    match (status.leader_id, &status.active_site) {
+        (None, _) => {
+            say!("No leader responds. If its site is lost, see `kvserver recover --help`.")
+        }
+        (Some(_), Some(site)) => say!("The active site is {site}."),
+        (Some(_), None) => {}
+    }
+    Ok(())
+}

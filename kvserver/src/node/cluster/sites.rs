@@ -1,0 +1,224 @@
+//! The members' sites, which of them are standby nodes, and how far those lag.
+//!
+//! A *standby node* is a learner at another site than the one of the voters. No setting says so,
+//! because a switch changes it: it follows from the members and their sites.
+//!
+//! Each learner with a site sends a [`Report`] to all voters (`upkeep/standby.rs`). So a voter knows
+//! a site that its own file lacks, and a new leader knows the lags. This file sends nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use squall_client::config::ConfigFile;
+use squall_raft::core::Membership;
+use squall_raft::core::types::{Index, NodeId};
+
+/// After this long without a report, the silence counts as lag: writes may be missing.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+/// How far a learner has come.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub site: String,
+    pub applied: Index,
+    /// The log time of that entry; 0 before the first write.
+    pub log_time_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReportResponse {
+    /// The sender's lag, from the leader only: another voter may be behind itself.
+    pub lag_ms: Option<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct Sites(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    members: Arc<Membership>,
+    /// From the nodes' reports, or else from the file.
+    names: BTreeMap<NodeId, String>,
+    /// Follows from the other fields.
+    standbys: BTreeMap<NodeId, Standby>,
+}
+
+struct Standby {
+    /// When this node has learned that it is one.
+    since: Instant,
+    /// When it last had all that this node had.
+    caught_up_at: Option<Instant>,
+    applied: Index,
+    /// The latest lag, and when it was measured.
+    measured: Option<(Duration, Instant)>,
+}
+
+impl Sites {
+    pub fn new(file: &ConfigFile) -> Self {
+        let named = |id: &NodeId| Some((*id, file.site_of(*id)?.to_owned()));
+        let names = file.server.nodes.keys().filter_map(named).collect();
+        Self(Mutex::new(State { names, ..State::default() }))
+    }
+
+    pub(super) fn set_members(&self, members: Arc<Membership>) {
+        let mut state = self.0.lock();
+        state.members = members;
+        state.find_standbys();
+    }
+
+    pub fn of(&self, id: NodeId) -> Option<String> {
+        self.0.lock().names.get(&id).cloned()
+    }
+
+    /// Returns the site of the voters, if they have one and the same.
+    pub fn active(&self) -> Option<String> {
+        let state = self.0.lock();
+        let mut sites = state.sites_of_voters();
+        sites.pop_first().filter(|_| sites.is_empty()).cloned()
+    }
+
+    pub fn is_standby(&self, id: NodeId) -> bool {
+        self.0.lock().standbys.contains_key(&id)
+    }
+
+    /// Counts the standby nodes that have reported to have applied the entry at `index`.
+    pub fn standbys_with(&self, index: Index) -> usize {
+        let has_entry = |node: &&Standby| node.applied >= index && !node.is_silent();
+        self.0.lock().standbys.values().filter(has_entry).count()
+    }
+
+    /// Whether a standby node has sent no report lately.
+    pub fn is_silent(&self, id: NodeId) -> bool {
+        self.0.lock().standbys.get(&id).is_some_and(Standby::is_silent)
+    }
+
+    /// Returns for how long a standby node may have missed writes. `unmeasured` serves until there
+    /// is a measurement; without it, the lag counts from when the node became known.
+    pub fn lag(&self, id: NodeId, unmeasured: Option<Duration>) -> Option<Duration> {
+        let state = self.0.lock();
+        let node = state.standbys.get(&id)?;
+        Some(match node.measured {
+            Some((lag, at)) if node.is_silent() => lag.saturating_add(at.elapsed()),
+            Some((lag, _)) => lag,
+            None => unmeasured.unwrap_or(node.since.elapsed()),
+        })
+    }
+
+    /// Records a report at a voter that has applied the log up to `own_applied`. `age` is that of
+    /// the sender's last write, if it has any. Returns the sender's lag if it is a standby node.
+    pub fn record_report(
+        &self,
+        from: NodeId,
+        report: Report,
+        own_applied: Index,
+        age: Option<Duration>,
+    ) -> Option<Duration> {
+        let mut state = self.0.lock();
+        if state.names.get(&from) != Some(&report.site) {
+            state.names.insert(from, report.site);
+            state.find_standbys();
+        }
+        let node = state.standbys.get_mut(&from)?;
+        let now = Instant::now();
+        if report.applied >= own_applied {
+            node.caught_up_at = Some(now);
+        }
+        // Both are upper bounds. The age is exact under load, and far too high after a pause.
+        let bounds = [age, node.caught_up_at.map(|at| now - at)];
+        let lag = bounds.into_iter().flatten().min().unwrap_or(now - node.since);
+        node.applied = report.applied;
+        node.measured = Some((lag, now));
+        Some(lag)
+    }
+
+    /// Records the lag that the leader has measured for this node.
+    pub fn record_own_lag(&self, id: NodeId, lag: Duration) {
+        if let Some(node) = self.0.lock().standbys.get_mut(&id) {
+            node.measured = Some((lag, Instant::now()));
+        }
+    }
+}
+
+impl State {
+    /// Leaves out the voters without a site, whose files may precede the standby.
+    fn sites_of_voters(&self) -> BTreeSet<&String> {
+        let voters = self.members.ids().filter(|id| self.members.is_voter(*id));
+        voters.filter_map(|id| self.names.get(&id)).collect()
+    }
+
+    fn find_standbys(&mut self) {
+        let active = self.sites_of_voters();
+        // Voters at several sites make every learner a future voter.
+        let is_standby = |id: &NodeId| {
+            active.len() <= 1 && self.names.get(id).is_some_and(|site| !active.contains(site))
+        };
+        let ids: BTreeSet<_> = self.members.ids().filter(is_standby).collect();
+        self.standbys.retain(|id, _| ids.contains(id));
+        let since = Instant::now();
+        for id in ids {
+            let new = Standby { since, caught_up_at: None, applied: 0, measured: None };
+            self.standbys.entry(id).or_insert(new);
+        }
+    }
+}
+
+impl Standby {
+    fn is_silent(&self) -> bool {
+        self.measured.is_none_or(|(_, at)| at.elapsed() > SILENCE_MAX)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use bytes::Bytes;
+    use squall_raft::core::MemberChange;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Each character is the site of a node, or `-` for none. The first nodes are the voters.
+    pub fn sites(voters: u64, names: &str) -> (Arc<Sites>, Arc<Membership>) {
+        let learner = |id| MemberChange::AddLearner { id, address: Bytes::new(), incarnation: 0 };
+        let learners: Vec<_> = (voters + 1..=names.len() as u64).map(learner).collect();
+        let members = Arc::new(Membership::of_voters(1..=voters).changed(&learners).unwrap());
+        let named = (1..).zip(names.chars()).filter(|(_, name)| *name != '-');
+        let names = named.map(|(id, name)| (id, name.to_string())).collect();
+        let sites = Sites(Mutex::new(State { names, ..State::default() }));
+        sites.set_members(members.clone());
+        (Arc::new(sites), members)
+    }
+
+    fn report(applied: Index) -> Report {
+        Report { site: "b".into(), applied, log_time_ms: 0 }
+    }
+
+    #[test]
+    fn standby_is_a_learner_away_from_the_only_site_of_the_voters() {
+        for (names, expected) in
+            [("aabb", &[3, 4][..]), ("aaab", &[4]), ("--b-", &[3]), ("abcc", &[]), ("----", &[])]
+        {
+            let (sites, _) = sites(2, names);
+            let standbys = Vec::from_iter((1..=4).filter(|id| sites.is_standby(*id)));
+            assert_eq!(standbys, expected, "{names}");
+        }
+    }
+
+    #[test]
+    fn lag_is_the_age_of_missing_writes_and_grows_in_silence() {
+        let (sites, _) = sites(1, "a-");
+        assert_eq!(sites.lag(2, None), None);
+        assert_eq!(sites.record_report(2, report(5), 9, Some(HOUR)), Some(HOUR));
+        assert_eq!(sites.record_report(2, report(9), 9, Some(HOUR)), Some(Duration::ZERO));
+        let after_a_pause = sites.record_report(2, report(9), 10, Some(HOUR));
+        assert!(after_a_pause < Some(HOUR));
+
+        let earlier = Instant::now() - 2 * SILENCE_MAX;
+        sites.0.lock().standbys.get_mut(&2).unwrap().measured = Some((HOUR, earlier));
+        assert!(sites.lag(2, None) >= Some(HOUR + 2 * SILENCE_MAX));
+        assert_eq!(sites.standbys_with(9), 0);
+    }
+}
