@@ -58,11 +58,11 @@ impl AdminClient {
         let mut untried = self.nodes.ids();
         while let Some(id) = untried.pop() {
             let Some(response) = self.nodes.list_members(id, &mut last) else { continue };
+            self.nodes.learn(&response);
             let leader = response.leader_id;
             if leader == id {
                 return Ok(member_infos(&response));
             }
-            self.nodes.learn(&response);
             // Only the first response moves its leader to the front: stale hints can form a cycle.
             if started.elapsed() < self.timeout && from_follower.is_none() && leader != NO_NODE {
                 untried.retain(|other| *other != leader);

@@ -52,6 +52,14 @@ fn exit_code_of_the_doctor_follows_the_loss_of_nodes() {
 }
 
 #[test]
+fn doctor_reaches_members_that_its_file_lacks() {
+    let cluster = Cluster::start(&["cluster_id=0123456789abcdef0123456789abcdef"]);
+    cluster.make_leader(1);
+    cluster.write_config_of(1, &["cluster_id=0123456789abcdef0123456789abcdef"]);
+    assert_eq!(finding(&cluster, "unreachable"), None);
+}
+
+#[test]
 fn wrong_password_is_named_though_another_node_is_down() {
     let mut cluster = Cluster::start(&["password=new"]);
     cluster.kill_node(1);
