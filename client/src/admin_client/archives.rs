@@ -42,6 +42,25 @@ impl AdminClient {
         self.send_to_all(added, &request, REPORT_TIMEOUT);
     }
 
+    /// Makes every member forget one archive, or all. Returns each member's forgotten locations.
+    #[cfg(feature = "kvctl")]
+    pub(crate) fn forget_archives(
+        &mut self,
+        location: Option<String>,
+    ) -> Result<BTreeMap<u64, Result<Vec<String>, RpcError>>, super::AdminError> {
+        use squall_rpc::StatusCode::Unimplemented;
+
+        let ids = self.members()?.iter().map(|member| member.id).collect();
+        let locations = |response| match response {
+            Ok::<Bytes, _>(body) => Ok(serde_json::from_slice(&body).unwrap_or_default()),
+            // An earlier release keeps no reports.
+            Err(RpcError::Remote(status)) if status.code == Unimplemented => Ok(Vec::new()),
+            Err(error) => Err(error),
+        };
+        let responses = self.send_to_all(ids, &ArchiveRequest::Forget(location), self.timeout);
+        Ok(responses.into_iter().map(|(id, response)| (id, locations(response))).collect())
+    }
+
     /// Calls the nodes in parallel.
     fn send_to_all(
         &mut self,

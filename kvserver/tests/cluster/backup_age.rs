@@ -114,3 +114,27 @@ fn reports_need_no_leader_and_reach_members_that_the_file_lacks() {
     cluster.kill_node(2);
     deliver(&cluster, &report_of("s3://b", 0));
 }
+
+#[test]
+fn forgetting_is_durable_and_names_the_members_that_it_misses() {
+    let mut cluster = Cluster::start(&[]);
+    for location in ["s3://old/", "s3://new"] {
+        deliver(&cluster, &report_of(location, 0));
+    }
+    let forget = |cluster: &Cluster, words: &[&str]| {
+        let output = cluster.kvctl(&[&["--json", "backup", "forget"], words].concat());
+        (output.status.code().unwrap(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
+    };
+    assert_eq!(forget(&cluster, &["s3://other"]).0, 1);
+    cluster.stop_node(3);
+    let result = json!({ "forgotten": ["s3://old/"], "failed_nodes": [3] });
+    assert_eq!(forget(&cluster, &["s3://old"]), (2, result));
+
+    cluster.kill_all();
+    cluster.start_all();
+    let counts = |cluster| [1, 2, 3].map(|id| archives(cluster, id).as_array().unwrap().len());
+    assert_eq!(counts(&cluster), [1, 1, 2]);
+    let result = json!({ "forgotten": ["s3://new", "s3://old/"], "failed_nodes": [] });
+    assert_eq!(forget(&cluster, &[]), (0, result));
+    assert_eq!(counts(&cluster), [0; 3]);
+}

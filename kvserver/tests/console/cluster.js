@@ -60,6 +60,11 @@ export async function startCluster(...settings) {
       node.kill("SIGTERM");
       return once(node, "exit");
     },
+    backUp(folder) {
+      const words = ["-f", `${dir}/3.conf`, "backup", "run", "--to", `file://${dir}/${folder}`];
+      nodes.set(folder, spawn(`${BIN}/kvctl`, words, { stdio: "ignore" }));
+      return nodes.get(folder);
+    },
     kvctl: (...words) => run(`${BIN}/kvctl`, "-f", `${dir}/3.conf`, "--timeout", 60, ...words),
     redis: (...words) =>
       run("redis-cli", "-p", ports(1)[1], "--no-auth-warning", "-a", PASSWORD, ...words),

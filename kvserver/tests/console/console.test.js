@@ -446,6 +446,16 @@ await scenario("another node shows its fibers and flame graphs", {}, async () =>
   await see("Flame graph of computing: node 2");
 });
 
+await scenario("the overview shows an archive until it is forgotten", {}, async () => {
+  const backups = cluster.backUp("归档");
+  await row(/^file:.* up to date \d/);
+  await assertAccessible();
+  backups.kill("SIGKILL");
+  await once(backups, "exit");
+  kvctl("backup", "forget");
+  await page.getByText("Continuous backups").waitFor({ state: "detached" });
+});
+
 const phone = { locale: "zh-CN", colorScheme: "dark", viewport: { width: 340, height: 700 } };
 for (const [name, options, title] of [
   ["desktop", {}, "Overview"],

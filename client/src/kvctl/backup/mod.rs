@@ -4,6 +4,7 @@
 //! output.
 
 mod bring_back;
+mod forget;
 mod list;
 mod location;
 mod log;
@@ -47,6 +48,8 @@ pub enum Subcommands {
     BringBack(bring_back::BringBack),
     /// Rehearse a restore of all that an archive has. Exit code 1: it is damaged.
     Verify(verify::Verify),
+    /// End the warnings about an archive that was stopped or moved on purpose.
+    Forget(forget::Forget),
 }
 
 impl Subcommands {
@@ -68,6 +71,7 @@ impl Subcommands {
             }
             Self::BringBack(bring_back) => bring_back.run(&cluster()?, target),
             Self::Verify(verify) => on_large_stack(server, |replayer| verify.run(replayer, format)),
+            Self::Forget(forget) => forget.run(&cluster()?),
         }
     }
 }
