@@ -115,6 +115,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 90 % of its memory limit"
           description: "Delete keys, raise the limit, or set maxmemory-policy."
+      - alert: SquallReadOnly
+        expr: squall_read_only == 1 and squall_raft_is_leader == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} leads a read-only cluster"
+          description: "Unless its clients have moved, run `CONFIG SET read-only no`."
       - alert: SquallClockOff
         expr: abs(squall_clock_offset_seconds) > 1
         for: 5m

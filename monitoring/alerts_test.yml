@@ -60,6 +60,14 @@ tests:
         values: "0x30"
       - series: squall_damaged_files_total{job="squall",instance="bad"}
         values: "0+1x30"
+      - series: squall_read_only{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_read_only{job="squall",instance="bad"}
+        values: "1x30"
+      - series: squall_raft_is_leader{job="squall",instance="good"}
+        values: "1x30"
+      - series: squall_raft_is_leader{job="squall",instance="bad"}
+        values: "1x30"
       - series: squall_refused_nodes{job="squall",instance="good"}
         values: "0x30"
       - series: squall_refused_nodes{job="squall",instance="bad"}
@@ -99,7 +107,7 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{ labels: '{instance="bad"}', value: 17 }]
+        exp_samples: [{ labels: '{instance="bad"}', value: 18 }]
 
   # Node 2 gets no reports of the good archive. Another is taking its first snapshot.
   - interval: 1m

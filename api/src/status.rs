@@ -29,6 +29,8 @@ pub struct NodeStatus {
     pub expiring_keys: u64,
     pub store_bytes: u64,
     pub sessions: u64,
+    /// The setting `read-only`, with which every write fails.
+    pub read_only: bool,
     /// The level that the cluster uses.
     pub feature_level: u32,
     /// The highest level that this node supports.

@@ -41,6 +41,10 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
             examination.add(Kind::NoLeader, None, values);
         }
     }
+    // A follower may not have applied the latest setting.
+    if leader.is_some_and(|leader| leader.read_only) {
+        examination.add(Kind::ReadOnly, None, &[]);
+    }
     let mut workload = Workload::default();
     for (&id, report) in reports {
         match report {
@@ -340,8 +344,9 @@ mod tests {
         let certificate = |expires_at_ms| Certificate { key: "tls_key".into(), expires_at_ms };
         let certificates = [0, 1, u64::MAX].map(certificate).into();
         let recorded = Report { record: restarted(), ..Report::default() };
-        let busy =
+        let mut busy =
             Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
+        busy.status["read_only"] = json!(true);
         let refused = Reports::from([(1, Err(RpcError::NotSent(CloseReason::Tls).into()))]);
         let reports = Reports::from([
             (1, Ok(Report { disk_free_bytes: Some(5), record: restarted(), certificates, ..busy })),

@@ -14,6 +14,7 @@ pub enum Kind {
     NoLeader,
     CertificateExpired,
     DiskFull,
+    ReadOnly,
     Unreachable,
     Isolated,
     Lag,

@@ -60,6 +60,18 @@ fn doctor_reaches_members_that_its_file_lacks() {
 }
 
 #[test]
+fn read_only_cluster_is_not_healthy() {
+    let mut cluster = Cluster::start_with_all_features();
+    assert_eq!(cluster.redis(1).run("CONFIG SET read-only yes"), "OK");
+    cluster.kill_all();
+    cluster.start_all();
+    let (code, text) = eventually("it warns", || finding(&cluster, "read_only"));
+    assert!(code == 1 && text.contains("CONFIG SET read-only no"), "{text}");
+    assert_eq!(cluster.redis(1).run("CONFIG SET read-only no"), "OK");
+    eventually("it ends", || finding(&cluster, "read_only").is_none().then_some(()));
+}
+
+#[test]
 fn wrong_password_is_named_though_another_node_is_down() {
     let mut cluster = Cluster::start(&["password=new"]);
     cluster.kill_node(1);

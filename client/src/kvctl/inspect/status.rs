@@ -225,6 +225,9 @@ fn print_warnings(members: &[Member]) {
             eprintln!("kvctl: node {id}: its disk is full; delete keys or free space");
         }
     }
+    if members.iter().filter_map(Member::status).any(|each| each.is_leader() && each.read_only) {
+        eprintln!("kvctl: the cluster is read-only; `CONFIG SET read-only no` allows writes");
+    }
     // A cluster that refuses this client may be well.
     if leader(members).is_none() && !members.iter().any(Member::refuses_this_client) {
         eprintln!("{NO_LEADER_HINT}");

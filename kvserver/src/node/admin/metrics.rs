@@ -78,6 +78,11 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
     gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
     gauge("sessions", "Client sessions remembered", machine.sessions);
+    gauge(
+        "read_only",
+        "1 while the setting read-only refuses writes",
+        gauges.is_read_only().into(),
+    );
     gauge("feature_level", "The cluster's feature level", machine.level.into());
     let clients = admin.front_end.clients().connected() as u64;
     gauge("redis_connected_clients", "Redis clients connected", clients);

@@ -37,6 +37,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         expiring_keys: machine.expiring_keys,
         store_bytes: machine.store_bytes,
         sessions: machine.sessions,
+        read_only: gauges.is_read_only(),
         feature_level: machine.level,
         feature_level_max: settings.feature_level_max,
         clock_offset_ms,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
 use parking_lot::Mutex;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineStats, Presence, RemovalCounts};
@@ -33,6 +33,7 @@ pub(crate) struct Gauges {
     /// The log time at which a tick is due; `u64::MAX` for never.
     tick_due_ms: AtomicU64,
     maxmemory_bytes: AtomicU64,
+    is_read_only: AtomicBool,
     /// Commands that have panicked since the start.
     panics: AtomicU64,
     details: Mutex<Details>,
@@ -59,6 +60,11 @@ impl Gauges {
     /// Returns the setting `maxmemory`; 0 for no limit.
     pub fn maxmemory_bytes(&self) -> u64 {
         self.maxmemory_bytes.load(Relaxed)
+    }
+
+    /// Returns the setting `read-only`.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only.load(Relaxed)
     }
 
     pub fn stats(&self) -> MachineStats {
@@ -147,6 +153,7 @@ impl Gauges {
             self.peak_bytes.store(counted_bytes, Relaxed);
         }
         self.maxmemory_bytes.store(store.settings().get(Setting::MemoryBytesMax), Relaxed);
+        self.is_read_only.store(store.settings().get(Setting::ReadOnly) != 0, Relaxed);
 
         self.log_time_ms.store(stats.log_time_ms, Relaxed);
         self.skew_ms.store(machine.skew_ms(), Relaxed);
