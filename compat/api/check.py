@@ -29,7 +29,12 @@ RELEASE = "52d8693"
 # It must know the JSON format of the toolchain's rustdoc.
 SEMVER_CHECKS_VERSION = "0.51.0"
 # docs/crates.md calls these internal.
-INTERNAL_CRATES = {"squall_fiberize_hooks", "squall_health", "squall_kvserver_core"}
+INTERNAL_CRATES = {
+    "squall_archive",
+    "squall_fiberize_hooks",
+    "squall_health",
+    "squall_kvserver_core",
+}
 
 
 def step(text: str) -> None:

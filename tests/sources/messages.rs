@@ -7,8 +7,9 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 18] = [
+const FOLDERS: [&str; 19] = [
     "api/src",
+    "archive/src",
     "client/src",
     "doctor/src",
     "fiber/src",
