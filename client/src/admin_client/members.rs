@@ -57,7 +57,11 @@ impl AdminClient {
         let mut from_follower = None;
         let mut untried = self.nodes.ids();
         while let Some(id) = untried.pop() {
-            let Some(response) = self.nodes.list_members(id, &mut last) else { continue };
+            let Some(response) = self.nodes.list_members(id, &mut last) else {
+                // Its neighbours in the file may be at the same site, and cut off too.
+                untried.reverse();
+                continue;
+            };
             self.nodes.learn(&response);
             let leader = response.leader_id;
             if leader == id {

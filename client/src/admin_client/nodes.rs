@@ -82,8 +82,13 @@ impl Nodes {
     /// Returns the first leader that a node names.
     pub fn find_leader(&mut self) -> Result<u64, LastError> {
         let mut last = LastError::default();
-        for id in self.ids() {
-            let Some(response) = self.list_members(id, &mut last) else { continue };
+        let mut untried = Vec::from_iter(self.addresses.keys().rev().copied());
+        while let Some(id) = untried.pop() {
+            let Some(response) = self.list_members(id, &mut last) else {
+                // Its neighbours in the file may be at the same site, and cut off too.
+                untried.reverse();
+                continue;
+            };
             self.learn(&response);
             if self.addresses.contains_key(&response.leader_id) {
                 return Ok(response.leader_id);
