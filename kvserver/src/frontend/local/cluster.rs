@@ -151,6 +151,11 @@ impl<'a> Shard<'a> {
         std::iter::once(self.primary).chain(self.replicas())
     }
 
+    /// As [`Self::all`], without this node if it is a standby node: no client should read here.
+    fn offered(&self) -> impl Iterator<Item = Listener<'a>> {
+        self.all().filter(|node| !node.member.is_standby)
+    }
+
     fn name(&self, node: Listener) -> String {
         self.topology.node_name(node.member.id)
     }
@@ -158,7 +163,7 @@ impl<'a> Shard<'a> {
     /// `CLUSTER SLOTS`. As in Redis, it omits failed replicas.
     fn slots(&self) -> Frame {
         let mut range: Vec<Frame> = vec![0_u64.into(), LAST_SLOT.into()];
-        for node in self.all().filter(|node| node.member.is_up) {
+        for node in self.offered().filter(|node| node.member.is_up) {
             let metadata = Frame::fields([]);
             range.push(array![
                 node.host.to_owned(),
@@ -183,7 +188,7 @@ impl<'a> Shard<'a> {
                 ("health", if node.member.is_up { "online" } else { "fail" }.into()),
             ])
         };
-        let nodes = Frame::array(self.all().map(describe));
+        let nodes = Frame::array(self.offered().map(describe));
         array![Frame::fields([("slots", array![0_u64, LAST_SLOT]), ("nodes", nodes)])]
     }
 
