@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `follower.rs` | Reads committed entries, and queues them as log objects. |
 //! | `uploader.rs` | Stores the queued objects, in order. |
-//! | `snapshots.rs`, `retention.rs` | Stores snapshots when they are due, and deletes old objects. |
+//! | `snapshots.rs`, `retention.rs` | Stores snapshots that are due, and deletes old objects. |
 //!
 //! It has no state outside the archive, and takes no lock. So it may be killed at any time, and two
 //! may run at once.

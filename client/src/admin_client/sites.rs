@@ -30,17 +30,21 @@ impl AdminClient {
         drop(sender);
         let mut views = BTreeMap::new();
         let mut last = "no node is a member".to_owned();
+        let mut outdated = None;
         for (id, body) in responses {
             match body.map(|body| serde_json::from_slice::<SiteStatus>(&body)) {
                 Ok(Ok(view)) if view.leader_id == Some(id) => return Ok(view),
                 Ok(Ok(view)) if view.members.is_empty() => {}
                 Ok(Ok(view)) => drop(views.insert(id, view)),
                 Ok(Err(error)) => last = format!("node {id} sent a malformed response: {error}"),
-                Err(error) if is_unimplemented(&error) => last = needs_upgrade(id),
+                Err(error) if is_unimplemented(&error) => outdated = Some(id),
                 Err(error) => last = error.to_string(),
             }
         }
-        merge(&views).ok_or(AdminError::NoLeader { waited: started.elapsed(), last })
+        merge(&views).ok_or_else(|| match outdated {
+            Some(id) => AdminError::Refused(needs_upgrade(id)),
+            None => AdminError::NoLeader { waited: started.elapsed(), last },
+        })
     }
 
     /// Makes the nodes of a site the voters, and waits until one of them leads. Passes `waiting`

@@ -2,9 +2,10 @@
 //!
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 //!
-//! `arguments.rs` lists the subcommands, whose files are in `data/`, `inspect/`, `admin/`, `bench/`,
-//! `backup/` and `import/`. They reach the nodes through `cluster.rs`, and print through `output/`.
-//! Those in `data/` use a `session/`, which also works with the URL of a server (`remote/`).
+//! `arguments.rs` lists the subcommands, whose files are in `data/`, `inspect/`, `admin/`,
+//! `bench/`, `backup/` and `import/`. They reach the nodes through `cluster.rs`, and print through
+//! `output/`. Those in `data/` use a `session/`, which also works with the URL of a server
+//! (`remote/`).
 
 /// Builds a [`Command`] from strings and bytes.
 macro_rules! command {

@@ -3,8 +3,8 @@
 //! A *standby node* is a learner at another site than the one of the voters. No setting says so,
 //! because a switch changes it: it follows from the members and their sites.
 //!
-//! Each learner with a site sends a [`Report`] to all voters (`upkeep/standby.rs`). So a voter knows
-//! a site that its own file lacks, and a new leader knows the lags. This file sends nothing.
+//! Each learner with a site sends a [`Report`] to all voters (`upkeep/standby.rs`). So a voter
+//! knows a site that its own file lacks, and a new leader knows the lags. This file sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -108,7 +108,8 @@ impl Sites {
     }
 
     /// Records a report at a voter that has applied the log up to `own_applied`. `age` is that of
-    /// the sender's last write, if it has any. Returns the sender's lag if it is a standby node.
+    /// the sender's last write, if it has any and lacks later ones.
+    /// Returns the sender's lag if it is a standby node.
     pub fn record_report(
         &self,
         from: NodeId,

@@ -56,7 +56,9 @@ pub(crate) fn serve_report(
     request: &[u8],
 ) -> serde_json::Result<Bytes> {
     let report: Report = serde_json::from_slice(request)?;
-    let age = shared.age_of(report.log_time_ms);
+    // Entries without a later time, as those of a switch, do not make its data any older.
+    let lacks_writes = report.log_time_ms < shared.gauges.log_time_ms();
+    let age = shared.age_of(report.log_time_ms).filter(|_| lacks_writes);
     let lag = shared.sites.record_report(from, report, shared.group.applied(), age);
     let lag_ms = lag.filter(|_| shared.is_leader()).map(|lag| lag.as_millis() as u64);
     serde_json::to_vec(&ReportResponse { lag_ms }).map(Bytes::from)
