@@ -104,7 +104,7 @@ pub trait Upload: Write {
 pub enum BucketError {
     #[error("the archive's address is wrong: {reason}")]
     Address { reason: String },
-    #[error("S3 needs credentials: {reason}")]
+    #[error("cannot use S3: {reason}")]
     Credentials { reason: String },
     #[error("{object} is missing")]
     Missing { object: String },

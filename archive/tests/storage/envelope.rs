@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use squall_archive::envelope::{EnvelopeError, Key, KeyError, Reader, Writer};
 
 use crate::noise;
@@ -58,6 +59,17 @@ fn objects_of_any_size_come_back() {
         }
         assert!(pack(&[7; 100_000], key.as_ref()).len() < 2000);
     }
+}
+
+/// Python's `cryptography` made this object from the specification in the module's header.
+#[test]
+fn version_1_stays_readable() {
+    let object = "\
+        U1FVQUxMRQFkZWZnaGlqa2xtbm9wcXJzdHV2d3h5ent8fX5/gIGCg3hauMDzcy3ve4U4igAAABQf8PYJk8M7I8qb\
+        n+IynFWsgz3ysE+LroSfmxNQyCd2GTgXya+AAAAPWXg6icE49fSP0XLgFdETiglSrGVbPFf3Cgjh1ua3vQ==";
+    let object = BASE64_STANDARD.decode(object).unwrap();
+    let data = unpack(&object[..], NAME, Some(&key_from(HEX).unwrap())).unwrap();
+    assert_eq!(data, b"stored for ever");
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod arrays;
 mod auth;
 mod backup;
 mod backup_age;
+mod backup_s3;
 mod bad_input;
 mod basics;
 mod bench;

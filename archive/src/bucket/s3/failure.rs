@@ -133,12 +133,13 @@ impl Backoff {
     pub(super) fn wait(&mut self, failure: Failure) -> Result<(), Failure> {
         let jitter = f64::from(RandomState::new().hash_one(()) as u16) / f64::from(u16::MAX);
         let delay = self.delay.mul_f64(0.5 + jitter / 2.0);
+        let level = if self.spent.is_zero() { log::Level::Info } else { log::Level::Debug };
         // A long transfer that breaks at its end is repeated, too.
         self.spent += self.attempt_started.elapsed().min(self.timeout) + delay;
         if failure.kind != Kind::Passing || self.spent >= 2 * self.timeout {
             return Err(failure);
         }
-        log::info!("repeating a request to S3 in {} ms: {}", delay.as_millis(), failure.reason);
+        log::log!(level, "a request to S3 failed, and is repeated: {}", failure.reason);
         thread::sleep(delay);
         self.delay = (2 * self.delay).min(DELAY_MAX);
         self.attempt_started = Instant::now();
