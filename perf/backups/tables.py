@@ -81,7 +81,8 @@ def conditions(run: dict[str, Any]) -> Table:
         ["date and commit", f"{run['date']}, {run['commit']}"],
         ["machine", run["machine"]],
         ["rounds of a load", f"{run['rounds']} of {run['seconds']} s"],
-        ["standby", f"{run['learners']} learners, {run['round_trip_ms']:g} ms for a round trip"],
+        ["learners at the standby site", str(run["learners"])],
+        ["round trip to it", f"{run['round_trip_ms']:g} ms"],
     ]
 
 

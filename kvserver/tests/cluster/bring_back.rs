@@ -216,6 +216,21 @@ fn keys_beyond_the_memory_limit_evict_nothing() {
     assert_eq!(redis.run("DBSIZE"), "4000");
 }
 
+#[test]
+fn cluster_before_its_upgrade_takes_all_but_arrays() {
+    let (cluster, mut redis) = single_node(&[]);
+    redis.run("ARSET array 0 a;XADD stream IDMP producer message * name once");
+    save(&cluster);
+    let backup = fs::read(backup_file(&cluster)).unwrap();
+    drop(cluster);
+
+    let mut old = Cluster::prepare_to_grow(1, 1, &["feature_level_max=5"]);
+    old.start_all();
+    fs::write(backup_file(&old), backup).unwrap();
+    assert_prints(&old, "", 2, "an array needs the cluster's upgrade first");
+    assert_eq!(old.redis(1).run("KEYS *;XLEN stream"), "[stream], 1");
+}
+
 /// A kvctl that is suspended while a part of the key `queue` is in the cluster.
 struct Halfway {
     kvctl: Option<Child>,

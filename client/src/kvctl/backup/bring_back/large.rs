@@ -91,7 +91,7 @@ impl<'a> TemporaryKey<'a> {
         // Otherwise this batch has begun a new value, without the earlier pieces.
         ensure!(!self.exists || is_one(replies.first()), Vanished);
         self.exists = is_one(replies.last());
-        check_accepted(&replies)
+        self.check_accepted(&replies)
     }
 
     /// Gives the value its expiry and its name, in one log entry.
@@ -112,13 +112,13 @@ impl<'a> TemporaryKey<'a> {
             command![rename, name, key.name],
             command!["UNLINK", name],
         ])?;
-        check_accepted(&replies[..3])?;
+        self.check_accepted(&replies[..3])?;
         let [is_whole, is_live, existed] = [0, 1, 2].map(|at| integer(&replies[at]) == Some(1));
         ensure!(is_whole, Vanished);
         if !is_live {
             return Ok(Outcome::Expired);
         }
-        check_accepted(&replies)?;
+        self.check_accepted(&replies)?;
         Ok(match job.if_present {
             IfPresent::Keep if existed => Outcome::Kept,
             IfPresent::Replace if existed => Outcome::Replaced,
@@ -134,13 +134,11 @@ impl<'a> TemporaryKey<'a> {
     fn execute(&self, commands: Vec<Command>) -> Result<Vec<Reply>> {
         self.job.target.execute_in(self.key.database, commands)
     }
-}
 
-fn check_accepted(replies: &[Reply]) -> Result<()> {
-    for reply in replies {
-        if let Reply::Error(text) = reply {
-            bail!("the cluster refuses it: {text}");
-        }
+    fn check_accepted(&self, replies: &[Reply]) -> Result<()> {
+        replies.iter().try_for_each(|reply| match reply {
+            Reply::Error(text) => Err(self.job.refusal(text)),
+            _ => Ok(()),
+        })
     }
-    Ok(())
 }

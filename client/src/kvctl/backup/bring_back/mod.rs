@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use crate::Reply;
 use crate::kvctl::import::{DATABASES, LoadOptions, Loader, Memory, Target, feature_level};
@@ -118,6 +118,14 @@ impl Job<'_> {
         let bytes = memory.used_bytes.saturating_add(added_bytes).saturating_sub(freed_bytes);
         memory.check_fits(bytes).context(NoRoom)
     }
+
+    /// Turns the error reply to the write of a value into an error.
+    fn refusal(&self, text: &str) -> anyhow::Error {
+        // That is all that a cluster says about a type of a later feature level.
+        let lacks_type = text == "ERR Bad data format" && !self.loader.options.has_later_commands();
+        let advice = if lacks_type { "; an array needs the cluster's upgrade first" } else { "" };
+        anyhow!("the cluster refuses it: {text}{advice}")
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -188,7 +196,7 @@ impl BringBack {
         let result = write::write(job, &steps, &mut tally)
             .and_then(|()| libraries::load(job, &libraries, &mut tally));
         tally.report(if result.is_ok() { Ending::Done } else { Ending::Stopped });
-        result.context("not everything is back; repeat the command to bring back the rest")?;
+        result.context("not everything is back, and it is safe to repeat the command")?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -1,6 +1,6 @@
 //! Sends the keys of a plan. A small key is one `RESTORE`, which is atomic.
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use super::plan::Step;
 use super::tally::{Outcome, Tally};
@@ -88,8 +88,8 @@ impl<'a> Batch<'a> {
             match restored {
                 _ if error_code(restored) == Some("BUSYKEY") => tally.count_key(key, Outcome::Kept),
                 Reply::Error(text) => {
-                    let name = excerpt(key.name);
-                    refusal = refusal.or(Some(anyhow!("the cluster refuses key {name}: {text}")));
+                    let at_key = format!("at key {}", excerpt(key.name));
+                    refusal.get_or_insert_with(|| job.refusal(text).context(at_key));
                 }
                 _ if integer(existed) == Some(1) => tally.count_key(key, Outcome::Replaced),
                 _ => tally.count_key(key, Outcome::Added),
