@@ -5,6 +5,13 @@ ARG BASE=debian:13-slim
 # hadolint ignore=DL3006
 FROM $BASE
 
+# `kvctl backup` verifies the certificate of an S3 service with these.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ca-certificates \
+    && apt-get clean \
+    && rm -rf /var/lib/apt/lists/*
+
 # The user has a fixed number, so that volumes stay readable across images.
 RUN --mount=from=packages,type=bind,target=/packages \
     useradd --uid 7379 --user-group --no-log-init --home-dir /var/lib/squall \
