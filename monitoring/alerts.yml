@@ -9,8 +9,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond"
           description: "Check its process, its log and the network."
+      # A standby that is only cut off raises SquallStandbyLags.
       - alert: SquallNoLeader
-        expr: squall_raft_has_leader == 0
+        expr: >-
+          squall_raft_has_leader == 0
+          unless (squall_standby == 1 and on (job) squall_raft_is_leader == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -148,3 +151,20 @@ groups:
         annotations:
           summary: "The backup process of {{ $labels.location }} reports a failure"
           description: "`kvctl doctor` shows it."
+      # Both the leader and the standby node report the lag, so one of them suffices.
+      - alert: SquallStandbyLags
+        expr: max by (job, site, node) (squall_standby_lag_seconds) > 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Standby node {{ $labels.node }} is {{ $value | humanizeDuration }} behind"
+          description: "Check the node, and the link to the site {{ $labels.site }}."
+      - alert: SquallVotersDependOnOneSite
+        expr: >-
+          min by (job) (max without (site) (squall_site_voters)
+          / sum without (site) (squall_site_voters)) >= 0.5 < 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The voters are at several sites, but the loss of one stops the cluster"
+          description: "Use three sites, or keep all voters at one and make the other a standby."

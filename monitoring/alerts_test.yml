@@ -142,3 +142,48 @@ tests:
         exp_samples:
           - { labels: '{alertname="SquallArchiveOld",location="dead"}', value: 1 }
           - { labels: '{alertname="SquallArchiveFailing",location="denied"}', value: 1 }
+
+  # Clusters with a standby that is well, cut off or alone, and with voters at two and three sites.
+  - interval: 1m
+    input_series:
+      - series: squall_raft_has_leader{job="cut",instance="1"}
+        values: "1x30"
+      - series: squall_raft_is_leader{job="cut",instance="1"}
+        values: "1x30"
+      - series: squall_standby{job="cut",instance="1"}
+        values: "0x30"
+      - series: squall_raft_has_leader{job="cut",instance="4"}
+        values: "0x30"
+      - series: squall_raft_is_leader{job="cut",instance="4"}
+        values: "0x30"
+      - series: squall_standby{job="cut",instance="4"}
+        values: "1x30"
+      - series: squall_raft_has_leader{job="lost",instance="4"}
+        values: "0x30"
+      - series: squall_raft_is_leader{job="lost",instance="4"}
+        values: "0x30"
+      - series: squall_standby{job="lost",instance="4"}
+        values: "1x30"
+      - series: squall_standby_lag_seconds{job="cut",instance="1",node="4",site="west"}
+        values: "0+60x30"
+      - series: squall_standby_lag_seconds{job="good",instance="1",node="4",site="west"}
+        values: "0.9x30"
+      - series: squall_site_voters{job="good",instance="1",site="a"}
+        values: "3x30"
+      - series: squall_site_voters{job="two",instance="1",site="a"}
+        values: "2x30"
+      - series: squall_site_voters{job="two",instance="1",site="b"}
+        values: "1x30"
+      - series: squall_site_voters{job="three",instance="1",site="a"}
+        values: "2x30"
+      - series: squall_site_voters{job="three",instance="1",site="b"}
+        values: "2x30"
+      - series: squall_site_voters{job="three",instance="1",site="c"}
+        values: "1x30"
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallStandbyLags",job="cut"}', value: 1 }
+          - { labels: '{alertname="SquallNoLeader",job="lost"}', value: 1 }
+          - { labels: '{alertname="SquallVotersDependOnOneSite",job="two"}', value: 1 }

@@ -23,6 +23,7 @@ pub struct NodeStatus {
     pub uptime_seconds: u64,
     pub addresses: Option<Addresses>,
     pub role: Role,
+    pub site: Option<String>,
     /// The connections of the Redis port.
     pub clients: u64,
     pub keys: u64,
@@ -77,6 +78,10 @@ impl NodeStatus {
 
     pub fn member(&self, id: u64) -> Option<&MemberStatus> {
         self.members().iter().find(|member| member.node_id == id)
+    }
+
+    pub fn is_standby(&self) -> bool {
+        self.member(self.node_id).is_some_and(|own| own.standby)
     }
 }
 
@@ -187,6 +192,11 @@ pub struct MemberStatus {
     pub rpc: Option<SocketAddr>,
     pub redis: Option<SocketAddr>,
     pub admin: Option<SocketAddr>,
+    pub site: Option<String>,
+    /// It is a learner of the standby site, and is meant to stay one.
+    pub standby: bool,
+    /// How far a standby node is behind. Only the leader and that node know it.
+    pub lag_ms: Option<u64>,
 }
 
 impl MemberStatus {

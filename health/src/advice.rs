@@ -9,7 +9,7 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, archives, replicas};
+use crate::{SlowRequests, Workload, archives, replicas, sites};
 
 const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Besides the space for a snapshot of the store.
@@ -67,6 +67,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     let mut findings = examination.findings;
     findings.extend(replicas::examine(&statuses, language));
     findings.extend(archives::examine(&statuses, language));
+    findings.extend(sites::examine(&statuses, language));
     findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     findings
 }
@@ -143,7 +144,11 @@ impl Examination {
         {
             add(Kind::DiskLow, &[("free_mib", &(free_bytes >> 20))]);
         }
-        if let Some(leader) = leader.and_then(|leader| leader.raft.as_ref()) {
+        // `sites.rs` judges a standby node, by time: a distant one is always many entries behind.
+        let is_standby = leader.and_then(|leader| leader.member(id)).is_some_and(|own| own.standby);
+        if let Some(leader) = leader.and_then(|leader| leader.raft.as_ref())
+            && !is_standby
+        {
             // `replicas.rs` reports a node that refuses the others.
             if status.leader().is_none() && status.refused_nodes.is_empty() {
                 add(Kind::Isolated, &[]);
@@ -309,6 +314,17 @@ mod tests {
     }
 
     #[test]
+    fn standby_may_be_many_entries_behind() {
+        for (standby, expected) in [(true, 0), (false, 1)] {
+            let mut leader = leader(Workload::default());
+            leader.status["members"] = json!([{ "node_id": 2, "standby": standby }]);
+            let learner = Report { status: json!({ "term": 1, "leader": 1 }), ..Report::default() };
+            let reports = [(1, Ok(leader)), (2, Ok(learner))];
+            assert_eq!(examine(&reports.into(), Language::English).len(), expected);
+        }
+    }
+
+    #[test]
     fn few_slow_syncs_are_no_finding() {
         for (count, expected) in [(999, 0), (1000, 1)] {
             let slow = vec![slow(Kind::SlowDisk, count)];
@@ -347,6 +363,11 @@ mod tests {
         let mut busy =
             Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
         busy.status["read_only"] = json!(true);
+        busy.status["members"] = json!([
+            { "peer_role": "voter", "site": "east" },
+            { "peer_role": "voter", "site": "west" },
+            { "node_id": 3, "peer_role": "learner", "standby": true, "lag_ms": 60_000 },
+        ]);
         let refused = Reports::from([(1, Err(RpcError::NotSent(CloseReason::Tls).into()))]);
         let reports = Reports::from([
             (1, Ok(Report { disk_free_bytes: Some(5), record: restarted(), certificates, ..busy })),

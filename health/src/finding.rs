@@ -19,6 +19,8 @@ pub enum Kind {
     Isolated,
     Lag,
     Archive,
+    Standby,
+    Sites,
     DiskLow,
     DamagedFiles,
     Memory,

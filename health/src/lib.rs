@@ -17,6 +17,7 @@ mod finding;
 mod inspect;
 mod replicas;
 mod report;
+mod sites;
 mod workload;
 
 pub use advice::{examine, examine_own_certificates};
@@ -25,4 +26,5 @@ pub use availability::{Availability, Outage, Record, Service, Span, Summary, Tot
 pub use finding::{Finding, Kind, Language, Severity, rough_period};
 pub use inspect::{InspectError, InspectRequest};
 pub use report::{HISTORY_MS, Report, Reports, Sample, Window};
+pub use sites::standby_lag_ms;
 pub use workload::{SlowRequests, Tally, Workload};

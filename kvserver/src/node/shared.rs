@@ -56,6 +56,18 @@ impl Shared {
         self.leader() == Some(self.id)
     }
 
+    /// Returns the leader that Raft names, unless it is long silent: a learner would name it for
+    /// ever.
+    pub fn unless_lost(&self, leader: Option<NodeId>) -> Option<NodeId> {
+        leader.filter(|_| self.leader_loss().is_none())
+    }
+
+    /// Returns the lag of a standby node to operators, at the leader and at that node. A follower
+    /// that is cut off would blame the standby.
+    pub fn reported_lag(&self, id: NodeId) -> Option<Duration> {
+        self.lag(id).filter(|_| id == self.id || self.is_leader())
+    }
+
     /// Returns `None` with a leader, and for as long as an ordinary election takes.
     pub fn leader_loss(&self) -> Option<LeaderLoss> {
         self.transport.leader_watch.loss(|| self.leader())
@@ -120,8 +132,7 @@ impl Shared {
             lag_seconds: self.lag(node_id).map(|lag| lag.as_millis() as f64 / 1000.0),
         };
         SiteStatus {
-            // A learner names its last leader for ever.
-            leader_id: self.leader().filter(|_| self.leader_loss().is_none()),
+            leader_id: self.unless_lost(self.leader()),
             active_site: self.sites.active(),
             members: self.members.get().iter().map(describe).collect(),
         }

@@ -69,6 +69,7 @@ mod rolling;
 mod scripts;
 mod server_commands;
 mod service;
+mod site_health;
 mod sites;
 mod stop;
 mod stored;

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::backup_age::{deliver, report_of};
-use crate::harness::{Cluster, Reply, http_get};
+use crate::harness::{Reply, http_get};
+use crate::site_health::start_with_standby;
 
 /// Returns the name and the type in a table row about a metric.
 fn parse_row(line: &str) -> Option<(&str, &str)> {
@@ -21,7 +22,7 @@ fn page_matches_the_metrics_of_a_node() {
     let documented: BTreeSet<_> = page.lines().filter_map(parse_row).collect();
 
     // Metrics with labels may be absent until they have a sample.
-    let cluster = Cluster::start_with_all_features();
+    let cluster = start_with_standby();
     deliver(&cluster, &report_of("s3://bucket", 0));
     let mut metrics = String::new();
     for id in cluster.ids() {

@@ -1,15 +1,17 @@
 //! `kvctl status`: prints the status of every member.
 
+use std::panic::resume_unwind;
 use std::process::ExitCode;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use squall_health::{latest_archives, rough_period};
+use squall_health::{latest_archives, rough_period, standby_lag_ms};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, Settings};
 use crate::explain;
-use crate::http::StatusError;
+use crate::http::{self, StatusError};
 use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say, utc, warn_about_node};
 use crate::kvctl::refusal::is_refusal;
 use crate::kvctl::{Cluster, FAILED, NO_LEADER_HINT};
@@ -31,6 +33,13 @@ const NODES: Table<10> = Table([
     Column::right("log MiB", 9),
     Column::right("snapshot MiB", 13),
     Column::last("redis").gap(2),
+]);
+
+const SITES: Table<4> = Table([
+    Column::left("node", 5),
+    Column::left("member", 13),
+    Column::right("lag s", 9),
+    Column::last("site").gap(2),
 ]);
 
 const ARCHIVES: Table<4> = Table([
@@ -80,6 +89,7 @@ impl Status {
         match cluster.format {
             OutputFormat::Text => {
                 print_table(&members);
+                print_sites(&members);
                 print_archives(&members);
                 print_warnings(&members);
             }
@@ -112,17 +122,23 @@ fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
         if have_caught_up || started.elapsed() >= cluster.timeout {
             return (members, have_caught_up);
         }
-        std::thread::sleep(POLL_INTERVAL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
+/// Requests the pages in parallel, because each node of a site that is cut off takes a timeout.
 fn fetch_members(cluster: &Cluster) -> Vec<Member> {
-    let fetch = |node| Member { page: fetch_page(cluster, &node), node };
-    cluster.members().into_iter().map(fetch).collect()
+    let settings = &cluster.config.settings;
+    thread::scope(|scope| {
+        let fetch = |node| scope.spawn(move || Member { page: fetch_page(settings, &node), node });
+        let threads = Vec::from_iter(cluster.members().into_iter().map(fetch));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    })
 }
 
-fn fetch_page(cluster: &Cluster, node: &NodeConfig) -> Result<Page, StatusError> {
-    let mut json = cluster.get_json(node, "/status")?;
+fn fetch_page(settings: &Settings, node: &NodeConfig) -> Result<Page, StatusError> {
+    let mut json = http::get_json(settings, node.admin_address(), "/status")?;
     let status = NodeStatus::deserialize(&json).map_err(|_| StatusError::Malformed("a status"))?;
     // A node of an earlier release sends only the old name.
     if let Some(Value::Array(members)) = json.get_mut("members") {
@@ -188,6 +204,23 @@ fn print_table(members: &[Member]) {
     say!("{}", NODES.header());
     for member in members {
         say!("{}", member.to_row());
+    }
+}
+
+/// Lists the members as the leader knows them or, without one, as any node does.
+fn print_sites(members: &[Member]) {
+    let statuses = || members.iter().filter_map(Member::status);
+    let best = statuses().max_by_key(|status| (status.is_leader(), status.members().len()));
+    let listed = best.map_or(&[][..], NodeStatus::members);
+    if listed.iter().all(|member| member.site.is_none()) {
+        return;
+    }
+    say!("\n{}", SITES.header());
+    for member in listed {
+        let role = if member.standby { "standby" } else { member.role().name() };
+        let lag_ms = standby_lag_ms(statuses(), member.node_id);
+        let lag = or_dash(lag_ms.map(|ms| format!("{:.1}", ms as f64 / 1000.0)));
+        say!("{}", SITES.row([&member.node_id, &role, &lag, &or_dash(member.site.as_ref())]));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,6 +53,7 @@ fn collect(admin: &Admin) -> Registry {
     register_rpc_counters(&mut registry, &admin.rpc_metrics);
     register_workers(&mut registry, &fibers.workers);
     register_users(&mut registry, &admin.shared.front_state);
+    register_sites(&mut registry, &admin.shared);
     register_archives(&mut registry, &admin.history.archives(admin.shared.cluster_time_ms()));
 
     let writes = admin.router.leader.latencies.clone();
@@ -111,7 +113,8 @@ fn register_raft_gauges(registry: &mut Registry, shared: &Shared) {
     let mut gauge = gauges_of(registry);
     gauge("raft_term", "The current term", raft.term);
     gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
-    gauge("raft_has_leader", "1 if the node knows a leader", raft.leader.is_some().into());
+    let has_leader = shared.unless_lost(raft.leader).is_some();
+    gauge("raft_has_leader", "1 if the node knows a leader", has_leader.into());
     gauge("raft_commit_index", "The last committed entry", raft.committed);
     gauge("raft_applied_index", "The last applied entry", raft.applied);
     gauge("raft_last_index", "The last entry of the log", raft.last_index);
@@ -207,6 +210,30 @@ fn register_family(
         family.get_or_create(&labels).set(value);
     }
     registry.register(name, help, family);
+}
+
+fn register_sites(registry: &mut Registry, shared: &Shared) {
+    let Shared { id, sites, members, .. } = shared;
+    let site_label = |site: &str| ("site", escape(site));
+    let own = sites.of(*id).map(|site| (vec![site_label(&site)], 1.0));
+    register_family(registry, "site", "The site of this node", own);
+    gauges_of(registry)("standby", "1 on a node of the standby site", sites.is_standby(*id).into());
+
+    let members = members.get();
+    // Counts that lack a voter would give a site the wrong share.
+    let voter_sites: Option<Vec<String>> =
+        members.ids().filter(|id| members.is_voter(*id)).map(|id| sites.of(id)).collect();
+    let mut voters = BTreeMap::<Labels, f64>::new();
+    for site in voter_sites.unwrap_or_default() {
+        *voters.entry(vec![site_label(&site)]).or_default() += 1.0;
+    }
+    register_family(registry, "site_voters", "Voters at the site", voters);
+
+    let lags = members.ids().filter_map(|id| {
+        let labels = vec![("node", id.to_string()), site_label(&sites.of(id).unwrap_or_default())];
+        Some((labels, shared.reported_lag(id)?.as_secs_f64()))
+    });
+    register_family(registry, "standby_lag_seconds", "How far the standby node is behind", lags);
 }
 
 fn register_archives(registry: &mut Registry, archives: &[ArchiveStatus]) {

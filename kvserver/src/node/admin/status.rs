@@ -7,7 +7,7 @@ use squall_raft::core::{Member, PeerRole, PeerStatus, ProgressState};
 use squall_raft::group::GroupStatus;
 
 use super::parts::Admin;
-use crate::node::cluster::{Peers, is_clock_off, reported_peer_role};
+use crate::node::cluster::{is_clock_off, reported_peer_role};
 use crate::node::shared::{Shared, reported_role};
 
 pub(super) fn collect(admin: &Admin) -> NodeStatus {
@@ -32,6 +32,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
             redis: own.redis_address(),
             admin: own.admin_address(),
         }),
+        site: shared.sites.of(*id),
         clients: admin.front_end.clients().connected() as u64,
         keys: machine.keys,
         expiring_keys: machine.expiring_keys,
@@ -64,10 +65,10 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
 
 fn raft_status(shared: &Shared, status: &GroupStatus) -> RaftStatus {
     let raft = &status.raft;
-    let member = |(id, member, role)| member_status(&shared.peers, id, member, role);
+    let member = |(id, member, role)| member_status(shared, id, member, role);
     RaftStatus {
         term: raft.term,
-        leader: raft.leader,
+        leader: shared.unless_lost(raft.leader),
         commit: raft.committed,
         applied: raft.applied,
         persisted: raft.persisted,
@@ -99,8 +100,8 @@ fn peer_progress(peer: &PeerStatus) -> PeerProgress {
     }
 }
 
-fn member_status(peers: &Peers, id: NodeId, member: &Member, role: PeerRole) -> MemberStatus {
-    let address = peers.address(id);
+fn member_status(shared: &Shared, id: NodeId, member: &Member, role: PeerRole) -> MemberStatus {
+    let address = shared.peers.address(id);
     let node = address.as_ref().map(|address| &address.node);
     MemberStatus {
         node_id: id,
@@ -111,5 +112,8 @@ fn member_status(peers: &Peers, id: NodeId, member: &Member, role: PeerRole) -> 
         redis: node.map(NodeConfig::redis_address),
         admin: node.map(NodeConfig::admin_address),
         host: address.and_then(|address| address.name),
+        site: shared.sites.of(id),
+        standby: shared.sites.is_standby(id),
+        lag_ms: shared.reported_lag(id).map(|lag| lag.as_millis() as u64),
     }
 }

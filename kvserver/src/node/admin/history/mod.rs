@@ -89,7 +89,7 @@ impl History {
                 reminder.check(shared.id, current);
             }
             let now_ms = shared.cluster_time_ms();
-            let leader = status.raft.leader;
+            let leader = shared.unless_lost(status.raft.leader);
             if let Some(id) = leader {
                 self.week.lock().note_leader(now_ms, status.raft.term, id);
                 if last_leader.is_some() && last_leader != leader {

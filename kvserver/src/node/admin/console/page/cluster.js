@@ -97,15 +97,33 @@ function summary(report) {
 const percent = (commands, workload) =>
   `${Math.round((100 * commands) / workload.commands)}\u00a0%`;
 
+/** @type {(status: any, id: number) => any} */
+const memberOf = (status, id) => [...(status.members ?? [])].find(({ node_id }) => node_id === id);
+
+/** Returns the higher of the leader's figure and the standby node's own.
+ * @type {(report: any, id: number) => string} */
+function standbyLag({ nodes }, id) {
+  const lags = Object.values(nodes).map(
+    ({ Ok: node }) => node && memberOf(node.status, id)?.lag_ms,
+  );
+  const known = lags.filter((ms) => typeof ms === "number");
+  return known.length ? timeSpan(Math.max(...known)) : "–";
+}
+
 /** @param {any} report */
 function nodeTable(report) {
   const leader = bestStatus(report);
+  const hasSites = [...(leader.members ?? [])].some(({ site }) => site);
   const rows = Object.entries(report.nodes).map(([id, { Ok: node }]) => {
-    if (!node) return [id, h("b", { class: "critical" }, t("unreachable"))];
+    const { site, standby } = memberOf(leader, Number(id)) ?? {};
+    const place = hasSites ? [isolated(site ?? "–"), standbyLag(report, Number(id))] : [];
+    if (!node) return [id, h("b", { class: "critical" }, t("unreachable")), ...place];
     const { status } = node;
+    const role = standby ? t("standby") : t(status.role);
     return [
       id,
-      status.role === "leader" ? h("b", { class: "good" }, t("leader")) : t(status.role),
+      status.role === "leader" ? h("b", { class: "good" }, t("leader")) : role,
+      ...place,
       status.term,
       count(Math.max(0, leader.commit - status.applied) || 0),
       status.addresses.redis,
@@ -120,6 +138,7 @@ function nodeTable(report) {
     [
       t("Node"),
       t("Role"),
+      ...(hasSites ? [t("Site"), t("Lag of the standby")] : []),
       t("Term"),
       t("Entries behind"),
       t("Redis address"),
@@ -317,15 +336,16 @@ function membersView() {
     ),
     update(report) {
       const { members = [], leader } = bestStatus(report);
-      const rows = [...members].map(({ node_id: id, peer_role: role, rpc }) => [
+      const rows = [...members].map(({ node_id: id, peer_role: role, standby, rpc }) => [
         id,
         [
-          t(id === leader ? "leader" : role),
+          standby ? t("standby") : t(id === leader ? "leader" : role),
           !report.nodes[id]?.Ok && h("b", { class: "critical" }, ` ${t("unreachable")}`),
         ],
         rpc,
         [
-          id !== leader && action(role === "learner" ? "promote" : "transfer", id),
+          // A vote from the other site would delay commits. `kvctl site switch` swaps whole sites.
+          id !== leader && !standby && action(role === "learner" ? "promote" : "transfer", id),
           action("remove", id),
         ],
       ]);
