@@ -155,8 +155,10 @@ pub(super) unsafe extern "C" fn pthread_getattr_np(
             let error = real::pthread_getattr_np(current.carrier(), attributes);
             if error == 0 {
                 // Whole pages, as a thread has: a JVM puts its own guard pages there.
-                let stack = current.stack();
-                let end = stack.end.next_multiple_of(libc::sysconf(libc::_SC_PAGESIZE) as usize);
+                let (stack, page_bytes) = (current.stack(), libc::sysconf(libc::_SC_PAGESIZE));
+                let end = stack.end.next_multiple_of(page_bytes as usize);
+                // The main thread reports no guard, and std starts no thread without one.
+                libc::pthread_attr_setguardsize(attributes, page_bytes as usize);
                 // `pthread_attr_setstack` refuses less than PTHREAD_STACK_MIN, 128 KiB on aarch64.
                 attributes
                     .cast::<usize>()
