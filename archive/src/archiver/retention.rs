@@ -3,6 +3,8 @@
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_raft_core::bugs::{Bug, planted};
+
 use super::{Archiver, Work};
 use crate::name;
 use crate::{ArchiveError, Catalog, StoredSnapshot};
@@ -83,7 +85,8 @@ impl Archiver {
             let mut names = Vec::new();
             self.archive.list_log(|name, _| {
                 let is_own = name.cluster_id == self.cluster_id;
-                if is_own && name.last < oldest.name.index && names.len() < NAMES_MAX {
+                let end = if planted(Bug::NeededLogDeleted) { name.after } else { name.last };
+                if is_own && end < oldest.name.index && names.len() < NAMES_MAX {
                     names.push(name);
                 }
             })?;

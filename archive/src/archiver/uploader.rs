@@ -4,6 +4,8 @@
 use std::io::Write;
 use std::sync::PoisonError;
 
+use squall_raft_core::bugs::{Bug, planted};
+
 use super::{Archiver, Phase, RETRY_PAUSE, State, Work};
 use crate::ArchiveError;
 use crate::name::LogName;
@@ -52,7 +54,7 @@ impl Archiver {
             loop {
                 let result = self.put(&object);
                 self.record(Work::Upload, &result);
-                if result.is_ok() {
+                if result.is_ok() || planted(Bug::FailedUploadSkipped) {
                     break;
                 }
                 std::thread::sleep(RETRY_PAUSE);

@@ -49,7 +49,8 @@ impl AdminClient {
 
     /// Makes the nodes of a site the voters, and waits until one of them leads. Passes `waiting`
     /// the reason for each pause.
-    pub(crate) fn switch_site(
+    #[doc(hidden)]
+    pub fn switch_site(
         &mut self,
         request: &SwitchRequest,
         mut waiting: impl FnMut(&str),

@@ -12,6 +12,7 @@ use squall_kvserver_core::state_machine::{
     EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Proposal, ProposalError,
 };
 use squall_kvserver_core::store;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
@@ -81,7 +82,8 @@ impl State {
         let mut reader = snapshot.open()?;
         let (last, identity, members) = (reader.meta(), reader.writer(), reader.members().clone());
         // The order of the keys, which commands such as `SPOP` depend on, follows this key.
-        let hash_key = snapshot.name.cluster_id;
+        let hash_key =
+            if planted(Bug::ReplayWithOtherHashKey) { 0 } else { snapshot.name.cluster_id };
         let options = MachineOptions { hash_key, sessions: SessionLimits::DEFAULT };
         let machine =
             KvStateMachine::read_snapshot(options, &mut reader).map_err(|error| match error {

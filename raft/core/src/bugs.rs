@@ -179,6 +179,16 @@ bugs! {
     DivergedStateKept = "diverged-state-kept",
     /// The requests that share an entry get each other's replies.
     BundledRepliesSwapped = "bundled-replies-swapped",
+    /// A node gives the backup process entries that are not committed.
+    UncommittedEntriesArchived = "uncommitted-entries-archived",
+    /// A node states how far the archive is complete without asking a quorum.
+    ArchiveTimeUnconfirmed = "archive-time-unconfirmed",
+    /// The backup process continues with the next log object after a failed upload.
+    FailedUploadSkipped = "failed-upload-skipped",
+    /// The retention deletes the log object that continues the oldest snapshot.
+    NeededLogDeleted = "needed-log-deleted",
+    /// A restore replays with a hash key other than the cluster's.
+    ReplayWithOtherHashKey = "replay-with-other-hash-key",
 }
 
 /// Returns whether the bug is active.

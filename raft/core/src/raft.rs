@@ -399,7 +399,7 @@ impl Raft {
             return None;
         }
         let (mut entries, _) = self.log.slice(first, bytes_max);
-        entries.truncate(entries.partition_point(|entry| entry.index <= self.committed()));
+        entries.truncate(entries.partition_point(|entry| self.is_final(entry.index)));
         Some(entries)
     }
 

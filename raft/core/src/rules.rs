@@ -39,6 +39,14 @@ pub(crate) fn is_rolled_back(membership_index: Index, last_kept: Index) -> bool 
     membership_index > last_kept
 }
 
+impl Raft {
+    /// Whether no later leader can replace the entry, so that it may leave the cluster.
+    pub(crate) fn is_final(&self, index: Index) -> bool {
+        plant!(UncommittedEntriesArchived => true);
+        index <= self.committed()
+    }
+}
+
 // Elections.
 impl Raft {
     /// Whether this node may campaign.

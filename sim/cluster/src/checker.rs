@@ -2,12 +2,13 @@
 
 use crate::lock;
 use bytes::Bytes;
+use squall_kvserver::state_machine::SnapshotSummary;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, PeerRole, Role, SoftState};
 use squall_raft::group::{Observer, RecoveredState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Entries between two comparisons of replicas.
 const STATE_INTERVAL: Index = 200;
@@ -33,6 +34,8 @@ struct Seen {
     log: BTreeMap<Index, (Term, Bytes)>,
     /// The first state reported at each compared index.
     states: BTreeMap<Index, (NodeId, Vec<u8>)>,
+    /// The first state reported at every index. `None` in a run without an archive.
+    all_states: Option<BTreeMap<Index, State>>,
     members: BTreeMap<NodeId, Member>,
     /// The vote that each node has sent in each term. A leader has voted for itself.
     votes: BTreeMap<(NodeId, Term), NodeId>,
@@ -51,6 +54,25 @@ struct Seen {
     /// Nodes whose state was changed, and has not been replaced since.
     diverged: BTreeSet<NodeId>,
     violations: Vec<String>,
+}
+
+/// The state after one entry. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy)]
+pub struct State {
+    pub checksum: u32,
+    pub log_time_ms: u64,
+    /// By the clock of the node that was first.
+    pub applied_ms: u64,
+}
+
+/// Returns the CRC at the end of a state machine's snapshot.
+pub fn checksum(content: &[u8]) -> u32 {
+    u32::from_le_bytes(content.last_chunk().copied().unwrap_or_default())
+}
+
+/// Reads the caller's wall clock.
+pub fn unix_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// The terms of the entries of a log; the first key may be that of its snapshot.
@@ -102,6 +124,15 @@ impl Checker {
             drop(seen);
             self.may_lack_entries(node);
         }
+    }
+
+    /// Records the state after every entry from now on. Each costs a snapshot.
+    pub fn record_all_states(&self) {
+        self.seen().all_states.get_or_insert_default();
+    }
+
+    pub fn all_states(&self) -> BTreeMap<Index, State> {
+        self.seen().all_states.clone().unwrap_or_default()
     }
 
     /// Returns the feature level that the cluster has reached.
@@ -582,11 +613,22 @@ impl Observer for Checker {
     }
 
     fn wants_state(&self, node: NodeId, index: Index) -> bool {
-        index.is_multiple_of(STATE_INTERVAL) && !self.seen().diverged.contains(&node)
+        let seen = self.seen();
+        let is_new = seen.all_states.as_ref().is_some_and(|states| !states.contains_key(&index));
+        (is_new || index.is_multiple_of(STATE_INTERVAL)) && !seen.diverged.contains(&node)
     }
 
     /// Replicas are equal at the same index, byte for byte.
     fn state(&self, node: NodeId, index: Index, content: &[u8]) {
+        if self.seen().all_states.is_some() {
+            let summary = SnapshotSummary::read(&mut &*content).expect("a state machine wrote it");
+            let (log_time_ms, applied_ms) = (summary.log_time_ms, unix_ms());
+            let state = State { checksum: checksum(content), log_time_ms, applied_ms };
+            self.seen().all_states.get_or_insert_default().entry(index).or_insert(state);
+            if !index.is_multiple_of(STATE_INTERVAL) {
+                return;
+            }
+        }
         let seen = &mut *self.seen();
         let (first, state) = seen.states.entry(index).or_insert_with(|| (node, content.to_vec()));
         if state != content {

@@ -1,12 +1,13 @@
 //! The shared state of a run: its nodes, their service manager, and the fault atlas, which limits
 //! disk damage so that a good copy of all acknowledged data survives.
 
+use crate::archive::Backups;
 use crate::checker::Checker;
 use crate::clients::Traffic;
-use crate::lock;
 use crate::plan::Target;
 use crate::replicas::Foreign;
 use crate::workloads::Kind;
+use crate::{lock, sites};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::{Node, NodeError, NodeOptions};
 use squall_raft::RaftError;
@@ -127,6 +128,8 @@ pub struct Cluster {
     pub tuning: Tuning,
     pub checker: Arc<Checker>,
     pub traffic: Arc<Traffic>,
+    /// `None` unless the plan has faults of the archive.
+    pub backups: Option<Arc<Backups>>,
     /// The fault phase is over.
     pub faults_ended: AtomicBool,
     /// Serializes membership changes. True if the outcome of the last one is unknown.
@@ -138,6 +141,8 @@ pub struct Cluster {
     pub has_lasting_key: AtomicBool,
     /// The plan has graceful stops. Other runs skip the polling for them.
     pub has_stops: bool,
+    /// The members that `bootstrap` lacks are a standby site.
+    pub has_standby: bool,
 }
 
 /// Server settings that vary by seed. Their `Debug` text is part of the digest.
@@ -283,9 +288,13 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 log_keep_bytes: inner.tuning.log_keep_bytes,
             };
             // A joining node finds its leader in the file, so that must list all nodes.
-            let config = if options.join { &inner.traffic.config } else { &inner.bootstrap };
+            let lists_all = options.join || inner.has_standby;
+            let config = if lists_all { &inner.traffic.config } else { &inner.bootstrap };
             let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
             config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
+            if inner.has_standby {
+                sites::configure(&inner, &mut config);
+            }
             let started = Node::start_configured(&config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Relaxed);

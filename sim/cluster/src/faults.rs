@@ -132,9 +132,11 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::AddLearner(node) => members::add(cluster, cluster.find(node), false),
         Fault::Remove(node) => members::remove(cluster, cluster.find(node)),
         Fault::RemoveWrong(node) => members::remove_wrong(cluster, cluster.find(node)),
+        Fault::SwitchSite => members::switch_site(cluster),
         Fault::Wipe(node) => members::wipe(cluster, node),
         Fault::Restore(node) => replicas::restore(cluster, node),
         Fault::Diverge(node) => replicas::diverge(cluster, node),
+        Fault::Archive(fault) => cluster.backups.iter().for_each(|backups| backups.inject(fault)),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
             let member = cluster.find(node);
             if !CLOCK_NEAR_MS.contains(&ahead_ms) {

@@ -2,10 +2,11 @@
 //!
 //! [`run`] runs one seed. [`plan`] describes its faults as data, which [`shrink`] minimizes after a
 //! failure. The checks are in `checker.rs` (Raft's invariants), `history.rs` (linearizability),
-//! `changes.rs` (the change feed), `probes.rs` and `workloads/`.
+//! `changes.rs` (the change feed), `probes.rs`, `workloads/` and `archive/` (restores).
 
 #![forbid(unsafe_code)]
 
+mod archive;
 mod changes;
 mod checker;
 mod clients;
@@ -19,6 +20,7 @@ mod probes;
 mod replicas;
 pub mod run;
 pub mod shrink;
+mod sites;
 mod workloads;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

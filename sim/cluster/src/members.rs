@@ -4,8 +4,8 @@
 //! exception is [`remove_wrong`], which the cluster must refuse.
 
 use crate::cluster::{Cluster, Member, Start};
-use crate::lock;
 use crate::plan::Target;
+use crate::{lock, sites};
 use squall_kvserver::admin_client::{AdminClient, AdminError};
 use squall_raft::core::types::NodeId;
 use std::sync::Arc;
@@ -75,6 +75,15 @@ pub(crate) fn transfer(cluster: &Arc<Cluster>, to: &Arc<Member>) {
             AdminClient::new(&cluster.traffic.config, Duration::from_secs(1)).transfer(Some(id));
         let text = result.map_or_else(|error| error.to_string(), |_| "done".to_owned());
         cluster.world.note(format!("operator: transfer to node {id}: {text}"));
+    });
+}
+
+pub(crate) fn switch_site(cluster: &Arc<Cluster>) {
+    cluster.world.count_fault("site switch");
+    later(cluster, |work| {
+        let cluster = work.cluster;
+        let leader = cluster.checker.leader().unwrap_or(0);
+        work.change("switch from the site of", leader, |operator| sites::switch(cluster, operator));
     });
 }
 

@@ -95,6 +95,54 @@ pub enum Fault {
     Restore(Target),
     /// `diverge NODE`: restarts it with a state that differs from its peers'. Never drawn.
     Diverge(Target),
+    /// `switch site`: makes the standby the active site. Only a run with this step has a standby,
+    /// whose nodes follow the others. Never drawn.
+    SwitchSite,
+    /// A fault of the backup process or its bucket. Only a run with such a step has an archive.
+    Archive(ArchiveFault),
+}
+
+/// A fault of the backup process or its bucket, with its syntax in scenario files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArchiveFault {
+    /// `kill archiver`: like `kill -9`.
+    Kill,
+    /// `kill archiver in log-upload`, `snapshot-upload` or `deletion`: during the next one.
+    KillIn(BucketCall),
+    /// `pause archiver for TIME`: like SIGSTOP.
+    Pause(Duration),
+    /// `isolate archiver for TIME`: cuts it off from the nodes.
+    Isolate(Duration),
+    /// `second archiver for TIME`: another host writes to the same bucket, and is then killed.
+    Second(Duration),
+    /// `failing bucket for TIME`: some or all requests fail without effect.
+    Failing(Duration),
+    /// `stalling bucket for TIME`: requests take effect at the end, some after their timeout.
+    Stalling(Duration),
+    /// `unresponsive bucket for TIME`: requests take effect, and their responses are lost.
+    Unresponsive(Duration),
+}
+
+/// A request that changes the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum BucketCall {
+    LogUpload,
+    SnapshotUpload,
+    Deletion,
+}
+
+impl BucketCall {
+    const ALL: [Self; 3] = [Self::LogUpload, Self::SnapshotUpload, Self::Deletion];
+
+    /// Returns the word in scenario files.
+    fn name(self) -> &'static str {
+        match self {
+            Self::LogUpload => "log-upload",
+            Self::SnapshotUpload => "snapshot-upload",
+            Self::Deletion => "deletion",
+        }
+    }
 }
 
 /// The released words that scenarios may still use, each with its replacement.
@@ -136,6 +184,8 @@ pub enum Profile {
     Clock,
     /// Membership changes and lost disks, with some network and host faults.
     Membership,
+    /// Faults of the backup process and its bucket, with some network, clock and host faults.
+    Archive,
     /// No faults.
     #[value(alias = "calm")]
     None,
@@ -143,8 +193,14 @@ pub enum Profile {
 
 impl Profile {
     /// The profiles of `--profile all`.
-    pub const FAULTY: [Profile; 5] =
-        [Profile::Swarm, Profile::Disk, Profile::Net, Profile::Clock, Profile::Membership];
+    pub const FAULTY: [Profile; 6] = [
+        Profile::Swarm,
+        Profile::Disk,
+        Profile::Net,
+        Profile::Clock,
+        Profile::Membership,
+        Profile::Archive,
+    ];
 
     /// Returns the name for `--profile`.
     pub fn name(self) -> &'static str {
@@ -154,6 +210,7 @@ impl Profile {
             Profile::Net => "net",
             Profile::Clock => "clock",
             Profile::Membership => "membership",
+            Profile::Archive => "archive",
             Profile::None => "none",
         }
     }
@@ -211,6 +268,9 @@ impl Profile {
                 ADD, ADD, REMOVE, REMOVE, wipe, transfer, kill, power_off, isolate, unlink, pause,
                 slow_links, churn,
             ],
+            Profile::Archive => {
+                [crashes, &[churn, pause], network, &[draw_clock, transfer]].concat()
+            }
             Profile::None => Vec::new(),
         }
     }
@@ -228,6 +288,15 @@ struct Draw<'a> {
 
 const ADD: Kind = |d| Fault::Add(d.other);
 const REMOVE: Kind = |d| Fault::Remove(d.target);
+const ARCHIVE: Kind = |d| {
+    use ArchiveFault::*;
+    let timed = [Pause, Isolate, Second, Failing, Stalling, Unresponsive];
+    Fault::Archive(match d.random.below(10) {
+        0 => Kill,
+        1..4 => KillIn(*d.random.choice(&BucketCall::ALL)),
+        _ => d.random.choice(&timed)(d.time * 2),
+    })
+};
 
 /// Number of spare hosts in runs with membership changes.
 pub const SPARES: u64 = 2;
@@ -244,6 +313,10 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
         Profile::Membership => {
             kinds.extend([ADD, REMOVE]);
             nodes + SPARES
+        }
+        Profile::Archive => {
+            kinds.extend(vec![ARCHIVE; kinds.len() + 1]);
+            nodes
         }
         _ => nodes,
     };
@@ -387,6 +460,24 @@ impl fmt::Display for Fault {
             Wipe(node) => write!(f, "wipe {node}"),
             ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
             ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
+            SwitchSite => f.write_str("switch site"),
+            Archive(fault) => fault.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for ArchiveFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use ArchiveFault::*;
+        match self {
+            Kill => f.write_str("kill archiver"),
+            KillIn(call) => write!(f, "kill archiver in {}", call.name()),
+            Pause(span) => write!(f, "pause archiver for {}", time(span)),
+            Isolate(span) => write!(f, "isolate archiver for {}", time(span)),
+            Second(span) => write!(f, "second archiver for {}", time(span)),
+            Failing(span) => write!(f, "failing bucket for {}", time(span)),
+            Stalling(span) => write!(f, "stalling bucket for {}", time(span)),
+            Unresponsive(span) => write!(f, "unresponsive bucket for {}", time(span)),
         }
     }
 }
@@ -427,6 +518,23 @@ fn parse_counted(word_of: &str) -> Option<Counted> {
         .find(|of| word(*of) == word_of)
 }
 
+fn parse_archive_fault(words: &[&str]) -> Option<ArchiveFault> {
+    use ArchiveFault::*;
+    Some(match *words {
+        ["kill", "archiver"] => Kill,
+        ["kill", "archiver", "in", name] => {
+            KillIn(BucketCall::ALL.into_iter().find(|call| call.name() == name)?)
+        }
+        ["pause", "archiver", "for", time] => Pause(parse_time(time)?),
+        ["isolate", "archiver", "for", time] => Isolate(parse_time(time)?),
+        ["second", "archiver", "for", time] => Second(parse_time(time)?),
+        ["failing", "bucket", "for", time] => Failing(parse_time(time)?),
+        ["stalling", "bucket", "for", time] => Stalling(parse_time(time)?),
+        ["unresponsive", "bucket", "for", time] => Unresponsive(parse_time(time)?),
+        _ => return None,
+    })
+}
+
 fn parse_step(line: &str) -> Option<Step> {
     use Fault::*;
     let mut words: Vec<&str> = line.split_whitespace().collect();
@@ -435,6 +543,7 @@ fn parse_step(line: &str) -> Option<Step> {
         *verb = new;
     }
     let fault = match words[1..] {
+        [_, "archiver" | "bucket", ..] => Archive(parse_archive_fault(&words[1..])?),
         ["kill", node] => Kill(parse_target(node)?),
         ["stop", node] => Stop(parse_target(node)?),
         ["kill", node, "after", calls, of] => {
@@ -460,6 +569,7 @@ fn parse_step(line: &str) -> Option<Step> {
         }
         ["restore", node] => Restore(parse_target(node)?),
         ["diverge", node] => Diverge(parse_target(node)?),
+        ["switch", "site"] => SwitchSite,
         ["rot", node] => Rot(parse_target(node)?),
         ["transfer", "to", node] => Transfer(parse_target(node)?),
         ["add", node] => Add(parse_target(node)?),
@@ -567,7 +677,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kinds.len(), 27, "{kinds:?}");
+        assert_eq!(kinds.len(), 31, "{kinds:?}");
         assert!(draw(Profile::None, 3, Duration::from_secs(60), &mut random).is_empty());
     }
 

@@ -1,12 +1,13 @@
 //! One run: starts the cluster, injects the planned faults while clients work, requires recovery,
 //! and checks the results.
 
+use crate::archive::{Backups, Clocks};
 use crate::clients::{Traffic, read_all, watch, work};
 use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
 use crate::plan::{Fault, NODES, Profile, SPARES, Step, draw};
 use crate::workloads::{Kind, Running};
-use crate::{lock, members, probes, replicas};
+use crate::{lock, members, probes, replicas, sites};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
 use squall_raft::core::types::NodeId;
@@ -117,6 +118,8 @@ pub fn run(seed: u64, options: &Options) -> Report {
         (tuning.snapshot_log_bytes, tuning.log_keep_bytes) = (300 << 10, None);
         tuning.compare_interval_ms = 2_000;
     }
+    // A restore replays with the default limits, which no configuration file can change.
+    tuning.has_tiny_limits &= !has_archive(&steps);
     let simulation = Simulation::new(seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
     let (planned, nodes, length) = (steps.clone(), options.nodes, options.length);
@@ -133,6 +136,10 @@ pub fn run(seed: u64, options: &Options) -> Report {
     failures.append(&mut checked.failures);
     let Outcome { digest, events, simulated, faults, timeline, .. } = outcome;
     Report { seed, failures, steps, digest, events, simulated, faults, timeline, ..checked }
+}
+
+fn has_archive(steps: &[Step]) -> bool {
+    steps.iter().any(|step| matches!(step.fault, Fault::Archive(_)))
 }
 
 fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
@@ -160,12 +167,15 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
 }
 
 fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning: Tuning) -> Report {
-    let machines =
-        if steps.iter().any(|step| step.fault.changes_members()) { nodes + SPARES } else { nodes };
+    let has_standby = steps.iter().any(|step| step.fault == Fault::SwitchSite);
+    let has_spares = !has_standby && steps.iter().any(|step| step.fault.changes_members());
+    let initial = if has_standby { 2 * nodes } else { nodes };
+    let machines = if has_spares { initial + SPARES } else { initial };
     let hosts: Vec<Host> = (1..=machines).map(|id| world.add_host(&format!("node{id}"))).collect();
     let config = make_config(&hosts, tuning);
     world.note(format!("{tuning:?}"));
-    let start = |id| if id <= nodes { Start::Bootstrap } else { Start::Not };
+    let backups = has_archive(steps).then(|| Backups::start(world, &config, &hosts));
+    let start = |id| if id <= initial { Start::Bootstrap } else { Start::Not };
     let members = (1..).zip(hosts).map(|(id, host)| Arc::new(Member::new(id, host, start(id))));
     let mut bootstrap = config.clone();
     bootstrap.nodes.truncate(nodes as usize);
@@ -178,13 +188,18 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         tuning,
         checker: Arc::default(),
         traffic: Arc::new(Traffic::new(config, PASSWORD)),
+        backups,
         faults_ended: AtomicBool::new(false),
         operator: Mutex::new(false),
         unexpected: Mutex::default(),
         far_clocks: Mutex::default(),
         has_lasting_key: AtomicBool::new(false),
         has_stops: steps.iter().any(|step| matches!(step.fault, Fault::Stop(_))),
+        has_standby,
     });
+    if cluster.backups.is_some() {
+        cluster.checker.record_all_states();
+    }
     for member in &cluster.members {
         let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
         squall_hook::spawn(move || supervise(&cluster, &member));
@@ -222,6 +237,9 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     for client in clients.iter().chain(&watchers).chain([&prober]) {
         client.wait();
     }
+    if failures.is_empty() && has_standby {
+        failures.extend(sites::require_switch(&cluster));
+    }
     if failures.is_empty() && !read_all(&cluster.traffic, world, CLIENTS) {
         failures.push("a key is unreadable after the faults".into());
     }
@@ -235,6 +253,11 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
             &cluster.traffic,
             is_outvoted && cluster.has_lasting_key.load(Relaxed),
         );
+    }
+    if let Some(backups) = cluster.backups.as_ref().filter(|_| failures.is_empty()) {
+        let sets_clocks = steps.iter().any(|step| matches!(step.fault, Fault::Clock(..)));
+        let clocks = if sets_clocks { Clocks::Faulty } else { Clocks::Right };
+        failures.extend(backups.finish(&cluster.checker, clocks));
     }
     failures.extend(lock(&cluster.unexpected).drain(..));
     failures.extend(cluster.checker.violations());
@@ -258,6 +281,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     let mut random = world.random("majority");
     world.note("the faults are over; a majority must get on with it");
     cluster.faults_ended.store(true, Relaxed);
+    cluster.backups.iter().for_each(|backups| backups.end_faults());
     world.heal_all();
     for member in &cluster.members {
         member.host.set_disk_faults(DiskFaults::default());

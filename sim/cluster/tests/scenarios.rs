@@ -115,6 +115,9 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    archive_of_deposed_leaders;
+    archiver_killed;
+    bucket_outages;
     chained;
     churn;
     clock_years_ahead;
@@ -156,6 +159,7 @@ scenarios! {
     rotten_disk;
     served_while_away;
     single_server_change;
+    site_switches;
     stale_hints;
     stale_suffix;
     stop_while_cut_off;

@@ -5,6 +5,7 @@
 use bytes::BytesMut;
 use squall_archive::{fingerprint, record_head};
 use squall_kvserver_core::state_machine::Proposal;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Entry, EntryKind, Index};
 use squall_raft::group::{CommittedEntries, ReadError};
 use squall_rpc::Status;
@@ -68,6 +69,10 @@ pub(super) fn serve(
 }
 
 fn confirm(shared: &Shared) -> Result<Confirmed, ReadError> {
+    if planted(Bug::ArchiveTimeUnconfirmed) {
+        let index = shared.group.status().map_or(0, |status| status.raft.committed);
+        return Ok(Confirmed { index, time_ms: shared.cluster_time_ms() });
+    }
     // This sets the clock of a new leader.
     shared.log_time_ms()?;
     let time_ms = shared.cluster_time_ms();
