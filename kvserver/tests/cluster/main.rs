@@ -8,6 +8,7 @@ mod harness;
 
 mod addresses;
 mod admin_port;
+mod archive;
 mod arrays;
 mod auth;
 mod backup;
