@@ -13,13 +13,13 @@ use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use rusty_s3::{Credentials, Method};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, Proxy};
+use ureq::{Agent, ProxyProtocol};
 
-use super::Environment;
 use super::address::Address;
 use super::credentials::Keys;
 use super::failure::{Backoff, Failure, Kind};
 use super::xml::{self, Element};
+use super::{Environment, proxy};
 use crate::bucket::BucketError;
 
 const SIGNATURE_LIFETIME_SECONDS: u64 = 15 * 60;
@@ -77,7 +77,10 @@ impl Client {
         let address = Address::parse(rest, environment)?;
         let target = address.target(&address.region)?;
         let keys = Keys::find(credentials_file, environment)?;
-        let is_tls = target.base_url().scheme() == "https";
+        let url = target.base_url();
+        let proxy = if address.is_loopback() { None } else { proxy::find(url, environment)? };
+        let is_tls = url.scheme() == "https"
+            || proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https);
         let roots = if is_tls { trusted_roots(environment)? } else { Vec::new() };
         #[expect(deprecated, reason = "post-quantum key exchange needs a C++ toolchain")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -91,7 +94,7 @@ impl Client {
             .max_idle_age(IDLE_MAX)
             .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
             .user_agent(concat!("squall/", env!("CARGO_PKG_VERSION")))
-            .proxy(Proxy::try_from_env().filter(|_| !address.is_loopback()))
+            .proxy(proxy)
             .tls_config(tls.build())
             .timeout_resolve(timeout)
             .timeout_connect(timeout)

@@ -9,6 +9,7 @@ mod credentials;
 mod download;
 mod failure;
 mod listing;
+mod proxy;
 mod upload;
 mod xml;
 
