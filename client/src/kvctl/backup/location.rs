@@ -1,6 +1,7 @@
 //! The options that name an archive and its keys. Keys are never arguments, which others can see.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use anyhow::Result;
 use squall_archive::envelope::Key;
@@ -17,14 +18,21 @@ pub struct Keys {
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN have them.
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
+    /// The key file is read once, because it may be a pipe: `--key-file <(pass show backup)`.
+    #[arg(skip)]
+    key_of_file: OnceLock<Key>,
 }
 
 impl Keys {
     /// Makes no request.
     pub fn open(&self, url: &str) -> Result<Archive> {
-        let key = match &self.key_file {
-            Some(file) => Some(Key::from_file(file)?),
-            None => Key::from_environment()?,
+        let key = match (self.key_of_file.get(), &self.key_file) {
+            (Some(key), _) => Some(key.clone()),
+            (None, Some(file)) => {
+                let key = Key::from_file(file)?;
+                Some(self.key_of_file.get_or_init(|| key).clone())
+            }
+            (None, None) => Key::from_environment()?,
         };
         Ok(Archive::new(bucket::open(url, self.credentials_file.as_deref())?, key))
     }
