@@ -61,6 +61,13 @@ struct Profile {
 impl Profile {
     fn read(&self) -> Result<Credentials, String> {
         let (path, name) = (self.path.display(), &self.name);
+        // A second read of a pipe finds nothing, or waits for ever.
+        if self.path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+            return Err(format!(
+                "{path} must be a regular file, because it is read for each request; a program \
+                 can pass keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            ));
+        }
         let text =
             text::read(&self.path).map_err(|error| format!("cannot read {path}: {error}"))?;
         parse(&text, name).ok_or_else(|| {
@@ -122,6 +129,12 @@ mod tests {
         assert_eq!((parse(text, "half"), parse(text, "other")), (None, None));
         let text = "export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='s'";
         assert_eq!(parse(text, "default"), Some(Credentials::new("a", "s")));
+    }
+
+    #[test]
+    fn file_that_cannot_be_read_again_is_refused() {
+        let profile = Profile { path: "/dev/null".into(), name: "default".into() };
+        assert!(profile.read().is_err_and(|reason| reason.contains("must be a regular file")));
     }
 
     #[test]
