@@ -84,6 +84,19 @@ fn no_log_and_no_error_shows_a_secret() {
 }
 
 #[test]
+fn variables_lose_the_quotes_of_an_env_file() {
+    if is_child() {
+        return report_round_trip();
+    }
+    let mock = Mock::new([error(403, "AccessDenied", "")]);
+    let variables = r#"AWS_ACCESS_KEY_ID='"ID"' AWS_SECRET_ACCESS_KEY=S AWS_REGION="'r1'""#;
+    let output =
+        run_child(&format!("export {variables} URL='s3://b?endpoint={}'", mock.endpoint()));
+    let request = mock.requests().concat();
+    assert!(request.contains("Credential=ID%2F") && request.contains("%2Fr1%2Fs3"), "{output}");
+}
+
+#[test]
 fn absent_keys_are_reported_without_a_request() {
     if is_child() {
         return report_round_trip();

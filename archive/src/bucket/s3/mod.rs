@@ -21,6 +21,7 @@ use std::{env, fmt};
 use rusty_s3::Method;
 
 use super::{Bucket, BucketError, Upload, check_folder, check_name, is_name_part, order};
+use crate::text;
 use client::{Client, Request};
 use download::Download;
 use failure::{Failure, Kind};
@@ -34,9 +35,9 @@ pub(super) struct S3(Client);
 impl S3 {
     /// Parses what follows `s3:`.
     pub(super) fn parse(rest: &str, credentials_file: Option<&Path>) -> Result<Self, BucketError> {
-        // A secret that was made from a file often ends with a newline.
+        // A secret from a file often ends with a newline. Docker and kubectl also keep its quotes.
         let environment = |name: &str| {
-            Some(env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+            Some(text::unquote(&env::var(name).ok()?).to_owned()).filter(|value| !value.is_empty())
         };
         Client::new(rest, credentials_file, &environment).map(Self)
     }
