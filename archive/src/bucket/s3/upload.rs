@@ -37,7 +37,10 @@ pub(super) struct PartedUpload<'a> {
 
 impl<'a> PartedUpload<'a> {
     pub(super) fn new(client: &'a Client, key: String, bytes_hint: u64) -> Result<Self, Failure> {
-        let (part_bytes, part, etags) = (part_bytes(bytes_hint)? as usize, Vec::new(), Vec::new());
+        let part_bytes = part_bytes(bytes_hint)?;
+        // Growing would copy the buffer, and hold up to twice the part meanwhile.
+        let part = Vec::with_capacity(part_bytes.min(bytes_hint) as usize);
+        let (part_bytes, etags) = (part_bytes as usize, Vec::new());
         Ok(Self { client, key, part_bytes, part, id: None, etags, bytes: 0, has_failed: false })
     }
 
