@@ -79,7 +79,7 @@ impl Profile {
 /// Lines before any section count as `[default]`, so a file of environment variables works, too.
 fn parse(text: &str, profile: &str) -> Option<Credentials> {
     let (mut section, mut id, mut secret, mut token) = ("default", None, None, None);
-    for line in text.lines().map(without_comment) {
+    for line in text.split(['\r', '\n']).map(without_comment) {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             section = name.strip_prefix("profile ").unwrap_or(name).trim();
         } else if let Some((name, value)) = line.split_once('=').filter(|_| section == profile) {
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(parse(text, "default"), Some(Credentials::new("a", "s#/+")));
         assert_eq!(parse(text, "b"), Some(Credentials::new_with_token("b", "t", "u==")));
         assert_eq!((parse(text, "half"), parse(text, "other")), (None, None));
-        let text = "export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='s'";
+        let text = "export AWS_ACCESS_KEY_ID=a\rAWS_SECRET_ACCESS_KEY='s'";
         assert_eq!(parse(text, "default"), Some(Credentials::new("a", "s")));
     }
 
