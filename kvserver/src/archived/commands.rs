@@ -16,8 +16,8 @@ pub(super) fn list(
         let batch = request.batch();
         let mut database = batch.database.into();
         for call in batch.calls.iter().flat_map(Call::all) {
-            if call.spec.name == "select" {
-                let index = squall_resp::parse_integer(&call.args[1]);
+            if matches!(call.spec.name, "select" | "import|select") {
+                let index = call.args.last().and_then(|index| squall_resp::parse_integer(index));
                 database = index.and_then(|index| index.try_into().ok()).unwrap_or(database);
             } else if !call.is_transaction() && !call.spec.has(flag::READONLY) {
                 visit(LoggedCommand {
@@ -32,4 +32,21 @@ pub(super) fn list(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use squall_kvserver_core::state_machine::Proposal;
+
+    use super::*;
+
+    #[test]
+    fn writes_of_an_import_have_the_database_that_it_selects() {
+        let words = |line: &'static str| Vec::from_iter(line.split(' ').map(Bytes::from));
+        let commands = Vec::from(["DEL a", "IMPORT SELECT 2", "EXISTS b", "DEL b"].map(words));
+        let entry = Proposal { commands, ..Proposal::tick(1) }.encode();
+        let mut listed = Vec::new();
+        list(&entry, &mut |command| listed.push((command.name, command.database))).unwrap();
+        assert_eq!(listed, [("del", 0), ("del", 2)]);
+    }
 }
