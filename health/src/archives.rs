@@ -87,6 +87,8 @@ mod tests {
                 let found = examine(&statuses, language);
                 assert_eq!(found.len(), expected, "{found:?}");
                 assert!(found.iter().all(|finding| finding.problem.contains("s3://b")));
+                // A URL may have `?` and `&`, which a shell would interpret.
+                assert!(state != Silent || found[0].remedy.contains("forget 's3://b'"));
             }
         }
     }
