@@ -231,6 +231,19 @@ fn cluster_before_its_upgrade_takes_all_but_arrays() {
     assert_eq!(old.redis(1).run("KEYS *;XLEN stream"), "[stream], 1");
 }
 
+#[test]
+fn key_that_cannot_be_written_holds_back_no_other() {
+    let (cluster, mut redis) = single_node(SMALL_LIMITS);
+    // With its encoding, the element exceeds `value_bytes_max`.
+    redis.call(&["RPUSH", "list", &"x".repeat(65536)]);
+    redis.run("MSET a 1 b 2;SELECT 2;SET c 3");
+    load_library(&mut redis, "answers", "f", 42);
+    save(&cluster);
+    redis.run("FLUSHALL;FUNCTION FLUSH");
+    assert_prints(&cluster, "", 2, "omitted key \"list\" of database 0");
+    assert_eq!(redis.run("GET c;SELECT 0;DBSIZE;FCALL f 0"), "3, OK, 2, 42");
+}
+
 /// A kvctl that is suspended while a part of the key `queue` is in the cluster.
 struct Halfway {
     kvctl: Option<Child>,

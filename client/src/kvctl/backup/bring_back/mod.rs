@@ -194,7 +194,8 @@ impl BringBack {
             return Ok(ExitCode::SUCCESS);
         }
         let result = write::write(job, &steps, &mut tally)
-            .and_then(|()| libraries::load(job, &libraries, &mut tally));
+            .and_then(|()| libraries::load(job, &libraries, &mut tally))
+            .and_then(|()| tally.check_no_refusals());
         tally.report(if result.is_ok() { Ending::Done } else { Ending::Stopped });
         result.context("not everything is back, and it is safe to repeat the command")?;
         Ok(ExitCode::SUCCESS)

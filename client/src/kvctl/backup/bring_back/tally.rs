@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Instant;
 
+use anyhow::{Result, ensure};
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,6 +13,8 @@ use crate::kvctl::words::excerpt;
 
 /// The summary names this many of the kept keys.
 const NAMED_KEYS_MAX: usize = 3;
+/// Further keys that cannot be written are only counted.
+const NAMED_REFUSALS_MAX: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
@@ -86,12 +89,14 @@ pub struct Tally<'a> {
     libraries: Counts,
     /// At most [`NAMED_KEYS_MAX`].
     first_kept: Vec<String>,
+    /// The keys that cannot be written.
+    refusals: u64,
 }
 
 impl<'a> Tally<'a> {
     pub fn new(progress: &'a Progress, listing: Listing) -> Self {
-        let (keys, libraries, first_kept) = Default::default();
-        Self { progress, listing, started: Instant::now(), keys, libraries, first_kept }
+        let (keys, libraries, first_kept, refusals) = Default::default();
+        Self { progress, listing, started: Instant::now(), keys, libraries, first_kept, refusals }
     }
 
     /// Whether no key is counted.
@@ -110,6 +115,19 @@ impl<'a> Tally<'a> {
         } else if outcome == Outcome::Kept && self.first_kept.len() < NAMED_KEYS_MAX {
             self.first_kept.push(excerpt(name));
         }
+    }
+
+    pub fn count_refusal(&mut self, Key { database, name, .. }: &Key, error: &anyhow::Error) {
+        self.refusals += 1;
+        if self.refusals <= NAMED_REFUSALS_MAX {
+            let key = excerpt(name);
+            self.progress.warn(format_args!("omitted key {key} of database {database}: {error:#}"));
+        }
+    }
+
+    pub fn check_no_refusals(&self) -> Result<()> {
+        ensure!(self.refusals == 0, "{} of the keys cannot be written", self.refusals);
+        Ok(())
     }
 
     pub fn count_library(&mut self, name: &str, outcome: Outcome) {

@@ -1,14 +1,16 @@
 //! Sends the keys of a plan. A small key is one `RESTORE`, which is atomic.
 
-use anyhow::{Context, Result};
+use std::io;
+
+use anyhow::Result;
 
 use super::plan::Step;
 use super::tally::{Outcome, Tally};
-use super::{IfPresent, Job, large};
-use crate::Reply;
+use super::{IfPresent, Job, NoRoom, large};
 use crate::kvctl::Command;
 use crate::kvctl::replies::{error_code, integer};
 use crate::kvctl::words::excerpt;
+use crate::{KvClientError, Reply};
 
 /// A larger payload is sent in pieces, so that no log entry delays the clients for long.
 const PAYLOAD_BYTES_MAX: u64 = 256 << 10;
@@ -30,14 +32,22 @@ pub fn write(job: &Job, steps: &[Step], tally: &mut Tally) -> Result<()> {
             Some((payload, expiry_ms)) if payload.len() as u64 <= payload_bytes_max => {
                 batch.push(step, payload, expiry_ms, job.if_present);
             }
-            Some((payload, expiry_ms)) => {
-                let outcome = large::write(job, step, &payload, expiry_ms)
-                    .with_context(|| format!("at key {}", excerpt(key.name)))?;
-                tally.count_key(key, outcome);
-            }
+            Some((payload, expiry_ms)) => match large::write(job, step, &payload, expiry_ms) {
+                Ok(outcome) => tally.count_key(key, outcome),
+                Err(error) if concerns_all_keys(&error) => {
+                    return Err(error.context(format!("at key {}", excerpt(key.name))));
+                }
+                Err(error) => tally.count_refusal(key, &error),
+            },
         }
     }
     batch.send(job, tally)
+}
+
+/// Whether it is an interruption, a full cluster or a failed request. Any other error would recur
+/// at the same key in each repetition, so it must not hold back the keys after that.
+fn concerns_all_keys(error: &anyhow::Error) -> bool {
+    error.is::<io::Error>() || error.is::<NoRoom>() || error.is::<KvClientError>()
 }
 
 /// Small keys of one database that are not sent yet.
@@ -82,19 +92,14 @@ impl<'a> Batch<'a> {
         job.check_room(added_bytes, steps.iter().filter_map(|step| step.replaced_bytes).sum())?;
 
         let replies = job.target.execute_in(first.key.database, commands)?;
-        // The keys after a refused one are written too, and must be counted.
-        let mut refusal = None;
         for (Step { key, .. }, [existed, restored]) in steps.iter().zip(replies.as_chunks().0) {
             match restored {
                 _ if error_code(restored) == Some("BUSYKEY") => tally.count_key(key, Outcome::Kept),
-                Reply::Error(text) => {
-                    let at_key = format!("at key {}", excerpt(key.name));
-                    refusal.get_or_insert_with(|| job.refusal(text).context(at_key));
-                }
+                Reply::Error(text) => tally.count_refusal(key, &job.refusal(text)),
                 _ if integer(existed) == Some(1) => tally.count_key(key, Outcome::Replaced),
                 _ => tally.count_key(key, Outcome::Added),
             }
         }
-        refusal.map_or(Ok(()), Err)
+        Ok(())
     }
 }
