@@ -57,6 +57,10 @@ impl Address {
                 with ?endpoint=https://HOST:PORT",
             );
         }
+        // As a part of the prefix, a misplaced endpoint would send the archive to AWS.
+        if ["endpoint=", "region=", "style=", "timeout="].iter().any(|name| prefix.contains(name)) {
+            return Err("the first option follows a ?; write = in a prefix as %3D");
+        }
 
         let (mut endpoint, mut region, mut style, mut timeout) = (None, None, None, None);
         for option in options.split('&').filter(|option| !option.is_empty()) {
@@ -227,6 +231,7 @@ mod tests {
             ("//b?endpoint=http://h?key=HIDDEN", "has the form"),
             ("//b?endpoint=h:9000", "has the form"),
             ("//h:9000/b", "?endpoint="),
+            ("//b/p&endpoint=http://h", "follows a ?"),
             ("///p", "bucket's name"),
             ("//../p", "bucket's name"),
             ("b/p", "s3://BUCKET"),

@@ -59,6 +59,7 @@ impl Failure {
             (_, "SignatureDoesNotMatch") => " (check the secret key)",
             (_, "NoSuchBucket") => " (create the bucket, or check its name and the endpoint)",
             (_, "InvalidObjectState") => " (restore the object from cold storage first)",
+            (_, "IllegalLocationConstraintException") => " (name the bucket's region: ?region=)",
             (300..400, _) | (400 | 404 | 405, "") => " (check the endpoint and the region)",
             _ => "",
         };
