@@ -118,13 +118,18 @@ impl Run {
             cluster.config.adopt_running_id();
             let is_refused =
                 is_refusal(&error.to_string()) && cluster.config.settings.cluster_id == id;
-            if !error.is_transient() || is_refused {
+            if is_refused {
                 return Err(error.into());
             }
-            if report.failure.replace(error.to_string()).is_none() {
+            // Also a permanent failure: a service that restarts for ever must raise an alert.
+            let is_first = report.failure.replace(error.to_string()).is_none();
+            cluster.admin().report_archive(&report);
+            if !error.is_transient() {
+                return Err(error.into());
+            }
+            if is_first {
                 log::warn!("{error}; trying until it works");
             }
-            cluster.admin().report_archive(&report);
             thread::sleep(OPEN_PAUSE);
         }
         Ok(None)

@@ -125,6 +125,8 @@ fn second_cluster_under_one_prefix_is_refused() {
     fill(&archive, &single_node(&[FIRST_ID]));
     let (second, before) = (single_node(&[SECOND_ID]), files_below(&archive.dir));
     archive.start(&second, OFTEN).fails("a prefix of its own");
+    let reported = second.status(1).unwrap()["archives"][0]["failure"].to_string();
+    assert!(reported.contains("a prefix of its own"), "{reported}");
     assert!(files_below(&archive.dir) == before);
 
     // As if both had started at the same moment.
