@@ -15,6 +15,7 @@ pub(super) fn list(
     for request in requests.iter().filter(|request| request.skew_ms().is_none()) {
         let batch = request.batch();
         let mut database = batch.database.into();
+        let mut earlier_writes = 0;
         for call in batch.calls.iter().flat_map(Call::all) {
             if matches!(call.spec.name, "select" | "import|select") {
                 let index = call.args.last().and_then(|index| squall_resp::parse_integer(index));
@@ -22,12 +23,14 @@ pub(super) fn list(
             } else if !call.is_transaction() && !call.spec.has(flag::READONLY) {
                 visit(LoggedCommand {
                     request: NonZeroU32::new(request.position + 1).filter(|_| requests.len() > 1),
+                    earlier_writes,
                     log_time_ms: request.proposal.now_ms,
                     database,
                     user: batch.caller.as_ref().map(|caller| &caller.user[..]),
                     name: call.spec.name,
                     keys: &call.keys().collect::<Vec<_>>(),
                 });
+                earlier_writes += 1;
             }
         }
     }

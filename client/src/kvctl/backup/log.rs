@@ -143,6 +143,7 @@ impl Search<'_> {
                 let time_ms = command.log_time_ms.saturating_add_signed(skew_ms);
                 if self.found < self.options.limit && self.matches(&command, time_ms) {
                     self.print(entry.index, time_ms, &command);
+                    self.warn_of_earlier_writes(entry.index, &command);
                     self.found += 1;
                 }
             });
@@ -171,9 +172,20 @@ impl Search<'_> {
             && self.target.user.as_ref().is_none_or(|user| Some(user.as_bytes()) == command.user)
     }
 
+    /// The first match is the usual point of a restore, which cannot split a request.
+    fn warn_of_earlier_writes(&self, index: u64, command: &LoggedCommand) {
+        if let (0, count @ 1..) = (self.found, command.earlier_writes) {
+            let entry = entry_name(index, command);
+            self.progress.warn(format_args!(
+                "`restore --before {entry}` also omits the earlier writes of the same pipeline or \
+                 transaction: {count}"
+            ));
+        }
+    }
+
     fn print(&self, index: u64, time_ms: u64, command: &LoggedCommand) {
-        let LoggedCommand { request, database, user, keys, .. } = *command;
-        let entry = request.map_or(index.to_string(), |request| format!("{index}.{request}"));
+        let LoggedCommand { database, user, keys, .. } = *command;
+        let entry = entry_name(index, command);
         let name = command.name.to_uppercase().replace('|', " ");
         self.progress.clear();
         if self.format == OutputFormat::Json {
@@ -202,4 +214,9 @@ impl Search<'_> {
         }
         say!("{}", ROWS.row([&entry, &Utc(time_ms), &database, &or_dash(user.map(plain)), &text]));
     }
+}
+
+/// Names a command's request as `restore --before` accepts it.
+fn entry_name(index: u64, command: &LoggedCommand) -> String {
+    command.request.map_or(index.to_string(), |request| format!("{index}.{request}"))
 }

@@ -67,6 +67,8 @@ pub struct Rehearsal {
 pub struct LoggedCommand<'a> {
     /// Its request's number from 1, if several share the entry.
     pub request: Option<NonZeroU32>,
+    /// How many writes precede it in its request: a pipeline or a transaction.
+    pub earlier_writes: u64,
     pub log_time_ms: u64,
     pub database: u64,
     /// Entries name the user only while the cluster restricts one.

@@ -89,6 +89,19 @@ fn set_large_value(redis: &mut Redis) {
     });
 }
 
+#[test]
+fn log_warns_of_earlier_writes_in_the_request_of_a_mistake() {
+    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    let (mut redis, archiver) = (cluster.redis(1), archive.start(&cluster, OFTEN));
+    archive.wait_for_present();
+    redis.run("FLUSHDB");
+    redis.run("MULTI;INCR counter;GET counter;INCR counter;FLUSHALL;EXEC");
+    archiver.stop();
+    let warnings = |name| String::from_utf8(archive.kvctl(&["log", "--command", name]).stderr);
+    assert_eq!(warnings("flushdb").unwrap(), "");
+    assert!(warnings("flushall").unwrap().ends_with("pipeline or transaction: 2\n"));
+}
+
 /// Returns the arguments of the `kvctl` commands in one section of the manual.
 fn commands_of(section: &str) -> Vec<&'static str> {
     let page = include_str!("../../../../docs/backups.md");
