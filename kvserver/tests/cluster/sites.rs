@@ -235,6 +235,12 @@ fn lost_site_loses_only_its_lag_and_returns_only_as_the_standby() {
     let cluster = &mut sites.cluster;
     assert_eq!(cluster.redis(2).run("GET n"), "3");
 
+    let mut second = Command::new(KVSERVER);
+    second.arg("recover").arg(old_data.join("node-1")).arg("-f").arg(&file);
+    let output = second.arg("--data-dir").arg(data.with_file_name("second")).output().unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(message.contains("a second cluster with the same id"), "{output:?}");
+
     // The old site returns with its data: by the old file, and by the new one.
     fs::rename(old_data.join("node-1"), cluster.node_dir(1)).unwrap();
     fs::write(&file, old_text).unwrap();

@@ -33,6 +33,11 @@ pub fn cluster_id(old_id: u128, random: u128) -> u128 {
     u128::from(crc32c::crc32c(&old_id.to_be_bytes())) << RANDOM_BITS | (random % (1 << RANDOM_BITS))
 }
 
+/// Whether [`cluster_id`] has made `id` from `old_id`.
+pub fn is_successor_id(old_id: u128, id: u128) -> bool {
+    cluster_id(old_id, id) == id
+}
+
 /// Calls `stop` once a node at the other of two sites belongs to a successor. Does not block.
 pub fn watch(
     file: &ConfigFile,

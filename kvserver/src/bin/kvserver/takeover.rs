@@ -39,6 +39,12 @@ impl Takeover {
             cluster_id = successor::cluster_id(old_id, u128::from_be_bytes(random));
         } else if server.standby_site.as_deref() != Some(active) {
             return Ok(None);
+        } else if successor::is_successor_id(old_id, cluster_id) {
+            bail!(
+                "the file is from a recovery at site {standby}, so this one would make a second \
+                 cluster with the same id; to return site {active} as the standby, start its nodes \
+                 without data, and run `kvctl site add {active}`"
+            );
         }
         Ok(Some(Self { cluster_id, standby_site: standby.to_owned() }))
     }
