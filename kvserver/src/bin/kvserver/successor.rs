@@ -56,6 +56,11 @@ pub fn watch(
             // The name may have had no address while its site was down.
             let mut resolved = *address.rpc_endpoint().resolve().ok()?.first()?;
             resolved.set_port(address.node.admin_port);
+            let mut settings = settings.clone();
+            if let Some(name) = &address.name {
+                // Its certificate may have only the name.
+                settings.tls = settings.tls.take().map(|tls| tls.with_name(resolved.ip(), name));
+            }
             let page = http::get_json(&settings, resolved, "/status").ok()?;
             Some(NodeStatus::deserialize(page).ok()?.cluster_id == settings.cluster_id_short())
         };
