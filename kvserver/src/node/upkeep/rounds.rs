@@ -51,7 +51,7 @@ impl Upkeep<'_> {
     fn run_round(&mut self, raft: &Status) {
         self.leader_wait.check(self.shared, raft);
         self.shared.transport.leader_watch.record_round(INTERVAL, raft.leader);
-        if raft.leader.is_none() {
+        if self.shared.unless_lost(raft.leader).is_none() {
             self.wait_for_leader(raft);
         }
         if self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
