@@ -26,6 +26,13 @@ impl ConfigFile {
         cluster.nodes.retain(|node| !self.starts_as_standby(node.id));
         cluster
     }
+
+    /// Returns the cluster with the nodes at `standby_site` last. Clients try them in that order.
+    pub fn with_standby_last(&self) -> ClusterConfig {
+        let mut cluster = self.cluster.clone();
+        cluster.nodes.sort_by_key(|node| self.starts_as_standby(node.id));
+        cluster
+    }
 }
 
 /// Checks that every node is either at `standby_site` or at the one other site.
@@ -63,6 +70,12 @@ mod tests {
             }
         }
         ConfigFile::check(Path::new("a.conf"), text.as_bytes()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn clients_try_the_standby_last() {
+        let nodes = file("b", &["b", "a", "b", "a"]).unwrap().with_standby_last().nodes;
+        assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.id)), [2, 4, 1, 3]);
     }
 
     #[test]

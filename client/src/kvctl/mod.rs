@@ -126,7 +126,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         load_config(&file)
     };
     let cluster_of_file = || -> anyhow::Result<Cluster> {
-        let mut config = config()?.cluster;
+        let mut config = config()?.with_standby_last();
         config.adopt_running_id();
         Ok(Cluster::new(server, config, timeout, format))
     };
