@@ -80,7 +80,7 @@ pub(crate) struct Header {
     pub disks: Disks,
 }
 
-/// The incarnations of some members. A cluster that was created anew has none of them.
+/// The incarnations of some members. A cluster that was created again has none of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Disks([Option<NonZeroU64>; DISKS_MAX]);
 

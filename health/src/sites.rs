@@ -134,7 +134,10 @@ mod tests {
         let members = |lag_ms: u64| {
             vec![json!({ "node_id": 2, "standby": true, "site": "west", "lag_ms": lag_ms })]
         };
-        let own = |leader: Option<u64>, lag_ms| json!({ "term": 1, "leader": leader, "members": members(lag_ms) });
+        let own = |leader: Option<u64>, lag_ms| {
+            let members = members(lag_ms);
+            json!({ "term": 1, "leader": leader, "members": members })
+        };
         assert!(problems(&[leader(members(900)), own(Some(1), 900)]).is_empty());
         for (pages, expected) in [
             (vec![leader(members(11_000))], "is 11 s behind"),

@@ -199,7 +199,7 @@ impl Archiver {
 }
 
 /// Whether `piece`, which was requested after the last entry of `header`, is of the same log. A
-/// cluster that is created again from the same file has the same id, and counts its entries anew.
+/// cluster that is created again from the same file has the same id, and reuses the indexes.
 fn continues(header: &Header, piece: &LogPiece) -> bool {
     let last = header.name.last;
     if piece.committed < last {

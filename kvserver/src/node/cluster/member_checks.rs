@@ -143,7 +143,7 @@ impl MemberChecks {
         new.iter().try_for_each(|id| self.check_lag(*id))?;
         let joint = members.with_voters(&new).map_err(ChangeError::from)?;
         // The last chance to see a full or hanging disk there, so `--force` does not skip it.
-        self.await_majority(&before, &joint, String::new).map_err(|refusal| match refusal {
+        self.wait_for_majority(&before, &joint, String::new).map_err(|refusal| match refusal {
             Refusal::NoMajority { missing, .. } => {
                 Refusal::NotCaughtUp { member: missing, state: "acknowledged no new entry".into() }
             }
@@ -176,7 +176,7 @@ impl MemberChecks {
         }
         let is_removal = matches!(change, MemberChange::Remove { .. });
         let verb = if is_removal { "removing" } else { "promoting" };
-        self.await_majority(&before, &joint, || {
+        self.wait_for_majority(&before, &joint, || {
             format!("{verb} {}", self.peers.describe(change.id()))
         })
     }
@@ -185,7 +185,7 @@ impl MemberChecks {
     ///
     /// Earlier messages prove too little: an idle leader sends few, and a node with a full, hanging
     /// or replaced disk still responds to heartbeats.
-    fn await_majority(
+    fn wait_for_majority(
         &self,
         before: &Status,
         joint: &Membership,
