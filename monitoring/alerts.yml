@@ -77,7 +77,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses nodes that started from another state"
-          description: "Restore the same backup for every node. `kvctl doctor` shows the origins."
+          description: "Delete no data yet. `kvctl doctor` shows the cause and the remedy."
       - alert: SquallReplicasDiffer
         expr: squall_replicas_differ == 1
         for: 5m

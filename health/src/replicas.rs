@@ -13,6 +13,7 @@ use crate::{Finding, HISTORY_MS, Kind, Language, Severity};
 #[serde(rename_all = "snake_case")]
 enum Topic {
     Origins,
+    SecondBootstrap,
     NoMajority,
     Differs,
     Repaired,
@@ -24,7 +25,7 @@ pub(crate) fn examine(statuses: &BTreeMap<u64, NodeStatus>, language: Language) 
     let mut findings = Vec::new();
     let mut add = |topic, node_id, values: Values| {
         let (kind, severity) = match topic {
-            Topic::Origins => (Kind::Isolated, Severity::Critical),
+            Topic::Origins | Topic::SecondBootstrap => (Kind::Isolated, Severity::Critical),
             Topic::NoMajority | Topic::Differs => (Kind::DamagedFiles, Severity::Critical),
             Topic::Repaired => (Kind::DamagedFiles, Severity::Warning),
         };
@@ -32,8 +33,14 @@ pub(crate) fn examine(statuses: &BTreeMap<u64, NodeStatus>, language: Language) 
         findings.push(Finding { kind, severity, node_id, at_ms: None, problem, remedy });
     };
 
-    if statuses.values().any(|status| !status.refused_nodes.is_empty()) {
-        add(Topic::Origins, None, &[("origins", &list_origins(statuses))]);
+    if let Some((id, refusing)) = statuses.iter().find(|(_, it)| !it.refused_nodes.is_empty()) {
+        let mut refused = refusing.refused_nodes.iter().filter_map(|id| statuses.get(id));
+        // Nodes with one origin have no other reason to refuse each other.
+        if refused.any(|other| other.origin == refusing.origin) {
+            add(Topic::SecondBootstrap, Some(*id), &[("node", id)]);
+        } else {
+            add(Topic::Origins, None, &[("origins", &list_origins(statuses))]);
+        }
     }
     let latest = latest_comparisons(statuses);
     if let Some(split) = latest.iter().find(|each| each.result == ComparisonResult::NoMajority) {
@@ -80,12 +87,14 @@ mod tests {
         let minority = json!({ "comparison": { "index": 8, "differing_nodes": [2] } });
         let repaired = |seconds| json!({ "repaired": true, "uptime_seconds": seconds });
         let refusing = json!({ "origin": "an empty store", "refused_nodes": [2] });
+        let critical = |node_id| vec![(Severity::Critical, node_id)];
         for (statuses, expected) in [
-            ([split.clone(), json!({})], vec![(Severity::Critical, None)]),
-            ([minority.clone(), split], vec![(Severity::Critical, Some(2))]),
+            ([split.clone(), json!({})], critical(None)),
+            ([minority.clone(), split], critical(Some(2))),
             ([minority, repaired(5)], vec![(Severity::Warning, Some(2))]),
             ([json!({}), repaired(4000)], vec![]),
-            ([refusing, json!({})], vec![(Severity::Critical, None)]),
+            ([refusing.clone(), json!({ "origin": "an empty store" })], critical(Some(1))),
+            ([refusing, json!({})], critical(None)),
         ] {
             let statuses = statuses.map(|status| NodeStatus::deserialize(status).unwrap());
             let statuses = BTreeMap::from_iter((1..).zip(statuses));

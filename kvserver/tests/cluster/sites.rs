@@ -182,6 +182,52 @@ fn new_cluster_has_all_features_without_its_standby_and_keeps_its_voters() {
     assert!(refusal.contains("only 1 of the 2 members"), "{refusal}");
 }
 
+#[test]
+fn standby_keeps_its_data_from_an_active_site_that_has_started_empty() {
+    let mut sites = Sites::start(1, 1);
+    let cluster = &mut sites.cluster;
+    assert_eq!(cluster.redis(1).run("SET old 1;WAITAOF 0 1 0"), "OK, [1 1]");
+    cluster.kill_all();
+    fs::remove_dir_all(cluster.node_dir(1)).unwrap();
+    cluster.start_node(1);
+    let mut client = cluster.redis(1);
+    // Its log is longer than the standby's.
+    (0..50).for_each(|_| drop(client.run("INCR new")));
+    cluster.start_node(2);
+    eventually("the doctor reports the refusal", || {
+        let report = String::from_utf8(cluster.kvctl(&["doctor", "--json"]).stdout).unwrap();
+        report.contains("Node 2 refuses them").then_some(())
+    });
+    eventually("the standby does not count", || (client.run("WAIT 1 1") == "0").then_some(()));
+
+    cluster.kill_all();
+    let (data, file) = (cluster.data_dir(), cluster.config_file());
+    fs::rename(&data, data.with_file_name("old")).unwrap();
+    recover(cluster, 2, &["-f", file.to_str().unwrap(), "--data-dir", data.to_str().unwrap()]);
+    fs::copy(file.with_extension("recovered.conf"), &file).unwrap();
+    cluster.start_node(2);
+    assert_eq!(cluster.redis(2).run("KEYS *"), "[old]");
+}
+
+#[test]
+fn standby_follows_a_leader_that_was_replaced_while_it_was_down() {
+    let mut sites = Sites::start(2, 1);
+    let cluster = &mut sites.cluster;
+    assert_eq!(cluster.redis(1).run("INCR n;WAITAOF 0 2 0"), "1, [1 2]");
+    cluster.kill_node(3);
+    cluster.kvctl_ok(&["transfer", "2"]);
+    cluster.kvctl_ok(&["member", "remove", "1"]);
+    cluster.kill_node(1);
+    fs::remove_dir_all(cluster.node_dir(1)).unwrap();
+    cluster.start_node(1);
+    for arguments in [&["member", "add", "1"][..], &["member", "promote", "1"], &["transfer", "1"]]
+    {
+        eventually("the step succeeds", || cluster.kvctl(arguments).status.success().then_some(()));
+    }
+    cluster.start_node(3);
+    assert_eq!(cluster.redis(1).run("INCR n;WAIT 2 0"), "2, 2");
+}
+
 /// Runs `kvserver recover` on a node's old directory, and returns the report.
 fn recover(cluster: &Cluster, id: u64, arguments: &[&str]) -> String {
     let dir = cluster.data_dir().with_file_name("old").join(format!("node-{id}"));

@@ -8,6 +8,10 @@
 //! marker keeps it after the restored snapshot is gone. A node without entries of a leader has
 //! nothing to disagree about, and takes the origin of the leader that reaches it.
 //!
+//! Voters that have all lost their disks bootstrap again, with the same origin. A member that was
+//! out of reach then has the only copy of the data, so it refuses their leader; see
+//! [`is_second_bootstrap`].
+//!
 //! `None` is an unknown origin, which fits any: that of an earlier release, or of a cluster that
 //! such a release has restored and compacted. Only the replicas' comparison protects those.
 
@@ -19,6 +23,7 @@ use std::{fmt, io};
 use parking_lot::Mutex;
 use squall_kvserver_core::state_machine::SnapshotSummary;
 use squall_raft::bugs::{Bug, planted};
+use squall_raft::core::Membership;
 use squall_raft::core::types::{HardState, Index, NodeId, SnapshotMeta};
 use squall_raft::group::Storage;
 
@@ -44,12 +49,8 @@ impl Origin {
     const EMPTY: Self = Self(1);
 
     /// 0 stands for an unknown origin.
-    pub(super) fn from_wire(number: u64) -> Option<Self> {
+    fn from_wire(number: u64) -> Option<Self> {
         (number != 0).then_some(Self(number))
-    }
-
-    pub(super) fn to_wire(origin: Option<Self>) -> u64 {
-        origin.map_or(0, |origin| origin.0)
     }
 
     fn of_backup(meta: SnapshotMeta, summary: SnapshotSummary) -> Self {
@@ -106,9 +107,45 @@ impl fmt::Display for Origin {
     }
 }
 
+/// What the sender of a batch says about its cluster, in the field `group`.
+#[derive(Clone, Copy)]
+pub(super) struct Lineage {
+    pub origin: Option<Origin>,
+    /// The sender's configuration has no incarnation for the receiver yet.
+    pub is_receiver_unbound: bool,
+}
+
+impl Lineage {
+    const RECEIVER_UNBOUND: u64 = 1 << 63;
+
+    pub fn from_wire(number: u64) -> Self {
+        let origin = Origin::from_wire(number & !Self::RECEIVER_UNBOUND);
+        Self { origin, is_receiver_unbound: number & Self::RECEIVER_UNBOUND != 0 }
+    }
+
+    pub fn to_wire(self) -> u64 {
+        let flag = if self.is_receiver_unbound { Self::RECEIVER_UNBOUND } else { 0 };
+        self.origin.map_or(0, |origin| origin.0) | flag
+    }
+}
+
+/// Whether a leader that has never heard from node `own` leads another cluster than `members`.
+///
+/// Its disk alone does not show that: it may have been replaced while this node was down. But then
+/// it would have the entry that has bound this node's disk.
+pub(super) fn is_second_bootstrap(
+    members: &Membership,
+    own: NodeId,
+    leader: NodeId,
+    leader_incarnation: u64,
+) -> bool {
+    let is_bound = members.get(own).is_some_and(|member| member.incarnation != 0);
+    is_bound && members.contains(leader) && !members.admits(leader, leader_incarnation)
+}
+
 /// This node's origin, and the nodes that it refuses.
 pub(crate) struct Origins {
-    id: NodeId,
+    pub(super) id: NodeId,
     /// Where the marker is.
     dir: PathBuf,
     state: Mutex<State>,
@@ -168,9 +205,8 @@ impl Origins {
                 return true;
             }
         };
-        let refused_before = state.refused.insert(from, Instant::now());
         drop(state);
-        if refused_before.is_none_or(|at| at.elapsed() >= REFUSAL_TIME) {
+        if self.record_refusal(from) {
             log::warn!(
                 "node {} refuses node {from}: they did not start from the same state, but from \
                  {own} and from {other}. Stop all nodes, and restore the same backup for each \
@@ -179,6 +215,24 @@ impl Origins {
             );
         }
         false
+    }
+
+    /// Records a message of a leader for which [`is_second_bootstrap`] holds.
+    pub(super) fn refuse_second_bootstrap(&self, leader: NodeId) {
+        if self.record_refusal(leader) {
+            log::warn!(
+                "node {} refuses node {leader}, which has lost its data and has started a second \
+                 cluster. This node may have the only copy: see `kvserver recover --help`. To \
+                 discard that copy, empty this node's directory",
+                self.id
+            );
+        }
+    }
+
+    /// Returns whether the refusal is new.
+    fn record_refusal(&self, from: NodeId) -> bool {
+        let refused_before = self.state.lock().refused.insert(from, Instant::now());
+        refused_before.is_none_or(|at| at.elapsed() >= REFUSAL_TIME)
     }
 
     /// Returns the nodes whose latest messages were refused.

@@ -12,7 +12,7 @@ use super::clock::{Clock, Readings};
 use super::disk_admission::DiskAdmission;
 use super::leader_watch::LeaderWatch;
 use super::members::Members;
-use super::origin::{Origin, Origins};
+use super::origin::{Lineage, Origins, is_second_bootstrap};
 use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
@@ -40,15 +40,20 @@ impl RaftTransport {
 
     /// Passes a peer's messages to the group, unless the peer has started from another state.
     pub fn receive(&self, group: &RaftGroup, from: NodeId, batch: MessageBatch) {
-        let origin = Origin::from_wire(batch.group);
-        let is_from_a_leader = is_from_a_leader(&batch);
-        if is_from_a_leader {
+        let Lineage { origin, is_receiver_unbound } = Lineage::from_wire(batch.group);
+        let leader_incarnation = leader_incarnation(&batch);
+        if let Some(incarnation) = leader_incarnation {
+            if is_receiver_unbound
+                && is_second_bootstrap(&self.members.get(), self.origins.id, from, incarnation)
+            {
+                return self.origins.refuse_second_bootstrap(from);
+            }
             self.origins.follow(group, origin);
         }
         if !self.origins.admit(from, origin) {
             return;
         }
-        if is_from_a_leader {
+        if leader_incarnation.is_some() {
             self.leader_watch.record_message_of_leader();
         }
         self.peers.learn_announced(from, &batch.sender_address);
@@ -68,9 +73,12 @@ impl RaftTransport {
     }
 }
 
-fn is_from_a_leader(batch: &MessageBatch) -> bool {
-    let mut messages = batch.messages.iter();
-    messages.any(|message| matches!(message.body, Some(Body::Append(_) | Body::Heartbeat(_))))
+/// Returns the sender's incarnation if it leads.
+fn leader_incarnation(batch: &MessageBatch) -> Option<u64> {
+    batch.messages.iter().find_map(|message| match message.body {
+        Some(Body::Append(_) | Body::Heartbeat(_)) => Some(message.incarnation),
+        _ => None,
+    })
 }
 
 impl Transport for RaftTransport {
@@ -87,8 +95,9 @@ impl Transport for RaftTransport {
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
         let Readings { wall_ms, log_time_ms } = self.clock.readings();
+        let is_receiver_unbound = self.members.is_unbound(to);
         let header = MessageBatch {
-            group: Origin::to_wire(self.origins.own()),
+            group: Lineage { origin: self.origins.own(), is_receiver_unbound }.to_wire(),
             disk_full: self.disks.is_own_short(),
             sender_address: self.peers.own_encoded_address(),
             wall_ms,

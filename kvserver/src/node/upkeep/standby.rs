@@ -21,7 +21,9 @@ pub(crate) fn report_progress(shared: &Arc<Shared>, config: &ClusterConfig) {
     let Some(site) = shared.sites.of(shared.id) else { return };
     while shared.is_running() {
         let members = shared.members.get();
-        let receivers: Vec<NodeId> = if members.is_voter(shared.id) {
+        // Progress in another cluster's log must not count as a copy of theirs.
+        let is_apart = !shared.origins.refused().is_empty();
+        let receivers: Vec<NodeId> = if members.is_voter(shared.id) || is_apart {
             Vec::new()
         } else if members.contains(shared.id) {
             members.ids().filter(|id| members.is_voter(*id)).collect()
