@@ -16,6 +16,7 @@ const LAG_MS_MAX: u64 = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Topic {
+    OnlyStandby,
     Behind,
     CutOff,
     Spread,
@@ -31,20 +32,25 @@ pub fn standby_lag_ms<'a>(
 }
 
 pub(crate) fn examine(statuses: &BTreeMap<u64, NodeStatus>, language: Language) -> Vec<Finding> {
-    // Without a leader, that is the finding that matters.
-    let leaders = statuses.values().filter(|status| status.is_leader());
-    let Some(leader) = leaders.max_by_key(|status| status.raft.as_ref().map(|raft| raft.term))
-    else {
-        return Vec::new();
-    };
     let wording = Wording::parse(include_str!("sites.toml"), language);
     let mut findings = Vec::new();
     let mut add = |topic, kind, node_id, values: Values| {
         let Texts { problem, remedy } = wording.texts(&topic, values);
-        let severity = Severity::Warning;
+        let is_critical = topic == Topic::OnlyStandby;
+        let severity = if is_critical { Severity::Critical } else { Severity::Warning };
         findings.push(Finding { kind, severity, node_id, at_ms: None, problem, remedy });
     };
 
+    let leaders = statuses.values().filter(|status| status.is_leader());
+    let Some(leader) = leaders.max_by_key(|status| status.raft.as_ref().map(|raft| raft.term))
+    else {
+        if statuses.values().all(NodeStatus::is_standby)
+            && let Some(site) = statuses.values().find_map(|status| status.site.as_ref())
+        {
+            add(Topic::OnlyStandby, Kind::Standby, None, &[("site", site)]);
+        }
+        return findings;
+    };
     for member in leader.members().iter().filter(|member| member.standby) {
         let id = member.node_id;
         let lag_ms = standby_lag_ms(statuses.values(), id).unwrap_or(0);
@@ -127,6 +133,14 @@ mod tests {
             members.push(json!({ "peer_role": "incoming", "site": "b" }));
             assert!(problems(&[leader(members)]).is_empty());
         }
+    }
+
+    #[test]
+    fn standby_that_responds_alone_is_named() {
+        let members = [json!({ "node_id": 1, "standby": true })];
+        let page = |id| json!({ "node_id": id, "site": "west", "term": 1, "members": members });
+        assert!(problems(&[page(1)])[0].contains("standby site west"));
+        assert!(problems(&[page(1), page(2)]).is_empty());
     }
 
     #[test]

@@ -13,6 +13,8 @@ use super::members::Attempt;
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const NO_LEADER: &str = "no leader responds, and a switch needs both sites; if the active one is \
+    lost, see `kvserver recover --help`";
 
 impl AdminClient {
     /// Returns the leader's view. If no leader responds, it has the lags that the others report.
@@ -41,10 +43,13 @@ impl AdminClient {
                 Err(error) => last = error.to_string(),
             }
         }
-        merge(&views).ok_or_else(|| match outdated {
+        let mut merged = merge(&views).ok_or_else(|| match outdated {
             Some(id) => AdminError::Refused(needs_upgrade(id)),
             None => AdminError::NoLeader { waited: started.elapsed(), last },
-        })
+        })?;
+        // A standby remembers a lost leader, which has just failed to respond as one.
+        merged.leader_id.take_if(|id| self.nodes.address(*id).is_some());
+        Ok(merged)
     }
 
     /// Makes the nodes of a site the voters, and waits until one of them leads. Passes `waiting`
@@ -63,7 +68,7 @@ impl AdminClient {
                 return Ok(status);
             }
             let reason = match self.attempt_switch(status.leader_id, request) {
-                Ok(Attempt::NoLeader(reason)) => reason.unwrap_or("no leader responds".into()),
+                Ok(Attempt::NoLeader(reason)) => reason.unwrap_or(NO_LEADER.into()),
                 Ok(Attempt::NotNow(reason)) => reason,
                 Ok(Attempt::Done(_)) => {
                     may_have_begun = true;

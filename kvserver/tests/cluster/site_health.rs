@@ -55,7 +55,7 @@ fn standby_is_healthy_and_its_lag_grows_while_it_is_frozen() {
 #[test]
 fn standby_shows_the_loss_of_the_other_site() {
     let mut cluster = start_with_standby();
-    eventually("it follows", || cluster.number(4, "leader"));
+    eventually("it follows", || cluster.status(4)?["leader"].as_u64());
     for id in 1..=3 {
         cluster.kill_node(id);
     }
@@ -63,8 +63,9 @@ fn standby_shows_the_loss_of_the_other_site() {
         let unavailable = metric(&cluster, 4, "squall_unavailable_seconds_total")?;
         (metric(&cluster, 4, "squall_raft_has_leader")? == 0.0 && unavailable > 0.0).then_some(())
     });
-    assert_eq!(cluster.number(4, "leader"), None);
-    assert!(lag_seconds(&cluster, 4) > Some(1.0));
+    assert!(cluster.status(4).unwrap()["leader"].is_null());
+    eventually("the lag grows", || lag_seconds(&cluster, 4).filter(|lag| *lag > 1.0));
+    wait_for_doctor(&cluster, "Only the standby site west responds");
 }
 
 #[test]

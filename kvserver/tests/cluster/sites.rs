@@ -161,12 +161,15 @@ fn running_cluster_adds_a_standby_that_is_never_promoted_or_awaited() {
 
     sites.cluster.stop_node(1);
     sites.wait_for_lag(2, |lag| lag > 0.5);
+    sites.refusal(&["site", "status"]);
+    assert_eq!(sites.status().unwrap()["leader_id"], Value::Null);
+    assert!(sites.refusal(&["site", "switch", "west", "--timeout", "1"]).contains("both sites"));
     sites.cluster.start_node(1);
     sites.wait_for_lag(2, |lag| lag == 0.0);
     sites.cluster.signal(2, Signal::SIGSTOP);
     sites.wait_for_lag(2, |lag| lag > 0.5);
     let refusal = sites.refusal(&["site", "switch", "west", "--timeout", "1"]);
-    assert!(refusal.contains("does not respond, so nothing was changed"), "{refusal}");
+    assert!(refusal.contains("does not respond, so the switch has not begun"), "{refusal}");
 }
 
 #[test]

@@ -7,8 +7,8 @@ use clap::Subcommand;
 use squall_api::sites::{SiteMember, SiteStatus, SwitchRequest};
 
 use crate::config::ConfigFile;
-use crate::kvctl::Cluster;
 use crate::kvctl::output::{Column, OutputFormat, Progress, Table, or_dash, say};
+use crate::kvctl::{Cluster, FAILED};
 
 const MEMBERS: Table<4> = Table([
     Column::left("node", 5),
@@ -26,7 +26,8 @@ Both sites must run. If the active one is lost, see `kvserver recover --help`.";
 
 #[derive(Subcommand)]
 pub enum Site {
-    /// Show each member's site, and by how many seconds the standby nodes lag.
+    /// Show each member's site, and by how many seconds the standby nodes lag. Exit code 2: no
+    /// leader responds.
     Status,
     /// Add the file's nodes at a site as learners, which makes it the standby.
     Add {
@@ -46,6 +47,7 @@ pub enum Site {
 
 impl Site {
     pub fn run(self, cluster: &Cluster, file: &ConfigFile) -> Result<ExitCode> {
+        let is_query = matches!(self, Site::Status);
         let status = match self {
             Site::Status => cluster.admin().sites()?,
             Site::Add { name } => add(cluster, file, &name)?,
@@ -54,7 +56,7 @@ impl Site {
             }
         };
         print(&status, cluster.format)?;
-        Ok(ExitCode::SUCCESS)
+        Ok(if is_query && status.leader_id.is_none() { FAILED.into() } else { ExitCode::SUCCESS })
     }
 }
 

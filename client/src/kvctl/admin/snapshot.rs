@@ -143,7 +143,8 @@ pub fn restore(
     let ids = match node {
         Some(id) if file.starts_as_standby(id) => anyhow::bail!(
             "node {id} is at the standby site, and needs no backup: start it without data, and \
-             run `kvctl site add` once the other site runs"
+             run `kvctl site add` once the other site runs. After `kvserver recover`, name the \
+             new file that it has written with -f"
         ),
         Some(id) => vec![file.cluster.node(id)?.id],
         None => config.nodes.iter().map(|node| node.id).collect(),

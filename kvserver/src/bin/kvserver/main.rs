@@ -76,7 +76,8 @@ fn describe_failure(error: &anyhow::Error) -> String {
     {
         text += &format!(
             "kvserver: to replace it: `kvctl member remove {id}`, start it with an empty \
-             directory and --join, `kvctl member add {id}`, `kvctl member promote {id}`\n"
+             directory and --join, `kvctl member add {id}`, `kvctl member promote {id}` unless \
+             it is a standby node\n"
         );
     }
     text

@@ -151,6 +151,8 @@ impl Recover {
         }
         say!("Keep the old nodes stopped, and start the new ones:");
         say!("  kvserver -f {path} --data-dir {data}");
+        say!("If the old cluster had continuous backups, give the new one a new archive:");
+        say!("  kvctl -f {path} backup run --to URL");
         if let Some(site) = &file.server.standby_site {
             say!("When site {site} returns, start its nodes with that file and no data, and run:");
             say!("  kvctl -f {path} site add {site}");
@@ -174,7 +176,10 @@ impl Recover {
 
         let last = state.last.index;
         let time = format_time(state.time_ms());
-        let committed_time = format_time(state.committed_time_ms);
+        let committed_time = match state.committed_time_ms {
+            0 => "the cluster's start".to_owned(),
+            time_ms => format_time(time_ms).to_string(),
+        };
         say!("Recovered {} keys as of entry {last}, written at {time}.", state.keys());
         for damage in &state.damage {
             say!("Damage: {damage}.");

@@ -69,7 +69,7 @@ pub(super) enum Refusal {
     NoSite { member: String },
     #[error("a switch needs feature level {}; upgrade all members first", features::SITES)]
     OldMembers,
-    #[error("{member} {state}, so nothing was changed; wait for it, start it or remove it")]
+    #[error("{member} {state}, so the switch has not begun; wait for it, start it or remove it")]
     NotCaughtUp { member: String, state: String },
     #[error(transparent)]
     Raft(#[from] MemberError),
