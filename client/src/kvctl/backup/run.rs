@@ -71,8 +71,16 @@ impl Run {
         log::info!("archiving to {}", report.location);
         let tasks = Tasks::start(Arc::new(archiver), &cluster)?;
         let mut reporter = Reporter::new(&cluster, report);
+        let mut accepted_at = Instant::now();
         while progress.check_interrupted().is_ok() && !tasks.have_ended() {
-            reporter.report(tasks.archiver.status(), &progress);
+            let status = tasks.archiver.status();
+            if !status.failure.as_deref().is_some_and(is_refusal) {
+                accepted_at = Instant::now();
+            } else if accepted_at.elapsed() > cluster.timeout {
+                // The password or the cluster has changed. A restart reads the file again.
+                break;
+            }
+            reporter.report(status, &progress);
             thread::sleep(TICK);
         }
         let archiver = Arc::clone(&tasks.archiver);

@@ -143,6 +143,20 @@ fn second_cluster_under_one_prefix_is_refused() {
 }
 
 #[test]
+fn process_ends_once_another_cluster_has_the_addresses() {
+    let (mut cluster, archive) = (single_node(&[FIRST_ID]), Archive::plain());
+    let mut run = archive.command(&["run", "--to", &archive.url(), "--timeout", "1"]);
+    run.args(OFTEN).arg("-f").arg(cluster.config_file());
+    let archiver = Archiver::spawn(&mut run, archive.scratch.path());
+    archive.wait_for_present();
+    cluster.kill_all();
+    fs::remove_dir_all(cluster.data_dir()).unwrap();
+    cluster.write_config("127.0.0.1", &[SECOND_ID]);
+    cluster.start_all();
+    archiver.fails("wrong cluster id");
+}
+
+#[test]
 fn cluster_that_was_wiped_does_not_continue_its_archive() {
     const MESSAGE: &str = "an earlier cluster with the same id";
     let (mut cluster, archive) = (single_node(&[FIRST_ID]), Archive::plain());
