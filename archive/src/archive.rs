@@ -146,6 +146,12 @@ impl Archive {
         Header::decode(name, &header)
     }
 
+    /// Reads the start of the newest snapshot, to find out whether the key fits.
+    pub fn check_key(&self, catalog: &Catalog) -> Result<(), ArchiveError> {
+        let Some(newest) = catalog.snapshots().last() else { return Ok(()) };
+        Ok(self.open(&newest.name)?.read_exact(&mut [0])?)
+    }
+
     /// Writes a snapshot to `out`, as an ordinary backup. Calls `progress` with the number of
     /// stored bytes that have arrived; its error ends the download.
     pub fn download(

@@ -218,36 +218,34 @@ impl Catalog {
             }
         };
         let Some(mut period) = periods.iter().rfind(has_point).cloned() else {
-            let reason = self.why_outside(point, &periods);
-            return Err(ArchiveError::Outside { point: point.to_string(), reason });
+            return Err(self.why_outside(point, &periods));
         };
         period.snapshots.retain(|snapshot| precedes(&snapshot.name, point));
         Ok(period)
     }
 
-    fn why_outside(&self, point: Point, periods: &[Period]) -> String {
+    fn why_outside(&self, point: Point, periods: &[Period]) -> ArchiveError {
         let later = periods.partition_point(|period| precedes(&period.snapshots[0].name, point));
-        let Some(before) = periods[..later].last() else {
-            return periods.first().map_or("it has no snapshot".into(), |first| {
-                format!("it begins with {}", first.start())
-            });
-        };
-        let is_next =
-            |missing: &&RangeInclusive<Index>| *missing.start() == before.entries.end() + 1;
-        if let Some(missing) = self.missing().iter().find(is_next) {
-            return format!(
-                "after {}, {}",
-                before.end(),
-                ArchiveError::LogMissing(missing.clone())
-            );
-        }
-        match periods.get(later) {
-            Some(after) => format!("it has a gap between {} and {}", before.end(), after.start()),
-            None if self.last_index() > *before.entries.end() => {
-                format!("it has a gap after {}, and no later snapshot", before.end())
+        let point = point.to_string();
+        let reason = match (periods[..later].last(), periods.get(later)) {
+            (None, None) => "it has no snapshot".into(),
+            (None, Some(first)) => format!("it begins with {}", first.start()),
+            (Some(before), after) => {
+                let (end, next) = (before.end(), before.entries.end() + 1);
+                if let Some(lost) = self.missing().into_iter().find(|it| *it.start() == next) {
+                    let reason = format!("after {end}, {}", ArchiveError::LogMissing(lost));
+                    return ArchiveError::Incomplete { point, reason };
+                }
+                match after {
+                    Some(after) => format!("it has a gap between {end} and {}", after.start()),
+                    None if self.last_index() >= next => {
+                        format!("it has a gap after {end}, and no later snapshot")
+                    }
+                    None => format!("it ends with {end}"),
+                }
             }
-            None => format!("it ends with {}", before.end()),
-        }
+        };
+        ArchiveError::Outside { point, reason }
     }
 }
 

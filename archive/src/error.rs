@@ -23,6 +23,8 @@ pub enum ArchiveError {
     Damaged { object: String, reason: String },
     #[error("the log objects with entries {} to {} are missing", .0.start(), .0.end())]
     LogMissing(RangeInclusive<Index>),
+    #[error("the archive cannot restore {point}: {reason}; `kvctl backup list` shows what it can")]
+    Incomplete { point: String, reason: String },
     #[error("the archive has snapshots, but its folder log/ is missing")]
     NoLog,
     #[error(
@@ -76,6 +78,7 @@ impl ArchiveError {
                 | Self::Envelope(EnvelopeError::Damaged { .. } | EnvelopeError::Cut { .. })
                 | Self::Damaged { .. }
                 | Self::LogMissing(_)
+                | Self::Incomplete { .. }
                 | Self::NoLog
                 | Self::Differs(_)
         )

@@ -45,7 +45,8 @@ pub struct LogName {
 }
 
 impl SnapshotName {
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    /// Returns `None` unless `name` is that of a snapshot, with its folder.
+    pub fn parse(name: &str) -> Option<Self> {
         let (cluster_id, [index, time_ms]) = parse_fields(name.strip_prefix(SNAPSHOTS)?)?;
         Some(Self { cluster_id, index, time_ms }).filter(|parsed| parsed.to_string() == name)
     }

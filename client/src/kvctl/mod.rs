@@ -94,6 +94,13 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
 /// As `Arguments::parse`, but its errors do not repeat a misplaced URL, which may have a password.
 fn parse_arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
+        let has = |word: &str| std::env::args_os().any(|argument| argument == word);
+        if error.kind() == clap::error::ErrorKind::MissingRequiredArgument
+            && has("backup")
+            && has("--key")
+        {
+            eprintln!("kvctl: --key is for TLS; --key-file encrypts, and --match selects keys");
+        }
         if !error.use_stderr() || !error.to_string().contains("://") {
             error.exit();
         }

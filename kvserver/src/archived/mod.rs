@@ -10,6 +10,7 @@ mod verify;
 use bytes::Bytes;
 use squall_archive::{ArchiveError, Point};
 use squall_client::kvctl::replayer::{Job, LoggedCommand, Rehearsal, Replayer, Restored};
+use squall_kvserver_core::command::Spec;
 
 /// Replays with the server's state machine.
 pub struct StoreReplayer;
@@ -25,6 +26,10 @@ impl Replayer for StoreReplayer {
 
     fn verify(&self, job: Job, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
         verify::verify(&job, since_ms)
+    }
+
+    fn has_command(&self, name: &str) -> bool {
+        Spec::with_full_name(name.as_bytes()).is_some()
     }
 
     fn commands(&self, entry: &Bytes, visit: &mut dyn FnMut(LoggedCommand)) -> Result<(), String> {

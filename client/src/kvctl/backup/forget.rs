@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use serde_json::json;
+use squall_archive::bucket;
 
 use crate::kvctl::output::{OutputFormat, say, warn_about_node};
 use crate::kvctl::{Cluster, FAILED, NOT_DONE};
@@ -22,7 +23,10 @@ impl Forget {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let mut forgotten = BTreeSet::new();
         let mut failed_nodes = Vec::new();
-        for (id, response) in cluster.admin().forget_archives(self.location.clone())? {
+        // The nodes know the form that `backup run` has reported. Opening sends no request.
+        let normalized = |url: &String| bucket::open(url, None).map(|bucket| bucket.to_string());
+        let location = self.location.as_ref().map(|url| normalized(url).unwrap_or(url.clone()));
+        for (id, response) in cluster.admin().forget_archives(location)? {
             match response {
                 Ok(locations) => forgotten.extend(locations),
                 Err(error) => {

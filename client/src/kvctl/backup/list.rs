@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use squall_archive::{Catalog, Period, Utc};
+use squall_archive::envelope::EnvelopeError::{NotEncrypted, WrongKey};
+use squall_archive::{ArchiveError, Catalog, Period, Utc};
 
 use super::location::Location;
 use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say};
@@ -36,7 +37,15 @@ struct Gap {
 
 impl List {
     pub fn run(self, format: OutputFormat) -> Result<ExitCode> {
-        let (_, catalog) = self.location.open()?;
+        let (archive, catalog) = self.location.open()?;
+        // The names need neither a key nor intact objects.
+        match archive.check_key(&catalog) {
+            Err(error @ ArchiveError::Envelope(WrongKey { .. } | NotEncrypted { .. })) => {
+                return Err(error.into());
+            }
+            Err(error) => eprintln!("kvctl: {error}"),
+            Ok(()) => {}
+        }
         let periods = catalog.periods();
         let gap_after = |at: usize| gap(&catalog, &periods[at], periods.get(at + 1));
         let cluster_id = format!("{:032x}", catalog.cluster_id().unwrap_or_default());

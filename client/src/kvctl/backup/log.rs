@@ -2,10 +2,11 @@
 
 use std::ffi::OsString;
 use std::ops::ControlFlow::{Break, Continue};
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use squall_archive::{ArchiveError, LogName, LogObject, Utc};
 use squall_raft_core::types::EntryKind;
@@ -23,6 +24,7 @@ use crate::kvctl::session::TargetOptions;
 const CHANGE_ALL_KEYS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 /// An object's entries may be this much later than its time: those of a leader with a fast clock.
 const SLACK_MS: u64 = 60_000;
+const USERS_HINT: &str = "the log names users only while the cluster restricts one";
 const SHOWN_KEYS_MAX: usize = 3;
 const SHOWN_KEY_BYTES_MAX: usize = 64;
 
@@ -71,6 +73,8 @@ struct Search<'a> {
     replayer: &'a dyn Replayer,
     format: OutputFormat,
     progress: Progress,
+    /// The entries of lost objects, which are reported before the search.
+    missing: Vec<RangeInclusive<u64>>,
     /// The last entry that was searched.
     reached: Option<u64>,
     found: u64,
@@ -85,6 +89,7 @@ impl Log {
     ) -> Result<ExitCode> {
         for name in &mut self.command {
             *name = name.trim().to_lowercase().replace(' ', "|");
+            ensure!(replayer.has_command(name), "--command: there is no command {name}");
         }
         let (archive, catalog) = self.location.open()?;
         let mut names = archive.log_names(catalog.cluster_id().unwrap_or_default(), 0)?;
@@ -96,8 +101,16 @@ impl Log {
         );
 
         let progress = Progress::new(format);
-        let mut search =
-            Search { options: &self, target, replayer, format, progress, reached: None, found: 0 };
+        let mut search = Search {
+            options: &self,
+            target,
+            replayer,
+            format,
+            progress,
+            missing: catalog.missing(),
+            reached: None,
+            found: 0,
+        };
         let mut is_complete = true;
         let first = names.first().map_or(u64::MAX, |name| name.after);
         let last = names.last().map_or(0, |name| name.last);
@@ -122,6 +135,9 @@ impl Log {
         if search.found == 0 {
             let end = or_dash(catalog.newest_ms().map(Utc));
             search.progress.warn(format_args!("no write matches; the archive reaches {end}"));
+            if target.user.is_some() {
+                search.progress.warn(format_args!("{USERS_HINT}"));
+            }
         }
         Ok(if search.found > 0 && is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
@@ -130,7 +146,7 @@ impl Log {
 impl Search<'_> {
     fn scan(&mut self, name: &LogName, object: &LogObject) -> Result<(), ArchiveError> {
         let reached = self.reached.replace(name.last).unwrap_or(name.after);
-        if reached < name.after {
+        if reached < name.after && !self.missing.iter().any(|lost| lost.contains(&name.after)) {
             let first = reached + 1;
             self.progress.warn(format_args!("the archive lacks entries {first} to {}", name.after));
         }

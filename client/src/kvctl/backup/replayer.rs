@@ -17,6 +17,8 @@ pub trait Replayer: Sync {
     /// Replays each period from the last snapshot before `since_ms` on, and compares the result
     /// with each later snapshot.
     fn verify(&self, job: Job, since_ms: u64) -> Result<Rehearsal, ArchiveError>;
+    /// Whether there is a command with this name, in the form of [`LoggedCommand::name`].
+    fn has_command(&self, name: &str) -> bool;
     /// Passes the commands of one entry to `visit`, except those that only read. Fails with the
     /// reason if the entry is malformed.
     fn commands(&self, entry: &Bytes, visit: &mut dyn FnMut(LoggedCommand)) -> Result<(), String>;

@@ -45,11 +45,13 @@ pub struct Restore {
     location: Location,
 }
 
-fn parse_entry(text: &str) -> Result<Point, std::num::ParseIntError> {
+fn parse_entry(text: &str) -> Result<Point, &'static str> {
+    const FORMS: &str = "write it as 4711 or 4711.2; a time belongs after --at";
     let (index, request) = text.split_once('.').map_or((text, None), |(a, b)| (a, Some(b)));
-    let request = request.map(str::parse::<NonZeroU32>).transpose()?;
+    let index = index.parse().map_err(|_| FORMS)?;
+    let request = request.map(str::parse::<NonZeroU32>).transpose().map_err(|_| FORMS)?;
     // Before the first request is before the entry.
-    Ok(Point::Before { index: index.parse()?, request: request.filter(|nth| nth.get() > 1) })
+    Ok(Point::Before { index, request: request.filter(|nth| nth.get() > 1) })
 }
 
 impl Restore {
@@ -76,6 +78,7 @@ impl Restore {
         let result = json!({
             "index": index,
             "unix_ms": time_ms,
+            "newest_unix_ms": catalog.newest_ms(),
             "keys": keys,
             "replayed_entries": replayed,
             "seconds": took.as_secs_f64(),

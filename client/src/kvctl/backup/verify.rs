@@ -52,7 +52,7 @@ impl Verify {
         let verdict = match (problems.len(), periods) {
             (0, 1) => format!("the archive is intact up to {}", or_dash(newest_ms.map(Utc))),
             (0, _) => "the archive is intact, with gaps that `kvctl backup list` shows".into(),
-            (count, _) => format!("problems: {count}; some states cannot be restored"),
+            (count, _) => format!("the archive is damaged; problems: {count}"),
         };
         let result = json!({
             "snapshots": snapshots,
@@ -65,8 +65,8 @@ impl Verify {
         line.report(
             result,
             format_args!(
-                "snapshots loaded: {snapshots}; equal to the replayed log: {compared}; entries \
-                 replayed: {replayed}\n{verdict}"
+                "snapshots loaded: {snapshots}; entries replayed: {replayed}; later snapshots \
+                 that the replay has confirmed: {compared}\n{verdict}"
             ),
         );
         Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })

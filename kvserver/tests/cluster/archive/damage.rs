@@ -51,7 +51,8 @@ fn missing_cut_or_damaged_object_is_named_and_restores_nothing() {
             }
             fs::remove_file(object).unwrap();
             for point in [&[][..], &["--at", &time(second_ms)], &["--at", &time(third_ms)]] {
-                archive.refuses(point, if_missing);
+                let code = archive.refuses(point, if_missing);
+                assert!(code == Some(1) || object == &snapshot);
             }
             assert_fails(&archive.kvctl(&["verify"]), if_missing);
             if object == &second {
@@ -87,6 +88,9 @@ fn wrong_or_absent_key_neither_reads_nor_writes() {
         assert_eq!(archive.refuses(&[], message), Some(2));
         assert_fails(&archive.kvctl(&["verify"]), message);
         assert_fails(&archive.kvctl(&["log"]), message);
+        let list = archive.kvctl(&["list"]);
+        assert!(String::from_utf8_lossy(&list.stderr).contains(message), "{list:?}");
+        assert_eq!(list.status.success(), archive.key_file.is_none());
         archive.start(&cluster, OFTEN).fails(message);
         assert!(files_below(&archive.dir) == before);
     }

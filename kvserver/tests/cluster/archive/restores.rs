@@ -98,6 +98,8 @@ fn log_warns_of_earlier_writes_in_the_request_of_a_mistake() {
     redis.run("MULTI;INCR counter;GET counter;INCR counter;FLUSHALL;EXEC");
     archiver.stop();
     let warnings = |name| String::from_utf8(archive.kvctl(&["log", "--command", name]).stderr);
+    assert!(warnings("flushal").unwrap().contains("there is no command flushal"));
+    assert!(warnings("acl,ACL deluser").unwrap().contains("no write matches"));
     assert_eq!(warnings("flushdb").unwrap(), "");
     assert!(warnings("flushall").unwrap().ends_with("pipeline or transaction: 2\n"));
 }

@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use squall_archive::SnapshotName;
 
 use crate::Reply;
 use crate::kvctl::import::{DATABASES, LoadOptions, Loader, Memory, Target, feature_level};
@@ -204,6 +205,12 @@ impl BringBack {
 
 /// Loads a backup. Ctrl-C simply ends the process, since nothing is written yet.
 fn open(cluster: &Cluster, file: &Path) -> Result<Box<dyn BackupContent>> {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_object = SnapshotName::parse(&format!("snapshots/{name}")).is_some();
+    ensure!(
+        !is_object && !file.is_dir() && !file.to_string_lossy().contains("://"),
+        "this subcommand takes a backup, and no archive; write one with `kvctl backup restore`"
+    );
     let progress = Progress::new(cluster.format);
     cluster.server.open_backup(file, &mut |bytes| {
         let _ = progress.show(format_args!("reading the backup: {} MiB", bytes >> 20));
