@@ -14,6 +14,7 @@ use squall_fiber::lock::Lock;
 use squall_fiber::{foreign, heap, is_forked_child};
 
 use crate::glibc::Glibc;
+use crate::place;
 
 #[global_allocator]
 static ALLOCATOR: foreign::Allocator = foreign::Allocator;
@@ -68,20 +69,22 @@ pub(crate) fn restock() {
         unsafe { libc::free(outgrown) };
     }
     let wanted = glibc.threads.load(Ordering::Relaxed) as usize + PIECES_SPARE;
-    let missing = wanted.saturating_sub(STOCK.lock().len());
+    let missing = wanted.saturating_sub(with_stock(|stock| stock.len()));
     for _ in 0..missing {
         // SAFETY: only allocates.
         let address = unsafe { libc::calloc(entries, ENTRY_BYTES) } as usize;
         if address != 0 {
-            STOCK.lock().push(Piece { address, entries });
+            with_stock(|stock| stock.push(Piece { address, entries }));
         }
     }
 }
 
 fn take_last_if(is_wanted: impl Fn(&Piece) -> bool) -> Option<*mut c_void> {
-    let mut stock = STOCK.lock();
-    if !is_wanted(stock.last()?) {
-        return None;
-    }
-    stock.pop().map(|piece| piece.address as *mut c_void)
+    let piece = with_stock(|stock| if is_wanted(stock.last()?) { stock.pop() } else { None })?;
+    Some(piece.address as *mut c_void)
+}
+
+/// Sysmon must not move a fiber that holds the lock, as it could in the `memcpy` of a growing list.
+fn with_stock<R>(f: impl FnOnce(&mut heap::Vec<Piece>) -> R) -> R {
+    place::in_runtime(|| f(&mut STOCK.lock()))
 }

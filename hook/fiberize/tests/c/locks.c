@@ -36,8 +36,10 @@ static void share(int type, int robustness, int protocol) {
 /* The caller has no threads, so each child starts its own workers and counts its fibers from 1. */
 static pid_t in_child(void *(*routine)(void *), long argument) {
     pid_t child = fork();
-    if (child == 0) _exit(join(start(routine, argument)));
-    return child;
+    if (child != 0) return child;
+    /* After the failure of another process it could wait for ever, and so would the test. */
+    alarm(120);
+    _exit(join(start(routine, argument)));
 }
 
 static void in_two_children(void *(*first)(void *), void *(*second)(void *)) {

@@ -1,4 +1,4 @@
-/* The stacks of ended threads return to the kernel. */
+/* The stacks of ended threads return to the kernel, and the library's lists grow safely. */
 #include "scenario.h"
 
 enum { KIB = 1024, MIB = 1024 * KIB, KEPT_BYTES_MAX = 48 * MIB };
@@ -38,3 +38,25 @@ SCENARIO(default_stacks) { check(50, 8 * MIB, 2 * MIB); }
 SCENARIO(small_stacks) { check(500, 256 * KIB, 160 * KIB); }
 SCENARIO(one_huge_stack) { check(1, 128 * MIB, 64 * MIB); }
 SCENARIO(many_stacks_of_moderate_depth) { check(2000, 8 * MIB, 28 * KIB); }
+
+static __thread int has_slow_copies;
+
+/* Replaces libc's, so that sysmon's signal arrives while one of the library's lists doubles. */
+void *memcpy(void *to, const void *from, size_t bytes) {
+    if (has_slow_copies && bytes >= KIB && (bytes & (bytes - 1)) == 0)
+        for (volatile long turn = 0; turn < 50000000; turn++) {}
+    REPEAT(bytes) ((volatile char *)to)[i] = ((const char *)from)[i];
+    return to;
+}
+
+ROUTINE(start_many) {
+    pthread_t all[100];
+    has_slow_copies = 1;
+    REPEAT(100) all[i] = start(await_proceed, 0);
+    has_slow_copies = 0;
+    REPEAT(100) OK(sem_post(&proceed));
+    REPEAT(100) join(all[i]);
+    return NULL;
+}
+
+SCENARIO(creator_is_not_moved_under_a_lock) { join(start(start_many, 0)); }
