@@ -33,7 +33,8 @@
 //! A leader first sends entries and read heartbeats to just a quorum ("thrifty" in EPaxos), and the
 //! commit index only with entries. This saves messages and syncs under load. While
 //! [`has_deferred_peers`](Raft::has_deferred_peers) holds, the caller must call
-//! [`flush_deferred`](Raft::flush_deferred) when idle and at regular intervals.
+//! [`flush_deferred`](Raft::flush_deferred) when idle and at regular intervals. A learner gets its
+//! next entries only after it has acknowledged the previous ones.
 //!
 //! # Quiescence
 //!

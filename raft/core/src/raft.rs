@@ -26,6 +26,14 @@ use crate::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Ter
 /// more, the quorum would wait for the new voter.
 const PROMOTION_LAG_MAX: u64 = 4096;
 
+/// The peers that get all entries and the commit index. Each variant includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Broadcast {
+    None,
+    ExceptBusyLearners,
+    All,
+}
+
 /// The timeout of a leader's disk write grows by one tick per this many bytes.
 const DISK_BYTES_PER_TICK: usize = 512 << 10;
 
@@ -181,8 +189,8 @@ pub struct Raft {
     election_timeout: Option<u32>,
     heartbeat_elapsed: u32,
     heartbeat_due: bool,
-    /// Leader: the next `ready` sends all entries and the commit index to all peers.
-    broadcast_due: bool,
+    /// Leader: which peers get all entries and the commit index with the next `ready`.
+    broadcast: Broadcast,
     /// Leader: the latest heartbeat round went to a quorum only.
     is_quorum_round: bool,
     /// Leader: consecutive heartbeat rounds without other traffic.
@@ -270,7 +278,7 @@ impl Raft {
             election_timeout: None,
             heartbeat_elapsed: 0,
             heartbeat_due: false,
-            broadcast_due: false,
+            broadcast: Broadcast::None,
             is_quorum_round: false,
             idle_rounds: 0,
             quiesce_grace: 0,
@@ -624,23 +632,24 @@ impl Raft {
 
     /// Returns whether entries, the commit index or a read's heartbeat are deferred for a peer.
     pub fn has_deferred_peers(&self) -> bool {
-        let lacks = |peer: &Progress| {
+        let lacks = |(&id, peer): (&NodeId, &Progress)| {
             let is_behind =
                 peer.commit_sent < self.log.committed || peer.next <= self.log.last_index();
-            is_behind && !peer.is_paused()
+            is_behind && !peer.is_paused() && !self.is_busy_learner(id, peer)
         };
-        (self.is_quorum_round && !self.reads.is_empty()) || self.peers.values().any(lacks)
+        (self.is_quorum_round && !self.reads.is_empty()) || self.peers.iter().any(lacks)
     }
 
-    /// Like [`broadcast`](Self::broadcast), but also sends all peers a heartbeat if reads wait.
+    /// Like [`broadcast`](Self::broadcast), but omits the learners that have yet to acknowledge
+    /// entries, and sends all peers a heartbeat if reads wait.
     pub fn flush_deferred(&mut self) {
-        self.broadcast();
+        self.broadcast = self.broadcast.max(Broadcast::ExceptBusyLearners);
         self.heartbeat_due |= self.is_quorum_round && !self.reads.is_empty();
     }
 
     /// Makes the next [`ready`](Self::ready) send all entries and the commit index to all peers.
     pub fn broadcast(&mut self) {
-        self.broadcast_due = true;
+        self.broadcast = Broadcast::All;
     }
 
     /// Reports that the writes up to [`Ready::seq`] `seq` are durable.
@@ -702,7 +711,7 @@ impl Raft {
                     self.compose_appends(peer);
                 }
             }
-            self.broadcast_due = false;
+            self.broadcast = Broadcast::None;
         }
         let (snapshot, entries) = self.log.take_unwritten();
         // A crash may keep the hard state and lose the entries after it. The old entries that they
@@ -1409,8 +1418,12 @@ impl Raft {
 
     /// The peers whose entries can wait, because those ahead of them form a quorum with this node.
     fn deferred_peers(&self) -> Vec<NodeId> {
-        if self.broadcast_due || self.transfer.is_some() || self.peers.is_empty() {
+        if self.broadcast == Broadcast::All || self.transfer.is_some() || self.peers.is_empty() {
             return Vec::new();
+        }
+        if self.broadcast == Broadcast::ExceptBusyLearners {
+            let busy = self.peers.iter().filter(|(id, peer)| self.is_busy_learner(**id, peer));
+            return busy.map(|(id, _)| *id).collect();
         }
         let follows = |peer: &Progress| {
             peer.state == ProgressState::Replicate && !peer.resend && !peer.is_paused()
@@ -1429,6 +1442,14 @@ impl Raft {
         ahead[count..].iter().map(|(_, id)| *id).collect()
     }
 
+    /// No commit waits for a learner, so it gets one batch per round trip. If a message is lost,
+    /// the response to a heartbeat ends the wait.
+    fn is_busy_learner(&self, id: NodeId, peer: &Progress) -> bool {
+        let awaits_acknowledgement =
+            peer.state == ProgressState::Replicate && !peer.resend && peer.matched + 1 < peer.next;
+        awaits_acknowledgement && !self.membership.is_voter(id)
+    }
+
     /// Sends `id` the entries it lacks, as far as its window allows.
     fn compose_appends(&mut self, id: NodeId) {
         loop {
@@ -1437,7 +1458,7 @@ impl Raft {
             let wanted = peer.state == ProgressState::Probe
                 || peer.resend
                 || prev_index < self.log.last_index()
-                || (self.broadcast_due && peer.commit_sent < commit);
+                || (self.broadcast != Broadcast::None && peer.commit_sent < commit);
             if peer.is_paused() || !wanted {
                 return;
             }

@@ -46,6 +46,27 @@ fn change(network: &mut Network, leader: NodeId, changes: &[MemberChange]) {
 }
 
 #[test]
+fn learner_gets_one_batch_per_round_trip_also_after_a_loss() {
+    let (mut network, leader) = founded(2, 1);
+    change(&mut network, leader, &[add(2)]);
+    let write = |network: &mut Network| {
+        network.propose(leader, "a");
+        network.sync(leader, usize::MAX);
+        network.flush_deferred();
+        network.messages.len()
+    };
+    assert_eq!([(); 3].map(|()| write(&mut network)), [1, 1, 1]);
+    network.settle();
+    assert_eq!(network.commands(2).len(), 3);
+
+    write(&mut network);
+    network.messages.clear();
+    assert_eq!(write(&mut network), 0);
+    (0..5).for_each(|_| network.round());
+    assert_eq!(network.commands(2).len(), 5);
+}
+
+#[test]
 fn dissertation_4_2_1_a_learner_gets_the_log_without_a_vote_and_is_promoted_when_it_has_it() {
     let (mut network, leader) = founded(4, 3);
     for n in 0..20 {
