@@ -28,14 +28,13 @@
 //! - The associated data is the object's name, so one object cannot stand in for another.
 //! - Nothing follows the last chunk, which may be empty.
 
+mod gzip;
 mod key;
 mod seal;
 
 use std::io::{self, BufReader, Read, Write};
 
-use flate2::Compression;
 use flate2::bufread::GzDecoder;
-use flate2::write::GzEncoder;
 
 pub use key::{Key, KeyError};
 use seal::{Opener, Sealer};
@@ -77,8 +76,7 @@ impl From<EnvelopeError> for io::Error {
 /// Writes one object. Without [`finish`](Self::finish) the object is cut.
 pub struct Writer<W> {
     out: W,
-    /// Not directly into `out`: a dropped encoder completes its stream.
-    gzip: GzEncoder<Vec<u8>>,
+    gzip: gzip::Encoder,
     sealer: Option<Sealer>,
     has_failed: bool,
 }
@@ -90,8 +88,7 @@ impl<W: Write> Writer<W> {
     /// Those of `out`, or the system has no random numbers.
     pub fn new(mut out: W, name: &str, key: Option<&Key>) -> io::Result<Self> {
         let sealer = key.map(|key| Sealer::new(&mut out, name, key)).transpose()?;
-        let gzip = GzEncoder::new(Vec::new(), Compression::fast());
-        Ok(Self { out, gzip, sealer, has_failed: false })
+        Ok(Self { out, gzip: gzip::Encoder::new(), sealer, has_failed: false })
     }
 
     /// Completes the object, and returns `out`.
@@ -99,7 +96,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Those of `out`, also if an earlier write failed.
     pub fn finish(mut self) -> io::Result<W> {
-        self.gzip.try_finish()?;
+        self.gzip.finish()?;
         self.drain()?;
         if let Some(sealer) = self.sealer {
             sealer.finish(&mut self.out)?;
@@ -112,7 +109,7 @@ impl<W: Write> Writer<W> {
         if self.has_failed {
             return Err(io::Error::other("an earlier write to the object failed"));
         }
-        let data = self.gzip.get_mut();
+        let data = &mut self.gzip.out;
         let result = match &mut self.sealer {
             Some(sealer) => sealer.write(&mut self.out, data),
             None => self.out.write_all(data),
@@ -125,10 +122,10 @@ impl<W: Write> Writer<W> {
 
 impl<W: Write> Write for Writer<W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        if self.gzip.get_ref().len() >= BUFFER_BYTES {
+        if self.gzip.out.len() >= BUFFER_BYTES {
             self.drain()?;
         }
-        self.gzip.write(&data[..data.len().min(BUFFER_BYTES)])
+        self.gzip.write(data)
     }
 
     /// Does nothing: only a whole object is readable.

@@ -72,12 +72,27 @@ fn version_1_stays_readable() {
     assert_eq!(data, b"stored for ever");
 }
 
+/// Noise is stored as it is. The text after it must not refer to the text before.
 #[test]
-fn gunzip_reads_an_object_without_a_key() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, pack(&noise(100_000), None)).unwrap();
-    let output = Command::new("gunzip").stdin(file.reopen().unwrap()).output().unwrap();
-    assert!(output.status.success() && output.stdout == noise(100_000));
+fn gunzip_reads_text_between_noise_however_it_was_written() {
+    let text = |bytes: usize| b"the same words ".repeat(bytes / 15);
+    let data = [text(40_000), noise(200_000), text(3 << 20), noise(1_300_000), text(900)].concat();
+    for piece_bytes in [997, 8192, 65_535, 65_536, usize::MAX] {
+        let mut writer = Writer::new(Vec::new(), NAME, None).unwrap();
+        data.chunks(piece_bytes).for_each(|piece| writer.write_all(piece).unwrap());
+        let object = writer.finish().unwrap();
+        assert!(object.len() < data.len() * 6 / 10, "{} bytes", object.len());
+        assert!(unpack(&object[..], NAME, None).unwrap() == data);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, object).unwrap();
+        let output = Command::new("gunzip").stdin(file.reopen().unwrap()).output().unwrap();
+        assert!(output.status.success() && output.stdout == data);
+    }
+}
+
+#[test]
+fn noise_grows_by_less_than_a_percent() {
+    assert!(pack(&noise(4_000_000), None).len() < 4_040_000);
 }
 
 #[test]
