@@ -29,7 +29,7 @@ EPILOG = """examples:
 exit status: 0 measured (even if a goal is missed), 1 failed or stopped, 2 wrong usage"""
 # Each option's meaning, its default, and that with --quick.
 SIZES = {
-    "rounds": ("measured rounds", 5, 1),
+    "rounds": ("measured rounds", 9, 1),
     "seconds": ("seconds of load in a round", 1.2, 0.3),
     "learners": ("nodes of the standby site", 3, 1),
     "round_trip_ms": ("the distance of the standby site", 50.0, 50.0),

@@ -112,7 +112,10 @@ class Standby(NamedTuple):
 
 
 class Cluster:
-    """Voters in this namespace, and possibly learners behind a link."""
+    """Voters in this namespace, and possibly learners behind a link.
+
+    The words of `confine` precede the commands of the voters and of the load.
+    """
 
     def __init__(
         self,
@@ -121,15 +124,17 @@ class Cluster:
         folder: Path,
         voters: int = 3,
         standby: Standby | None = None,
+        confine: Sequence[str] = (),
     ) -> None:
         folder.mkdir()
         self.programs, self.folder, self.config = programs, folder, folder / "cluster.conf"
+        self.confine = confine
         lines = [f"password={PASSWORD}"]
-        places: list[tuple[str, str, list[str]]] = [("127.0.0.1", "east", [])] * voters
+        places = [("127.0.0.1", "east", confine)] * voters
         if standby:
             link = standby.link
             lines.append("standby_site=west")
-            places = [(link.here, "east", [])] * voters
+            places = [(link.here, "east", confine)] * voters
             places += [(link.there, "west", link.enter())] * standby.learners
         ports = [next(PORTS) for _ in places]
         for index, ((ip, site, _), port) in enumerate(zip(places, ports, strict=True)):
@@ -174,7 +179,8 @@ class Cluster:
         leader = self.leader()
         options = f"--seconds {seconds} --pipeline {pipeline} --password {PASSWORD}".split()
         address = f"{leader.ip}:{leader.port + 1}"
-        figures = run_json([self.programs / "squall-bench", "bench_store_load", address, *options])
+        load: Words = [self.programs / "squall-bench", "bench_store_load", address, *options]
+        figures = run_json([*self.confine, *load])
         if figures["failures"]:
             raise RuntimeError(f"{figures['failures']} writes have failed")
         return float(figures["requests_per_s"])

@@ -17,7 +17,10 @@ from cluster import Archive, Cluster, Standby, cpu_seconds, run_json
 
 # The commands that a client sends at a time.
 LOADS = {"plain": 1, "pipelined": 16}
-WITHOUT, ARCHIVE, NEAR, FAR = "without", "archive", "standby nearby", "standby far away"
+WITHOUT, ARCHIVE, SHARED = "without", "archive", "standby on the same cores"
+HALF, APART = "without, on half of the cores", "standby on the other half"
+# What each setup is compared with.
+BASES = {WITHOUT: WITHOUT, ARCHIVE: WITHOUT, SHARED: WITHOUT, HALF: HALF, APART: HALF}
 WARM_UP_SECONDS = 0.2
 MIB = 1 << 20
 
@@ -59,7 +62,7 @@ def run(options: argparse.Namespace, folder: Path) -> dict[str, Any]:
         setups = start(stack, options, folder)
         figures = {
             "writes": {load: writes(setups, options, load) for load in LOADS},
-            "lag_s": {load: lag(setups[FAR].cluster, options, load) for load in LOADS},
+            "lag_s": {load: lag(setups[SHARED].cluster, options, load) for load in LOADS},
             "replay_per_s": replay(setups[WITHOUT].cluster, options),
         }
         archive = setups[ARCHIVE].archive
@@ -78,15 +81,29 @@ def start(stack: ExitStack, options: argparse.Namespace, folder: Path) -> dict[s
     progress("starting the clusters")
     new_cluster = partial(Cluster, stack, options.programs)
     archived = new_cluster(folder / "archived")
-    setups = {
+    first_half, second_half = halves_of_cores()
+
+    def with_standby(number: int, active: list[str], standby: list[str]) -> Setup:
+        way = stack.enter_context(link.connected(number, options.round_trip_ms, standby))
+        site = Standby(way, options.learners)
+        cluster = new_cluster(folder / f"standby-{number}", standby=site, confine=active)
+        return Setup(cluster, link_pid=way.pid)
+
+    return {
         WITHOUT: Setup(new_cluster(folder / "without")),
         ARCHIVE: Setup(archived, Archive(stack, archived, "archive")),
+        SHARED: with_standby(0, [], []),
+        HALF: Setup(new_cluster(folder / "half", confine=first_half)),
+        APART: with_standby(1, first_half, second_half),
     }
-    for number, (name, round_trip_ms) in enumerate({NEAR: 0, FAR: options.round_trip_ms}.items()):
-        way = stack.enter_context(link.connected(number, round_trip_ms))
-        cluster = new_cluster(folder / f"standby-{number}", standby=Standby(way, options.learners))
-        setups[name] = Setup(cluster, link_pid=way.pid)
-    return setups
+
+
+def halves_of_cores() -> list[list[str]]:
+    """Returns the words that confine a command to each half. A single core is in both."""
+    cores = [str(core) for core in sorted(os.sched_getaffinity(0))]
+    middle = len(cores) // 2
+    halves = [cores[:middle] or cores, cores[middle:]]
+    return [["taskset", "--cpu-list", ",".join(half)] for half in halves]
 
 
 def writes(

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
@@ -29,10 +29,12 @@ class Link(NamedTuple):
     here: str
     there: str
     pid: int
+    # The words that precede each command at the other end, and that of the link.
+    confine: Sequence[str]
 
     def enter(self) -> list[str]:
         """Returns the words that run a command at the other end."""
-        return ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
+        return [*self.confine, "nsenter", f"--net=/proc/{self.pid}/ns/net"]
 
 
 def ip(arguments: str, prefix: list[str] | None = None) -> None:
@@ -46,7 +48,7 @@ def open_device(name: str) -> int:
 
 
 @contextmanager
-def connected(number: int, round_trip_ms: float) -> Iterator[Link]:
+def connected(number: int, round_trip_ms: float, confine: Sequence[str] = ()) -> Iterator[Link]:
     """Creates a namespace behind a link. `number` chooses the names and the addresses."""
     names = [f"here{number}", f"there{number}"]
     with ExitStack() as stack:
@@ -55,7 +57,7 @@ def connected(number: int, round_trip_ms: float) -> Iterator[Link]:
             stack.callback(os.close, device)
         command = [sys.executable, __file__, str(round_trip_ms / 2000), *map(str, devices)]
         process = subprocess.Popen(
-            ["unshare", "--net", *command],
+            [*confine, "unshare", "--net", *command],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=devices,
@@ -64,7 +66,7 @@ def connected(number: int, round_trip_ms: float) -> Iterator[Link]:
         stack.enter_context(process)
         if not process.stdout or process.stdout.readline() != READY:
             raise RuntimeError("cannot create the standby's network namespace")
-        link = Link(f"10.0.{number}.1", f"10.0.{number}.2", process.pid)
+        link = Link(f"10.0.{number}.1", f"10.0.{number}.2", process.pid, confine)
         ip(f"link set {names[1]} netns {link.pid}")
         ip("link set lo up", link.enter())
         for name, address, prefix in zip(names, link[:2], [[], link.enter()], strict=True):

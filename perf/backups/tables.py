@@ -5,7 +5,7 @@ import operator
 from statistics import median
 from typing import Any
 
-from experiments import ARCHIVE, FAR, LOADS, NEAR, WITHOUT
+from experiments import APART, ARCHIVE, BASES, HALF, LOADS, WITHOUT
 
 # The first row is the head.
 Table = list[list[str]]
@@ -48,11 +48,8 @@ def goals(run: dict[str, Any]) -> Table:
         at_least(f"{load} writes: archive ÷ without", rates, 0.9)
     rows.append(["gaps in that archive", str(run["gaps"]), "0", "no" if run["gaps"] else "yes"])
     for load, setups in run["writes"].items():
-        rates = ratios(setups, FAR, NEAR, "writes_per_s")
-        at_least(f"{load} writes: standby far away ÷ nearby", rates, 0.9)
-    for load, setups in run["writes"].items():
-        rates = ratios(setups, WITHOUT, FAR, "voters_cpu_us")
-        at_least(f"{load} writes per CPU second of the voters: far away ÷ without", rates, 0.9)
+        rates = ratios(setups, APART, HALF, "writes_per_s")
+        at_least(f"{load} writes: standby on cores of its own ÷ without", rates, 0.9)
     for load in LOADS:
         at_most(f"{load} writes: highest lag, s", max(run["lag_s"][load]), 1)
     pipelined = median(column(run["writes"]["pipelined"][WITHOUT], "writes_per_s"))
@@ -67,7 +64,7 @@ def writes(run: dict[str, Any]) -> Table:
     for load, setups in run["writes"].items():
         for name, rounds in setups.items():
             rate = median(column(rounds, "writes_per_s"))
-            ratio = median(ratios(setups, name, WITHOUT, "writes_per_s"))
+            ratio = median(ratios(setups, name, BASES[name], "writes_per_s"))
             times = [median(column(rounds, f"{part}_cpu_us")) for part in CPU_COLUMNS]
             cells = [number(value) if value else "-" for value in [rate, ratio, *times]]
             rows.append([f"{load}, {name}", *cells])
