@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use squall_raft_core::bugs::{Bug, planted};
+use squall_raft_core::types::Index;
 
 use super::{Archiver, Work};
 use crate::name;
@@ -58,7 +59,9 @@ impl Archiver {
             log::info!("deleted {expired} snapshots before entry {}", oldest.name.index);
             self.reload_catalog()?;
         }
-        self.delete_log_before(oldest)?;
+        // A snapshot may be ahead of the log, whose last object shows where and what to continue.
+        let log_end = catalog.tip.map_or(0, |tip| tip.last);
+        self.delete_log_before(oldest.name.index.min(log_end))?;
         for folder in [name::SNAPSHOTS, name::LOG] {
             bucket.remove_abandoned(folder, ABANDONED_AFTER)?;
         }
@@ -80,13 +83,13 @@ impl Archiver {
     }
 
     /// Yields to a snapshot that is due and has not failed. The retention runs again after that.
-    fn delete_log_before(&self, oldest: &StoredSnapshot) -> Result<(), ArchiveError> {
+    fn delete_log_before(&self, index: Index) -> Result<(), ArchiveError> {
         loop {
             let mut names = Vec::new();
             self.archive.list_log(|name, _| {
                 let is_own = name.cluster_id == self.cluster_id;
                 let end = if planted(Bug::NeededLogDeleted) { name.after } else { name.last };
-                if is_own && end < oldest.name.index && names.len() < NAMES_MAX {
+                if is_own && end < index && names.len() < NAMES_MAX {
                     names.push(name);
                 }
             })?;
