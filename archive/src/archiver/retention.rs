@@ -30,7 +30,12 @@ impl Retention {
         let oldest_ms = now_ms.saturating_sub(self.age.as_millis().try_into().unwrap_or(u64::MAX));
         // The last snapshot before that time is the start for restores to it.
         let older = snapshots.iter().take_while(|snapshot| snapshot.name.time_ms <= oldest_ms);
-        let by_age = if self.age.is_zero() { usize::MAX } else { older.count().saturating_sub(1) };
+        let by_age = if self.age.is_zero() {
+            // Until the log has reached a snapshot, that one restores no time.
+            snapshots.iter().rposition(|snapshot| snapshot.name.time_ms <= now_ms).unwrap_or(0)
+        } else {
+            older.count().saturating_sub(1)
+        };
         by_age.min(snapshots.len().saturating_sub(self.snapshots.max(1)))
     }
 }
@@ -130,6 +135,8 @@ mod tests {
             let retention = Retention { age: Duration::from_millis(age_ms), snapshots: count };
             retention.expired(&snapshots, 450)
         };
+        let only_newest = Retention { age: Duration::ZERO, snapshots: 1 };
+        assert_eq!(only_newest.expired(&snapshots, 399), 2);
         assert_eq!([0, 1, 3, 4, 9].map(|count| expired(0, count)), [3, 3, 1, 0, 0]);
         assert_eq!([50, 51, 250, 251, 999].map(|age_ms| expired(age_ms, 1)), [3, 2, 1, 0, 0]);
         assert_eq!(expired(50, 2), 2);
