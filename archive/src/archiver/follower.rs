@@ -233,8 +233,13 @@ fn successor(header: Header) -> Header {
 }
 
 fn extended(header: Header, piece: &LogPiece) -> Header {
-    // The cluster's time goes back when a wrong clock is corrected.
-    let until_ms = if piece.until_ms == 0 { header.name.until_ms } else { piece.until_ms };
+    // The cluster's time goes back when a wrong clock is corrected. Only a confirmed time shows
+    // that: an entry has the time of its proposal, which may precede the last confirmation.
+    let is_confirmed = piece.confirmed.is_some_and(|index| index <= piece.last);
+    let until_ms = match piece.until_ms {
+        until_ms @ 1.. if is_confirmed => until_ms,
+        until_ms => until_ms.max(header.name.until_ms),
+    };
     Header {
         name: LogName { last: piece.last, until_ms, ..header.name },
         skew_ms: piece.skew_ms,
