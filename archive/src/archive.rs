@@ -147,6 +147,12 @@ impl Archive {
     }
 
     /// Reads the start of the newest snapshot, to find out whether the key fits.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Envelope`] for a wrong or absent key, or for damage; those of the bucket.
+    ///
+    /// # Blocking
+    /// For the bucket.
     pub fn check_key(&self, catalog: &Catalog) -> Result<(), ArchiveError> {
         let Some(newest) = catalog.snapshots().last() else { return Ok(()) };
         Ok(self.open(&newest.name)?.read_exact(&mut [0])?)
