@@ -45,6 +45,10 @@ pub const REDIS_8: u32 = 6;
 /// From this level on nodes may have a site, and a change of members may make voters learners.
 pub const SITES: u32 = 6;
 
+/// From this level on a cluster may split into partitions. Their state, and that of their root, has
+/// format 8.
+pub const PARTITIONS: u32 = 6;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

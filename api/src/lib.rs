@@ -9,6 +9,9 @@ mod archive;
 pub mod cost;
 pub mod features;
 pub mod limits;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "hidden; what a name does not say has a comment")]
+pub mod partitions;
 mod session;
 #[doc(hidden)]
 pub mod sites;

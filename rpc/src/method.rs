@@ -50,10 +50,27 @@ impl Method {
     pub const KV_SITES: Method = Method(37);
     /// The site that is to have the voters, as JSON → `kv::MembersResponse`.
     pub const KV_SITE_SWITCH: Method = Method(38);
+    /// A request for the state of the node's replicas, or for a split → its response, as JSON.
+    pub const KV_PARTITIONS: Method = Method(39);
+
+    /// Returns the method for the replica of Raft group `group`, whose number is the upper byte.
+    /// The constants are those for group 0.
+    #[inline]
+    #[must_use]
+    pub const fn of_group(self, group: u8) -> Method {
+        Method(u16::from_be_bytes([group, self.0.to_be_bytes()[1]]))
+    }
+
+    /// Returns the number of the Raft group that it addresses.
+    #[inline]
+    #[must_use]
+    pub const fn group(self) -> u8 {
+        self.0.to_be_bytes()[0]
+    }
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
-        match self {
+        match self.of_group(0) {
             Method::RAFT_MESSAGES => "raft_messages",
             Method::RAFT_SNAPSHOT_CHUNK => "raft_snapshot_chunk",
             Method::KV_EXECUTE => "kv_execute",
@@ -73,6 +90,7 @@ impl Method {
             Method::KV_SITE_REPORT => "kv_site_report",
             Method::KV_SITES => "kv_sites",
             Method::KV_SITE_SWITCH => "kv_site_switch",
+            Method::KV_PARTITIONS => "kv_partitions",
             _ => "unknown",
         }
     }

@@ -279,6 +279,17 @@ impl Catalog {
         }
     }
 
+    /// Returns the text of the loaded script with this digest, in any case.
+    pub fn script_text(&self, digest: &[u8]) -> Option<&Bytes> {
+        self.scripts.get(digest).map(|script| &script.source.text)
+    }
+
+    /// Returns the same scripts with the libraries of `other`.
+    #[must_use]
+    pub fn with_libraries_of(self, other: &Catalog) -> Catalog {
+        Catalog { libraries: other.libraries.clone(), ..self }
+    }
+
     /// Estimates the memory of what stays until it is deleted: all but the scripts that only `EVAL`
     /// has loaded, which have a bound of their own. Equal states give equal results.
     #[inline]

@@ -189,6 +189,20 @@ bugs! {
     NeededLogDeleted = "needed-log-deleted",
     /// A restore replays with a hash key other than the cluster's.
     ReplayWithOtherHashKey = "replay-with-other-hash-key",
+    /// A group keeps serving its keys after its split.
+    SealedGroupServes = "sealed-group-serves",
+    /// The totals that are prepared for a split miss the changes before the seal.
+    PreparedSplitMissesChanges = "prepared-split-misses-changes",
+    /// A group that has split compacts its log before its children have snapshots.
+    SealCompactedEarly = "seal-compacted-early",
+    /// A change of users or functions is acknowledged before the partitions have it.
+    SharedChangeNotAwaited = "shared-change-not-awaited",
+    /// A node starts the children of a split empty, although it may still apply the seal.
+    ChildStartsEmpty = "child-starts-empty",
+    /// The children of a split start without the sessions.
+    SessionsLostInSplit = "sessions-lost-in-split",
+    /// The children of a split start without the blocked clients.
+    WaitersLostInSplit = "waiters-lost-in-split",
 }
 
 /// Returns whether the bug is active.

@@ -619,6 +619,15 @@ impl Raft {
         Ok(())
     }
 
+    /// Starts an election without waiting for the timeout, unless this node knows a leader or has
+    /// requested votes. For the first leader of a new group.
+    pub fn campaign_now(&mut self) {
+        if self.leader.is_none() && self.role != Role::Candidate && self.promotable() {
+            self.pre_campaign();
+        }
+        self.check_invariants();
+    }
+
     /// Ends quiescence, because a client cannot reach the leader or uses its lease. A follower
     /// sends a pre-vote, to which a live leader reacts with heartbeats.
     pub fn unquiesce(&mut self) {

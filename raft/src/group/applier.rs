@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::handle::{Event, Shared};
 use super::raft_loop::{PendingProposal, PendingRead};
 use super::replay_time::ReplayTime;
-use super::reply::ProposeError;
+use super::reply::{ProposeError, TakeSnapshotError};
 use super::snapshot_worker::SnapshotJob;
 use super::traits::{Observer, StateMachine};
 use crate::bugs::{Bug, planted};
@@ -69,12 +69,17 @@ impl<M: StateMachine> Applier<M> {
                     self.apply(entries, proposals)?;
                     let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
                     if self.replay_time.add(started.elapsed(), snapshot_bytes) {
-                        let _ = self.events.send(Event::ReplayIsLong);
+                        let _ = self.events.send(Event::SnapshotIsDue);
                     }
                 }
                 ApplyJob::Read { index, reads } => self.reads.push_back((index, reads)),
                 ApplyJob::LeaseRead(read) => self.read_by_lease(read),
                 ApplyJob::Restore(snapshot) => self.restore(snapshot)?,
+                ApplyJob::Snapshot if !self.machine.may_snapshot() => {
+                    let reason = "the state still needs the log; try again".into();
+                    let failure = TakeSnapshotError::Failed { reason, disk_full: false };
+                    let _ = self.events.send(Event::SnapshotTaken(Err(failure)));
+                }
                 ApplyJob::Snapshot => {
                     self.replay_time = ReplayTime::default();
                     let view = self.machine.snapshot();

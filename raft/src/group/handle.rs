@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_fiber::STACK_BYTES_DEFAULT;
-use squall_hook::{Builder, JoinHandle};
+use squall_hook::JoinHandle;
 
 use super::GroupConfig;
 use super::applier::{Applier, ApplyJob};
@@ -27,6 +27,7 @@ use super::reply::{
 use super::schedule::SnapshotReply;
 use super::scrubber::{Damage, Scrubber};
 use super::snapshot_worker::SnapshotWorker;
+use super::start_options::{MemberName, StartOptions};
 use super::traits::{Observer, ReadCheck, RecoveredState, StateMachine, Transport};
 use crate::core::types::{Entry, Index, NodeId, SnapshotMeta};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
@@ -48,6 +49,7 @@ pub(super) enum Event<M: StateMachine> {
     Receive(Message),
     Unreachable(NodeId),
     Unquiesce,
+    Campaign,
     /// A reader of committed entries needs those from `first` on.
     Hold {
         reader: u64,
@@ -76,8 +78,8 @@ pub(super) enum Event<M: StateMachine> {
     /// From the log writer: writes wait for space, but the log has a durable snapshot here.
     PersistedBySnapshot(Index),
     TakeSnapshot(SnapshotReply),
-    /// From the applier: a restart would replay the log for too long.
-    ReplayIsLong,
+    /// A restart would replay the log for too long, or would need the seed.
+    SnapshotIsDue,
     /// From the snapshot worker.
     SnapshotTaken(Result<SnapshotMeta, TakeSnapshotError>),
     /// From the transport.
@@ -117,6 +119,7 @@ pub(super) struct Shared {
     pub receives_snapshot: AtomicBool,
     pub disk_space: Arc<DiskSpace>,
     observer: Option<(NodeId, Arc<dyn Observer>)>,
+    pub name: MemberName,
     /// Aborts long work.
     pub stopping: AtomicBool,
     /// std's lock: a wait in parking_lot's is not deterministic.
@@ -214,7 +217,24 @@ impl Group {
         config: GroupConfig,
         storage: Storage,
         transport: Arc<dyn Transport>,
+        machine: M,
+    ) -> Result<GroupHandle<M>, RaftError> {
+        Self::start_with(config, storage, transport, machine, StartOptions::default())
+    }
+
+    /// Like [`start`](Self::start), for one of several groups in a process.
+    ///
+    /// # Blocking
+    /// As `start`.
+    ///
+    /// # Errors
+    /// As `start`.
+    pub fn start_with<M: StateMachine>(
+        config: GroupConfig,
+        storage: Storage,
+        transport: Arc<dyn Transport>,
         mut machine: M,
+        options: StartOptions,
     ) -> Result<GroupHandle<M>, RaftError> {
         let mut config = config.with_aliases();
         config.validate()?;
@@ -223,8 +243,14 @@ impl Group {
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let initial = &config.initial_members;
-        let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, is_new } =
-            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, id)?;
+        let StartOptions { group, worker, seed } = options;
+        let name = MemberName { id, group, worker };
+        let restart =
+            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, seed, id)?;
+        let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, .. } =
+            restart;
+        // No lease can depend on a member that has never responded.
+        config.raft.cautious_start &= !(restart.is_seeded && restart.is_new);
         if let Some(observer) = &config.observer {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
             observer.recovers(id, RecoveredState { hard_state, incarnation, joining, vote_floor });
@@ -238,11 +264,14 @@ impl Group {
         if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
             return Err(RaftError::EntriesLost { last_index, vote_floor: vote_floor.index });
         }
-        log_start(&core, is_new);
+        log_start(&core, name, restart.is_new);
         let seed = getrandom::u64().map_err(RaftError::Random)?;
         let observer = config.observer.clone().map(|observer| (id, observer));
 
         let (events, mailbox) = mpsc::channel();
+        if restart.is_seeded {
+            let _ = events.send(Event::SnapshotIsDue);
+        }
         let (log_jobs, log_queue) = mpsc::channel();
         let (apply_jobs, apply_queue) = mpsc::channel();
         let (snapshot_jobs, snapshot_queue) = mpsc::channel();
@@ -258,6 +287,7 @@ impl Group {
             log_disk_bytes: AtomicU64::new(log.size_bytes()),
             disk_space: Arc::clone(&config.disk_space),
             observer: observer.clone(),
+            name,
             stopping: AtomicBool::new(false),
             published: Mutex::new(Published { soft_state: core.soft_state(), ended: None }),
             changed: Condvar::new(),
@@ -320,19 +350,18 @@ impl Group {
         };
         let stack = STACK_BYTES_DEFAULT;
         let mut tasks = vec![
-            start_task(id, "log writer", stack, &events, move || writer.run()),
-            start_task(id, "applier", M::stack_bytes(), &events, move || applier.run()),
-            start_task(id, "snapshot keeper", stack, &events, move || snapshot_worker.run()),
+            start_task(name, "log writer", stack, &events, move || writer.run()),
+            start_task(name, "applier", M::stack_bytes(), &events, move || applier.run()),
+            start_task(name, "snapshot keeper", stack, &events, move || snapshot_worker.run()),
         ];
         if !scrubber.interval.is_zero() {
-            tasks.push(start_task(id, "scrubber", stack, &events, move || scrubber.run()));
+            tasks.push(start_task(name, "scrubber", stack, &events, move || scrubber.run()));
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
         let raft_loop =
             RaftLoop::new(core, config, channels, transport, shared.clone(), seed, log_snapshot);
-        // Dumps and profiles show the fiber names, so scripts depend on them.
-        Builder::new().name(format!("raft-{id}-owner")).stack_bytes(stack).spawn(move || {
+        name.task("owner").stack_bytes(stack).spawn(move || {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
@@ -349,13 +378,14 @@ impl Group {
     }
 }
 
-fn log_start(core: &Raft, is_new: bool) {
-    let Status { id, term, last_index, membership, .. } = core.status();
+fn log_start(core: &Raft, name: MemberName, is_new: bool) {
+    let Status { term, last_index, membership, .. } = core.status();
     match (is_new, membership.is_empty()) {
-        (true, false) => log::info!("node {id} has no data, and creates a cluster: {membership}"),
-        (true, true) => log::info!("node {id} has no data, and joins an existing cluster"),
+        (true, false) if name.group != 0 => log::info!("{name} starts after entry {last_index}"),
+        (true, false) => log::info!("{name} has no data, and creates a cluster: {membership}"),
+        (true, true) => log::info!("{name} has no data, and joins an existing cluster"),
         (false, _) => {
-            log::info!("node {id} restarts from its data: term {term}, last entry {last_index}");
+            log::info!("{name} restarts from its data: term {term}, last entry {last_index}");
         }
     }
 }
@@ -390,7 +420,7 @@ impl Drop for End {
 
 /// Starts a task that reports its failure or panic to the Raft loop.
 fn start_task<M: StateMachine>(
-    id: NodeId,
+    name: MemberName,
     task: &'static str,
     stack_bytes: usize,
     events: &Sender<Event<M>>,
@@ -407,9 +437,8 @@ fn start_task<M: StateMachine>(
             }
         }
     }
-    let name = format!("raft-{id}-{}", task.replace(' ', "-"));
     let events = events.clone();
-    Builder::new().name(name).stack_bytes(stack_bytes).spawn(move || {
+    name.task(task).stack_bytes(stack_bytes).spawn(move || {
         let mut report = Report { events, death: Some(RaftError::TaskPanicked { task }) };
         report.death = work().err();
     })
@@ -780,6 +809,11 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Ends quiescence because a client cannot reach the leader. Does not block.
     pub fn unquiesce(&self) {
         let _ = self.events.send(Event::Unquiesce);
+    }
+
+    /// Starts an election now; see [`Raft::campaign_now`]. Does not block.
+    pub fn campaign(&self) {
+        let _ = self.events.send(Event::Campaign);
     }
 
     /// Starts or resumes an incoming snapshot, and returns the next expected offset.

@@ -34,6 +34,7 @@ mod reply;
 mod schedule;
 mod scrubber;
 mod snapshot_worker;
+mod start_options;
 mod stopped;
 mod timeline;
 mod traits;
@@ -50,6 +51,7 @@ pub use handle::{CommittedEntries, Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
 pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
+pub use start_options::{Seed, StartOptions};
 pub use stopped::{Replay, StoppedMember};
 pub use timeline::{Stage, Timeline};
 pub use traits::{

@@ -266,30 +266,31 @@ impl<M: StateMachine> RaftLoop<M> {
                 }
                 if let Err(error) = self.core.step(message) {
                     self.messages_refused += 1;
-                    log::warn!("node {} refuses a message: {error}", self.core.id());
+                    log::warn!("{} refuses a message: {error}", self.shared.name);
                 }
             }
             Event::ChangeMembers { changes, reply } => self.change_members(&changes, reply),
             Event::ReplaceVoters { voters, reply } => match self.core.replace_voters(&voters) {
                 Ok(index) => {
-                    log::info!("node {} replaces the voters with entry {index}", self.core.id());
+                    log::info!("{} replaces the voters with entry {index}", self.shared.name);
                     self.change = Some((self.core.soft_state().term, reply));
                 }
                 Err(error) => drop(reply.send(Err(error.into()))),
             },
             Event::Transfer { to, reply } => match self.core.transfer_leadership(to) {
                 Ok(to) => {
-                    log::info!("node {} hands leadership over to node {to}", self.core.id());
+                    log::info!("{} hands leadership over to node {to}", self.shared.name);
                     self.transfers.push((to, reply));
                 }
                 Err(error) => drop(reply.send(Err(error.into()))),
             },
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
+            Event::Campaign => self.core.campaign_now(),
             Event::Unquiesce => self.core.unquiesce(),
             Event::Persisted(seq) => self.core.persisted(seq),
             Event::PersistedBySnapshot(index) => self.core.persisted_by_snapshot(index),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
-            Event::ReplayIsLong => self.schedule.force(),
+            Event::SnapshotIsDue => self.schedule.force(),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
             Event::SnapshotSent { ok: false, .. } if planted(Bug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
@@ -313,8 +314,8 @@ impl<M: StateMachine> RaftLoop<M> {
                         MemberChange::Promote { .. } => "promotes",
                         MemberChange::Remove { .. } => "removes",
                     };
-                    let (id, member) = (self.core.id(), change.id());
-                    log::info!("node {id} {verb} node {member} with entry {index}");
+                    let (name, member) = (self.shared.name, change.id());
+                    log::info!("{name} {verb} node {member} with entry {index}");
                 }
                 self.change = Some((self.core.soft_state().term, reply));
             }
@@ -430,7 +431,7 @@ impl<M: StateMachine> RaftLoop<M> {
             // Binding an incarnation changes the configuration, but not its text.
             let text = members.to_string();
             if text != self.logged_members {
-                log::info!("node {}: the members are {text}", self.core.id());
+                log::info!("{}: the members are {text}", self.shared.name);
                 self.logged_members = text;
             }
             self.transport.members_changed(&members);
@@ -446,7 +447,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.write(LogJob::Write(Write { seq, hard_state, snapshot, entries, messages }))?;
         }
         if let Some(snapshot) = snapshot {
-            log::info!("node {} installs the snapshot at {}", self.core.id(), snapshot.index);
+            log::info!("{} installs the snapshot at {}", self.shared.name, snapshot.index);
             self.schedule.installed();
             self.shared.disk_space.set_snapshots(false);
             self.apply(ApplyJob::Restore(snapshot))?;
@@ -503,12 +504,12 @@ impl<M: StateMachine> RaftLoop<M> {
     fn enter(&mut self, soft_state: SoftState) {
         let SoftState { role, leader, term } = soft_state;
         if (self.soft_state.leader, self.soft_state.term) != (leader, term) {
-            let id = self.core.id();
+            let name = self.shared.name;
             match (role, leader) {
-                (Role::Leader, _) => log::info!("node {id} leads in term {term}"),
-                (Role::Candidate, _) => log::info!("node {id} campaigns in term {term}"),
-                (_, Some(leader)) => log::info!("node {id} follows node {leader} in term {term}"),
-                (_, None) => log::info!("node {id} has no leader in term {term}"),
+                (Role::Leader, _) => log::info!("{name} leads in term {term}"),
+                (Role::Candidate, _) => log::info!("{name} campaigns in term {term}"),
+                (_, Some(leader)) => log::info!("{name} follows node {leader} in term {term}"),
+                (_, None) => log::info!("{name} has no leader in term {term}"),
             }
         }
         if let Some(observer) = &self.config.observer {

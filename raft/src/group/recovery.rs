@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::start_options::Seed;
 use super::traits::{LogStore, StateMachine};
 use crate::core::Membership;
 use crate::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta};
@@ -94,6 +95,8 @@ pub(super) struct Restart {
     pub vote_floor: SnapshotMeta,
     /// The disk was empty.
     pub is_new: bool,
+    /// No file has the snapshot yet.
+    pub is_seeded: bool,
 }
 
 /// Restores the newest valid snapshot that fits the log.
@@ -103,6 +106,8 @@ pub(super) struct Restart {
 /// snapshot is skipped if the log reaches back to an older one. It is then removed, because it
 /// would be sent to peers and outlive the valid one.
 ///
+/// Without a snapshot, a `seed` that fits takes its place.
+///
 /// An empty disk bootstraps with `initial_members`, if there are any. All of them write the same
 /// committed first entry, and later starts take the configuration from the log.
 pub(super) fn restart(
@@ -111,10 +116,11 @@ pub(super) fn restart(
     snapshots: &SnapshotStore,
     machine: &mut impl StateMachine,
     initial_members: &Membership,
+    seed: Option<Seed>,
     id: NodeId,
 ) -> Result<Restart, RaftError> {
     let Recovered { mut hard_state, mut vote_floor, .. } = recovered;
-    let mut log_snapshot = recovered.snapshot.index;
+    let log_snapshot = recovered.snapshot.index;
     let mut damaged: Vec<(SnapshotMeta, SnapshotError)> = Vec::new();
     for meta in snapshots.list()? {
         let fit = fit(&recovered, meta);
@@ -130,27 +136,18 @@ pub(super) fn restart(
             }
             Err(error) => return Err(error),
         };
-        let entries = if fit == Fit::InLog {
+        if fit == Fit::InLog {
             damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
-            recovered.entries
-        } else {
-            if hard_state.term < meta.term {
-                (hard_state.term, hard_state.vote) = (meta.term, None);
-            }
-            (hard_state.commit, log_snapshot) = (meta.index, meta.index);
-            log.reset(meta, hard_state)?;
-            Vec::new()
-        };
-        let (snapshot, is_new) = (meta, false);
-        return Ok(Restart {
-            hard_state,
-            snapshot,
-            members,
-            entries,
-            log_snapshot,
-            vote_floor,
-            is_new,
-        });
+        }
+        return continue_after(log, recovered, meta, members);
+    }
+    let is_new = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
+    if let Some(Seed { position, members }) = seed
+        && fit(&recovered, position) != Fit::Unrelated
+    {
+        damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
+        let restart = continue_after(log, recovered, position, members)?;
+        return Ok(Restart { is_new, is_seeded: true, ..restart });
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
@@ -169,7 +166,6 @@ pub(super) fn restart(
         (vote_floor, hard_state.commit) = (vote_floor.later(last), 0);
         return Ok(Restart { hard_state, vote_floor, ..Restart::default() });
     }
-    let is_new = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
     if is_new && !damaged.is_empty() {
         // The snapshot is the only data, as after a restore. Bootstrapping would silently lose it.
         return Err(RaftError::Snapshot(damaged.remove(0).1));
@@ -185,6 +181,28 @@ pub(super) fn restart(
         log.sync()?;
     }
     Ok(Restart { hard_state, entries, log_snapshot, vote_floor, is_new, ..Restart::default() })
+}
+
+/// Continues from a state that fits the log, and resets the log if the state is ahead of it.
+fn continue_after(
+    log: &mut dyn LogStore,
+    recovered: Recovered,
+    snapshot: SnapshotMeta,
+    members: Membership,
+) -> Result<Restart, RaftError> {
+    let Recovered { mut hard_state, vote_floor, .. } = recovered;
+    let (entries, log_snapshot) = if fit(&recovered, snapshot) == Fit::InLog {
+        (recovered.entries, recovered.snapshot.index)
+    } else {
+        if hard_state.term < snapshot.term {
+            (hard_state.term, hard_state.vote) = (snapshot.term, None);
+        }
+        hard_state.commit = snapshot.index;
+        log.reset(snapshot, hard_state)?;
+        (Vec::new(), snapshot.index)
+    };
+    let restart = Restart::default();
+    Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, ..restart })
 }
 
 /// Restores a snapshot, verifying it in the same pass.

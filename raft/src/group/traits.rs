@@ -66,6 +66,11 @@ pub trait StateMachine: Send + 'static {
     /// Runs a read on the current state.
     fn query(&mut self, query: Self::Query) -> Self::Output;
 
+    /// Returns whether a snapshot may replace the log now. If not, the group tries again later.
+    fn may_snapshot(&self) -> bool {
+        true
+    }
+
     /// Returns a cheap view of the current state, which another task writes concurrently.
     fn snapshot(&mut self) -> Box<dyn SnapshotView>;
 
@@ -151,6 +156,12 @@ pub struct RecoveredState {
 /// must not block.
 #[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait Observer: std::fmt::Debug + Send + Sync {
+    /// Returns the observer for another group of the same node; see
+    /// [`StartOptions::group`](super::StartOptions::group). Default: none.
+    fn of_group(&self, group: u8) -> Option<Arc<dyn Observer>> {
+        None
+    }
+
     /// Reports a new role, leader or term.
     fn role_changed(&self, node: NodeId, state: SoftState) {
         #[allow(deprecated)]

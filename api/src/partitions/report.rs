@@ -1,0 +1,99 @@
+//! The requests and responses of the RPC `KV_PARTITIONS`, which are JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::{GroupId, Partition, PartitionMap};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PartitionsRequest {
+    /// The response is a [`NodeReport`].
+    Report,
+    /// Any node serves it. The response is a [`SplitResponse`].
+    Split(SplitRequest),
+}
+
+/// Requests `count` partitions for a database alone. A repetition changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitRequest {
+    pub database: u8,
+    pub count: usize,
+    /// Also if clients have lately sent commands that would fail after the split.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SplitResponse {
+    /// The root has this map, and the cluster carries out its splits by itself.
+    Planned(PartitionMap),
+    /// A later attempt may succeed.
+    NotNow(String),
+    Refused(String),
+}
+
+/// What one node has of all groups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    pub node_id: u64,
+    pub workers: usize,
+    pub is_stopping: bool,
+    /// As this node's replica of the root has it.
+    pub map: PartitionMap,
+    /// The running ones by group, so the root comes first.
+    pub replicas: Vec<ReplicaReport>,
+    /// For the whole databases that have any.
+    pub crossings: Vec<Crossings>,
+}
+
+impl NodeReport {
+    pub fn replica(&self, group: GroupId) -> Option<&ReplicaReport> {
+        self.replicas.iter().find(|replica| replica.partition.group == group)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    pub partition: Partition,
+    pub leader: Option<u64>,
+    pub term: u64,
+    pub applied: u64,
+    pub voters: Vec<u64>,
+    pub learners: Vec<u64>,
+    /// The version of its copy of the users, settings and functions.
+    pub shared_version: u64,
+    /// Counts its changes, from the revision of its parent on.
+    pub revision: u64,
+    /// The memory accounted to keys and values.
+    pub bytes: u64,
+    /// Those that have keys.
+    pub databases: Vec<DatabaseSize>,
+    /// It can apply the seal of its planned split without a long pause.
+    pub is_prepared: bool,
+    /// It has passed its keys to its children.
+    pub is_sealed: bool,
+    /// It has a snapshot on disk.
+    pub is_saved: bool,
+    pub is_disk_full: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct DatabaseSize {
+    pub database: u8,
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+/// The commands in a whole database that a split would refuse, since the node's start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Crossings {
+    pub database: u8,
+    /// They have keys of several slots, and fail once the database is divided.
+    pub slots: u64,
+    /// They also use another partition's data, and fail after any split of the database.
+    pub databases: u64,
+    /// The age in seconds of the latest one of each kind, and the name of its command.
+    pub latest_of_slots: Option<(u64, String)>,
+    pub latest_of_databases: Option<(u64, String)>,
+}
