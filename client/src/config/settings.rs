@@ -195,6 +195,8 @@ settings! {
     "compare_interval_ms" => compare_interval_ms = 300_000, 0..=31_536_000_000;
     /// The highest rate at which a node reads its state for such a comparison.
     "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
+    /// The partitions of database 0 in a new cluster. With 1 the cluster is not split.
+    "partitions" => partitions = 1, 1..=squall_api::partitions::PARTITIONS_MAX as u64 - 1;
 }
 
 impl Settings {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::Batch;
+use squall_api::partitions::GroupId;
+use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
-use super::{ServerInfo, StoreStats, Topology};
+use super::{LogIndexes, ServerInfo, StoreStats, Topology};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::config::MemberAddress;
 use crate::latency::StageTimes;
@@ -70,7 +71,7 @@ impl ClientSession {
     /// The `client_id` while the connection has no replicated session.
     const NO_SESSION: u128 = 0;
 
-    pub(super) fn new(id: u64, peer: SocketAddr) -> Self {
+    pub(crate) fn new(id: u64, peer: SocketAddr) -> Self {
         let received = Instant::now();
         Self { id, peer, client_id: Self::NO_SESSION, seq: 0, received, times: None }
     }
@@ -88,6 +89,17 @@ pub(crate) enum BatchKind {
     Read,
     /// As an entry of the log.
     Write,
+}
+
+/// Returns the partition that can run a call in a database, beside the calls of other partitions.
+/// `None` for one that must run alone, such as `KEYS`.
+pub(crate) type Partitioner<'a> = Box<dyn Fn(u8, &Call) -> Option<GroupId> + 'a>;
+
+/// The calls of a pipeline that one partition has.
+#[derive(Clone)]
+pub(crate) struct Part {
+    pub batch: Arc<Batch>,
+    pub kind: BatchKind,
 }
 
 /// For how long a node has had no leader, once that is longer than an ordinary election.
@@ -116,7 +128,7 @@ pub(crate) const ALWAYS_WANTED: IsWanted = &|| true;
 /// The cluster, as one of its nodes reaches it.
 pub(crate) trait Cluster: Send + Sync {
     /// Executes a batch of checked calls. While a request is blocked or uncertain, `session` names
-    /// it.
+    /// it. A pipeline stops with `Stop::Moved` where it must be divided again.
     fn execute(
         &self,
         session: &mut ClientSession,
@@ -134,6 +146,27 @@ pub(crate) trait Cluster: Send + Sync {
         is_wanted: IsWanted,
         parent: &TraceParent,
     ) -> Result<BatchOutcome, BackendError>;
+
+    /// Whether the store has several partitions, as far as this node knows.
+    fn is_split(&self) -> bool {
+        false
+    }
+
+    /// Returns the present routes, which a later split does not change.
+    fn partitioner(&self) -> Partitioner<'_> {
+        Box::new(|_, _| Some(GroupId::ROOT))
+    }
+
+    /// As [`Self::execute`], for the parts of a pipeline, in parallel. Returns a result for each.
+    fn execute_parts(
+        &self,
+        session: &mut ClientSession,
+        parts: Vec<Part>,
+        is_wanted: IsWanted,
+    ) -> Vec<Result<BatchOutcome, BackendError>> {
+        let execute = |Part { batch, kind }| self.execute(session, batch, kind, is_wanted);
+        parts.into_iter().map(execute).collect()
+    }
 
     /// Repeats or cancels a request that is blocked or uncertain. `None`: the cluster has forgotten
     /// it.
@@ -183,6 +216,11 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Returns the last committed index, or `None` without a leader.
     fn committed_index(&self) -> Option<u64>;
+
+    /// Returns the last committed index of each partition, or `None` if one has no leader.
+    fn committed_indexes(&self) -> Option<LogIndexes> {
+        self.committed_index().map(LogIndexes::of_root)
+    }
 
     /// Counts the members that have synced the entry at `index`, as far as the leader knows.
     fn synced_copies(&self, _index: u64) -> SyncedCopies {

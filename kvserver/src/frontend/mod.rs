@@ -21,6 +21,7 @@ mod connection;
 mod console;
 mod front_end;
 pub(crate) mod local;
+mod log_indexes;
 mod parser;
 mod serve;
 mod server;
@@ -35,10 +36,13 @@ mod unix_socket;
 pub(crate) use self::clients::Addresses;
 pub use self::clients::{Clients, OutputBuffer};
 pub use self::cluster::{BackendError, ClientSession};
-pub(crate) use self::cluster::{BatchKind, Cluster, IsWanted, LeaderLoss, SyncedCopies};
+pub(crate) use self::cluster::{
+    BatchKind, Cluster, IsWanted, LeaderLoss, Part, Partitioner, SyncedCopies,
+};
 use self::connection::Connection;
 pub(crate) use self::console::{Consent, ConsoleRequest, LineOutcome, Permission};
 pub use self::front_end::FrontEnd;
+pub(crate) use self::log_indexes::{EntryId, LogIndexes};
 pub use self::parser::{ProtocolError, Request, RequestParser};
 pub use self::server::{RedisServer, protected_mode_refusal};
 pub use self::server_info::ServerInfo;

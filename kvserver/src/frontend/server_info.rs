@@ -63,6 +63,20 @@ impl StoreStats {
         (super::unix_time().as_millis() as u64).saturating_add_signed(self.skew_ms)
     }
 
+    /// Adds the keys of another partition. Revisions then count the changes of all.
+    pub fn add(&mut self, other: &Self) {
+        for (stats, other) in self.databases.iter_mut().zip(&other.databases) {
+            stats.add(other);
+        }
+        self.bytes += other.bytes;
+        self.peak_bytes += other.peak_bytes.saturating_sub(Self::OVERHEAD_BYTES);
+        self.revision = self.revision.saturating_add(other.revision);
+        self.expired_keys += other.expired_keys;
+        self.evicted_keys += other.evicted_keys;
+        self.has_cleared |= other.has_cleared;
+        self.scripts.scripts = self.scripts.scripts.max(other.scripts.scripts);
+    }
+
     /// Follows an entry, which has `removed` keys.
     pub fn update(&mut self, store: &Store, removed: RemovalCounts) {
         self.databases = Default::default();

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use squall_api::partitions::GroupId;
 use squall_client::config::{ConfigFile, MemberAddress, NodeSettings};
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
@@ -237,7 +238,7 @@ impl Directory {
         let state = &self.shared.front_state;
         Report {
             addresses: self.own.clone(),
-            applied_index: state.applied_index(),
+            applied_index: state.applied_index(GroupId::ROOT),
             is_stopping: state.is_stopping(),
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use squall_api::features;
 use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Internal};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Internal};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::Frame;
@@ -20,12 +20,13 @@ use super::cluster::{Broadcast, MajorityCheck};
 use super::directory::Directory;
 use super::oneshot;
 use super::replica::Query;
-use super::request::{Messages, Router, SessionPool, SpanQueue};
+use super::request::{Messages, Router, SpanQueue};
+use super::routing::{Dispatcher, Replica, Replicas, in_parallel};
 use super::shared::{Shared, reported_role};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::frontend::{
-    BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, ServerInfo, StoreStats,
-    SyncedCopies, Topology,
+    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, LogIndexes,
+    Part, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
 };
 use crate::trace_parent::TraceParent;
 
@@ -33,9 +34,11 @@ use crate::trace_parent::TraceParent;
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Gateway {
+    /// This and `router` are those of the root.
     pub shared: Arc<Shared>,
     pub router: Arc<Router>,
-    pub sessions: SessionPool,
+    pub replicas: Arc<Replicas>,
+    pub dispatcher: Arc<Dispatcher>,
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,
     pub broadcast: Broadcast,
@@ -70,20 +73,32 @@ impl Gateway {
         }
     }
 
-    /// Routes a read as it is, and a write within a session.
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    fn route(
-        &self,
-        session: &mut ClientSession,
-        request: &mut Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<BatchOutcome, ExecuteFailure> {
-        if !request.read_only {
-            return self.sessions.write(session, request, is_wanted);
+    /// Returns a group's last committed index, or `None` without a leader.
+    fn committed_index_of(replica: &Replica) -> Option<u64> {
+        let index = if replica.shared.is_leader() {
+            replica.shared.group.read_index().ok()
+        } else {
+            replica.router.follower.leaders_committed_index()
+        };
+        if index.is_none() {
+            // A quiesced group would not notice that its leader has failed.
+            replica.shared.group.unquiesce();
         }
-        let executed = self.router.route(request, is_wanted)?;
-        session.times = executed.times;
-        Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
+        index
+    }
+
+    /// Whether a group may have split at or before `index`, so that its children have later entries.
+    fn may_have_split(replica: &Replica, index: u64) -> bool {
+        let shared = &replica.shared;
+        if shared.group.applied() >= index || shared.gauges.level() < features::PARTITIONS {
+            return shared.gauges.placement().is_sealed();
+        }
+        let batch = Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() };
+        let read = Request { read_only: true, ..Request::of(None, batch) };
+        replica
+            .router
+            .route(&read, &|| false)
+            .map_or(true, |read| BatchOutcome::is_moved(&read.replies))
     }
 }
 
@@ -102,7 +117,7 @@ impl Cluster for Gateway {
         let received = session.received;
         let read_only = kind == BatchKind::Read;
         let mut request = Request { session: None, commands, read_only, received, trace: None };
-        Ok(self.route(session, &mut request, is_wanted)?)
+        Ok(self.dispatcher.execute(session, &mut request, is_wanted)?)
     }
 
     #[cold]
@@ -119,12 +134,37 @@ impl Cluster for Gateway {
         let read_only = kind == BatchKind::Read;
         let trace = self.spans.as_ref().and_then(|spans| spans.admit());
         let mut request = Request { session: None, commands, read_only, received, trace };
-        let result = self.route(session, &mut request, is_wanted);
+        let result = self.dispatcher.execute(session, &mut request, is_wanted);
         if let Some(spans) = &self.spans {
             let replies = result.as_ref().map(|outcome| &outcome.replies[..]);
             spans.record(&request, parent, received.elapsed(), replies);
         }
         Ok(result?)
+    }
+
+    fn is_split(&self) -> bool {
+        self.replicas.routes().is_split()
+    }
+
+    fn partitioner(&self) -> Partitioner<'_> {
+        let routes = self.replicas.routes();
+        Box::new(|database, call| routes.group_in_pipeline(call, database))
+    }
+
+    fn execute_parts(
+        &self,
+        session: &mut ClientSession,
+        parts: Vec<Part>,
+        is_wanted: IsWanted,
+    ) -> Vec<Result<BatchOutcome, BackendError>> {
+        let request = |Part { batch, kind }| Request {
+            read_only: kind == BatchKind::Read,
+            received: session.received,
+            ..Request::of(None, batch)
+        };
+        let requests = parts.into_iter().map(request).collect();
+        let results = self.dispatcher.execute_parts(session, requests, is_wanted);
+        results.into_iter().map(|result| Ok(result?)).collect()
     }
 
     fn repeat(
@@ -133,8 +173,8 @@ impl Cluster for Gateway {
         batch: Arc<Batch>,
     ) -> Result<Option<BatchOutcome>, BackendError> {
         let request = Request::of(Some(session), batch);
-        match self.router.route(&request, &|| true) {
-            Ok(executed) => Ok(Some(BatchOutcome::decode(executed.replies, &request.commands))),
+        match self.dispatcher.repeat(&request) {
+            Ok(outcome) => Ok(Some(outcome)),
             Err(ExecuteFailure::Session(_) | ExecuteFailure::Refused(_)) => Ok(None),
             Err(_) if !self.shared.is_running() => Err(BackendError::Stopping),
             Err(failure) => Err(failure.into()),
@@ -142,7 +182,7 @@ impl Cluster for Gateway {
     }
 
     fn release(&self, session: &mut ClientSession) {
-        self.sessions.release(session);
+        self.dispatcher.release(session);
     }
 
     fn changes(
@@ -153,7 +193,14 @@ impl Cluster for Gateway {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.shared.change_feed.read_in(database, seen, filter, count_max, wait)
+        let mut footprint = Footprint::default();
+        match filter {
+            Filter::Key(key) => footprint.add_key(database, key),
+            Filter::Prefix(prefix) => footprint.add_prefix(database, prefix),
+            Filter::Everything => {}
+        }
+        let replica = self.replicas.of(self.replicas.routes().home(&footprint, database).group);
+        replica.shared.change_feed.read_in(database, seen, filter, count_max, wait)
     }
 
     fn broadcast(&self, request: &Frame) -> Vec<Frame> {
@@ -179,20 +226,20 @@ impl Cluster for Gateway {
     }
 
     fn catch_up(&self) {
-        self.router.follower.catch_up();
+        self.replicas.all().for_each(|replica| replica.router.follower.catch_up());
     }
 
     fn committed_index(&self) -> Option<u64> {
-        let index = if self.shared.is_leader() {
-            self.shared.group.read_index().ok()
-        } else {
-            self.router.follower.leaders_committed_index()
-        };
-        if index.is_none() {
-            // A quiesced group would not notice that its leader has failed.
-            self.shared.group.unquiesce();
-        }
-        index
+        Self::committed_index_of(self.replicas.root())
+    }
+
+    fn committed_indexes(&self) -> Option<LogIndexes> {
+        let entries = in_parallel(self.replicas.serving().collect(), &|| true, |replica, _| {
+            let index = Self::committed_index_of(replica)?;
+            (!Self::may_have_split(replica, index))
+                .then(|| EntryId { group: replica.group_id(), index })
+        });
+        entries.into_iter().collect::<Option<_>>().map(LogIndexes::new)
     }
 
     fn synced_copies(&self, index: u64) -> SyncedCopies {
@@ -211,7 +258,8 @@ impl Cluster for Gateway {
     }
 
     fn is_disk_full(&self) -> bool {
-        self.shared.group.status().is_some_and(|status| status.disk_full)
+        let mut statuses = self.replicas.all().filter_map(|replica| replica.shared.group.status());
+        statuses.any(|status| status.disk_full)
     }
 
     fn member_addresses(&self) -> Vec<MemberAddress> {
@@ -227,11 +275,11 @@ impl Cluster for Gateway {
     }
 
     fn store_stats(&self) -> StoreStats {
-        self.shared.gauges.store_stats()
+        self.replicas.store_stats()
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        let memory = &self.router.leader.memory;
+        let memory = &self.replicas.nearest().router.leader.memory;
         memory.refusal().filter(|_| memory.eviction_order().is_none())
     }
 
@@ -243,7 +291,9 @@ impl Cluster for Gateway {
         let calls = vec![Call::internal(Internal::Users, [version.to_string().into()])];
         let batch = Batch { calls, ..Batch::default() };
         let request = Request { read_only: true, ..Request::of(None, batch) };
-        let reply = self.router.route(&request, is_wanted).map(|mut done| done.replies.pop());
+        // Every partition has each change of the users that was acknowledged.
+        let reply =
+            self.dispatcher.read_anywhere(&request, is_wanted).map(|mut replies| replies.pop());
         match reply {
             Ok(Some(Frame::Bulk(users))) => Ok(Some(users)),
             Ok(Some(Frame::Error(text))) => Err(ExecuteFailure::Refused(text.into()).into()),
@@ -274,11 +324,11 @@ impl Cluster for Gateway {
     }
 
     fn has_leader(&self) -> bool {
-        self.shared.leader().is_some()
+        self.replicas.serving().all(|replica| replica.shared.leader().is_some())
     }
 
     fn leader_loss(&self) -> Option<LeaderLoss> {
-        self.shared.leader_loss()
+        self.replicas.leader_loss()
     }
 
     fn is_leader(&self) -> bool {
@@ -294,7 +344,8 @@ impl Cluster for Gateway {
     }
 
     fn save(&self) -> Result<(), String> {
-        self.shared.group.take_snapshot().map(drop).map_err(|error| error.to_string())
+        let save = |replica: &Arc<Replica>| replica.shared.group.take_snapshot().map(drop);
+        self.replicas.serving().try_for_each(save).map_err(|error| error.to_string())
     }
 
     fn info(&self) -> ServerInfo {
@@ -305,7 +356,7 @@ impl Cluster for Gateway {
             redis_port: self.redis_port,
             uptime_seconds: self.started.elapsed().as_secs(),
             raft_role: reported_role(status.as_ref()).name().into(),
-            machine: self.shared.gauges.stats(),
+            machine: self.replicas.machine_stats(),
             ..ServerInfo::default()
         };
         let Some(status) = status else { return info };

@@ -1,20 +1,22 @@
-//! One node: the Raft group with the state machine, and the RPC, Redis and admin ports.
+//! One node: its Raft groups with their state machines, and the RPC, Redis and admin ports.
 //!
 //! A node uses no global state, so several can run in one process.
 
 // Each part uses only those below it:
 //
-//   start      assembles the parts
-//   options    the configuration of each layer
-//   service    the RPC port
-//   admin      the admin port: console, status, metrics, history and the export of traces
-//   gateway    what the Redis front end calls
-//   directory  where clients reach the members
-//   upkeep     background tasks
-//   request    the path of a request, to the leader and into the log
-//   shared     the handles that all parts above use
-//   cluster    the other members: connections, clocks, disks and feature levels
-//   replica    this node's state machine, and what its applier publishes
+//   start       assembles the parts
+//   service     the RPC port
+//   admin       the admin port: console, status, metrics, history and the export of traces
+//   gateway     what the Redis front end calls
+//   directory   where clients reach the members
+//   partitions  starts, splits and deletes the replicas
+//   options     the configuration of each layer
+//   routing     takes a request to the groups that have its keys
+//   upkeep      background tasks of a replica
+//   request     the path of a request within a group, to the leader and into the log
+//   shared      the handles that all parts above use
+//   cluster     the other members: connections, clocks, disks and feature levels
+//   replica     this node's state machine, and what its applier publishes
 //   bundler, error, marker, oneshot
 mod admin;
 mod bundler;
@@ -25,8 +27,10 @@ mod gateway;
 mod marker;
 mod oneshot;
 mod options;
+mod partitions;
 mod replica;
 mod request;
+mod routing;
 mod service;
 mod shared;
 mod start;
@@ -38,7 +42,6 @@ use std::sync::Arc;
 pub use squall_client::config::data_dir;
 use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig};
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_raft::core::Role;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 
@@ -106,7 +109,7 @@ impl Node {
     /// Lets operators change the program's logger, whose filter is now `filter`: `apply` receives
     /// each new one, in the syntax of `RUST_LOG`. It must not wait.
     pub fn control_log(&self, filter: String, apply: impl Fn(&str) + Send + 'static) {
-        self.parts.shared.front_state.log_filter.connect(filter, Box::new(apply));
+        self.root().front_state.log_filter.connect(filter, Box::new(apply));
     }
 
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
@@ -115,11 +118,8 @@ impl Node {
     /// [`NodeError::Stopped`]: the process should exit with it, and start again if the node
     /// [has diverged](NodeError::is_diverged).
     pub fn wait(&self) -> Result<(), NodeError> {
-        let Shared { id, group, repair, .. } = &*self.parts.shared;
-        let stopped = |source| NodeError::Stopped { id: *id, source };
-        let ended = group.wait();
-        repair.outcome().map_err(|diverged| stopped(Arc::new(diverged)))?;
-        ended.map_err(stopped)
+        let stopped = |source| NodeError::Stopped { id: self.root().id, source };
+        self.parts.partitions.wait().map_err(stopped)
     }
 
     /// Stops gracefully: transfers leadership, drains requests and closes the files.
@@ -127,26 +127,31 @@ impl Node {
     /// # Blocking
     /// For some seconds at most.
     pub fn stop(&self) {
-        let Parts { shared, rpc, redis_servers, admin, history } = &self.parts;
-        let Shared { id, group, peers, change_feed, front_state, .. } = &**shared;
-        if group.soft_state().role == Role::Leader {
-            // This spares the other nodes an election timeout.
-            match group.transfer_leadership(None) {
-                Ok(to) => log::info!("node {id} has handed leadership over to node {to}"),
-                Err(error) => log::info!("node {id} stops as the leader: {error}"),
-            }
-        }
-        change_feed.close();
+        let Parts { partitions, rpc, redis_servers, admin, history } = &self.parts;
+        let Shared { id, front_state, .. } = self.root();
+        partitions.hand_over();
+        partitions.replicas.all().for_each(|replica| replica.shared.change_feed.close());
         front_state.set_stopping();
         // A request to a leader that is cut off would hold the stop for its whole timeout.
-        RedisServer::stop_all(redis_servers, || peers.close());
+        RedisServer::stop_all(redis_servers, || partitions.close_peers());
         admin.stop();
         history.save();
         rpc.shutdown();
-        replica::stop_group(group);
-        peers.close();
+        partitions.stop();
         log::info!("node {id} has stopped");
     }
+
+    fn root(&self) -> &Shared {
+        &self.parts.partitions.replicas.root().shared
+    }
+}
+
+/// Counts the partitions that the node with the directory `dir` has, or that a new cluster starts
+/// with. It is 1 for a cluster that was never split.
+#[doc(hidden)]
+pub fn count_partitions(dir: &Path, config: &ConfigFile) -> usize {
+    let stored = partitions::files::Marker::list(dir).map_or(0, |markers| markers.len());
+    stored.max(config.server.partitions as usize)
 }
 
 /// Formats a node's addresses for display.

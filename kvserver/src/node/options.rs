@@ -1,11 +1,12 @@
 //! The options of a start, and the configuration that they and the cluster's settings give each
-//! layer of a node. `start.rs` calls it. Nothing here opens a file or a socket.
+//! layer of a node. Nothing here opens a file or a socket.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use squall_api::limits::APPEND_BYTES_MAX;
+use squall_api::partitions::{GroupId, Partition, SLOTS};
 use squall_client::config::{ConfigFile, ServerSettings, Settings};
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{MemberChange, Membership};
@@ -25,6 +26,10 @@ const PROPOSED_COMMANDS_MAX: usize = 4;
 const QUEUED_BODIES_MAX: usize = 2;
 /// Compaction removes whole segments, so the log must have several when a snapshot is due.
 const SEGMENTS_MIN: u64 = 4;
+/// A partition's part of the node's budgets is at least the inverse of this.
+const SHARE_MAX: u64 = 16;
+/// Sharing makes no segment smaller than this.
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Short, so that a restarted node soon learns of the new leader.
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
@@ -42,9 +47,37 @@ pub struct NodeOptions {
     pub log_keep_bytes: Option<u64>,
 }
 
-pub(super) fn group(file: &ConfigFile, id: NodeId, options: NodeOptions) -> GroupConfig {
-    let NodeOptions { join, observer, append_bytes_max, log_keep_bytes } = options;
+/// Returns by how much a partition divides the node's budgets for logs and watchers. The partitions
+/// of a database together get what a whole one does.
+pub(super) fn share_of(partition: Partition) -> u64 {
+    let (first, last) = partition.scope.slots();
+    u64::from(SLOTS / (last - first + 1)).min(SHARE_MAX)
+}
+
+/// Returns the worker to which a group's tasks are pinned, so that they pass their data within one
+/// core's cache. The children of a split have consecutive numbers, and so take the workers in turn.
+pub(super) fn worker_of(group: GroupId) -> Option<usize> {
+    let has_several = || squall_fiber::current_metrics().workers.len() > 1;
+    (!group.is_root() && has_several()).then_some(group.index())
+}
+
+pub(super) fn group(
+    file: &ConfigFile,
+    id: NodeId,
+    partition: Partition,
+    options: NodeOptions,
+) -> GroupConfig {
+    let NodeOptions { mut join, mut observer, append_bytes_max, log_keep_bytes } = options;
+    if !partition.group.is_root() {
+        // A partition gets its first members from its parent.
+        join = true;
+        observer = observer.and_then(|observer| observer.of_group(partition.group.into()));
+    }
     let settings = &file.cluster.settings;
+    let share = share_of(partition);
+    let whole_bytes = settings.snapshot_log_bytes;
+    let snapshot_log_bytes =
+        (whole_bytes / share).max(whole_bytes.min(SEGMENTS_MIN * SEGMENT_BYTES_MIN));
     let tick_ms = (settings.heartbeat_ms / TICKS_PER_HEARTBEAT).max(1);
     let ticks = |ms: u64| u32::try_from(ms.div_ceil(tick_ms)).unwrap_or(u32::MAX);
     let defaults = GroupConfig::new(squall_raft::core::Config {
@@ -60,7 +93,7 @@ pub(super) fn group(file: &ConfigFile, id: NodeId, options: NodeOptions) -> Grou
         ReadMode::Quorum
     };
     // A small limit on the log also limits what compaction keeps.
-    let within_log = |bytes: u64| bytes.min(settings.snapshot_log_bytes);
+    let within_log = |bytes: u64| (bytes / share).min(snapshot_log_bytes);
     GroupConfig {
         initial_members: if join { Membership::default() } else { initial_members(file) },
         observer,
@@ -69,7 +102,7 @@ pub(super) fn group(file: &ConfigFile, id: NodeId, options: NodeOptions) -> Grou
         reads,
         command_bytes_max: settings.limits().command_bytes_max(),
         proposal_bytes_max: proposal_bytes_max(settings),
-        snapshot_log_bytes: settings.snapshot_log_bytes,
+        snapshot_log_bytes,
         log_keep_bytes: log_keep_bytes.unwrap_or(within_log(defaults.log_keep_bytes)),
         log_keep_lagging_bytes: within_log(defaults.log_keep_lagging_bytes),
         ..defaults
@@ -98,9 +131,10 @@ pub(super) fn proposal_bytes_max(settings: &Settings) -> usize {
     PROPOSED_COMMANDS_MAX * settings.limits().command_bytes_max()
 }
 
-pub(super) fn wal(settings: &Settings) -> WalOptions {
+pub(super) fn wal(settings: &Settings, share: u64) -> WalOptions {
     let defaults = WalOptions::default();
-    let segment_bytes = (settings.snapshot_log_bytes / SEGMENTS_MIN).min(defaults.segment_bytes);
+    let whole_bytes = (settings.snapshot_log_bytes / SEGMENTS_MIN).min(defaults.segment_bytes);
+    let segment_bytes = (whole_bytes / share).max(whole_bytes.min(SEGMENT_BYTES_MIN));
     let reserve_bytes = segment_bytes.min(defaults.reserve_bytes);
     WalOptions { segment_bytes, reserve_bytes, ..defaults }
 }

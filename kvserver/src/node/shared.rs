@@ -1,47 +1,88 @@
-//! The handles that the request path, the background tasks and the ports of a node share. Its
+//! The handles that the request path, the background tasks and the ports share for one group. Its
 //! methods combine the values of several handles.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_api::partitions::Partition;
 use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
+use squall_kvserver_core::command::{Batch, Reach};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
+use squall_rpc::Method;
 
 use super::cluster::{
     Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
     Peers, RaftTransport, Sites, reported_peer_role,
 };
-use super::replica::{Gauges, Query, RaftGroup, Repair, Traces};
+use super::replica::{Gauges, NodeGauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
 use crate::frontend::{LeaderLoss, SharedState};
 
 pub(super) struct Shared {
     pub id: NodeId,
 
-    // This node's replica.
+    // This node's replica of the group.
+    /// With the scope that it had at its start.
+    pub partition: Partition,
     pub group: RaftGroup,
     pub gauges: Arc<Gauges>,
     pub change_feed: Arc<ChangeFeed>,
     pub timeline: Arc<Timeline>,
     pub traces: Arc<Traces>,
     pub repair: Repair,
-    pub front_state: Arc<SharedState>,
+    /// This node runs one of its descendants, so it has split.
+    pub has_children: AtomicBool,
 
-    // Its view of the cluster.
+    // Its view of the group's members.
     pub transport: Arc<RaftTransport>,
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
+    pub disks: Arc<DiskAdmission>,
+
+    // The same for all groups of the node.
+    pub front_state: Arc<SharedState>,
+    pub node_gauges: Arc<NodeGauges>,
     pub sites: Arc<Sites>,
     pub origins: Arc<Origins>,
     pub clock: Arc<Clock>,
-    pub disks: Arc<DiskAdmission>,
-    pub levels: FeatureLevels,
+    pub levels: Arc<FeatureLevels>,
 }
 
 impl Shared {
+    /// Addresses an RPC to another node's replica of this group.
+    #[inline]
+    pub fn method(&self, method: Method) -> Method {
+        method.of_group(self.partition.group.into())
+    }
+
+    /// Names a task of this replica for dumps and profiles.
+    pub fn task_name(&self, task: &str) -> String {
+        match self.partition.group {
+            group if group.is_root() => format!("{task}-{}", self.id),
+            group => format!("{task}-{}-group-{group}", self.id),
+        }
+    }
+
+    /// Whether `batch` belongs to a child of this group now. The root keeps the shared state.
+    pub fn has_passed_on(&self, batch: &Batch) -> bool {
+        let is_for_root = || {
+            let mut reaches = batch.calls.iter().map(|call| call.spec.action.reach);
+            self.partition.group.is_root()
+                && reaches.all(|reach| matches!(reach, Reach::Shared | Reach::Group))
+        };
+        self.has_children.load(Relaxed) && !is_for_root()
+    }
+
+    /// Returns the log time of the latest entry of any group.
+    pub fn latest_log_time_ms(&self) -> u64 {
+        self.node_gauges.iter().map(|gauges| gauges.log_time_ms()).max().unwrap_or(0)
+    }
+
     /// Whether the group runs. Blocks until the Raft loop has responded.
     pub fn is_running(&self) -> bool {
         self.group.status().is_some()
@@ -90,8 +131,7 @@ impl Shared {
     #[cold]
     fn start_clock(&self) -> Result<u64, ReadError> {
         self.group.read(Query::barrier())?;
-        let gauges = &self.gauges;
-        Ok(self.clock.start(&self.members.get(), gauges.log_time_ms(), gauges.skew_ms()))
+        Ok(self.clock.start(&self.members.get(), self.latest_log_time_ms(), self.gauges.skew_ms()))
     }
 
     /// Returns the cluster's Unix time, which one wrong clock does not move.

@@ -1,4 +1,4 @@
-//! Assembles a node: binds its ports, opens its files, and starts the group and the other tasks.
+//! Assembles a node: binds its ports, opens its files, and starts the groups and the other tasks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -10,32 +10,20 @@ use squall_client::config::{
     ClusterConfig, ConfigError, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
 };
 use squall_hook::spawn_named;
-use squall_kvserver_core::command::Owner;
-use squall_kvserver_core::state_machine::MachineOptions;
-use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
-use squall_raft::group::{DiskSpace, Group, GroupConfig, Storage, Timeline};
-use squall_raft::wal::Identity;
 use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 
 use super::admin::{self, Admin, AdminServer, History};
-use super::cluster::{
-    ChunkSizes, Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers,
-    RaftTransport, Sites,
-};
 use super::directory::Directory;
 use super::error::NodeError;
 use super::gateway::Gateway;
 use super::options::{self, NodeOptions};
-use super::replica::{self, Gauges, Repair, ReplicatedMachine, Traces};
-use super::request::{Router, SessionPool, SpanQueue};
+use super::partitions::{self, Partitions};
+use super::request::SpanQueue;
+use super::routing::Dispatcher;
 use super::service::Service;
-use super::shared::Shared;
-use super::upkeep::{self, Comparisons};
-use crate::change_feed::ChangeFeed;
-use crate::frontend::{
-    ApplyObserver, FrontEnd, FrontEndOptions, Port, RedisServer, SharedState, UnixSocket,
-};
+use super::upkeep;
+use crate::frontend::{FrontEnd, FrontEndOptions, Port, RedisServer, UnixSocket};
 
 /// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
 /// those beyond std's 128 would stall for a second or more.
@@ -43,7 +31,7 @@ const BACKLOG: i32 = 4096;
 
 /// The parts of a running node that its stop needs.
 pub(super) struct Parts {
-    pub shared: Arc<Shared>,
+    pub partitions: Arc<Partitions>,
     pub rpc: Server,
     /// The Redis port comes first.
     pub redis_servers: Vec<RedisServer>,
@@ -64,11 +52,11 @@ pub(super) fn start(
     let unix_socket = listen_on_unix_socket(&config.server, id)?;
     // Only voters bootstrap. The leader sends a standby node all that it needs.
     let options = NodeOptions { join: options.join || config.starts_as_standby(id), ..options };
-    let shared = Arc::new(startup.start_group(options)?);
-    let admin = Arc::new(startup.build_upper_parts(&shared));
-    let rpc =
-        startup.start_rpc_server(&admin).inspect_err(|_| replica::stop_group(&shared.group))?;
-    start_background_tasks(&admin, &config.server);
+    let (partitions, pending) = Partitions::start(startup.for_groups(), options)?;
+    let admin = Arc::new(startup.build_upper_parts(&partitions));
+    let rpc = startup.start_rpc_server(&admin).inspect_err(|_| partitions.stop())?;
+    partitions.start_tasks(pending);
+    start_background_tasks(&admin);
 
     let history = admin.history.clone();
     let system_error = |source| startup.system_error(source);
@@ -92,7 +80,7 @@ pub(super) fn start(
         rpc.local_addr(),
         admin.address()
     );
-    Ok(Parts { shared, rpc, redis_servers, admin, history })
+    Ok(Parts { partitions, rpc, redis_servers, admin, history })
 }
 
 fn listen_on_unix_socket(
@@ -184,110 +172,24 @@ impl<'a> Startup<'a> {
         Ok(listeners)
     }
 
-    /// Loads the state from disk, and starts Raft with it.
-    fn start_group(&self, options: NodeOptions) -> Result<Shared, NodeError> {
-        let id = self.node.id;
-        let settings = &self.config.settings;
-        let level_max = self.identity.feature_level;
-
-        let members = Arc::<Members>::default();
-        let disk_space = Arc::<DiskSpace>::default();
-        let sites = Arc::new(Sites::new(self.file));
-        let disks =
-            Arc::new(DiskAdmission::new(id, disk_space.clone(), members.clone(), sites.clone()));
-        let clock = Arc::new(Clock::new(id));
-        // Before the files: settings that the RPC layer refuses must change nothing on disk.
-        let peers = Arc::new(self.create_peers()?);
-
-        let mut storage = self.open_storage()?;
-        let origins = Origins::load(id, &self.dir, &storage, options.join)
-            .map_err(|source| self.system_error(source))?;
-        let origins = Arc::new(origins);
-        let repair = Repair::start(id, &self.dir, &mut storage)?;
-        let transport = Arc::new(RaftTransport {
-            peers: peers.clone(),
-            members: members.clone(),
-            sites: sites.clone(),
-            disks: disks.clone(),
-            clock: clock.clone(),
-            origins: origins.clone(),
-            leader_watch: LeaderWatch::new(id, settings),
-            chunk_sizes: ChunkSizes::new(settings),
-        });
-
-        let gauges = Arc::<Gauges>::default();
-        let feed_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
-        let change_feed = Arc::new(ChangeFeed::new(feed_bytes_max));
-        let timeline = Arc::<Timeline>::default();
-        let traces = Arc::new(Traces::new(id, timeline.clone()));
-        let front_state = Arc::new(self.create_front_state()?);
-        let machine = ReplicatedMachine::new(
-            MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions },
-            level_max,
-            gauges.clone(),
-            change_feed.clone(),
-            traces.clone(),
-            ApplyObserver::new(front_state.clone()),
-            front_state.owner.run,
-        );
-
-        let group_config = GroupConfig {
-            disk_space,
-            timeline: timeline.clone(),
-            ..options::group(self.file, id, options)
-        };
-        let group = Group::start(group_config, storage, transport.clone(), machine)
-            .map_err(|source| self.data_error(source))?;
-        Ok(Shared {
-            id,
-            group,
-            gauges,
-            change_feed,
-            timeline,
-            traces,
-            repair,
-            front_state,
-            transport,
-            peers,
-            members,
-            origins,
-            clock,
-            disks,
-            levels: FeatureLevels::new(id, level_max, sites.clone()),
-            sites,
-        })
+    fn for_groups(&self) -> partitions::Startup {
+        partitions::Startup {
+            file: Arc::new(self.file.clone()),
+            address: self.config.address(self.node),
+            dir: self.dir.clone(),
+            identity: self.identity,
+            rpc_metrics: self.rpc_metrics.clone(),
+        }
     }
 
-    fn create_peers(&self) -> Result<Peers, NodeError> {
-        let rpc = options::rpc_client(&self.config.settings, self.rpc_metrics.clone());
-        Peers::new(self.config, self.config.address(self.node), self.identity, rpc)
-            .map_err(|source| NodeError::Rpc { id: self.node.id, source })
-    }
-
-    fn open_storage(&self) -> Result<Storage, NodeError> {
-        let settings = &self.config.settings;
-        let identity =
-            Identity { cluster_id: settings.cluster_id.to_be_bytes(), node_id: self.node.id };
-        let peers_have_quorum = options::peers_have_quorum(self.file, self.node.id);
-        Storage::open_replica(&self.dir, identity, options::wal(settings), peers_have_quorum)
-            .map_err(|source| self.data_error(source))
-    }
-
-    fn create_front_state(&self) -> Result<SharedState, NodeError> {
-        let run = getrandom::u64()
-            .map_err(|error| self.system_error(io::Error::other(error.to_string())))?;
-        Ok(SharedState::during(
-            Owner { node_id: self.node.id, run },
-            self.config.settings.password.as_ref(),
-            self.transition,
-        ))
-    }
-
-    /// Builds the request path, the front end and the history. [`Admin`] holds all of them.
-    fn build_upper_parts(&self, shared: &Arc<Shared>) -> Admin {
+    /// Builds the routes, the front end and the history. [`Admin`] holds all of them.
+    fn build_upper_parts(&self, partitions: &Arc<Partitions>) -> Admin {
         let file = self.file;
         let settings = &self.config.settings;
-        let router = Arc::new(Router::start(shared.clone(), settings));
+        let replicas = &partitions.replicas;
+        let (shared, router) = (&replicas.root().shared, replicas.root().router.clone());
+        let starts_split = file.server.partitions > 1;
+        let dispatcher = Arc::new(Dispatcher { replicas: replicas.clone(), starts_split });
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
         let directory =
@@ -295,7 +197,8 @@ impl<'a> Startup<'a> {
         let gateway = Gateway {
             shared: shared.clone(),
             router: router.clone(),
-            sessions: SessionPool::new(router.clone(), options::proposal_bytes_max(settings)),
+            replicas: replicas.clone(),
+            dispatcher: dispatcher.clone(),
             spans: spans.clone(),
             broadcast: shared.new_broadcast(),
             messages: Default::default(),
@@ -318,12 +221,13 @@ impl<'a> Startup<'a> {
             started,
             shared: shared.clone(),
             router,
+            partitions: partitions.clone(),
+            dispatcher,
             directory,
             front_end: Arc::new(front_end),
             spans,
             rpc_metrics: self.rpc_metrics.clone(),
             history: Arc::new(History::open(&self.dir)),
-            comparisons: Comparisons::default(),
         }
     }
 
@@ -343,37 +247,27 @@ impl<'a> Startup<'a> {
     fn system_error(&self, source: io::Error) -> NodeError {
         NodeError::System { id: self.node.id, source }
     }
-
-    fn data_error(&self, source: RaftError) -> NodeError {
-        NodeError::Data { id: self.node.id, dir: self.dir.clone(), source }
-    }
 }
 
 /// Each of the tasks ends by itself once the group has stopped.
-fn start_background_tasks(admin: &Arc<Admin>, settings: &ServerSettings) {
-    let spawn = |name: &str, task: fn(&Admin, &ServerSettings)| {
+fn start_background_tasks(admin: &Arc<Admin>) {
+    let spawn = |name: &str, task: fn(&Admin)| {
         let admin = admin.clone();
-        let settings = settings.clone();
-        spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin, &settings));
+        spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin));
     };
-    spawn("upkeep", |admin, _| upkeep::run_rounds(&admin.shared, &admin.router));
-    spawn("free-space", |admin, _| upkeep::free_space(&admin.shared));
-    spawn("comparison", |admin, settings| {
-        admin.comparisons.run(&admin.shared, &admin.router.leader, settings);
-    });
-    spawn("directory", |admin, _| admin.directory.run());
-    spawn("names", |admin, _| upkeep::resolve_names(&admin.shared));
+    spawn("directory", |admin| admin.directory.run());
+    spawn("names", |admin| upkeep::resolve_names(&admin.shared));
     if admin.shared.sites.of(admin.node.id).is_some() {
-        spawn("standby", |admin, _| upkeep::report_progress(&admin.shared, &admin.config));
+        spawn("standby", |admin| upkeep::report_progress(&admin.shared, &admin.config));
     }
     if admin.config.settings.tls.is_some() {
-        spawn("certificates", |admin, _| upkeep::watch_certificates(&admin.shared, &admin.config));
+        spawn("certificates", |admin| upkeep::watch_certificates(&admin.shared, &admin.config));
     }
     // Operators know the history's task by this name in `/fibers`.
-    spawn("monitor", |admin, _| {
+    spawn("monitor", |admin| {
         let latencies = &admin.router.leader.latencies;
         admin.history.record(&admin.shared, latencies, &admin.front_end, &admin.config.settings);
     });
-    spawn("journal", |admin, _| admin.history.keep_saved(&admin.shared));
-    spawn("otlp", |admin, _| admin::export_traces(admin));
+    spawn("journal", |admin| admin.history.keep_saved(&admin.shared));
+    spawn("otlp", admin::export_traces);
 }

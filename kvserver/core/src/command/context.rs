@@ -2,13 +2,16 @@
 //! every replica computes the same.
 
 use alloc::borrow::Cow;
+use alloc::boxed::Box;
 
 use squall_script::Engine;
 
 use super::budget::Budget;
 use super::prelude::*;
 use super::refusal::value_too_long;
-use super::{Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Unlogged};
+use super::{
+    Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Seal, Unlogged,
+};
 use crate::store::types::Typed;
 use crate::store::users::User;
 use crate::store::{Database, Store, TrackedRead, WrongType};
@@ -129,6 +132,9 @@ pub struct Writer<'a> {
     pub(crate) has_failed_trial: bool,
     /// `Some` outside the log, where nothing may change.
     pub(crate) unlogged: Option<Unlogged>,
+
+    /// The group splits after this batch; see `partition.rs`.
+    pub(crate) seal: Option<Box<Seal>>,
 }
 
 impl<'a> Writer<'a> {
@@ -153,6 +159,7 @@ impl<'a> Writer<'a> {
             trial_steps: None,
             has_failed_trial: false,
             unlogged: None,
+            seal: None,
         }
     }
 
@@ -173,6 +180,15 @@ impl<'a> Writer<'a> {
         self.tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
         self.observer = observer;
         self.trial_steps = batch.trial_steps;
+    }
+
+    /// Whether `call` names a script that another partition may have, so that its node must look.
+    #[inline]
+    pub(crate) fn lacks_script(&self, batch: &Batch, call: &Call) -> bool {
+        let is_unknown = |digest: &Bytes| self.store.scripts.script_text(digest).is_none();
+        !self.store.placement.has_everything()
+            && !batch.has_sought_scripts
+            && call.all().filter_map(Call::script_digest).any(is_unknown)
     }
 
     /// Returns a reader of the selected database. It does not advance the writer's random numbers.

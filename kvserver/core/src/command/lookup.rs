@@ -80,7 +80,8 @@ impl Spec {
     }
 
     #[inline]
-    pub(crate) fn numbered(number: u64) -> Option<&'static Spec> {
+    #[doc(hidden)]
+    pub fn numbered(number: u64) -> Option<&'static Spec> {
         *INDEX.by_number.get(number as usize)?
     }
 

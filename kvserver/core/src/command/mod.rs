@@ -16,6 +16,7 @@
 //! | `context.rs`, `random.rs`, `blocking.rs` | What a command runs on. |
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
 //! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
+//! | `reach.rs`, `partition.rs` | Which partition runs a call; the commands of a split. |
 //! | `acl/`, `budget.rs`, `quota.rs` | Permissions; the memory of an entry, and of a user. |
 //! | `shortage.rs`, `refusal.rs`, `panics.rs` | Full memory or disks; oversized requests; bugs. |
 //!
@@ -39,10 +40,12 @@ mod local;
 mod lookup;
 pub mod migrate;
 mod panics;
+mod partition;
 pub mod prelude;
 mod put_back;
 mod quota;
 mod random;
+mod reach;
 mod receipt;
 mod refusal;
 mod script;
@@ -65,11 +68,14 @@ pub use data_types::collection::REPEATED_BYTES_MAX;
 pub use flags::{Flags, flag};
 pub use group::Group;
 pub use key_spec::{KeySpec, Search};
+pub use keyspace::database::scanned_slot;
 pub use keyspace::debug::example;
-pub use keyspace::range::Range;
+pub use keyspace::range::{Range, merge_ranges};
 pub use local::{ClusterCommand, Local, SentinelCommand, Topic};
 pub use lookup::NUMBERS;
+pub use partition::Seal;
 pub use random::Random;
+pub use reach::{Elsewhere, Footprint, Merge, Reach, Slots};
 pub(crate) use receipt::attach_receipt;
 pub use receipt::detach_receipt;
 pub use refusal::{Refusal, refusal_reply};

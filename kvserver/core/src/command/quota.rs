@@ -4,6 +4,7 @@
 //! queue, may continue up to twice the quota: its *overdraft*. Replicas decide alike, so these
 //! rules change only with a feature level.
 
+use super::context::Client;
 use super::prelude::*;
 use crate::store::users::Limit;
 
@@ -32,9 +33,10 @@ impl Quota<'_> {
 impl Writer<'_> {
     #[inline]
     pub(super) fn quota(&self) -> Option<Quota<'_>> {
-        let user = self.client?.user;
+        let Client { user, caller } = self.client?;
         let limit_bytes = user.limit(Limit::Memory)?;
-        Some(Quota { user: &user.name, limit_bytes, used_bytes: self.store.user_bytes(&user.name) })
+        let used_bytes = self.store.user_bytes(&user.name).saturating_add(caller.bytes_elsewhere);
+        Some(Quota { user: &user.name, limit_bytes, used_bytes })
     }
 
     /// Returns the error for commands that may grow the store, if the user is beyond its quota.
@@ -56,7 +58,7 @@ impl Writer<'_> {
     /// Refuses `added_bytes` beyond the overdraft, from feature level 6 on.
     pub(super) fn check_overdraft(&self, added_bytes: usize) -> Parsed<()> {
         let Some(quota) = self.budget.as_ref().and_then(|_| self.quota()) else { return Ok(()) };
-        let bytes = quota.used_bytes + added_bytes as u64;
+        let bytes = quota.used_bytes.saturating_add(added_bytes as u64);
         if bytes <= quota.overdraft_bytes_max() {
             return Ok(());
         }

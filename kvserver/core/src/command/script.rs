@@ -40,27 +40,33 @@ fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
     let mut scripts = core::mem::take(&mut db.store.scripts);
     let earlier_reads = db.store.tracked_reads.len();
     db.store.begin();
-    let mut host = StoreHost::new(db);
+    let mut host = StoreHost::new(db, declared_keys(args));
     let reply = match panics::catch(|| engine.execute(&mut scripts, &mut host, run, args)) {
         Ok(reply) => reply,
         Err(Panicked) => {
             *engine = Engine::default();
             squall_script::Host::roll_back(&mut host);
-            panics::reply(db.store, &name(args))
+            panics::reply(host.store(), &name(args))
         }
     };
+    let misplaced = host.finish();
     db.store.commit();
     db.store.scripts = scripts;
     // The script may have chosen another protocol for its commands.
     db.protocol = run.protocol;
-    db.has_failed_trial = trial_steps.is_some() && engine.ran_out_of_steps();
+    db.has_failed_trial = trial_steps.is_some() && engine.ran_out_of_steps() && misplaced.is_none();
 
     if db.store.tracked_reads.len() > earlier_reads {
         // Redis 7.0 tracks the declared keys of a script that reads.
-        let keys = count(&args[KEY_COUNT_AT]).unwrap_or(0);
-        db.track_reads(args[KEY_COUNT_AT + 1..].iter().take(keys));
+        db.track_reads(declared_keys(args).iter());
     }
-    reply
+    misplaced.unwrap_or(reply)
+}
+
+/// Returns none for a malformed call, and for the commands that only load scripts.
+fn declared_keys(args: &[Bytes]) -> &[Bytes] {
+    let Some([number, rest @ ..]) = args.get(KEY_COUNT_AT..) else { return &[] };
+    count(number).ok().and_then(|keys| rest.get(..keys)).unwrap_or_default()
 }
 
 /// Whether a script has ended at the setting `script-steps-max`. A reply may come from another

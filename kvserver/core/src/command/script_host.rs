@@ -8,7 +8,9 @@ use squall_script::Host;
 
 use super::acl::Denial;
 use super::prelude::*;
-use super::{Call, Caller, Group, Local, Random, Spec, flag, size_cost};
+use super::{
+    Call, Caller, Elsewhere, Footprint, Group, Local, Random, Slots, Spec, flag, size_cost,
+};
 use crate::store::users::Edition;
 use crate::store::{ELEMENT_BYTES, Store};
 
@@ -32,6 +34,8 @@ pub trait ScriptObserver: Sync {
     fn denied(&self, caller: &Caller, denial: &Denial);
     /// The user's limit on memory has refused a command, also one outside a script.
     fn exceeded_quota(&self, caller: &Caller);
+    /// Follows a script that has used more than one slot of whole databases.
+    fn crossed(&self, _footprint: &Footprint) {}
 }
 
 /// How many elements a script is charged for a command, beyond those in its arguments and its
@@ -89,11 +93,21 @@ pub(super) struct StoreHost<'a, 'b> {
     has_written: bool,
     /// The charges that the engine has not taken yet.
     steps: usize,
+    /// Its declared keys, and what it has used so far.
+    footprint: Footprint,
+    /// It has tried to use what the partition lacks, and must be undone. This is its reply.
+    misplaced: Option<Frame>,
 }
 
 impl<'a, 'b> StoreHost<'a, 'b> {
-    pub fn new(db: &'a mut Writer<'b>) -> Self {
+    pub fn new(db: &'a mut Writer<'b>, declared_keys: &[Bytes]) -> Self {
+        let mut footprint = Footprint::default();
+        for key in declared_keys {
+            footprint.add_key(db.store.selected_index() as u8, key);
+        }
         Self {
+            footprint,
+            misplaced: None,
             first_random: db.random,
             quota_error: db.quota_error(),
             denies_growth: false,
@@ -101,6 +115,42 @@ impl<'a, 'b> StoreHost<'a, 'b> {
             steps: 0,
             db,
         }
+    }
+
+    pub fn store(&self) -> &Store {
+        self.db.store
+    }
+
+    /// Ends the run. Returns the reply of a script that has left its partition, and undoes it.
+    pub fn finish(mut self) -> Option<Frame> {
+        let Some(reply) = self.misplaced.take() else {
+            let database = self.footprint.databases.first().unwrap_or(0);
+            if let Some(observer) = self.db.observer
+                && (self.footprint.slots == Slots::Several || self.footprint.leaves(database))
+            {
+                observer.crossed(&self.footprint);
+            }
+            return None;
+        };
+        self.roll_back();
+        Some(reply)
+    }
+
+    /// Ends the script before a call that its partition cannot run.
+    fn check_reach(&mut self, call: &Call) -> Parsed<()> {
+        let is_first = self.footprint == Footprint::default();
+        self.footprint.add(call, &mut (self.db.store.selected_index() as u8));
+        let Footprint { databases, slots, .. } = self.footprint;
+        if self.misplaced.is_none() && self.footprint.fits(&self.db.store.placement.partition) {
+            return Ok(());
+        }
+        // Unlike an error, the end of the steps cannot be caught.
+        self.steps = usize::MAX;
+        let reply = match (databases.first(), slots) {
+            (Some(database), Slots::One(slot)) if is_first => Elsewhere { database, slot }.encode(),
+            _ => self.footprint.refusal(),
+        };
+        Err(self.misplaced.get_or_insert(reply).clone())
     }
 
     /// Replicas of an earlier release do not know the commands of a later feature level.
@@ -213,6 +263,9 @@ impl Host for StoreHost<'_, '_> {
         let spec = Spec::of(&args).ok().filter(|spec| self.knows(spec));
         match self.admit_call(spec, args, read_only) {
             Ok(call) => {
+                if let Err(error) = self.check_reach(&call) {
+                    return error;
+                }
                 self.db.protocol = protocol;
                 self.run_call(&call)
             }

@@ -2,7 +2,7 @@
 
 use super::acl::Needs;
 use super::prelude::*;
-use super::{Flags, Group, KeySpec, Local, ScriptCost, Search};
+use super::{Flags, Group, KeySpec, Local, Reach, ScriptCost, Search};
 
 type CheckFn = fn(&[Bytes]) -> Parsed<()>;
 type TestFn = fn(&[Bytes]) -> bool;
@@ -25,6 +25,8 @@ pub struct Action {
     /// The permissions that a call needs.
     pub(crate) acl: Needs,
     pub(crate) script_cost: ScriptCost,
+    /// What it uses besides its keys.
+    pub reach: Reach,
 }
 
 impl Action {
@@ -36,6 +38,7 @@ impl Action {
         local: None,
         acl: Needs::Keys,
         script_cost: ScriptCost::Counted,
+        reach: Reach::Keys,
     };
 
     /// Whether the store can run it, and with that a script.
@@ -185,7 +188,9 @@ mod tests {
     #[test]
     fn internal_commands_name_their_rows() {
         use Internal::*;
-        for command in [Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop] {
+        for command in
+            [Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop, Seal, Remap, Shared, Share]
+        {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }
     }

@@ -31,6 +31,7 @@
 //! | `newer(g)` | `g(args)` finds the options of level 6 that `f` parses only when it runs. |
 //! | `local(Name)` | The connection runs [`Local`]`::Name`; scripts use `read` or `write`. |
 //! | `acl(Kind)` | It needs more than access to its keys; see `Needs` in `acl/needs.rs`. |
+//! | `reach(Kind)` | It uses more than its keys, which matters with partitions; see [`Reach`]. |
 //! | `cost(Kind)` | Scripts are charged by [`ScriptCost`]`::Kind` for work that nothing counts. |
 //!
 //! `f` is in the file for its type, in the shape that `prelude.rs` describes. The optional
@@ -56,8 +57,8 @@ use super::keyspace::{
 use super::local::Topic::{Channel, Pattern, Shard};
 use super::local::{ClusterCommand, Local, SentinelCommand};
 use super::spec::{Action, first_word};
-use super::{Flags, Group, KeySpec, ScriptCost, Search, Spec, flag};
-use super::{put_back, script, server, transaction, users};
+use super::{Flags, Group, KeySpec, Merge, Reach, ScriptCost, Search, Spec, flag};
+use super::{partition, put_back, script, server, transaction, users};
 use crate::store::types::Direction::{Forward, Reverse};
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Array, Hash, List, Set, SortedSet, Stream};
@@ -134,6 +135,9 @@ macro_rules! action {
     (newer($test:path) $($rest:tt)*) => {
         Action { has_newer_option: $test, ..action!($($rest)*) }
     };
+    (reach($($variant:tt)*) $($rest:tt)*) => {
+        Action { reach: Reach::$($variant)*, ..action!($($rest)*) }
+    };
     (cost($($variant:tt)*) $($rest:tt)*) => {
         Action { script_cost: ScriptCost::$($variant)*, ..action!($($rest)*) }
     };
@@ -180,7 +184,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     64 @4 "acl" -2 "server" [] [] => "" "Manages users." {
         65 @4 "acl|cat" -2 "server" [NOSCRIPT] [] local(AclCat)
             => "[categoryname]" "Lists the categories, or the commands of one.";
-        376 @5 "acl|deluser" -3 "server" [ADMIN NOSCRIPT REVEALS] [] write(users::delete)
+        376 @5 "acl|deluser" -3 "server" [ADMIN NOSCRIPT REVEALS] []
+            reach(Shared) write(users::delete)
             local(AclDeluser)
             => "username ..." "Deletes users and ends their connections.";
         377 @5 "acl|dryrun" -4 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclDryrun)
@@ -198,9 +203,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "[count|RESET]" "Lists this node's latest denials.";
         383 @5 "acl|save" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclNoFile)
             => "" "Fails: the cluster stores its users.";
-        384 @5 "acl|setuser" -3 "server" [ADMIN NOSCRIPT REVEALS] [] write(users::set)
+        384 @5 "acl|setuser" -3 "server" [ADMIN NOSCRIPT REVEALS] [] reach(Shared) write(users::set)
             local(AclSetuser) => "username [rule ...]" "Creates or changes a user on all nodes.";
-        385 @5 "acl|usage" 3 "server" [ADMIN NOSCRIPT CATCH_UP REVEALS] [] read(users::memory)
+        385 @5 "acl|usage" 3 "server" [ADMIN NOSCRIPT CATCH_UP REVEALS] []
+            reach(Cluster(Merge::Sum)) read(users::memory)
             local(AclUsage)
             => "username" "Shows a user's memory, and its connections and refusals on this node.";
         386 @5 "acl|users" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclUsers)
@@ -305,7 +311,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         acl(ChangeFilter) local(Changes)
         => "revision [KEY key|PREFIX prefix] [COUNT count] [BLOCK ms]"
         "Reads or awaits the changes after a revision.";
-    4 @1 "check" 2 "server" [ADMIN NOSCRIPT] [] write(server::check)
+    4 @1 "check" 2 "server" [ADMIN NOSCRIPT] [] reach(Group) write(server::check)
         => "number" "Makes every node sum up its state.";
     86 @4 "client" -2 "connection" [KEEPS_CACHING] []
         => "" "Manages the connections of this node." {
@@ -382,7 +388,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::FailureReports))
             => "node-id" "Gives 1 if this node does not reach that one.";
         501 @6 "cluster|countkeysinslot" 3 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
-            read(slots::count_keys)
+            reach(Database(Merge::Sum)) read(slots::count_keys)
             => "slot" "Counts the keys of a slot.";
         502 @6 "cluster|delslots" -3 "cluster" [ADMIN NOSCRIPT] []
             local(Cluster(ClusterCommand::Change))
@@ -403,7 +409,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::Change))
             => "node-id" "Fails: `kvctl` manages the cluster.";
         508 @6 "cluster|getkeysinslot" 4 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
-            read(slots::get_keys)
+            reach(Database(Merge::Join)) read(slots::get_keys)
             => "slot count" "Lists keys of a slot.";
         509 @6 "cluster|getslotmigrations" 2 "cluster" [ADMIN] []
             local(Cluster(ClusterCommand::Empty))
@@ -499,33 +505,39 @@ pub(super) static COMMANDS: &[Spec] = table! {
         121 @4 "config|rewrite" 2 "server" [ADMIN NOSCRIPT] [] local(ConfigRewrite)
             => "" "Fails: a node never writes its configuration file.";
         122 @4 "config|set" -4 "server" [ADMIN NOSCRIPT] []
-            write(server::config_set) local(ConfigSet)
+            reach(Shared) write(server::config_set) local(ConfigSet)
             => "<parameter value> ..." "Changes settings.";
     };
-    123 @4 "copy" -3 "generic" [WRITE DENYOOM] [one(1, GET), one(2, PUT)] write(key::copy)
+    123 @4 "copy" -3 "generic" [WRITE DENYOOM] [one(1, GET), one(2, PUT)]
+        reach(Copy) write(key::copy)
         => "source destination [DB destination-db] [REPLACE]" "Copies a key.";
-    5 @1 "dbsize" 1 "server" [READONLY FAST ALL_KEYS] [] read(database::dbsize)
+    5 @1 "dbsize" 1 "server" [READONLY FAST ALL_KEYS] []
+        reach(Database(Merge::Sum)) read(database::dbsize)
         => "" "Counts the keys of the database.";
     124 @4 "debug" -2 "server" [ADMIN NOSCRIPT] []
         => "" "Serves test suites on the node's own host." {
-        125 @4 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(debug::digest)
+        125 @4 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] []
+            reach(Cluster(Merge::Digest)) read(debug::digest)
             => "" "Sums up all data.";
         126 @4 "debug|digest-value" -2 "server" [ADMIN LOOPBACK NOSCRIPT] []
-            read(debug::digest_value)
+            reach(KeysFrom(2)) read(debug::digest_value)
             => "[key ...]" "Sums up values.";
         127 @4 "debug|error" 3 "server" [ADMIN LOOPBACK] [] local(DebugError)
             => "text" "Replies with this error.";
         128 @4 "debug|help" 2 "server" [ADMIN LOOPBACK] [] local(Help)
             => "" "Lists the subcommands.";
-        129 @4 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(debug::reload)
+        129 @4 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] []
+            reach(Cluster(Merge::Same)) write(debug::reload)
             => "" "As DEBUG RELOAD.";
         130 @4 "debug|log" 3 "server" [ADMIN LOOPBACK] [] local(DebugLog)
             => "message" "Writes to the node's log.";
-        131 @4 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(debug::object)
+        131 @4 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] []
+            reach(KeysFrom(2)) read(debug::object)
             => "key" "Describes a value.";
         395 @5 "debug|pause-cron" 3 "server" [ADMIN LOOPBACK] [] read(debug::ignore)
             => "flag" "Has no effect.";
         132 @4 "debug|populate" -3 "server" [ADMIN LOOPBACK WRITE DENYOOM NOSCRIPT] []
+            reach(Database(Merge::Same))
             write(debug::populate) => "count [prefix] [size]" "Creates numbered strings.";
         133 @4 "debug|protocol" 3 "server" [ADMIN LOOPBACK] []
             read(debug::protocol) local(DebugProtocol)
@@ -533,7 +545,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         134 @4 "debug|quicklist-packed-threshold" 3 "server" [ADMIN LOOPBACK] []
             read(debug::ignore)
             => "size" "Has no effect.";
-        135 @4 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(debug::reload)
+        135 @4 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] []
+            reach(Cluster(Merge::Same)) write(debug::reload)
             => "" "Encodes the data as a snapshot, and loads that.";
         136 @4 "debug|set-active-expire" 3 "server" [ADMIN LOOPBACK] [] read(debug::ignore)
             => "flag" "Has no effect.";
@@ -602,17 +615,19 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function that only reads.";
     18 @1 "flushall" -1 "server" [WRITE DANGEROUS] []
-        write(database::flush, Scope::All) cost(Fixed(4096))
+        reach(Cluster(Merge::Same)) write(database::flush, Scope::All) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties all databases.";
     19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] []
-        write(database::flush, Scope::Selected) cost(Fixed(4096))
+        reach(Database(Merge::Same)) write(database::flush, Scope::Selected) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties the database.";
     148 @4 "function" -2 "scripting" [] [] => "" "Manages libraries of functions." {
-        149 @4 "function|delete" 3 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
+        149 @4 "function|delete" 3 "scripting" [WRITE NOSCRIPT] []
+            reach(Shared) write(script::execute)
             => "library-name" "Deletes a library.";
         150 @4 "function|dump" 2 "scripting" [NOSCRIPT] [] read(script::query)
             => "" "Serialises all libraries.";
-        151 @4 "function|flush" -2 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
+        151 @4 "function|flush" -2 "scripting" [WRITE NOSCRIPT] []
+            reach(Shared) write(script::execute)
             => "[ASYNC|SYNC]" "Deletes all libraries.";
         152 @4 "function|help" 2 "scripting" [] [] local(Help)
             => "" "Lists the subcommands.";
@@ -620,10 +635,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Stops the oldest long function of this node's clients.";
         154 @4 "function|list" -2 "scripting" [NOSCRIPT] [] read(script::query)
             => "[LIBRARYNAME library-name-pattern] [WITHCODE]" "Describes libraries.";
-        155 @4 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] [] write(script::load)
+        155 @4 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] []
+            reach(Shared) write(script::load)
             => "[REPLACE] function-code" "Loads a library on all nodes.";
         156 @4 "function|restore" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] []
-            write(script::load)
+            reach(Shared) write(script::load)
             => "serialized-value [FLUSH|APPEND|REPLACE]" "Loads what FUNCTION DUMP wrote.";
         157 @4 "function|stats" 2 "scripting" [NOSCRIPT ALLOW_BUSY] []
             read(script::query) local(FunctionStats)
@@ -761,10 +777,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "key serialized-value" "For `kvctl import`: adds a piece to a collection.";
         425 @5 "import|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
         426 @5 "import|release" 2 "server" [WRITE ADMIN NOSCRIPT] []
-            write(dump::release) local(RefuseImport)
+            reach(Cluster(Merge::Least)) write(dump::release) local(RefuseImport)
             => "" "For `kvctl import`: lets imported keys expire.";
         427 @5 "import|select" 3 "server" [WRITE ADMIN NOSCRIPT] []
-            write(dump::select) local(RefuseImport)
+            reach(Select) write(dump::select) local(RefuseImport)
             => "index" "For `kvctl import`: chooses the database within a batch.";
     };
     23 @1 "incr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, Sign::Plus)
@@ -780,7 +796,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Adds to a number within bounds, and sets its expiry.";
     198 @4 "info" -1 "server" [DANGEROUS CATCH_UP] [] read(server::info) local(Info)
         => "[section ...]" "Describes the node.";
-    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(database::keys)
+    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] []
+        reach(Database(Merge::Join)) read(database::keys)
         cost(AllKeys) => "pattern" "Lists the keys that match.";
     199 @4 "lastsave" 1 "server" [FAST DANGEROUS ACL_ADMIN] [] local(Lastsave)
         => "" "Gives the present time: every write is durable.";
@@ -867,7 +884,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     233 @4 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP REVEALS] [] local(Monitor)
         => "" "Streams the commands of all nodes.";
-    234 @4 "move" 3 "generic" [WRITE FAST] [one(1, SWAP)] write(key::move_to)
+    234 @4 "move" 3 "generic" [WRITE FAST] [one(1, SWAP)] reach(Move) write(key::move_to)
         => "key db" "Moves a key to another database.";
     27 @1 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, PUT)] write(string::mset)
         => "<key value> ..." "Sets several strings.";
@@ -879,7 +896,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "<key value> ..." "Sets several strings if none of the keys exists.";
     235 @4 "multi" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(Multi)
         => "" "Starts to queue commands.";
-    391 @5 "nextid" -1 "string" [WRITE FAST] [] write(server::next_id)
+    391 @5 "nextid" -1 "string" [WRITE FAST] [] reach(Base) write(server::next_id)
         => "[count]" "Issues consecutive unique numbers, and returns the first.";
     236 @4 "object" -2 "generic" [] [] => "" "Describes a value." {
         237 @4 "object|encoding" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)]
@@ -920,7 +937,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     247 @4 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(Ping)
         => "[message]" "Tests the connection.";
     33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS] []
-        acl(Prefix) read(range::prefix)
+        reach(Database(Merge::Prefix)) acl(Prefix) read(range::prefix)
         => "prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads the keys with a prefix.";
     34 @1 "psetex" 4 "string" [WRITE DENYOOM] [one(1, PUT)] write(string::setex, PX)
@@ -952,10 +969,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Unsubscribe(Pattern)) => "[pattern ...]" "Leaves patterns.";
     258 @4 "quit" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(Quit) => "" "Ends the connection.";
-    36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] [] read(database::randomkey)
+    36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] []
+        reach(Database(Merge::Random)) read(database::randomkey)
         => "" "Picks a key.";
     37 @1 "range" -3 "generic" [READONLY ALL_KEYS] []
-        acl(Range) read(range::range)
+        reach(Database(Merge::Range)) acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
     259 @4 "readonly" 1 "cluster" [FAST ACL_CONNECTION] [] local(Cluster(ClusterCommand::ReadOnly))
@@ -1001,16 +1019,19 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key member ..." "Adds members.";
     271 @4 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP] [] local(Save)
         => "" "Writes a snapshot on this node.";
-    39 @1 "scan" -2 "generic" [READONLY ALL_KEYS] [] read(database::scan)
+    39 @1 "scan" -2 "generic" [READONLY ALL_KEYS] []
+        reach(Database(Merge::Scan)) read(database::scan)
         => "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Lists keys page by page.";
     272 @4 "scard" 2 "set" [READONLY FAST] [one(1, PEEK)] read(collection::len::<Set>)
         => "key" "Counts the members.";
     273 @4 "script" -2 "scripting" [] [] => "" "Manages scripts." {
         484 @6 "script|debug" 3 "scripting" [NOSCRIPT] [] local(ScriptDebug)
             => "<YES|SYNC|NO>" "Accepts only NO.";
-        274 @4 "script|exists" -3 "scripting" [NOSCRIPT] [] read(script::query)
+        274 @4 "script|exists" -3 "scripting" [NOSCRIPT] []
+            reach(Cluster(Merge::Or)) read(script::query)
             => "sha1 ..." "Tests which scripts are loaded.";
-        275 @4 "script|flush" -2 "scripting" [NOSCRIPT] [] write(script::execute)
+        275 @4 "script|flush" -2 "scripting" [NOSCRIPT] []
+            reach(Cluster(Merge::Same)) write(script::execute)
             => "[ASYNC|SYNC]" "Unloads all scripts.";
         276 @4 "script|help" 2 "scripting" [] [] local(Help)
             => "" "Lists the subcommands.";
@@ -1018,7 +1039,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Stops the oldest long script of this node's clients.";
         278 @4 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::load)
             => "script" "Loads a script on all nodes.";
-        485 @6 "script|show" 3 "scripting" [NOSCRIPT] [] read(script::query)
+        485 @6 "script|show" 3 "scripting" [NOSCRIPT] []
+            reach(Cluster(Merge::Found)) read(script::query)
             => "sha1" "Gives the text of a loaded script.";
         279 @4 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
             => "<EVAL|EVALSHA|FCALL> script" "Tests whether a script or function may write.";
@@ -1027,7 +1049,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key ..." "Computes a difference.";
     281 @4 "sdiffstore" -3 "set" [WRITE DENYOOM LINEAR] [one(1, PUT), many(2, -1, 1, GET)]
         write(set::store, Diff) => "destination key ..." "Stores a difference.";
-    282 @4 "select" 2 "connection" [FAST] [] write(database::select) local(Select)
+    282 @4 "select" 2 "connection" [FAST] [] reach(Select) write(database::select) local(Select)
         => "index" "Chooses one of 16 databases.";
     524 @6 "sentinel" -2 "connection" [NOSCRIPT] []
         => "" "Finds a live node, at the Sentinel port." {
@@ -1123,11 +1145,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "source destination member" "Moves a member between sets.";
     299 @4 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS ACL_COLLECTIONS]
         [one(1, GET), after(2, "STORE", PUT)]
-        acl(SortPatterns) write(sort::sort)
+        reach(Patterns) acl(SortPatterns) write(sort::sort)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE \
             destination]" "Sorts a collection, and may store the result.";
     300 @4 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS ACL_COLLECTIONS] [one(1, GET)]
-        acl(SortPatterns) read(sort::sort_ro)
+        reach(Patterns) acl(SortPatterns) read(sort::sort_ro)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]"
         "Sorts a collection.";
     301 @4 "spop" -2 "set" [WRITE FAST] [one(1, POP)] write(set::spop)
@@ -1156,7 +1178,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(set::store, Union) => "destination key ..." "Stores a union.";
     311 @4 "sunsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
         local(Unsubscribe(Shard)) => "[shardchannel ...]" "Leaves shard channels.";
-    312 @4 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(database::swapdb)
+    312 @4 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] reach(Swap) write(database::swapdb)
         => "index1 index2" "Exchanges two databases.";
     493 @6 "sync" 1 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Sync)
         => "" "Sends an RDB file, and closes the connection.";
@@ -1364,6 +1386,10 @@ pub enum Internal {
     Unpop,
     Unread,
     Unzpop,
+    Seal,
+    Remap,
+    Shared,
+    Share,
 }
 
 impl Internal {
@@ -1377,8 +1403,13 @@ pub(super) static INTERNAL: &[Spec] = table! {
     392 @5 "evict" -1 "server" [] [] write(eviction::evict) => "" "";
     393 @5 "sample" 2 "server" [] [] read(eviction::sample) => "" "";
     394 @5 "users" 2 "server" [AT_LEADER] [] read(users::newer) => "" "";
-    428 @6 "unmove" 8 "server" [] [] write(put_back::unmove) => "" "";
-    429 @6 "unpop" -6 "server" [] [] write(put_back::unpop) => "" "";
-    430 @6 "unread" -7 "server" [] [] write(put_back::unread) => "" "";
-    431 @6 "unzpop" -7 "server" [] [] write(put_back::unzpop) => "" "";
+    428 @6 "unmove" 8 "server" [] [one(1, EDIT), one(5, EDIT)]
+        write(put_back::unmove) => "" "";
+    429 @6 "unpop" -6 "server" [] [one(1, EDIT)] write(put_back::unpop) => "" "";
+    430 @6 "unread" -7 "server" [] [many(4, -1, 3, EDIT)] write(put_back::unread) => "" "";
+    431 @6 "unzpop" -7 "server" [] [one(1, EDIT)] write(put_back::unzpop) => "" "";
+    544 @6 "seal" -4 "server" [] [] reach(Group) write(partition::seal) => "" "";
+    545 @6 "remap" 3 "server" [] [] reach(Group) write(partition::remap) => "" "";
+    546 @6 "shared" 1 "server" [AT_LEADER] [] reach(Group) read(partition::shared) => "" "";
+    547 @6 "share" 3 "server" [] [] reach(Cluster(Merge::Same)) write(partition::share) => "" "";
 };

@@ -102,6 +102,19 @@ pub(super) fn names_database(call: &Call) -> bool {
     call.args.iter().any(|key| key.starts_with(Marker::IN_DATABASE))
 }
 
+/// Returns the keys that a transaction guards, each with its database.
+pub(super) fn guarded_keys(call: &Call, mut database: u8) -> impl Iterator<Item = (u8, &Bytes)> {
+    let keys = call.args[Call::TRANSACTION_ARGS_MIN..].iter().step_by(2);
+    keys.filter_map(move |key| match Marker::decode(key) {
+        Some(Marker::InDatabase(index)) => {
+            database = (index as usize % DATABASES) as u8;
+            None
+        }
+        Some(Marker::AbsentSince(_)) => None,
+        None => Some((database, key)),
+    })
+}
+
 fn number(argument: &[u8]) -> Parsed<usize> {
     integer(argument)?.try_into().map_err(|_| SYNTAX_ERROR)
 }

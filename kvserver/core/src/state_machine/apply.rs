@@ -18,7 +18,7 @@ use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
 use crate::command::budget::Budget;
 use crate::command::prelude::*;
 use crate::command::{
-    Batch, Blocking, Call, Context, ScriptObserver, Waiting, attach_receipt, flag,
+    Batch, Blocking, Call, Context, Reach, ScriptObserver, Waiting, attach_receipt, flag,
 };
 use crate::host::planted_wall_clock;
 use crate::store::Mark;
@@ -83,7 +83,11 @@ impl KvStateMachine {
             && self.level >= features::CLOCK_SKEW
         {
             self.store.set_skew_ms(skew_ms);
+            self.store.count_shared_change();
             return Ok(BatchOutcome::complete(vec![Frame::OK]));
+        }
+        if !self.store.placement.admits(batch) && !planted(Bug::SealedGroupServes) {
+            return Ok(BatchOutcome::stopped(Vec::new(), Stop::Moved));
         }
 
         let entry_start = self.store.changes.end();
@@ -108,7 +112,11 @@ impl KvStateMachine {
             is_pipeline_full: false,
         };
         let outcome = execution.run(entry_start);
+        let seal = execution.db.seal.take();
         self.store.select(0);
+        if let Some(seal) = seal {
+            self.split(*seal, position);
+        }
         outcome
     }
 
@@ -213,6 +221,12 @@ impl Execution<'_> {
         let batch = self.proposal.commands;
         if self.is_pipeline_full {
             return Break(Stop::Postponed);
+        }
+        if self.db.lacks_script(batch, call) {
+            return Break(Stop::UnknownScript);
+        }
+        if call.spec.action.reach == Reach::Shared {
+            self.db.store.count_shared_change();
         }
         match batch.waiting {
             // The request itself was lost or is late. The session now keeps it from running.

@@ -14,6 +14,7 @@
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
 //! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
+//! | `split.rs` | Passes the state to the children of a split. |
 //! | `snapshot.rs`, `checksum.rs` | The format of a snapshot. |
 
 mod apply;
@@ -26,10 +27,12 @@ mod proposal;
 mod query;
 pub mod sessions;
 mod snapshot;
+mod split;
 #[cfg(test)]
 mod tests;
 mod waiters;
 
+use alloc::boxed::Box;
 use core::num::NonZeroU64;
 
 use squall_api::features::LEVEL_FIRST;
@@ -48,6 +51,8 @@ pub use outcome::{BatchOutcome, Stop};
 pub use proposal::Proposal;
 pub use query::ScriptRead;
 pub use snapshot::{MachineView, SnapshotSummary};
+#[doc(hidden)]
+pub use split::Offspring;
 pub use waiters::{Presence, Wakeup, WakeupCause};
 
 /// Options that must be equal on all replicas, or they diverge.
@@ -92,6 +97,8 @@ pub struct KvStateMachine {
     trace: Option<NonZeroU64>,
     /// Not replicated: a used interpreter gives the same results as a new one.
     engine: Engine,
+    /// The output of a seal, until the node takes it.
+    offspring: Option<Box<Offspring>>,
 }
 
 impl KvStateMachine {
@@ -106,6 +113,7 @@ impl KvStateMachine {
             level: LEVEL_FIRST,
             trace: None,
             engine: Engine::default(),
+            offspring: None,
         }
     }
 

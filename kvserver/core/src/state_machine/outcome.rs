@@ -18,6 +18,10 @@ const PENDING: Frame = Frame::Push(Vec::new());
 /// These mark the call that needs the log. All later ones are [`PENDING`].
 const NEEDS_LOG_TO_WRITE: Frame = Frame::error("NEEDSLOG the command writes");
 const NEEDS_LOG_TO_LOAD: Frame = Frame::error("NEEDSLOG the script must be loaded");
+/// The only item of a push that marks the call at which a partition has stopped. A reply with a
+/// receipt has more items.
+const MOVED: i64 = 1;
+const UNKNOWN_SCRIPT: i64 = 2;
 
 /// The result of a batch.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,6 +46,13 @@ pub enum Stop {
     /// The only call, a blocking one, has run before, and its reply was too long for the session.
     /// Its node has also received that reply in a [`Wakeup`](super::Wakeup).
     ReplyNotKept,
+    /// The group does not have the keys. The request may have run before the group has split.
+    Moved,
+    /// The call has had no effect: it names a script that only another partition may have.
+    UnknownScript,
+    /// No partition has all that the calls need to run as one, so none has run. The only reply is
+    /// the error. No group returns it, but the node that routes.
+    Refused,
 }
 
 impl BatchOutcome {
@@ -101,10 +112,12 @@ impl BatchOutcome {
     fn append_markers(&mut self, batch: &Batch) {
         let Some(stop) = self.stop else { return };
         self.replies.push(match stop {
-            Stop::Blocked | Stop::Postponed => PENDING,
+            Stop::Blocked | Stop::Postponed | Stop::Refused => PENDING,
             Stop::NeedsLog(NeedsLog::Writes) => NEEDS_LOG_TO_WRITE,
             Stop::NeedsLog(NeedsLog::LoadsScript) => NEEDS_LOG_TO_LOAD,
             Stop::ReplyNotKept => NOT_KEPT,
+            Stop::Moved => Frame::Push(vec![MOVED.into()]),
+            Stop::UnknownScript => Frame::Push(vec![UNKNOWN_SCRIPT.into()]),
         });
         self.replies.resize(self.replies.len().max(batch.calls.len()), PENDING);
     }
@@ -119,7 +132,17 @@ impl BatchOutcome {
         while frames.pop_if(|frame| *frame == PENDING).is_some() {
             stop = Some(if may_block { Stop::Blocked } else { Stop::Postponed });
         }
+        if let Some(marked) = frames.last().and_then(stop_of_partition) {
+            frames.pop();
+            stop = Some(marked);
+        }
         Self { replies: frames, stop }
+    }
+
+    /// Whether `frames` encode [`Stop::Moved`].
+    #[inline]
+    pub fn is_moved(frames: &[Frame]) -> bool {
+        frames.first().and_then(stop_of_partition) == Some(Stop::Moved)
     }
 
     /// Reverses [`Self::encode`] for a batch that ran as a read. A script that imitates the marker
@@ -133,6 +156,16 @@ impl BatchOutcome {
         };
         outcome.replies.pop();
         Self::stopped(outcome.replies, Stop::NeedsLog(reason))
+    }
+}
+
+#[inline]
+fn stop_of_partition(frame: &Frame) -> Option<Stop> {
+    let Frame::Push(items) = frame else { return None };
+    match items[..] {
+        [Frame::Integer(MOVED)] => Some(Stop::Moved),
+        [Frame::Integer(UNKNOWN_SCRIPT)] => Some(Stop::UnknownScript),
+        _ => None,
     }
 }
 

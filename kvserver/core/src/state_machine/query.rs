@@ -37,6 +37,9 @@ impl KvStateMachine {
     #[doc(hidden)]
     pub fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> BatchOutcome {
         let store = &self.store;
+        if !store.placement.admits(batch) && !planted(Bug::SealedGroupServes) {
+            return BatchOutcome::stopped(Vec::new(), Stop::Moved);
+        }
         let database = store.database(batch.database.into());
         let now_ms = now_ms.max(self.log_time_ms);
         let mut copied_bytes = 0;
@@ -70,6 +73,10 @@ impl KvStateMachine {
     ) -> ScriptRead {
         let context = Context { now_ms: context.now_ms.max(self.log_time_ms), ..context };
         self.store.tracked_reads.clear();
+        if !self.store.placement.admits(batch) {
+            let outcome = BatchOutcome::stopped(Vec::new(), Stop::Moved);
+            return ScriptRead { outcome, shows_unlogged_expiry: false };
+        }
         let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
         let budget = Budget::for_reads(&self.store);
         let mut db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
@@ -91,6 +98,9 @@ fn run_unlogged(db: &mut Writer, batch: &Batch) -> BatchOutcome {
     BatchOutcome::collect(&batch.calls, |call| {
         if is_pipeline_full {
             return Break(Stop::Postponed);
+        }
+        if db.lacks_script(batch, call) {
+            return Break(Stop::UnknownScript);
         }
         let reply = db.run_counted(call);
         if let Some(reason) = db.needs_log() {

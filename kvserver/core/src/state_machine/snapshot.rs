@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: the feature level plus 1, up to 7
+//! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot/
 //! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
+//! placement  in version 8, once a split was planned: see store/placement.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```
 //!
@@ -16,7 +17,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use squall_api::features::{LEVEL_FIRST, TYPES};
+use squall_api::features::{LEVEL_FIRST, PARTITIONS, TYPES};
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::checksum::{ChecksumReader, ChecksumWriter};
@@ -25,12 +26,13 @@ use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
 use crate::command::acl;
 use crate::host::io::{self, BufWriter, Read, Write};
-use crate::store::{SnapshotError, Store, StoreView};
+use crate::store::{Placement, SnapshotError, Store, StoreView};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 /// The version of releases without feature levels.
 const VERSION_FIRST: u32 = 2;
-const VERSION: u32 = 7;
+const VERSION_UNSPLIT: u32 = 7;
+const VERSION: u32 = 8;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].
@@ -41,6 +43,7 @@ pub struct MachineView {
     sessions: SessionsView,
     /// Encoded at once: there are few, and they share no memory with the state machine.
     waiters: Vec<u8>,
+    placement: Placement,
 }
 
 impl MachineView {
@@ -60,6 +63,9 @@ impl MachineView {
             out.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
             out.write_all(&self.waiters)?;
         }
+        if self.header.has_placement {
+            out.write_all(&self.placement.encode())?;
+        }
         out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
     }
 }
@@ -74,8 +80,11 @@ impl KvStateMachine {
     /// Returns a point-in-time view, which another task can write as a snapshot. Takes well under
     /// 1 ms for the store, plus time linear in the number of sessions.
     pub fn view(&self) -> MachineView {
+        let placement = self.store.placement.clone();
+        let has_placement = !placement.is_default();
         MachineView {
-            header: Header { level: self.level, log_time_ms: self.log_time_ms },
+            header: Header { level: self.level, log_time_ms: self.log_time_ms, has_placement },
+            placement,
             store: self.store.view(),
             sessions: self.sessions.view(),
             waiters: self.waiters.encode(),
@@ -106,13 +115,16 @@ impl KvStateMachine {
         input: &mut dyn Read,
     ) -> Result<Self, SnapshotError> {
         let mut input = ChecksumReader::with_capacity(BUFFER_BYTES, input);
-        let Header { level, log_time_ms } = Header::read(&mut input)?;
-        let store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
+        let Header { level, log_time_ms, has_placement } = Header::read(&mut input)?;
+        let mut store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
         let waiters = if level >= TYPES { read_waiters(&mut input)? } else { Waiters::default() };
+        if has_placement {
+            store.placement = Placement::read(&mut input)?;
+        }
         read_end(&mut input)?;
         // The next snapshot of such a state could not be read.
         if sessions.is_ahead_of(log_time_ms) || i64::try_from(store.revision()).is_err() {
@@ -145,12 +157,14 @@ fn read_end(input: &mut ChecksumReader) -> Result<(), SnapshotError> {
 struct Header {
     level: u32,
     log_time_ms: u64,
+    has_placement: bool,
 }
 
 impl Header {
     fn encode(self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        out.extend(version_at(self.level).to_le_bytes());
+        let version = if self.has_placement { VERSION } else { version_at(self.level) };
+        out.extend(version.to_le_bytes());
         if self.level != LEVEL_FIRST {
             codec::put_varint(&mut out, self.level.into());
         }
@@ -171,15 +185,16 @@ impl Header {
         } else {
             match u32::try_from(codec::read_varint(input)?) {
                 Ok(level) if version_at(level) == found => level,
+                Ok(level @ PARTITIONS..) if found == VERSION => level,
                 _ => return Err(SnapshotError::Damaged("a level out of range")),
             }
         };
-        Ok(Self { level, log_time_ms: codec::read_varint(input)? })
+        Ok(Self { level, log_time_ms: codec::read_varint(input)?, has_placement: found == VERSION })
     }
 }
 
 fn version_at(level: u32) -> u32 {
-    level.saturating_add(1).min(VERSION)
+    level.saturating_add(1).min(VERSION_UNSPLIT)
 }
 
 /// The header of a snapshot.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use squall_resp::glob;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Account {
     pub user: Bytes,
     /// The globs of the keys that the user may write.

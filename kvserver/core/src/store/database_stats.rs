@@ -26,6 +26,14 @@ impl DatabaseStats {
         }
     }
 
+    /// Adds those of another partition of the database.
+    pub fn add(&mut self, other: &Self) {
+        self.keys += other.keys;
+        self.expiring_keys += other.expiring_keys;
+        self.expiring_hashes += other.expiring_hashes;
+        self.expiry_sum_ms += other.expiry_sum_ms;
+    }
+
     /// Returns the lines of the databases that have keys, at a log time.
     pub fn describe_all(databases: impl Iterator<Item = Self>, now_ms: u64) -> String {
         let line = |(index, stats): (usize, Self)| {

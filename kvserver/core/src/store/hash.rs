@@ -74,7 +74,7 @@ pub fn key_slot(key: &[u8]) -> usize {
 }
 
 /// Returns what lies between the first `{` and the next `}`, unless that is empty.
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let after_brace = &key[memchr::memchr(b'{', key)? + 1..];
     let tag = &after_brace[..memchr::memchr(b'}', after_brace)?];
     if tag.is_empty() { None } else { Some(tag) }

@@ -36,6 +36,7 @@ mod ids;
 mod index;
 mod levels;
 mod patch;
+mod placement;
 mod put_backs;
 mod quota;
 mod range;
@@ -44,6 +45,7 @@ mod record;
 mod removed;
 mod settings;
 mod snapshot;
+mod split;
 #[cfg(test)]
 mod tests;
 pub(crate) mod types;
@@ -74,6 +76,8 @@ pub use self::events::Message;
 use self::hash::Order;
 pub(crate) use self::ids::ID_RANGE_MAX;
 use self::ids::Ids;
+#[doc(hidden)]
+pub use self::placement::Placement;
 pub(crate) use self::put_backs::Fingerprint;
 use self::put_backs::PutBacks;
 pub use self::record::Record;
@@ -115,6 +119,7 @@ pub struct Store {
     pub(crate) users: Users,
     pub(crate) ids: Ids,
     pub(crate) put_backs: PutBacks,
+    pub(crate) placement: Placement,
 
     // The output of applied entries, until the node takes it.
     /// Invariant: one change for each revision, up to the current one.
@@ -163,6 +168,7 @@ impl Store {
             users: Users::default(),
             ids: Ids::default(),
             put_backs: PutBacks::default(),
+            placement: Placement::default(),
             changes: ChangeLog::default(),
             messages: Vec::new(),
             tracked_reads: Vec::new(),

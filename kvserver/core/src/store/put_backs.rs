@@ -24,7 +24,7 @@ struct PutBack {
 }
 
 /// Oldest first. Invariant: at most [`REMEMBERED_MAX`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PutBacks(VecDeque<PutBack>);
 
 impl PutBacks {

@@ -11,9 +11,17 @@ use crate::host::offload_if;
 
 impl Store {
     /// Returns the memory that counts against a user's limit; 0 for a user without one.
-    pub(crate) fn user_bytes(&self, user: &[u8]) -> u64 {
+    #[doc(hidden)]
+    pub fn user_bytes(&self, user: &[u8]) -> u64 {
         let accounts = self.used_databases().iter().flat_map(|database| &database.accounts);
         accounts.filter(|account| account.user == user).map(|account| account.bytes).sum()
+    }
+
+    /// Whether any user has a limit on memory.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_accounts(&self) -> bool {
+        !self.databases[0].accounts.is_empty()
     }
 
     /// Adapts the accounts to the users. New patterns take one pass over all keys.
@@ -29,6 +37,9 @@ impl Store {
                     None => count_bytes(&account, database),
                 };
                 database.accounts.push(account);
+            }
+            if database.accounts != old_accounts {
+                database.forget_division();
             }
         }
     }

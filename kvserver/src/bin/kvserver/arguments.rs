@@ -63,7 +63,8 @@ pub struct NodeArguments {
     /// bootstrapping a new one. The cluster's id comes from the file or a running node.
     #[arg(long)]
     pub join: bool,
-    /// Worker threads that run the node's fibers. By default 1.
+    /// Worker threads that run the node's fibers. By default one for each partition, as far as
+    /// the machine has cores.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub workers: Option<u16>,
     /// Stop when standard input closes, so that the node cannot outlive its supervisor.

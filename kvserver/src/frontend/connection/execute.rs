@@ -12,13 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use squall_kvserver_core::command::{Batch, Call, Caller, flag};
-use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_core::store::users::Limit;
 use squall_resp::Frame;
 
 use super::Connection;
 use crate::frontend::shared::NO_AUTH;
-use crate::frontend::{BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss};
+use crate::frontend::{
+    BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, Part,
+};
 
 /// A client that sends a command and closes at once must not lose it to a leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_millis(100);
@@ -62,6 +64,7 @@ impl Connection<'_> {
                 client: self.client.id,
                 tracks_reads: self.caching.tracks_reads(),
                 user: self.identity.user.name.clone(),
+                bytes_elsewhere: 0,
             })
         });
         Batch {
@@ -86,7 +89,38 @@ impl Connection<'_> {
     /// Executes a batch of a pipeline. Its failure becomes the reply to each call, except to those
     /// that can run despite a lack of memory or disk space.
     pub(super) fn execute_each(&mut self, batch: &Arc<Batch>) -> BatchOutcome {
-        match self.read_or_write(batch) {
+        let result = self.read_or_write(batch);
+        self.outcome_of_each(batch, result)
+    }
+
+    /// Completes what [`Cluster::execute_parts`] has returned for a part, as [`Self::execute_each`]
+    /// would have.
+    pub(super) fn finish_part(
+        &mut self,
+        part: &Part,
+        result: Result<BatchOutcome, BackendError>,
+    ) -> BatchOutcome {
+        match result {
+            Ok(outcome) if matches!(outcome.stop, Some(Stop::NeedsLog(_))) => {
+                self.note_need_of_log(&part.batch, &outcome);
+                self.execute_each(&part.batch)
+            }
+            result => {
+                let result = result.map_err(BatchError::from);
+                let result =
+                    result.and_then(|done| self.check_outcome(&part.batch, part.kind, done));
+                self.outcome_of_each(&part.batch, result)
+            }
+        }
+    }
+
+    #[inline]
+    fn outcome_of_each(
+        &mut self,
+        batch: &Batch,
+        result: Result<BatchOutcome, BatchError>,
+    ) -> BatchOutcome {
+        match result {
             Ok(outcome) => outcome,
             Err(BatchError::Cluster(error)) => self.execute_despite_shortage(batch, error),
             Err(error) => BatchOutcome::complete(vec![error.into(); batch.calls.len()]),
@@ -96,9 +130,10 @@ impl Connection<'_> {
     /// Executes all calls of a batch, or none.
     pub fn execute_all(&mut self, batch: &Arc<Batch>) -> Result<Vec<Frame>, Frame> {
         debug_assert!(!batch.may_postpone);
-        let outcome = self.read_or_write(batch)?;
+        let mut outcome = self.read_or_write(batch)?;
         match outcome.stop {
             None => Ok(outcome.replies),
+            Some(Stop::Refused) => Err(outcome.replies.remove(0)),
             Some(_) => Err(BatchError::WrongReplyCount.into()),
         }
     }
@@ -132,6 +167,16 @@ impl Connection<'_> {
             let kind = if only_reads { BatchKind::Read } else { BatchKind::Write };
             (kind, self.send_to_cluster(Arc::clone(batch), kind)?)
         };
+        self.check_outcome(batch, kind, outcome)
+    }
+
+    #[inline]
+    fn check_outcome(
+        &mut self,
+        batch: &Batch,
+        kind: BatchKind,
+        outcome: BatchOutcome,
+    ) -> Result<BatchOutcome, BatchError> {
         match kind {
             BatchKind::Write => self.wait_for_pushes_of(batch),
             BatchKind::Read if self.has_lost_login() => return Err(BatchError::LoginLost),

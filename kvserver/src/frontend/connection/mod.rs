@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `auth.rs` | Checks the user's rules and limits. |
 //! | `pipeline.rs` | Collects consecutive commands into one batch. |
+//! | `divided.rs` | With partitions, divides the batch among them. |
 //! | `execute.rs` | Has the cluster execute the batch. |
 //! | `statistics.rs` | Counts the commands. |
 //! | `replies.rs`, `reply_writer.rs` | Encodes the replies; collects them into few writes. |
@@ -15,6 +16,7 @@ mod auth;
 mod blocking;
 mod caching;
 mod copying;
+mod divided;
 mod execute;
 mod hand_over;
 mod own_writes;

@@ -98,6 +98,9 @@ impl Connection<'_> {
             {
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
+            if calls.len() > 1 && self.front.cluster.is_split() && !publishes(&calls[0]) {
+                return self.drain_divided(calls);
+            }
             let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
             let batch = self.shared_batch(calls, has_scripts);
             let mut outcome = if publishes(&batch.calls[0]) {
@@ -121,12 +124,17 @@ impl Connection<'_> {
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn shared_batch(&mut self, calls: Vec<Call>, has_scripts: bool) -> Arc<Batch> {
-        let batch = Batch {
+        let batch = self.pipelined_batch(calls, has_scripts);
+        self.pipeline.share(batch)
+    }
+
+    #[inline]
+    pub(super) fn pipelined_batch(&self, calls: Vec<Call>, has_scripts: bool) -> Batch {
+        Batch {
             may_postpone: has_scripts || calls.len() > 1,
             trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
             ..self.batch(calls)
-        };
-        self.pipeline.share(batch)
+        }
     }
 
     /// Keeps the allocations of a batch that has ended. Hundreds of connections would otherwise
@@ -145,7 +153,7 @@ impl Connection<'_> {
 
     /// Counts calls that have ended in the statistics, and writes their replies.
     #[inline]
-    fn reply_to(&mut self, calls: &[Call], replies: Vec<Frame>) {
+    pub(super) fn reply_to(&mut self, calls: &[Call], replies: Vec<Frame>) {
         debug_assert_eq!(calls.len(), replies.len());
         self.record(calls, &replies);
         for (call, reply) in calls.iter().zip(replies) {

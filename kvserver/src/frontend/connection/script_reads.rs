@@ -25,22 +25,29 @@ impl Connection<'_> {
         }
         let trace_parent = self.trace_parent;
         let outcome = self.send_to_cluster(Arc::clone(batch), BatchKind::Read)?;
-        let Some(Stop::NeedsLog(reason)) = outcome.stop else { return Ok(Some(outcome)) };
-        if reason == NeedsLog::Writes
-            && let Some(stopped) = batch.calls.get(outcome.replies.len())
-        {
-            // Of a transaction, any script may be the one that writes.
-            for script in stopped.all().filter(|call| call.runs_script()) {
-                front.script_history.record_write(script);
-            }
+        if !matches!(outcome.stop, Some(Stop::NeedsLog(_))) {
+            return Ok(Some(outcome));
         }
+        self.note_need_of_log(batch, &outcome);
         // The read has taken it, and the write that follows belongs to the same trace.
         self.trace_parent = trace_parent;
         Ok(None)
     }
+
+    /// Remembers the script that has ended a read by its attempt to write.
+    pub(super) fn note_need_of_log(&self, batch: &Batch, outcome: &BatchOutcome) {
+        if outcome.stop == Some(Stop::NeedsLog(NeedsLog::Writes))
+            && let Some(stopped) = batch.calls.get(outcome.replies.len())
+        {
+            // Of a transaction, any script may be the one that writes.
+            for script in stopped.all().filter(|call| call.runs_script()) {
+                self.front.script_history.record_write(script);
+            }
+        }
+    }
 }
 
-fn is_worth_a_try(front: &FrontEnd, batch: &Batch) -> bool {
+pub(super) fn is_worth_a_try(front: &FrontEnd, batch: &Batch) -> bool {
     if !front.cluster.runs_scripts_as_reads() || !batch.all_calls().all(Call::may_run_unlogged) {
         return false;
     }

@@ -64,11 +64,11 @@ impl Connection<'_> {
         if !subscriptions.lacks_index {
             return None;
         }
-        let Some(index) = front.cluster.committed_index() else { return Some(LEADER_RETRY) };
+        let Some(after) = front.cluster.committed_indexes() else { return Some(LEADER_RETRY) };
         subscriptions.lacks_index = false;
         for topic in Topic::ALL {
             for name in paced(&subscriptions.names[topic as usize]) {
-                front.shared.subscribers.lock().add(topic, name, client, index);
+                front.shared.subscribers.lock().add(topic, name, client, Some(after.clone()));
             }
         }
         None

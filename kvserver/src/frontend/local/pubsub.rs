@@ -15,33 +15,35 @@ use squall_resp::{Frame, glob};
 
 use crate::frontend::connection::LEADER_RETRY;
 use crate::frontend::shared::sums;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, LogIndexes, Port};
 
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
-/// Above every entry of the log, and below the index that a plain `PUBLISH` is given.
-const UNKNOWN_INDEX: u64 = u64::MAX - 1;
 
 /// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...` and `SSUBSCRIBE channel...`
 ///
 /// Each name gets a confirmation. The first is the reply, and the others trail it.
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     connection.check_availability()?;
-    let index = wait_for_commit_index(connection);
+    let after = wait_for_commit_indexes(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
     // First, because a client that sees the subscription in `PUBSUB NUMSUB` expects to reach it.
     let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
     if !promise_left.is_zero() {
         std::thread::sleep(promise_left);
     }
-    subscriptions.lacks_index |= index.is_none();
-    let after_index = index.unwrap_or(UNKNOWN_INDEX);
+    subscriptions.lacks_index |= after.is_none();
     let first = trailing.len();
     for name in paced(&args[1..]) {
         // A copy, since the argument would keep the whole input buffer alive.
         let name = Bytes::copy_from_slice(name);
         if subscriptions.names[topic as usize].insert(name.clone()) {
-            front.shared.subscribers_at(client.port).lock().add(topic, &name, client, after_index);
+            front.shared.subscribers_at(client.port).lock().add(
+                topic,
+                &name,
+                client,
+                after.clone(),
+            );
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
@@ -49,19 +51,19 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
 }
 
 /// Returns `None` without a leader. A connection that has waited in vain does not wait again.
-fn wait_for_commit_index(connection: &Connection) -> Option<u64> {
+fn wait_for_commit_indexes(connection: &Connection) -> Option<LogIndexes> {
     if connection.client.port == Port::Sentinel {
         // Its events are not in the log.
-        return Some(0);
+        return Some(LogIndexes::of_root(0));
     }
     let started = Instant::now();
     loop {
-        let index = connection.front.cluster.committed_index();
-        if index.is_some()
+        let indexes = connection.front.cluster.committed_indexes();
+        if indexes.is_some()
             || connection.subscriptions.lacks_index
             || started.elapsed() >= LEADER_WAIT
         {
-            return index;
+            return indexes;
         }
         std::thread::sleep(LEADER_RETRY);
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::acl::Denial;
-use squall_kvserver_core::command::{Batch, Call, Caller, ScriptObserver, Spec, Topic};
+use squall_kvserver_core::command::{Batch, Call, Caller, Footprint, ScriptObserver, Spec, Topic};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::state_machine::{Notifications, Observer};
 use squall_kvserver_core::store::users::Limit;
@@ -14,16 +15,18 @@ use squall_kvserver_core::store::{Message, Store};
 use squall_resp::Frame;
 
 use super::{DenialContext, SharedState, monitor_line};
+use crate::frontend::EntryId;
 use crate::frontend::clients::Client;
 
 /// The applier's only access to the front end.
 pub(crate) struct ApplyObserver {
     shared: Arc<SharedState>,
+    group: GroupId,
 }
 
 impl ApplyObserver {
-    pub fn new(shared: Arc<SharedState>) -> Self {
-        Self { shared }
+    pub fn new(shared: Arc<SharedState>, group: GroupId) -> Self {
+        Self { shared, group }
     }
 
     /// Returns the id of a caller that is connected to this run of this node.
@@ -40,7 +43,8 @@ impl ApplyObserver {
         let shared = &*self.shared;
         for Message { is_sharded, channel, payload, .. } in paced(notifications.messages) {
             let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
-            shared.subscribers.lock().publish(topic, &channel, &payload, index);
+            let entry = EntryId { group: self.group, index };
+            shared.subscribers.lock().publish(topic, &channel, &payload, Some(entry));
         }
         for wakeup in notifications.wakeups {
             if wakeup.owner == shared.owner {
@@ -78,7 +82,7 @@ impl Observer for ApplyObserver {
 
     #[inline]
     fn entry_applied(&self, index: u64, store: &Store) {
-        self.shared.applied_index.store(index, Relaxed);
+        self.shared.applied_indexes[self.group.index()].0.store(index, Relaxed);
         self.follow(store);
     }
 
@@ -121,6 +125,12 @@ impl ScriptObserver for ApplyObserver {
     fn exceeded_quota(&self, caller: &Caller) {
         if self.local_client(caller).is_some() {
             self.shared.access.count_refusal(&caller.user, Limit::Memory.name());
+        }
+    }
+
+    fn crossed(&self, footprint: &Footprint) {
+        if let Some(eval) = Spec::named(b"eval") {
+            self.shared.crossings.count(footprint, eval);
         }
     }
 

@@ -5,15 +5,14 @@
 //! encoding is fixed, and the result of an unknown request is nil.
 
 use std::borrow::Cow;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::Topic;
 use squall_kvserver_core::command::acl::decode_users;
 use squall_kvserver_core::host::paced;
 use squall_resp::{Frame, array};
 
-use super::subscribers::UNLOGGED_INDEX;
 use super::{PauseMode, SharedState};
 
 /// One request. Its result is nil unless stated.
@@ -118,7 +117,7 @@ impl<'a> BroadcastRequest<'a> {
         let subscribers = || shared.subscribers.lock();
         match self {
             Self::Publish { topic, channel, payload } => {
-                subscribers().publish(topic, channel, payload, UNLOGGED_INDEX).into()
+                subscribers().publish(topic, channel, payload, None).into()
             }
             Self::CountReceivers { topic, channel } => {
                 subscribers().count_receivers(topic, channel).into()
@@ -137,7 +136,7 @@ impl<'a> BroadcastRequest<'a> {
                 }
                 Frame::Nil
             }
-            Self::AppliedIndex => shared.applied_index.load(Relaxed).into(),
+            Self::AppliedIndex => shared.applied_index(GroupId::ROOT).into(),
             Self::CountMonitors => subscribers().monitors.len().into(),
             Self::RenewMonitorLease { duration_ms } => {
                 shared.monitor_lease.extend(duration_ms);

@@ -11,6 +11,7 @@ mod applier;
 mod blocked;
 mod broadcast;
 mod command_log;
+mod crossings;
 mod denials;
 mod hot_keys;
 mod key_use;
@@ -30,6 +31,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
+use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_kvserver_core::command::{Owner, Topic};
 use squall_kvserver_core::store::users::Users;
 
@@ -40,6 +42,7 @@ pub(crate) use self::applier::ApplyObserver;
 use self::blocked::BlockedClients;
 pub(crate) use self::broadcast::{BroadcastRequest, integers, sums};
 pub(crate) use self::command_log::{CommandLogKind, CommandLogs, request_bytes};
+use self::crossings::Crossings;
 pub(crate) use self::denials::DenialContext;
 pub(crate) use self::hot_keys::{HotKeyOptions, HotKeySession, HotKeys, Ranking};
 use self::key_use::KeyUse;
@@ -53,7 +56,7 @@ pub(crate) use self::monitor_line::{monitor_line, redacted};
 pub(crate) use self::script_history::ScriptHistory;
 use self::stats::Stats;
 pub(crate) use self::stats::{Baseline, CommandCounters, Counters, Spike};
-use self::subscribers::{Subscribers, UNLOGGED_INDEX};
+use self::subscribers::Subscribers;
 use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
 pub(crate) use self::vacancy::VACANCY_RELIED_ON;
@@ -80,11 +83,17 @@ pub(crate) struct SharedState {
     pub tracking: Arc<Tracking>,
     pub key_use: KeyUse,
     pub stats: Stats,
+    pub crossings: Crossings,
     pub log_filter: LogFilter,
-    /// The last entry whose messages and wakeups are delivered, or being delivered.
-    applied_index: AtomicU64,
+    /// By group: the last entry whose messages and wakeups are delivered, or being delivered.
+    applied_indexes: Box<[AppliedIndex; GROUPS_MAX]>,
     is_stopping: AtomicBool,
 }
+
+/// It has a cache line of its own, because the appliers run on different cores.
+#[derive(Default)]
+#[repr(align(64))]
+struct AppliedIndex(AtomicU64);
 
 impl SharedState {
     /// `password` is that of the configuration file.
@@ -107,8 +116,9 @@ impl SharedState {
             key_use: KeyUse::new(),
             access: Access::new(password, transition),
             stats: Stats::default(),
+            crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
-            applied_index: AtomicU64::new(0),
+            applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -123,8 +133,8 @@ impl SharedState {
         self.is_stopping.load(Relaxed)
     }
 
-    pub fn applied_index(&self) -> u64 {
-        self.applied_index.load(Relaxed)
+    pub fn applied_index(&self, group: GroupId) -> u64 {
+        self.applied_indexes[group.index()].0.load(Relaxed)
     }
 
     /// Returns the subscribers that the clients of `port` join.
@@ -137,7 +147,7 @@ impl SharedState {
 
     pub fn publish_sentinel_event(&self, channel: &'static str, event: String) {
         let subscribers = self.sentinel_subscribers.lock();
-        subscribers.publish(Topic::Channel, &channel.into(), &event.into(), UNLOGGED_INDEX);
+        subscribers.publish(Topic::Channel, &channel.into(), &event.into(), None);
     }
 
     pub fn is_monitored(&self) -> bool {

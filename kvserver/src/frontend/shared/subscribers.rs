@@ -14,15 +14,13 @@ use squall_resp::Frame;
 
 use super::vacancy::Vacancy;
 use crate::frontend::clients::Client;
-
-/// The index of a message that bypasses the log. Every subscriber receives it.
-pub(super) const UNLOGGED_INDEX: u64 = u64::MAX;
+use crate::frontend::{EntryId, LogIndexes};
 
 struct Subscription {
     client: Arc<Client>,
-    /// The last entry whose messages the client does not receive: a node that replays its log or
-    /// catches up must not publish the past.
-    after_index: u64,
+    /// The last entries whose messages the client does not receive: a node that replays its log or
+    /// catches up must not publish the past. While they are unknown, it receives those of no entry.
+    after: Option<LogIndexes>,
 }
 
 /// The subscriptions to one name, by the id of the client. Invariant: not empty.
@@ -47,13 +45,18 @@ impl Subscribers {
         self.audiences.iter().all(BTreeMap::is_empty) && self.vacancy.promise(Instant::now())
     }
 
-    /// Adds a subscription, or lowers its index.
-    pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, after_index: u64) {
+    /// Adds a subscription, or sets the indexes that it lacks.
+    pub fn add(
+        &mut self,
+        topic: Topic,
+        name: &Bytes,
+        client: &Arc<Client>,
+        after: Option<LogIndexes>,
+    ) {
         let audience = self.audiences[topic as usize].entry(name.clone()).or_default();
-        audience
-            .entry(client.id)
-            .and_modify(|known| known.after_index = known.after_index.min(after_index))
-            .or_insert_with(|| Subscription { client: Arc::clone(client), after_index });
+        let new = || Subscription { client: Arc::clone(client), after: None };
+        let subscription = audience.entry(client.id).or_insert_with(new);
+        subscription.after = subscription.after.take().or(after);
     }
 
     pub fn remove(&mut self, topic: Topic, name: &[u8], client_id: u64) {
@@ -90,19 +93,26 @@ impl Subscribers {
         self.count(topic, channel) + by_pattern.sum::<usize>()
     }
 
-    /// Delivers a message of the entry at `index`. Returns the same as [`Self::count_receivers`].
-    pub fn publish(&self, topic: Topic, channel: &Bytes, payload: &Bytes, index: u64) -> usize {
+    /// Delivers a message of `entry`, or one that bypasses the log. Returns the same as
+    /// [`Self::count_receivers`].
+    pub fn publish(
+        &self,
+        topic: Topic,
+        channel: &Bytes,
+        payload: &Bytes,
+        entry: Option<EntryId>,
+    ) -> usize {
         let bulk = |bytes: &Bytes| Frame::Bulk(bytes.clone());
         let mut receivers = 0;
         if let Some(audience) = self.of(topic).get(channel) {
             let items = vec![topic.label("message"), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), index);
+            deliver(audience, Frame::Push(items), entry);
             receivers += audience.len();
         }
         for (pattern, audience) in self.matching_patterns(topic, channel) {
             let label = Topic::Pattern.label("message");
             let items = vec![label, bulk(pattern), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), index);
+            deliver(audience, Frame::Push(items), entry);
             receivers += audience.len();
         }
         receivers
@@ -136,11 +146,12 @@ impl Subscribers {
     }
 }
 
-fn deliver(audience: &Audience, message: Frame, index: u64) {
+fn deliver(audience: &Audience, message: Frame, entry: Option<EntryId>) {
     debug_assert!(!audience.is_empty());
     let message = Arc::new(message);
-    for Subscription { client, after_index } in audience.values() {
-        if index > *after_index || planted(Bug::PastMessagesPublished) {
+    for Subscription { client, after } in audience.values() {
+        let is_later = |entry| after.as_ref().is_some_and(|after| after.precede(entry));
+        if entry.is_none_or(is_later) || planted(Bug::PastMessagesPublished) {
             client.push(&message);
         }
     }

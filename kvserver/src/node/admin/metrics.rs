@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
+use squall_api::partitions::GroupId;
 use squall_api::status::{ArchiveState, ArchiveStatus};
 use squall_client::latency::{Counted, Latencies};
 use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
@@ -93,7 +94,11 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     gauge("resident_bytes", "Memory of the process", resident_bytes());
     gauge("memory_limit_bytes", "Store size from which writes fail", admin.memory_limit_bytes());
     gauge("refused_nodes", "Nodes that started from another state", origins.refused().len() as u64);
-    gauge("replicas_differ", "1 if the last comparison failed", admin.comparisons.differ().into());
+    gauge(
+        "replicas_differ",
+        "1 if the last comparison failed",
+        admin.partitions.comparisons(GroupId::ROOT).differ().into(),
+    );
     let repaired = repair.has_discarded.into();
     gauge("replica_repaired", "1 if the start discarded a wrong state", repaired);
     let [own, authority] = match Certificate::both(admin.config.settings.tls.as_ref()) {
@@ -154,7 +159,11 @@ fn register_node_counters(registry: &mut Registry, admin: &Admin) {
     counter("command_panics", "Commands that panicked", gauges.panics());
     counter("scrubs", "Passes that verified all files", group.scrubs());
     counter("damaged_files", "Damaged files found while running", group.damaged_files());
-    counter("replica_comparisons", "Comparisons with the other nodes", admin.comparisons.count());
+    counter(
+        "replica_comparisons",
+        "Comparisons with the other nodes",
+        admin.partitions.comparisons(GroupId::ROOT).count(),
+    );
     counter("redis_commands", "Redis commands received", admin.front_end.commands_total());
     counter("redis_connections", "Redis connections ever made", admin.front_end.clients().total());
 }

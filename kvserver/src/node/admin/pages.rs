@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use serde_json::{Value, json};
+use squall_api::partitions::GroupId;
 use squall_client::latency::{Histogram, Latencies};
 use squall_profile::flame::Subject;
 
@@ -35,7 +36,7 @@ pub(super) fn get(admin: &Admin, path: &str, metrics_format: MetricsFormat) -> R
         "/help" => Response::text(Status::Ok, HELP),
         "/status" => Response::json(&status::collect(admin)),
         "/metrics" => metrics::page(admin, metrics_format),
-        "/checks" => Response::json(&admin.shared.gauges.checks.recent()),
+        "/checks" => checks(admin, query),
         "/latency" => Response::json(&stage_latencies(&admin.router.leader.latencies)),
         "/trace" => trace(admin, query),
         "/fibers" => profile::fibers(query),
@@ -48,6 +49,14 @@ pub(super) fn get(admin: &Admin, path: &str, metrics_format: MetricsFormat) -> R
 /// Whether health checks and scrapes request this page, which takes no time.
 pub(super) fn is_probe(path: &str) -> bool {
     matches!(Query::split(path), ("/status" | "/metrics", _))
+}
+
+fn checks(admin: &Admin, query: Query) -> Response {
+    let group = query.value("group").map_or(Some(0), |number| number.parse().ok());
+    match group.and_then(GroupId::new).and_then(|group| admin.partitions.replicas.get(group)) {
+        Some(replica) => Response::json(&replica.shared.gauges.checks.recent()),
+        None => Response::text(Status::NotFound, "this node has no such group\n"),
+    }
 }
 
 fn trace(admin: &Admin, query: Query) -> Response {

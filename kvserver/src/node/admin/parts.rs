@@ -10,9 +10,10 @@ use squall_rpc::RpcMetrics;
 use super::history::History;
 use crate::frontend::FrontEnd;
 use crate::node::directory::Directory;
+use crate::node::partitions::Partitions;
 use crate::node::request::{Router, SpanQueue};
+use crate::node::routing::Dispatcher;
 use crate::node::shared::Shared;
-use crate::node::upkeep::Comparisons;
 
 pub(crate) struct Admin {
     pub config: ClusterConfig,
@@ -22,15 +23,17 @@ pub(crate) struct Admin {
     /// The node's own directory.
     pub dir: PathBuf,
     pub started: Instant,
+    /// This and `router` are those of the root.
     pub shared: Arc<Shared>,
     pub router: Arc<Router>,
+    pub partitions: Arc<Partitions>,
+    pub dispatcher: Arc<Dispatcher>,
     pub directory: Arc<Directory>,
     pub front_end: Arc<FrontEnd>,
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,
     pub rpc_metrics: Arc<RpcMetrics>,
     pub history: Arc<History>,
-    pub comparisons: Comparisons,
 }
 
 impl Admin {

@@ -1,5 +1,6 @@
 //! Collects the `/status` page.
 
+use squall_api::partitions::GroupId;
 use squall_api::status::{Addresses, MemberStatus, NodeStatus, PeerProgress, RaftStatus};
 use squall_client::config::NodeConfig;
 use squall_raft::core::types::NodeId;
@@ -47,7 +48,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         scrubs: group.scrubs(),
         damaged_files: group.damaged_files(),
         check: gauges.checks.requested(),
-        comparison: admin.comparisons.latest(),
+        comparison: admin.partitions.comparisons(GroupId::ROOT).latest(),
         repaired: repair.has_discarded,
         origin: origins.own().map(|origin| origin.to_string()),
         refused_nodes: origins.refused(),

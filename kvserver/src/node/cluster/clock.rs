@@ -9,9 +9,12 @@
 //! - If they differ from it by more than a second, the leader proposes another *skew*: log time
 //!   minus Unix time. That changes the meaning of `EXPIREAT`, and no remaining lifetime.
 //!
+//! A node has one for all its groups, which follows the root's leader.
 //! The request path, the transport and the upkeep use it. It proposes nothing itself.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
 use squall_raft::core::Membership;
@@ -33,14 +36,18 @@ const ROUNDS_TO_LEAVE: u32 = 40;
 const ROUNDS_TO_RETURN: u32 = 2;
 /// Keeps sums of times that peers send within `i64`.
 const TIME_MS_MAX: i64 = 1 << 60;
+const UNSET: i64 = i64::MIN;
 
 pub(crate) struct Clock {
     id: NodeId,
     /// The holder may log a jump.
     state: StdMutex<State>,
+    /// A copy of [`State::log`], or [`UNSET`], so that requests take no lock.
+    log: AtomicI64,
 }
 
 /// The clocks as a message carries them. 0 stands for no reading.
+#[derive(Default)]
 pub(crate) struct Readings {
     pub wall_ms: u64,
     pub log_time_ms: u64,
@@ -78,13 +85,18 @@ pub(crate) fn is_clock_off(offset_ms: i64) -> bool {
 impl Clock {
     pub fn new(id: NodeId) -> Self {
         let wall = wall_ms() - monotonic_ms();
-        Self { id, state: StdMutex::new(State { wall, ..State::default() }) }
+        Self { id, state: StdMutex::new(State { wall, ..State::default() }), log: UNSET.into() }
     }
 
     /// Returns log time in milliseconds; `None` before the clock is set.
     pub fn now_ms(&self) -> Option<u64> {
-        let now = monotonic_ms();
-        self.state.lock().log.map(|log| unsigned(now + log))
+        let log = self.log.load(Relaxed);
+        (log != UNSET).then(|| unsigned(monotonic_ms() + log))
+    }
+
+    fn set_log(&self, state: &mut State, log: i64) {
+        state.log = Some(log);
+        self.log.store(log, Relaxed);
     }
 
     pub fn readings(&self) -> Readings {
@@ -106,7 +118,9 @@ impl Clock {
         if let Some(term) = leader_term
             && readings.log_time_ms != 0
         {
-            state.follow(term, signed(readings.log_time_ms) - now);
+            let log = state.following(term, signed(readings.log_time_ms) - now);
+            state.term = term;
+            self.set_log(&mut state, log);
         }
     }
 
@@ -118,18 +132,20 @@ impl Clock {
         let earliest = state.peers.values().map(|sample| sample.wall).fold(state.wall, i64::min);
         let wall = state.agreed_wall(self.id, members).unwrap_or(earliest);
         let log = wall.saturating_add(skew_ms).min(TIME_MS_MAX).max(signed(applied_ms) - now);
-        unsigned(now + *state.log.get_or_insert(log))
+        let log = state.log.unwrap_or(log);
+        self.set_log(&mut state, log);
+        unsigned(now + log)
     }
 
     /// Runs one round of the leader's corrections. Returns the skew to propose, if any.
     pub fn correct(&self, members: &Membership, applied_ms: u64, skew_ms: i64) -> Option<i64> {
         let (mut state, now) = self.read_wall();
         let log = state.log?.max(signed(applied_ms) - now);
-        state.log = Some(log);
+        self.set_log(&mut state, log);
         let skew_wanted = log - state.agreed_wall(self.id, members)?;
         let error_ms = skew_wanted.saturating_sub(skew_ms);
         if !is_clock_off(error_ms) {
-            state.log = Some(log - (error_ms / 2).clamp(-SLEW_MS, SLEW_MS));
+            self.set_log(&mut state, log - (error_ms / 2).clamp(-SLEW_MS, SLEW_MS));
             state.rounds_off = 0;
             state.has_agreed = true;
             return None;
@@ -181,13 +197,13 @@ impl Clock {
 }
 
 impl State {
-    fn follow(&mut self, term: Term, of_leader: i64) {
-        self.log = Some(match self.log {
+    /// Returns the log clock after a message of the leader.
+    fn following(&self, term: Term, of_leader: i64) -> i64 {
+        match self.log {
             // The message was delayed. Still step back by 1 ms: this host's clock may be faster.
             Some(log) if term == self.term && of_leader < log - DELAY_MS_MAX => log - 1,
             _ => of_leader,
-        });
-        self.term = term;
+        }
     }
 
     /// Returns a wall clock that a quorum agrees with. Prefers the local one, which has no delay.

@@ -25,11 +25,25 @@ pub(crate) struct FeatureLevels {
     reported: Mutex<BTreeMap<NodeId, u32>>,
     sites: Arc<Sites>,
     started: Instant,
+    /// That of an initial member that has never started.
+    assumed: u32,
 }
 
 impl FeatureLevels {
     pub fn new(id: NodeId, own: u32, sites: Arc<Sites>) -> Self {
-        Self { id, own, reported: Mutex::default(), sites, started: Instant::now() }
+        Self {
+            id,
+            own,
+            reported: Mutex::default(),
+            sites,
+            started: Instant::now(),
+            assumed: LEVEL_ASSUMED,
+        }
+    }
+
+    /// For a configuration file that only a release with `level` can read.
+    pub fn assuming(self, level: u32) -> Self {
+        Self { assumed: self.assumed.max(level), ..self }
     }
 
     pub fn own(&self) -> u32 {
@@ -66,7 +80,7 @@ impl FeatureLevels {
         }
         let is_assumed =
             never_started && members.is_voter(id) && self.started.elapsed() >= START_WAIT;
-        self.common([id]).or(is_assumed.then_some(LEVEL_ASSUMED))
+        self.common([id]).or(is_assumed.then_some(self.assumed))
     }
 
     /// Returns the level that the cluster may use; `None` while that of a member is unknown.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::GroupId;
 use squall_fiber::offload_if;
 use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, NodeId, Term};
@@ -31,6 +32,8 @@ const QUEUED_BATCHES_MAX: usize = 1024;
 
 pub(super) struct Peer {
     id: NodeId,
+    /// That of the group's Raft messages.
+    method: Method,
     /// Raft's messages take its first connection, calls its second.
     pub client: Arc<Client>,
     /// For the messages that must not wait behind large entries.
@@ -71,6 +74,7 @@ impl AppendId {
 impl Peer {
     pub fn new(
         id: NodeId,
+        group: GroupId,
         endpoint: Endpoint,
         rpc: &ClientConfig,
         local: LocalIdentity,
@@ -79,7 +83,14 @@ impl Peer {
             let rpc = ClientConfig { connections, expected_node_id: Some(id), ..rpc.clone() };
             Client::to(endpoint.clone(), rpc, local)
         };
-        Ok(Self { id, client: Arc::new(client(2)?), bypass: client(1)?, bulk: StdMutex::default() })
+        let method = Method::RAFT_MESSAGES.of_group(group.into());
+        Ok(Self {
+            id,
+            method,
+            client: Arc::new(client(2)?),
+            bypass: client(1)?,
+            bulk: StdMutex::default(),
+        })
     }
 
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
@@ -161,14 +172,14 @@ impl Peer {
             let is_long = prost::Message::encoded_len(&batch) >= OFFLOAD_BYTES_MIN;
             let body = offload_if(is_long, || proto::encode(&batch));
             // The peer rejects the append after a lost one, and Raft repeats both.
-            if let Err(error) = self.client.notify(Method::RAFT_MESSAGES, body) {
+            if let Err(error) = self.client.notify(self.method, body) {
                 log::debug!("entries for node {} are dropped: {error}", self.id);
             }
         }
     }
 
     fn notify(&self, client: &Client, batch: &MessageBatch) -> Sent {
-        match client.notify(Method::RAFT_MESSAGES, proto::encode(batch)) {
+        match client.notify(self.method, proto::encode(batch)) {
             Ok(()) => Sent::Queued,
             Err(error) => {
                 log::debug!("messages to node {} are dropped: {error}", self.id);

@@ -1,11 +1,14 @@
 //! The addresses of all peers, and the connections to each: the nodes of the configuration file,
 //! the cluster's members, and nodes that have sent messages.
+//!
+//! Each group has its own connections, so that groups on different cores share no queue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_client::config::{ClusterConfig, MemberAddress, NodeConfig};
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
@@ -15,6 +18,7 @@ use super::names::Names;
 use super::peer::Peer;
 
 pub(crate) struct Peers {
+    group: GroupId,
     own: MemberAddress,
     /// `own`, as messages carry it.
     own_encoded: Bytes,
@@ -48,11 +52,13 @@ impl Peers {
     /// Starts with the nodes of the configuration file.
     pub fn new(
         config: &ClusterConfig,
+        group: GroupId,
         own: MemberAddress,
         local: LocalIdentity,
         rpc: ClientConfig,
     ) -> Result<Self, RpcError> {
         let peers = Self {
+            group,
             own_encoded: own.encode(),
             own,
             local,
@@ -138,7 +144,13 @@ impl Peers {
         let known = match all.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let peer = Arc::new(Peer::new(id, address.rpc_endpoint(), &self.rpc, self.local)?);
+                let peer = Arc::new(Peer::new(
+                    id,
+                    self.group,
+                    address.rpc_endpoint(),
+                    &self.rpc,
+                    self.local,
+                )?);
                 place.insert(Known { peer, addresses: BTreeMap::new(), announced: Vec::new() })
             }
         };

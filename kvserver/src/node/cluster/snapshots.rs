@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use squall_api::partitions::GroupId;
 use squall_client::config::Settings;
 use squall_hook::spawn_named;
 use squall_raft::core::types::{NodeId, Term};
@@ -112,6 +113,7 @@ impl Retries {
 /// Sends the snapshot in a task of its own. The transfer reports its end to the group.
 pub(super) fn start_sending(
     client: Arc<Client>,
+    group: GroupId,
     to: NodeId,
     transfer: SnapshotTransfer,
     chunk_bytes: u64,
@@ -120,20 +122,25 @@ pub(super) fn start_sending(
         let index = transfer.header.snapshot.index;
         let bytes = transfer.header.total_bytes;
         log::info!("sending the snapshot at {index} to node {to}");
-        match send(&client, transfer, chunk_bytes) {
+        match send(&client, group, transfer, chunk_bytes) {
             Ok(()) => log::info!("node {to} has the snapshot at {index} ({bytes} bytes)"),
             Err(error) => log::warn!("the snapshot at {index} did not reach node {to}: {error}"),
         }
     });
 }
 
-fn send(client: &Client, transfer: SnapshotTransfer, chunk_bytes: u64) -> Result<(), SendError> {
+fn send(
+    client: &Client,
+    group: GroupId,
+    transfer: SnapshotTransfer,
+    chunk_bytes: u64,
+) -> Result<(), SendError> {
     let header = transfer.header;
     let total = header.total_bytes;
     let mut chunk = Chunk::default();
     let mut retries = Retries::new();
     loop {
-        let response = match send_chunk(client, &header, chunk) {
+        let response = match send_chunk(client, group, &header, chunk) {
             Ok(response) => response,
             Err(error) => {
                 let Some(pause) = retries.pause_after(&error) else { return Err(error.into()) };
@@ -163,7 +170,12 @@ fn send(client: &Client, transfer: SnapshotTransfer, chunk_bytes: u64) -> Result
     }
 }
 
-fn send_chunk(client: &Client, header: &SnapshotHeader, chunk: Chunk) -> Result<Bytes, RpcError> {
+fn send_chunk(
+    client: &Client,
+    group: GroupId,
+    header: &SnapshotHeader,
+    chunk: Chunk,
+) -> Result<Bytes, RpcError> {
     let Chunk { offset, data } = chunk;
     let request = SnapshotChunkRequest {
         group: 0,
@@ -176,7 +188,8 @@ fn send_chunk(client: &Client, header: &SnapshotHeader, chunk: Chunk) -> Result<
         done: !data.is_empty() && offset + data.len() as u64 == header.total_bytes,
         data,
     };
-    client.call(Method::RAFT_SNAPSHOT_CHUNK, proto::encode(&request), CHUNK_TIMEOUT, UNTRACED)
+    let method = Method::RAFT_SNAPSHOT_CHUNK.of_group(group.into());
+    client.call(method, proto::encode(&request), CHUNK_TIMEOUT, UNTRACED)
 }
 
 /// Stores a chunk from `sender`, which is `None` for a client. Blocks for the disk.

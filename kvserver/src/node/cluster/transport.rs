@@ -1,7 +1,10 @@
 //! Raft's transport: sends and receives its messages, with what the nodes report in each batch.
+//!
+//! Each group has its own. Only the root's sets the node's origin, its clock and the sites.
 
 use std::sync::Arc;
 
+use squall_api::partitions::GroupId;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Message};
 use squall_raft::group::{Sent, SnapshotTransfer, Transport};
@@ -20,6 +23,7 @@ use super::wire;
 use crate::node::replica::RaftGroup;
 
 pub(crate) struct RaftTransport {
+    pub group: GroupId,
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
     pub sites: Arc<Sites>,
@@ -48,7 +52,9 @@ impl RaftTransport {
             {
                 return self.origins.refuse_second_bootstrap(from);
             }
-            self.origins.follow(group, origin);
+            if self.group.is_root() {
+                self.origins.follow(group, origin);
+            }
         }
         if !self.origins.admit(from, origin) {
             return;
@@ -58,10 +64,12 @@ impl RaftTransport {
         }
         self.peers.learn_announced(from, &batch.sender_address);
         self.disks.record(from, batch.disk_full);
-        let state = group.soft_state();
-        let leader_term = (state.leader == Some(from)).then_some(state.term);
-        let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
-        self.clock.receive(from, readings, leader_term);
+        if self.group.is_root() {
+            let state = group.soft_state();
+            let leader_term = (state.leader == Some(from)).then_some(state.term);
+            let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
+            self.clock.receive(from, readings, leader_term);
+        }
         for message in batch.messages {
             match wire::from_wire(message) {
                 Some(message) => group.receive(from, message),
@@ -84,7 +92,9 @@ fn leader_incarnation(batch: &MessageBatch) -> Option<u64> {
 impl Transport for RaftTransport {
     fn members_changed(&self, members: &Membership) {
         self.members.set(members);
-        self.sites.set_members(self.members.get());
+        if self.group.is_root() {
+            self.sites.set_members(self.members.get());
+        }
         self.peers.learn_members(members);
     }
 
@@ -94,7 +104,8 @@ impl Transport for RaftTransport {
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
-        let Readings { wall_ms, log_time_ms } = self.clock.readings();
+        let Readings { wall_ms, log_time_ms } =
+            if self.group.is_root() { self.clock.readings() } else { Readings::default() };
         let is_receiver_unbound = self.members.is_unbound(to);
         let header = MessageBatch {
             group: Lineage { origin: self.origins.own(), is_receiver_unbound }.to_wire(),
@@ -111,7 +122,7 @@ impl Transport for RaftTransport {
         if let Some(client) = self.peers.client(to) {
             let ChunkSizes { local_bytes, remote_bytes } = self.chunk_sizes;
             let chunk_bytes = if self.sites.is_standby(to) { remote_bytes } else { local_bytes };
-            snapshots::start_sending(client, to, transfer, chunk_bytes);
+            snapshots::start_sending(client, self.group, to, transfer, chunk_bytes);
         }
     }
 }

@@ -1,13 +1,16 @@
 //! What the applier publishes about the state after each entry, for tasks that must not wait for
 //! it. Two values that a task reads may come from different entries.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use squall_api::partitions::{DATABASES, GROUPS_MAX, GroupId};
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineStats, Presence, RemovalCounts};
-use squall_kvserver_core::store::Setting;
+use squall_kvserver_core::store::users::Limit;
+use squall_kvserver_core::store::{Placement, Setting, Store};
 
 use super::checks::Checks;
 use crate::frontend::StoreStats;
@@ -38,6 +41,42 @@ pub(crate) struct Gauges {
     panics: AtomicU64,
     details: Mutex<Details>,
     pub checks: Arc<Checks>,
+    /// The group has split, and a child lacks its first snapshot. This log is then the only way to
+    /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
+    pub has_unsaved_children: AtomicBool,
+}
+
+/// The gauges of all replicas that a node has started. Those of a group that has split count no keys.
+pub(crate) struct NodeGauges {
+    by_group: [OnceLock<Arc<Gauges>>; GROUPS_MAX],
+    /// Above the number of each group that has gauges.
+    end: AtomicUsize,
+}
+
+impl Default for NodeGauges {
+    fn default() -> Self {
+        Self { by_group: std::array::from_fn(|_| OnceLock::new()), end: AtomicUsize::new(0) }
+    }
+}
+
+impl NodeGauges {
+    pub fn of(&self, group: GroupId) -> &Arc<Gauges> {
+        self.end.fetch_max(group.index() + 1, Relaxed);
+        self.by_group[group.index()].get_or_init(Arc::default)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Gauges>> {
+        self.by_group[..self.end.load(Relaxed)].iter().filter_map(OnceLock::get)
+    }
+
+    /// Returns the gauges of the other groups that have keys. A root that replays its log from
+    /// before the first split does not count.
+    #[inline]
+    pub fn except(&self, own: GroupId) -> impl Iterator<Item = &Arc<Gauges>> {
+        let partitions = self.by_group[..self.end.load(Relaxed)].iter().enumerate().skip(1);
+        let others = partitions.filter(move |(index, _)| *index != own.index());
+        others.filter_map(|(_, gauges)| gauges.get())
+    }
 }
 
 /// What no atomic can hold. One lock covers it, because every entry takes it.
@@ -45,9 +84,44 @@ pub(crate) struct Gauges {
 struct Details {
     store_stats: StoreStats,
     presence: Presence,
+    placement: Placement,
+    database_bytes: [u64; DATABASES as usize],
+    /// Only in a partition: the memory of each user that has a limit on it.
+    user_bytes: Vec<(Bytes, u64)>,
+}
+
+impl Details {
+    /// The figures that only a cluster with partitions needs.
+    #[inline(never)]
+    fn update_placement(&mut self, store: &Store) {
+        if self.placement != *store.placement() {
+            self.placement.clone_from(store.placement());
+        }
+        let limited = store.users().iter().filter(|user| user.limit(Limit::Memory).is_some());
+        self.user_bytes.clear();
+        if store.has_accounts() {
+            self.user_bytes
+                .extend(limited.map(|user| (user.name.clone(), store.user_bytes(&user.name))));
+        }
+    }
 }
 
 impl Gauges {
+    pub fn placement(&self) -> Placement {
+        self.details.lock().placement.clone()
+    }
+
+    /// Returns the memory of each database's keys and values.
+    pub fn database_bytes(&self) -> [u64; DATABASES as usize] {
+        self.details.lock().database_bytes
+    }
+
+    /// Returns what counts against a user's limit in this partition.
+    pub fn user_bytes(&self, user: &[u8]) -> u64 {
+        let all = &self.details.lock().user_bytes;
+        all.iter().find(|(name, _)| name == user).map_or(0, |(_, bytes)| *bytes)
+    }
+
     pub fn store_stats(&self) -> StoreStats {
         self.details.lock().store_stats
     }
@@ -125,6 +199,14 @@ impl Gauges {
         self.tick_due_ms.load(Relaxed) <= now_ms
     }
 
+    /// Counts no keys from now on. For a replica that was deleted before it has applied its seal.
+    pub fn clear(&self) {
+        for gauge in [&self.keys, &self.expiring_keys, &self.store_bytes, &self.counted_bytes] {
+            gauge.store(0, Relaxed);
+        }
+        self.details.lock().user_bytes.clear();
+    }
+
     pub(super) fn count_panics(&self, panics: u64) {
         if panics > 0 {
             self.panics.fetch_add(panics, Relaxed);
@@ -133,10 +215,17 @@ impl Gauges {
 
     pub(super) fn publish(&self, machine: &KvStateMachine, removed_keys: RemovalCounts) {
         let store = machine.store();
-        let Details { store_stats, presence } = &mut *self.details.lock();
-        store_stats.update(store, removed_keys);
-        if presence != machine.presence() {
-            presence.clone_from(machine.presence());
+        let details = &mut *self.details.lock();
+        details.store_stats.update(store, removed_keys);
+        if details.presence != *machine.presence() {
+            details.presence.clone_from(machine.presence());
+        }
+        details.database_bytes = Default::default();
+        for (bytes, database) in details.database_bytes.iter_mut().zip(store.used_databases()) {
+            *bytes = database.bytes();
+        }
+        if !store.placement().is_default() {
+            details.update_placement(store);
         }
 
         let stats = machine.stored_stats();

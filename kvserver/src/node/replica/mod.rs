@@ -9,9 +9,10 @@ mod repair;
 mod traces;
 
 pub(super) use self::checks::PERIODIC_CHECK;
-pub(super) use self::gauges::Gauges;
+pub(super) use self::gauges::{Gauges, NodeGauges};
 pub(super) use self::raft_adapter::{
-    Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
+    Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
+    visit,
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;

@@ -6,7 +6,8 @@
 use std::any::Any;
 use std::borrow::Borrow;
 use std::io::{self, Read};
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,10 +15,11 @@ use squall_fiber::offload_if;
 use squall_hook::Rounded;
 use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
 use squall_kvserver_core::state_machine::{
-    ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions,
-    Observer, ProposalError, RemovalCounts, Stop,
+    ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, Observer,
+    Offspring, ProposalError, RemovalCounts, Stop,
 };
 use squall_kvserver_core::store::export::ExportView;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{GroupHandle, SnapshotView, StateMachine};
 
@@ -25,6 +27,7 @@ use super::gauges::Gauges;
 use super::traces::Traces;
 use crate::change_feed::ChangeFeed;
 use crate::frontend::ApplyObserver;
+use crate::node::oneshot;
 
 /// The interval of log lines while a snapshot loads.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +47,23 @@ pub(crate) fn stop_group(group: &RaftGroup) {
     }
 }
 
+/// Runs `work` on the applier, between two entries and on whatever state that has. It must be short,
+/// and must not change replicated state. Returns `None` if the group has stopped.
+///
+/// # Blocking
+/// Until the applier has run it.
+pub(crate) fn visit<R: Send + 'static>(
+    group: &RaftGroup,
+    work: impl FnOnce(&mut KvStateMachine) -> R + Send + Sync + 'static,
+) -> Option<R> {
+    let (sender, result) = oneshot::pair();
+    let visitor: Visitor = Box::new(move |machine| sender.send(work(machine)));
+    group.read_at(0, Query { visitor: Some(visitor), ..Query::barrier() }, drop);
+    result.wait()
+}
+
+type Visitor = Box<dyn FnOnce(&mut KvStateMachine) + Send + Sync>;
+
 /// The requests of an entry, as the leader has them before it encodes them.
 pub(crate) type Parsed = Vec<Entry<Arc<Batch>>>;
 
@@ -58,6 +78,8 @@ pub(crate) struct Query {
     /// Bounds the arguments of the commands of scripts.
     pub value_bytes_max: u64,
     pub batches: Vec<Arc<Batch>>,
+    /// See [`visit`].
+    pub visitor: Option<Visitor>,
 }
 
 impl Query {
@@ -86,6 +108,14 @@ pub(crate) enum Unserved {
     Skipped(ApplyError),
 }
 
+/// Where the applier passes on what entries produce, apart from the front end.
+pub(crate) struct Outlets {
+    pub gauges: Arc<Gauges>,
+    pub change_feed: Arc<ChangeFeed>,
+    pub traces: Arc<Traces>,
+    pub offspring: mpsc::Sender<Offspring>,
+}
+
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
 /// so that its calls are direct.
 pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
@@ -95,6 +125,7 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     /// The highest feature level that this node supports.
     level_max: u32,
     traces: Arc<Traces>,
+    offspring: mpsc::Sender<Offspring>,
     /// The cost of the commands since other fibers last ran. Below [`LONG_COST`].
     spent: usize,
     observer: O,
@@ -103,23 +134,24 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
 }
 
 impl<O: Observer> ReplicatedMachine<O> {
+    /// `machine` is empty, or the child of a split.
     pub fn new(
-        options: MachineOptions,
+        machine: KvStateMachine,
         level_max: u32,
-        gauges: Arc<Gauges>,
-        change_feed: Arc<ChangeFeed>,
-        traces: Arc<Traces>,
+        outlets: Outlets,
         observer: O,
         seed: u64,
     ) -> Self {
-        let machine = KvStateMachine::new(options);
+        let Outlets { gauges, change_feed, traces, offspring } = outlets;
         gauges.publish(&machine, RemovalCounts::default());
+        change_feed.restart(machine.revision());
         Self {
             machine,
             gauges,
             change_feed,
             level_max,
             traces,
+            offspring,
             spent: 0,
             random: Random(seed),
             observer,
@@ -157,6 +189,11 @@ impl<O: Observer> ReplicatedMachine<O> {
         }
         if let Some(number) = self.machine.take_check() {
             self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
+        }
+        if let Some(offspring) = self.machine.take_offspring() {
+            self.gauges.has_unsaved_children.store(true, Relaxed);
+            // Only a node that stops has no keeper. Its next start applies the seal again.
+            let _ = self.offspring.send(offspring);
         }
         self.gauges.publish(&self.machine, removed_keys);
         if let Some(trace) = self.machine.trace() {
@@ -315,7 +352,14 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
             results.extend(next.iter().map(|batch| self.read(&query, batch)));
         }
         let export_view = query.wants_export_view.then(|| Box::new(self.machine.export_view()));
+        if let Some(visitor) = query.visitor {
+            visitor(&mut self.machine);
+        }
         Output { index: 0, results, export_view }
+    }
+
+    fn may_snapshot(&self) -> bool {
+        !self.gauges.has_unsaved_children.load(Relaxed) || planted(Bug::SealCompactedEarly)
     }
 
     fn snapshot(&mut self) -> Box<dyn SnapshotView> {

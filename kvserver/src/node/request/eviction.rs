@@ -61,15 +61,22 @@ impl Evictor {
         let Some(order) = memory.eviction_order() else { return Ok(Eviction::NoVictims) };
         let started = Instant::now();
         let _evicting = self.evicting.lock();
+        // The leaders of the other partitions free the rest. Their upkeep does not wait for writes.
+        let has_help = memory.has_victims_elsewhere();
+        let own_bytes = || self.shared.gauges.store_bytes();
+        let own_bytes_max = own_bytes().saturating_sub(memory.own_share(memory.excess_bytes()));
         loop {
-            let excess_bytes = memory.excess_bytes();
+            let mut excess_bytes = memory.excess_bytes();
+            if has_help {
+                excess_bytes = excess_bytes.min(own_bytes().saturating_sub(own_bytes_max));
+            }
             if excess_bytes == 0 {
                 return Ok(Eviction::MadeRoom);
             }
             let wanted_bytes = excess_bytes + self.shared.gauges.store_bytes() / HEADROOM_DIVISOR;
             let victims = self.choose_victims(wanted_bytes, order, execute)?;
             if victims.is_empty() {
-                return Ok(Eviction::NoVictims);
+                return Ok(if has_help { Eviction::MadeRoom } else { Eviction::NoVictims });
             }
             let args: Vec<_> = victims.into_iter().flat_map(Candidate::into_arguments).collect();
             execute_call(Call::internal(Internal::Evict, args), execute)?;

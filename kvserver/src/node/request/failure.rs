@@ -8,7 +8,7 @@ use squall_raft::group::{ProposeError, ReadError};
 use crate::frontend::BackendError;
 use crate::node::replica::Unserved;
 
-pub(super) const NO_LEADER: ExecuteFailure = ExecuteFailure::NotLeader { leader: None };
+pub(crate) const NO_LEADER: ExecuteFailure = ExecuteFailure::NotLeader { leader: None };
 
 pub(super) fn from_unserved(reason: Unserved) -> ExecuteFailure {
     match reason {
@@ -20,7 +20,7 @@ pub(super) fn from_unserved(reason: Unserved) -> ExecuteFailure {
 
 /// The failure of a request whose bundle has no result for it.
 #[cold]
-pub(super) fn lost_bundle() -> ExecuteFailure {
+pub(crate) fn lost_bundle() -> ExecuteFailure {
     ExecuteFailure::Indefinite("the request was sent with others, and has no result".into())
 }
 

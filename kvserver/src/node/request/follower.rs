@@ -109,6 +109,7 @@ impl Follower {
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,
+            visitor: None,
         };
         let (sender, receiver) = oneshot::pair();
         group.read_at(index, query, move |result| sender.send(result.map_err(from_read_error)));
@@ -129,7 +130,9 @@ impl Follower {
         let is_wanted = &may_still_lead(&self.shared, leader);
         let result = match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
-                let send_all = |requests| send_bundle(&client, requests, LEADER_TIMEOUT, is_wanted);
+                let method = self.shared.method(Method::KV_EXECUTE_BUNDLE);
+                let send_all =
+                    |requests| send_bundle(&client, (method, requests), LEADER_TIMEOUT, is_wanted);
                 let forwarded = self.writes.execute(message.1.clone(), bytes, send_all);
                 finish_forwarded(forwarded, message, is_wanted)
             }
@@ -152,7 +155,8 @@ impl Follower {
     /// Encodes a request for the RPC that every member has, if it can be.
     fn encode(&self, request: &Request<Batch>) -> (Method, Bytes) {
         let batch = &*request.commands;
-        if self.shared.gauges.level() < features::TYPES && batch.level() < features::TYPES {
+        let level = self.shared.gauges.level().max(batch.level());
+        if level < features::TYPES && self.shared.partition.group.is_root() {
             return by_names(request, batch.flatten(), Origin::Follower);
         }
         let (client_id, seq) = session_to_wire(request.session);
@@ -160,7 +164,7 @@ impl Follower {
         batch.encode(&mut encoded);
         let read_only = request.read_only;
         let message = BatchRequest { client_id, seq, batch: encoded.into(), read_only };
-        (Method::KV_EXECUTE_BATCH, proto::encode(&message))
+        (self.shared.method(Method::KV_EXECUTE_BATCH), proto::encode(&message))
     }
 
     /// Waits until this node has applied the writes that it has acknowledged to its clients. Gives

@@ -25,6 +25,7 @@ mod spans;
 use squall_client::execute::{ExecuteFailure, Executed};
 use squall_resp::Frame;
 
+pub(super) use self::failure::{NO_LEADER, lost_bundle};
 pub(super) use self::follower::Stale;
 pub(super) use self::leader::{Leader, Write};
 pub(super) use self::messages::Messages;
@@ -32,7 +33,7 @@ pub(super) use self::placeholders::execute_admitted;
 pub(super) use self::read_index::serve_read_index;
 pub(super) use self::router::Router;
 pub(super) use self::rpc::response_to_wire;
-pub(super) use self::sessions::SessionPool;
+pub(super) use self::sessions::{SessionPool, group_of_session};
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
 
 pub(super) type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;

@@ -54,9 +54,7 @@ pub(super) struct ReadIndexes {
 impl ReadIndexes {
     pub fn start(shared: Arc<Shared>) -> Self {
         let (readers, queue) = mpsc::channel();
-        spawn_named(format!("follower-reads-{}", shared.id), move || {
-            serve_readers(&queue, &shared)
-        });
+        spawn_named(shared.task_name("follower-reads"), move || serve_readers(&queue, &shared));
         Self { readers }
     }
 
@@ -110,8 +108,13 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     let client = shared.peers.client(id).ok_or_else(no_leader)?;
     let request = proto::encode(&ReadIndexRequest {});
     let is_wanted = &may_still_lead(shared, id);
-    let result =
-        client.call_while(Method::KV_READ_INDEX, request, LEADER_TIMEOUT, UNTRACED, is_wanted);
+    let result = client.call_while(
+        shared.method(Method::KV_READ_INDEX),
+        request,
+        LEADER_TIMEOUT,
+        UNTRACED,
+        is_wanted,
+    );
     let body = match result {
         Ok(body) => body,
         Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {

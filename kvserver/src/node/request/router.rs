@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use squall_client::config::Settings;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_kvserver_core::command::{Batch, flag};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
@@ -24,7 +25,7 @@ use crate::node::shared::Shared;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) struct Router {
-    pub(super) shared: Arc<Shared>,
+    pub shared: Arc<Shared>,
     pub leader: Leader,
     pub follower: Follower,
     /// How long a request waits for a leader.
@@ -45,7 +46,8 @@ impl Router {
     ///
     /// # Errors
     /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader, or when the
-    /// request is no longer wanted. `Indefinite` if a write may have run. Refusals are final.
+    /// request is no longer wanted, or belongs to a child of the group now. `Indefinite` if a
+    /// write may have run. Refusals are final.
     pub fn route(
         &self,
         request: &Request<Batch>,
@@ -62,6 +64,10 @@ impl Router {
         let last_failure = loop {
             let leader = hint.take().or(self.shared.leader());
             let failure = match self.attempt(leader, &request) {
+                // Only the group's children can tell whether the earlier attempt has run.
+                Ok(executed) if in_doubt.is_some() && BatchOutcome::is_moved(&executed.replies) => {
+                    NO_LEADER
+                }
                 Ok(executed) => return Ok(executed),
                 Err(failure) => failure,
             };
@@ -71,7 +77,9 @@ impl Router {
                 ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
                 _ => break failure,
             }
-            if received.elapsed() >= self.leader_wait_timeout {
+            if received.elapsed() >= self.leader_wait_timeout
+                || self.shared.has_passed_on(&request.commands)
+            {
                 break failure;
             }
             if in_doubt.is_some() && planted(Bug::RetryWithoutSession) {

@@ -46,7 +46,7 @@ pub(super) enum Forwarded {
 /// As [`send`], for the encoded requests of a bundle.
 pub(super) fn send_bundle(
     client: &Arc<Client>,
-    requests: Vec<Bytes>,
+    (method, requests): (Method, Vec<Bytes>),
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
 ) -> Vec<Result<Forwarded, ExecuteFailure>> {
@@ -57,7 +57,7 @@ pub(super) fn send_bundle(
     }
     let body = proto::encode(&BundleRequest { requests });
     let response = client
-        .call_while(Method::KV_EXECUTE_BUNDLE, body, timeout, UNTRACED, is_wanted)
+        .call_while(method, body, timeout, UNTRACED, is_wanted)
         .map_err(from_rpc_error)
         .and_then(|body| proto::decode(body).map_err(|_| failure::lost_bundle()));
     let BundleResponse { responses, held } = match response {

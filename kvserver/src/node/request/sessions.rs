@@ -3,12 +3,16 @@
 //! A session matters only while a write is in progress, so connections borrow sessions from a pool.
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
 //! nothing that the cluster could forget.
+//!
+//! Each group has its own sessions, and so its own pool. The lowest byte of an id names the group.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use squall_api::partitions::GroupId;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
@@ -21,14 +25,37 @@ use crate::frontend::{ClientSession, IsWanted};
 
 /// The `client_id` of a connection that has no session.
 const NO_SESSION: u128 = 0;
+/// Beyond this many reserved sessions, the pool forgets that of the oldest connection.
+const RESERVED_MAX: usize = 4096;
+
+/// Returns the group in which the connection's session was opened, if it has one.
+#[inline]
+pub(crate) fn group_of_session(connection: &ClientSession) -> Option<GroupId> {
+    GroupId::new(connection.client_id as u8).filter(|_| connection.client_id != NO_SESSION)
+}
 
 pub(crate) struct SessionPool {
     router: Arc<Router>,
-    /// The open sessions that no connection has; the most recently used is last.
-    idle: Mutex<Vec<Session>>,
+    idle: Mutex<Idle>,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
     waiting_bytes: AtomicUsize,
     proposal_bytes_max: usize,
+}
+
+/// The open sessions that no connection has.
+#[derive(Default)]
+struct Idle {
+    /// The most recently used is last.
+    free: Vec<Session>,
+    /// By the id of the only connection that may have it; see [`SessionPool::reserve`].
+    reserved: BTreeMap<u64, Session>,
+}
+
+impl Idle {
+    #[inline]
+    fn take_for(&mut self, connection: &ClientSession) -> Option<Session> {
+        self.reserved.remove(&connection.id).or_else(|| self.free.pop())
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -60,7 +87,7 @@ impl SessionPool {
         is_wanted: IsWanted,
     ) -> Result<BatchOutcome, ExecuteFailure> {
         if connection.client_id == NO_SESSION
-            && let Some(session) = self.idle.lock().pop()
+            && let Some(session) = self.idle.lock().take_for(connection)
         {
             session.lend_to(connection);
         }
@@ -97,7 +124,21 @@ impl SessionPool {
     pub fn release(&self, connection: &mut ClientSession) {
         let id = std::mem::replace(&mut connection.client_id, NO_SESSION);
         if id != NO_SESSION {
-            self.idle.lock().push(Session { id, seq: connection.seq });
+            self.idle.lock().free.push(Session { id, seq: connection.seq });
+        }
+    }
+
+    /// Keeps the session of a failed write while its connection uses other groups. The next write
+    /// of that connection to this group then makes a late attempt stale.
+    #[cold]
+    pub fn reserve(&self, connection: &mut ClientSession) {
+        let id = std::mem::replace(&mut connection.client_id, NO_SESSION);
+        if id != NO_SESSION {
+            let reserved = &mut self.idle.lock().reserved;
+            if reserved.len() >= RESERVED_MAX {
+                reserved.pop_first();
+            }
+            reserved.insert(connection.id, Session { id, seq: connection.seq });
         }
     }
 
@@ -126,11 +167,13 @@ impl SessionPool {
         let mut request = Request::of(None, Batch::default());
         loop {
             // Each attempt needs another id; see `Request::opens_session`.
-            let session = Session { id: random_session_id()?, seq: 1 };
+            let session =
+                Session { id: random_session_id(self.router.shared.partition.group)?, seq: 1 };
             request.session = Some((session.id, session.seq));
             let Err(failure) = self.router.route(&request, is_wanted) else { return Ok(session) };
             let tries_again = matches!(failure, ExecuteFailure::Indefinite(_))
                 && request.received.elapsed() < self.router.leader_wait_timeout
+                && !self.router.shared.has_passed_on(&request.commands)
                 && is_wanted();
             if !tries_again {
                 return Err(failure::without_doubt(failure));
@@ -139,9 +182,9 @@ impl SessionPool {
     }
 }
 
-fn random_session_id() -> Result<u128, ExecuteFailure> {
+fn random_session_id(group: GroupId) -> Result<u128, ExecuteFailure> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)
         .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
-    Ok(u128::from_be_bytes(id).max(NO_SESSION + 1))
+    Ok((u128::from_be_bytes(id) >> u8::BITS).max(1) << u8::BITS | u128::from(u8::from(group)))
 }

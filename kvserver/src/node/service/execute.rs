@@ -1,6 +1,7 @@
 //! Serves the RPCs that execute commands: those of `KvClient`, and those that followers forward.
 //!
-//! It makes one attempt as the leader. The sender finds the leader, and retries.
+//! It makes one attempt as the leader. The sender finds the leader, and retries. In a store with
+//! partitions, the node routes the batch of a client itself.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use squall_api::limits::Limits;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::Setting;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
@@ -19,11 +21,10 @@ use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
 
 use super::failure::failed;
 use super::held::HeldResponses;
-use crate::frontend::{BackendError, Completed, FrontEnd};
+use crate::frontend::{BackendError, ClientSession, Completed, FrontEnd};
 use crate::node::admin::Admin;
-use crate::node::request::{
-    ExecuteResult, Router, SpanQueue, Write, execute_admitted, response_to_wire,
-};
+use crate::node::request::{ExecuteResult, SpanQueue, Write, execute_admitted, response_to_wire};
+use crate::node::routing::{Dispatcher, Replica};
 use crate::node::shared::Shared;
 use crate::trace_parent::TraceParent;
 
@@ -32,7 +33,7 @@ const BUNDLE_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct ExecuteService {
     shared: Arc<Shared>,
-    router: Arc<Router>,
+    dispatcher: Arc<Dispatcher>,
     front_end: Arc<FrontEnd>,
     spans: Option<Arc<SpanQueue>>,
     limits: Limits,
@@ -52,7 +53,7 @@ impl ExecuteService {
     pub fn new(admin: &Admin) -> Self {
         Self {
             shared: admin.shared.clone(),
-            router: admin.router.clone(),
+            dispatcher: admin.dispatcher.clone(),
             front_end: admin.front_end.clone(),
             spans: admin.spans.clone(),
             limits: admin.config.settings.limits(),
@@ -60,9 +61,14 @@ impl ExecuteService {
         }
     }
 
-    pub fn serve(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+    pub fn serve(
+        &self,
+        replica: &Replica,
+        context: &CallContext,
+        body: Bytes,
+    ) -> Result<Bytes, Status> {
         let received = Instant::now();
-        let method = context.method;
+        let method = context.method.of_group(0);
         let decoded = offload_if(is_large_message(body.len()), || match method {
             Method::KV_EXECUTE => self.decode_commands(body, received),
             _ => decode_batch(body),
@@ -70,7 +76,7 @@ impl ExecuteService {
         let result = match decoded.into_request(received, NonZeroU64::new(context.trace_id)) {
             Ok(request) => match request.session.and_then(|id| self.held.take(id)) {
                 Some(response) => return Ok(response),
-                None => self.execute(&context.peer, &request),
+                None => self.execute(replica, context, &request),
             },
             Err(reason) => Err(ExecuteFailure::Refused(reason)),
         };
@@ -78,7 +84,7 @@ impl ExecuteService {
     }
 
     /// Serves the writes that a follower has bundled, with one log entry.
-    pub fn serve_bundle(&self, body: Bytes) -> Result<Bytes, Status> {
+    pub fn serve_bundle(&self, replica: &Replica, body: Bytes) -> Result<Bytes, Status> {
         let received = Instant::now();
         let BundleRequest { requests } = proto::decode(body)?;
         let decode = |body| {
@@ -90,7 +96,7 @@ impl ExecuteService {
             Ok(Write { request, parsed: received })
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
-        let results = self.router.leader.write_bundle(&writes);
+        let results = replica.router.leader.write_bundle(&writes);
 
         let mut bundle = BundleResponse::default();
         let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;
@@ -136,13 +142,17 @@ impl ExecuteService {
         })
     }
 
-    fn execute(&self, peer: &PeerIdentity, request: &Request<Batch>) -> ExecuteResult {
-        let leader = &self.router.leader;
-        // A node of this level divides a refused batch itself; a client has no level.
-        let result = if peer.feature_level >= features::SAFEGUARDS {
-            leader.execute(request)
+    fn execute(
+        &self,
+        replica: &Replica,
+        context: &CallContext,
+        request: &Request<Batch>,
+    ) -> ExecuteResult {
+        let peer = &context.peer;
+        let result = if context.method == Method::KV_EXECUTE {
+            self.execute_by_names(peer, request)
         } else {
-            execute_admitted(leader, &self.shared.gauges, request)
+            execute_as_leader(replica, peer, request)
         };
         // A forwarding node counts its own clients, and a redirected client tries elsewhere.
         let is_client = peer.node_id == 0;
@@ -150,6 +160,19 @@ impl ExecuteService {
             self.record(peer, request, &result);
         }
         result
+    }
+
+    /// Executes a request whose sender knows nothing of partitions.
+    fn execute_by_names(&self, peer: &PeerIdentity, request: &Request<Batch>) -> ExecuteResult {
+        let connection = &mut ClientSession::new(0, peer.addr);
+        self.shared.front_state.crossings.count_each(&request.commands.calls, 0);
+        if !self.dispatcher.routes_clients() {
+            let executed = execute_as_leader(self.dispatcher.replicas.root(), peer, request)?;
+            if !BatchOutcome::is_moved(&executed.replies) {
+                return self.dispatcher.share_changes(executed, connection, request, &|| true);
+            }
+        }
+        self.dispatcher.execute_for_client(connection, request)
     }
 
     /// Adds a client's request to the statistics and the traces.
@@ -193,6 +216,20 @@ impl ExecuteService {
             return too_large(count, response.len(), bytes_max, method);
         }
         response
+    }
+}
+
+fn execute_as_leader(
+    replica: &Replica,
+    peer: &PeerIdentity,
+    request: &Request<Batch>,
+) -> ExecuteResult {
+    let leader = &replica.router.leader;
+    // A node of this level divides a refused batch itself; a client has no level.
+    if peer.feature_level >= features::SAFEGUARDS {
+        leader.execute(request)
+    } else {
+        execute_admitted(leader, &replica.shared.gauges, request)
     }
 }
 

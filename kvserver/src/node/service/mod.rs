@@ -1,4 +1,6 @@
 //! The RPC port: admits peers and clients, and dispatches their calls.
+//!
+//! The upper byte of a method names the group. What concerns the whole node goes to the root.
 
 mod backups;
 mod committed;
@@ -8,8 +10,10 @@ mod failure;
 mod held;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_raft::core::types::NodeId;
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
@@ -19,6 +23,7 @@ use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
 use super::request::serve_read_index;
+use super::routing::Replica;
 use super::shared::Shared;
 use super::upkeep::{serve_presence, serve_report};
 
@@ -55,6 +60,11 @@ impl Service {
     /// Whether `node` has started from another state.
     fn refuses(&self, node: NodeId) -> bool {
         self.shared.origins.refused().contains(&node)
+    }
+
+    /// Returns the replica that a method addresses, if the node has started it.
+    fn replica_of(&self, method: Method) -> Option<&Arc<Replica>> {
+        self.admin.partitions.replicas.get(GroupId::new(method.group())?)
     }
 
     fn serve_members(&self, body: Bytes, majority: MajorityCheck) -> Result<Bytes, Status> {
@@ -98,17 +108,24 @@ impl Handler for Service {
     }
 
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
-        let Shared { group, front_state, .. } = &*self.shared;
+        let Some(replica) = self.replica_of(context.method) else {
+            let problem =
+                format!("node {} has no group {}", self.shared.id, context.method.group());
+            return Err(Status::new(StatusCode::Overloaded, problem));
+        };
+        let shared = &*replica.shared;
+        let Shared { group, front_state, .. } = shared;
+        let method = context.method.of_group(0);
         let node = node_id(&context.peer);
         // Reports stay available, so that the console can show the conflict.
-        if context.method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
+        if method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
             return Err(failed("the nodes started from different states"));
         }
-        match (context.method, node) {
+        match (method, node) {
             (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
-                self.execute.serve(context, body)
+                self.execute.serve(replica, context, body)
             }
-            (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(body),
+            (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(replica, body),
             (Method::KV_BROADCAST, Some(from)) => {
                 Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
             }
@@ -126,7 +143,7 @@ impl Handler for Service {
                 let request = serde_json::from_slice(&body).map_err(failed)?;
                 Ok(proto::encode(&self.members.serve_switch(&request)))
             }
-            (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(&self.shared))),
+            (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(shared))),
             (Method::KV_COMPACT, _) => Ok(proto::encode(&compaction::compact(group)?)),
             (Method::KV_BACKUP, _) => {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
@@ -134,10 +151,19 @@ impl Handler for Service {
             (Method::KV_COMMITTED, _) => {
                 let (cluster_id, request) =
                     (self.admin.config.settings.cluster_id, proto::decode(body)?);
-                Ok(proto::encode(&committed::serve(&self.shared, cluster_id, &request)?))
+                Ok(proto::encode(&committed::serve(shared, cluster_id, &request)?))
             }
             (Method::KV_INSPECT, _) => self.serve_inspect(&body),
             (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
+            (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body).map_err(failed),
+            (Method::RAFT_SNAPSHOT_CHUNK, _)
+                if shared.gauges.has_unsaved_children.load(Relaxed) =>
+            {
+                Err(Status::new(
+                    StatusCode::Overloaded,
+                    "the children of a split still need the log",
+                ))
+            }
             (Method::RAFT_SNAPSHOT_CHUNK, _) => {
                 Ok(proto::encode(&receive_snapshot_chunk(group, node, &proto::decode(body)?)?))
             }
@@ -148,8 +174,10 @@ impl Handler for Service {
     }
 
     fn notify(&self, context: &CallContext, body: Bytes) {
-        let Shared { group, front_state, transport, .. } = &*self.shared;
-        match (context.method, node_id(&context.peer)) {
+        // Raft repeats the messages that precede the start of a replica.
+        let Some(replica) = self.replica_of(context.method) else { return };
+        let Shared { group, front_state, transport, .. } = &*replica.shared;
+        match (context.method.of_group(0), node_id(&context.peer)) {
             (Method::RAFT_MESSAGES, Some(from)) => match proto::decode(body) {
                 Ok(batch) => transport.receive(group, from, batch),
                 Err(error) => log::warn!("node {from} sent malformed messages: {error}"),

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use squall_api::features;
+use squall_api::partitions::GroupId;
 use squall_api::status::{Check, Comparison, ComparisonResult};
 use squall_client::config::ServerSettings;
 use squall_client::execute::Request;
@@ -173,7 +174,7 @@ impl<'a> Task<'a> {
     fn collect_and_judge(&mut self, members: &Membership) -> ControlFlow<()> {
         let Some(collection) = &mut self.open else { return ControlFlow::Continue(()) };
         let Shared { id, group, peers, repair, .. } = self.shared;
-        collection.request_missing(peers, members);
+        collection.request_missing(peers, members, self.shared.partition.group);
         let is_final = collection.is_complete(members)
             || collection.started.elapsed() >= self.pause * COLLECTION_PAUSES;
         match Verdict::of(members, &collection.sums) {
@@ -225,11 +226,12 @@ impl Collection {
         Self { index: own.index, sums: [(id, own)].into(), started: Instant::now() }
     }
 
-    fn request_missing(&mut self, peers: &Peers, members: &Membership) {
+    fn request_missing(&mut self, peers: &Peers, members: &Membership, group: GroupId) {
         let missing = members.ids().filter(|id| !self.sums.contains_key(id));
         let clients = missing.map(|id| (id, peers.client(id)));
-        let pages =
-            InspectRequest::Page("/checks".into()).send_to_all::<String>(clients, REQUEST_TIMEOUT);
+        let path =
+            if group.is_root() { "/checks".into() } else { format!("/checks?group={group}") };
+        let pages = InspectRequest::Page(path).send_to_all::<String>(clients, REQUEST_TIMEOUT);
         for (id, page) in pages {
             let Ok(page) = page else { continue };
             let checks: Vec<Check> = serde_json::from_str(&page).unwrap_or_default();

@@ -3,8 +3,11 @@
 //! The leader raises the feature level, corrects log time, and expires and evicts keys. A node
 //! without a leader announces its address, logs why it waits, and disconnects the clients that wait
 //! in vain. Every node watches its clock.
+//!
+//! Each replica has one. The level, the clock and the explanations are the root's concern.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use squall_api::features;
@@ -49,12 +52,16 @@ pub(crate) fn run_rounds(shared: &Arc<Shared>, router: &Arc<Router>) {
 
 impl Upkeep<'_> {
     fn run_round(&mut self, raft: &Status) {
-        self.leader_wait.check(self.shared, raft);
+        let is_root = self.shared.partition.group.is_root();
+        if is_root {
+            self.leader_wait.check(self.shared, raft);
+            self.watch_wall_clock();
+        }
         self.shared.transport.leader_watch.record_round(INTERVAL, raft.leader);
         if self.shared.unless_lost(raft.leader).is_none() {
             self.wait_for_leader(raft);
         }
-        if self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
+        if self.has_keys() && self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
             self.shared.front_state.disconnect_waiting_clients();
         }
         if raft.leader == Some(raft.id) {
@@ -62,11 +69,17 @@ impl Upkeep<'_> {
             // After a failure the next round tries again, or another node leads and does the same.
             let _ = self.lead();
         }
-        self.watch_wall_clock();
+    }
+
+    /// Clients do not depend on a group that has split.
+    fn has_keys(&self) -> bool {
+        !self.shared.has_children.load(Relaxed)
     }
 
     fn wait_for_leader(&self, raft: &Status) {
-        self.shared.front_state.access.expire_confirmation();
+        if self.has_keys() {
+            self.shared.front_state.access.expire_confirmation();
+        }
         // A learner that has moved would never send a message of its own.
         self.shared.transport.announce(&raft.membership);
     }
@@ -77,7 +90,9 @@ impl Upkeep<'_> {
         if let Some(level) = self.shared.level_to_raise() {
             group.propose(Proposal::raise(level, now_ms).encode())?;
         }
-        self.correct_log_time(now_ms)?;
+        if self.shared.partition.group.is_root() {
+            self.correct_log_time(now_ms)?;
+        }
         // Without writes log time would stand still, and expired keys would stay in memory.
         for _ in 0..TICKS_MAX {
             if !gauges.is_tick_due(now_ms) {
@@ -86,7 +101,7 @@ impl Upkeep<'_> {
             group.propose(Proposal::tick(now_ms).encode())?;
         }
         let leader = &self.router.leader;
-        if leader.memory.excess_bytes() > 0 {
+        if self.has_keys() && leader.memory.excess_bytes() > 0 {
             let _ = leader.evict();
         }
         Ok(())
@@ -94,7 +109,8 @@ impl Upkeep<'_> {
 
     fn correct_log_time(&self, now_ms: u64) -> Result<(), ProposeError> {
         let Shared { group, gauges, clock, members, .. } = self.shared;
-        if let Some(skew_ms) = clock.correct(&members.get(), gauges.log_time_ms(), gauges.skew_ms())
+        let applied_ms = self.shared.latest_log_time_ms();
+        if let Some(skew_ms) = clock.correct(&members.get(), applied_ms, gauges.skew_ms())
             && gauges.level() >= features::CLOCK_SKEW
         {
             let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);

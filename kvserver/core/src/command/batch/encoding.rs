@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! database       u8
-//! flags          u8       bit 0: RESP3; bits 1 and 2: the variant of `Waiting`; bit 3: a caller
+//! flags          u8       bit 0: RESP3; bits 1 and 2: the variant of `Waiting`; bit 3: a caller;
+//!                         bit 4, only in a partition: the node has sought its scripts
 //! waiting        varints  `Allowed`: node id, run, token. `Absent`: a count, then node id and run
-//! caller         varints  from feature level 5 on: run, client, tracks reads, length; the user
+//! caller         varints  from feature level 5 on: run, client, tracks reads, length; the user.
+//!                         In a partition, tracks reads plus twice the user's bytes elsewhere
 //! trial steps    varint   0 if no call may be postponed
 //! calls          varint   their number, then for each:
 //!   number       varint   of the command in the table
@@ -26,6 +28,7 @@ const WAITING_ALLOWED: u8 = 1 << 1;
 const WAITING_CANCEL: u8 = 2 << 1;
 const WAITING_ABSENT: u8 = 3 << 1;
 const HAS_CALLER: u8 = 1 << 3;
+const HAS_SOUGHT_SCRIPTS: u8 = 1 << 4;
 
 /// Counts are untrusted: beyond these, memory grows only with the items that are present.
 const RESERVED_CALLS_MAX: u64 = 16;
@@ -58,6 +61,9 @@ impl Batch {
         if self.caller.is_some() {
             flags |= HAS_CALLER;
         }
+        if self.has_sought_scripts {
+            flags |= HAS_SOUGHT_SCRIPTS;
+        }
         flags
     }
 
@@ -80,7 +86,7 @@ impl Batch {
             return None;
         }
         let protocol = if flags & IS_RESP3 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
-        let waiting = Waiting::take(flags & !(IS_RESP3 | HAS_CALLER), rest)?;
+        let waiting = Waiting::take(flags & !(IS_RESP3 | HAS_CALLER | HAS_SOUGHT_SCRIPTS), rest)?;
         let caller =
             if flags & HAS_CALLER == 0 { None } else { Some(Arc::new(Caller::take(rest)?)) };
         let trial_steps = take_varint(rest)?;
@@ -93,6 +99,7 @@ impl Batch {
             may_postpone,
             trial_steps: may_postpone.then_some(trial_steps),
             is_untouching: false,
+            has_sought_scripts: flags & HAS_SOUGHT_SCRIPTS != 0,
             calls: Vec::new(),
         })
     }
@@ -150,16 +157,19 @@ impl Caller {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.run);
         put_varint(out, self.client);
-        put_varint(out, self.tracks_reads.into());
+        put_varint(out, self.bytes_elsewhere << 1 | u64::from(self.tracks_reads));
         put_bytes(out, &self.user);
     }
 
     fn take(rest: &mut &[u8]) -> Option<Self> {
+        let (run, client, packed) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
+        let user = Bytes::copy_from_slice(take_slice(rest)?);
         Some(Self {
-            run: take_varint(rest)?,
-            client: take_varint(rest)?,
-            tracks_reads: take_varint(rest)? != 0,
-            user: Bytes::copy_from_slice(take_slice(rest)?),
+            run,
+            client,
+            tracks_reads: packed & 1 != 0,
+            user,
+            bytes_elsewhere: packed >> 1,
         })
     }
 }
@@ -230,7 +240,8 @@ mod tests {
 
     #[test]
     fn batch_has_the_bytes_of_earlier_releases() {
-        let caller = Caller { run: 7, client: 8, tracks_reads: true, user: "u".into() };
+        let caller =
+            Caller { run: 7, client: 8, tracks_reads: true, user: "u".into(), bytes_elsewhere: 0 };
         let batch = Batch {
             caller: Some(Arc::new(caller)),
             database: 3,

@@ -36,7 +36,7 @@ pub enum Waiting {
 }
 
 /// The client behind a batch.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Caller {
     /// The [`Owner::run`] of its node.
     pub run: u64,
@@ -45,6 +45,8 @@ pub struct Caller {
     /// `CLIENT TRACKING` applies to the batch.
     pub tracks_reads: bool,
     pub user: Bytes,
+    /// What counts against the user's limit on memory in other partitions.
+    pub bytes_elsewhere: u64,
 }
 
 /// The calls, with what replicas must know of their connection.
@@ -67,6 +69,9 @@ pub struct Batch {
     pub trial_steps: Option<u64>,
     /// `CLIENT NO-TOUCH`. It is not encoded, so it holds only for reads at the client's node.
     pub is_untouching: bool,
+    /// The node has searched the other partitions for the scripts that this one lacks; see
+    /// [`Stop::UnknownScript`](crate::state_machine::Stop::UnknownScript).
+    pub has_sought_scripts: bool,
     pub calls: Vec<Call>,
 }
 

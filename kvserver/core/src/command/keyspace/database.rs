@@ -3,7 +3,7 @@
 use super::key::type_name;
 use crate::command::data_types::collection::Scan;
 use crate::command::prelude::*;
-use crate::store::hash::POSITION_BITS;
+use crate::store::hash::{POSITION_BITS, SLOTS, position_in_slot, slot_of};
 
 /// Matching this many bytes of a key against one byte of a pattern has a cost of 1.
 const MATCHED_BYTES_PER_COST: usize = 256;
@@ -31,18 +31,34 @@ pub fn is_long_scan(db: Reader, scan: &Scan) -> bool {
     cost >= LONG_COST || pattern_bytes > SHORT_PATTERN_BYTES_MAX
 }
 
+fn position_of(cursor: u64, omitted_bits: u32) -> u64 {
+    let is_whole = cursor >> CURSOR_BITS > 0;
+    if is_whole { cursor } else { cursor << omitted_bits }
+}
+
+/// Returns the slot in which a `SCAN` continues; 0 for a malformed one.
+pub fn scanned_slot(args: &[Bytes]) -> u16 {
+    let cursor = Scan::parse(&args[1..], None).map_or(0, |scan| scan.cursor);
+    slot_of(position_of(cursor, OMITTED_BITS)).min(SLOTS - 1) as u16
+}
+
 /// Returns the next cursor and the keys.
 fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
     offload_if(is_long_scan(db, scan), || {
         // Below feature level 6 a cursor is a whole position. A scan from then can continue.
         let omitted_bits = if db.store.follows_redis_8() { OMITTED_BITS } else { 0 };
-        let is_whole = scan.cursor >> CURSOR_BITS > 0;
-        let start = if is_whole { scan.cursor } else { scan.cursor << omitted_bits };
+        let start = position_of(scan.cursor, omitted_bits);
         let page =
             db.database.scan_coarsely(start, omitted_bits, scan.count, scan.pattern, db.now_ms);
         let has_type =
             |key: &&Bytes| scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)));
-        (page.cursor >> omitted_bits, Frame::bulks(page.keys.iter().filter(has_type)))
+        // The next partition continues where this one ends.
+        let next_slot = usize::from(db.store.placement.partition.scope.slots().1) + 1;
+        let cursor = match page.cursor {
+            0 if next_slot < SLOTS => position_in_slot(next_slot, 0),
+            cursor => cursor,
+        };
+        (cursor >> omitted_bits, Frame::bulks(page.keys.iter().filter(has_type)))
     })
 }
 

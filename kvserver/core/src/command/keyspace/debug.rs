@@ -91,12 +91,14 @@ pub fn populate(args: &[Bytes]) -> Parsed<impl Update> {
     let bytes = keys.saturating_mul(size.unwrap_or(0) + prefix.len() + POPULATED_RECORD_BYTES);
     ensure!(bytes <= REPEATED_BYTES_MAX, TOO_LARGE);
     Ok(move |db: &mut Writer| {
+        let (first_slot, last_slot) = db.store.placement.partition.scope.slots();
         offload_if(bytes >= LONG_COST, || {
             for number in 0..keys {
                 let key = [prefix, format!(":{number}").as_bytes()].concat();
                 let mut value = format!("value:{number}").into_bytes();
                 value.resize(size.unwrap_or(value.len()), 0);
-                if db.read().record(&key).is_none() {
+                let is_own = (first_slot..=last_slot).contains(&(key_slot(&key) as u16));
+                if is_own && db.read().record(&key).is_none() {
                     db.store.set(&key, &value, None);
                 }
             }

@@ -131,15 +131,55 @@ fn parse_bound(argument: &[u8]) -> Parsed<Bound<&[u8]>> {
     }
 }
 
-/// `RANGE from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
-pub fn range(args: &[Bytes]) -> Parsed<impl Query> {
+fn parse_range(args: &[Bytes]) -> Parsed<Range<'_>> {
     let from = parse_bound(&args[1])?;
     let to = RangeEnd::At(parse_bound(&args[2])?);
-    Ok(Range::parse(from, to, &args[3..])?.command())
+    Range::parse(from, to, &args[3..])
+}
+
+fn parse_prefix(args: &[Bytes]) -> Parsed<Range<'_>> {
+    let prefix = &args[1];
+    Range::parse(Bound::Included(prefix), RangeEnd::Prefix(prefix), &args[2..])
+}
+
+/// `RANGE from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
+pub fn range(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(parse_range(args)?.command())
 }
 
 /// `PREFIX prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
 pub fn prefix(args: &[Bytes]) -> Parsed<impl Query> {
-    let prefix = &args[1];
-    Ok(Range::parse(Bound::Included(prefix), RangeEnd::Prefix(prefix), &args[2..])?.command())
+    Ok(parse_prefix(args)?.command())
+}
+
+/// Merges the pages that several partitions have returned for `RANGE` or `PREFIX`.
+pub fn merge_ranges(args: &[Bytes], pages: Vec<Frame>) -> Outcome {
+    let range = if is(&args[0], "RANGE") { parse_range(args)? } else { parse_prefix(args)? };
+    let order = |a: &Bytes, b: &Bytes| if range.is_reverse { b.cmp(a) } else { a.cmp(b) };
+    let width = 1 + usize::from(range.with_values) + usize::from(range.with_versions);
+    let mut rows: Vec<(Bytes, &[Frame])> = Vec::new();
+    // The last key of the page that ends first. Beyond it, that partition's keys are missing.
+    let mut end: Option<Bytes> = None;
+    for page in &pages {
+        let Frame::Array(page) = page else { continue };
+        let [next, Frame::Array(items)] = &page[..] else { continue };
+        rows.extend(items.chunks(width).filter_map(|row| match &row[0] {
+            Frame::Bulk(key) => Some((key.clone(), row)),
+            _ => None,
+        }));
+        let last = rows.last().filter(|_| *next != Frame::Nil).map(|(key, _)| key.clone());
+        end = end.into_iter().chain(last).min_by(order);
+    }
+    offload_if(rows.len() >= LONG_COST, || rows.sort_by(|(a, _), (b, _)| order(a, b)));
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    for (count, (key, row)) in rows.iter().enumerate() {
+        items.extend_from_slice(row);
+        bytes += row.iter().map(Frame::encoded_bytes_min).sum::<usize>();
+        let is_full = count + 1 == range.limit || bytes > PAGE_BYTES;
+        if end.as_ref() == Some(key) || (is_full && count + 1 < rows.len()) {
+            return Ok(array![[b"(", &key[..]].concat(), Frame::Array(items)]);
+        }
+    }
+    Ok(array![Frame::Nil, Frame::Array(items)])
 }

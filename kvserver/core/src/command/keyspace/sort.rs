@@ -199,3 +199,10 @@ pub fn sort(args: &[Bytes]) -> Parsed<impl Update> {
         db.replace(destination, "sortstore", list)
     })
 }
+
+/// Returns what precedes the `*` in each pattern that names keys. A malformed call names none.
+pub fn key_patterns(args: &[Bytes]) -> impl Iterator<Item = &[u8]> {
+    let sort = Sort::parse(args, Access::Write).unwrap_or_default();
+    let patterns = sort.by.into_iter().chain(sort.gets);
+    patterns.filter_map(|pattern| Some(&pattern[..memchr::memchr(b'*', pattern)?]))
+}

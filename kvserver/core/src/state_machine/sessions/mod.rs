@@ -105,7 +105,7 @@ impl Turn {
 }
 
 /// The table of sessions.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Sessions {
     limits: SessionLimits,
     /// Whether recent sessions outlive the limits: from feature level 3 on.

@@ -14,12 +14,13 @@ mod serve;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use squall_api::partitions::Partition;
 use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::Term;
 
 use super::sessions::Sessions;
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Owner, Wait, Waiting};
+use crate::command::{Batch, Call, Footprint, Owner, Wait, Waiting};
 
 /// A suspended waiter times out after this long, in log time.
 const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
@@ -247,6 +248,28 @@ impl Waiters {
         }
         // Any key may have changed since the term began.
         self.mark_databases_ready(|_| true);
+    }
+
+    /// Moves each waiter to the child that has its keys. A wait that fits none ends with an error.
+    pub fn divide(
+        &mut self,
+        children: &[Partition],
+        sessions: &mut Sessions,
+        now_ms: u64,
+    ) -> Vec<Self> {
+        let empty = |_| Self { presence: self.presence.clone(), ..Self::default() };
+        let mut divided = Vec::from_iter(children.iter().map(empty));
+        for ticket in paced(Vec::from_iter(self.all.keys().copied())) {
+            let batch = &self.all[&ticket].batch;
+            let footprint = Footprint::of(&batch.calls, batch.database);
+            match children.iter().position(|child| footprint.fits(child)) {
+                Some(_) if planted(Bug::WaitersLostInSplit) => drop(self.remove(ticket)),
+                Some(child) => divided[child].push(self.remove(ticket)),
+                None => self.finish(ticket, footprint.refusal(), sessions, now_ms),
+            }
+        }
+        self.presence = Presence::default();
+        divided
     }
 
     fn push(&mut self, waiter: Waiter) {

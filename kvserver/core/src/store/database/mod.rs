@@ -1,6 +1,9 @@
 //! The records of one database, with their indexes. Commands read it; only the store changes it.
 
+mod division;
+
 use alloc::borrow::Cow;
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hint::black_box;
@@ -9,6 +12,7 @@ use core::panic::AssertUnwindSafe;
 use bytes::Bytes;
 use squall_resp::glob;
 
+use self::division::Division;
 use super::account::Account;
 use super::bucket::{self, Bucket};
 use super::deadlines::Deadlines;
@@ -85,6 +89,8 @@ pub struct Database {
     pub(super) accounts: Vec<Account>,
     /// `None` below [`REMOVED_VERSIONS`](squall_api::features::REMOVED_VERSIONS).
     pub(super) removed: Option<RemovedVersions>,
+    /// `Some` while a split is prepared.
+    division: Option<Box<Division>>,
 }
 
 /// What the totals and the indexes hold for one record. The default is that of an absent one.
@@ -131,8 +137,9 @@ impl Database {
         self.expiries.len()
     }
 
+    /// Returns the memory accounted to the records.
     #[inline]
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -361,6 +368,7 @@ impl Database {
             index: LazyIndex::default(),
             accounts: Vec::new(),
             removed: None,
+            division: None,
         }
     }
 
@@ -445,6 +453,9 @@ impl Database {
         }
         self.expiries.reschedule(key, old.expiry_ms, new.expiry_ms);
         self.field_expiries.reschedule(key, old.field_expiry_ms, new.field_expiry_ms);
+        if let Some(division) = &mut self.division {
+            division.follow(self.order.position(key), key, old, new);
+        }
 
         debug_assert_eq!(self.len == 0, self.bytes == 0);
         debug_assert!(self.expiries.len() <= self.len && self.field_expiries.len() <= self.len);

@@ -45,7 +45,7 @@ impl Leader {
             evictor: Evictor::new(shared.clone()),
             reads: Bundler::default(),
             writes: Bundler::default(),
-            memory: MemoryLimits::new(shared.gauges.clone(), settings.memory_bytes_max),
+            memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
             latencies: Arc::default(),
             shared,
         }

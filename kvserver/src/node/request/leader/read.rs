@@ -43,6 +43,7 @@ impl Leader {
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,
+            visitor: None,
         };
         let (sender, receiver) = oneshot::pair();
         self.shared.group.read_with(query, move |output| sender.send(output));

@@ -1,0 +1,63 @@
+//! Applies a seal: the group passes its state to its children, and keeps no key.
+//!
+//! Each child inherits the revision, the log time and all sessions, so a request that is in doubt
+//! can be repeated at any of them. A blocked client moves to the child that has its keys.
+
+use alloc::vec::Vec;
+
+use squall_api::partitions::Split;
+use squall_raft_core::bugs::{Bug, planted};
+use squall_script::Engine;
+
+use super::sessions::Sessions;
+use super::{KvStateMachine, LogPosition};
+use crate::command::Seal;
+
+/// The result of a seal, for the node to start the children with.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Offspring {
+    pub seal: Seal,
+    /// The children's logs continue after it.
+    pub position: LogPosition,
+    /// One for each child of the split.
+    pub children: Vec<KvStateMachine>,
+}
+
+impl KvStateMachine {
+    /// Takes the children, if the last entry was a seal.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_offspring(&mut self) -> Option<Offspring> {
+        self.offspring.take().map(|offspring| *offspring)
+    }
+
+    /// See [`Store::prepare_split`](crate::store::Store::prepare_split).
+    #[doc(hidden)]
+    pub fn prepare_split(&mut self, split: &Split, records: usize) -> bool {
+        !split.covers(self.store.placement.partition.scope)
+            || self.store.prepare_split(split, records)
+    }
+
+    #[cold]
+    pub(super) fn split(&mut self, seal: Seal, position: LogPosition) {
+        let partitions = &seal.split.children;
+        // First, because the sessions get the replies of the waits that end here.
+        let waiters = self.waiters.divide(partitions, &mut self.sessions, self.log_time_ms);
+        let stores = self.store.split(&seal.split);
+        if planted(Bug::SessionsLostInSplit) {
+            self.sessions = Sessions::new(self.options.sessions);
+        }
+        let child = |(store, waiters)| KvStateMachine {
+            store,
+            waiters,
+            sessions: self.sessions.clone(),
+            trace: None,
+            engine: Engine::default(),
+            offspring: None,
+            ..*self
+        };
+        let children = stores.into_iter().zip(waiters).map(child).collect();
+        self.offspring = Some(Offspring { seal, position, children }.into());
+    }
+}

@@ -1,0 +1,120 @@
+//! The place of a store among the groups of its cluster, and the state that they share.
+//!
+//! *Shared state* is what commands read outside the keys: users, settings, function libraries and
+//! the skew of log time. The root has the original, and each partition a copy.
+//!
+//! ```text
+//! placement      the partition, the version of the shared state, and the map after its length
+//! shared state   skew (i64, little-endian), settings, then users and libraries after their lengths
+//! ```
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use squall_api::partitions::{Partition, PartitionMap, Scope};
+use squall_script::Catalog;
+
+use super::users::{FindCommands, Users};
+use super::{Settings, SnapshotError, Store};
+use crate::codec;
+use crate::host::io::Read;
+
+/// Replicated state. A snapshot has it unless it is the default.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Placement {
+    /// Its scope changes only once, to nothing, when the group splits.
+    pub partition: Partition,
+    /// Counts the root's changes of the shared state since the first split.
+    pub shared_version: u64,
+    /// Empty except in the root.
+    pub map: Arc<PartitionMap>,
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self { partition: Partition::UNSPLIT, shared_version: 0, map: Arc::default() }
+    }
+}
+
+impl Placement {
+    /// Whether the store has all keys of its cluster.
+    #[inline]
+    pub fn has_everything(&self) -> bool {
+        self.partition.scope == Scope::EVERYTHING
+    }
+
+    /// Whether the group has passed its keys to its children.
+    #[inline]
+    pub fn is_sealed(&self) -> bool {
+        self.partition.scope == Scope::NOTHING
+    }
+
+    /// Whether no split was ever planned.
+    #[inline]
+    pub fn is_default(&self) -> bool {
+        self.has_everything() && self.map.splits.is_empty()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = self.partition.encode().to_vec();
+        codec::put_varint(&mut out, self.shared_version);
+        codec::put_bytes(&mut out, &self.map.encode());
+        out
+    }
+
+    pub(crate) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
+        const DAMAGED: SnapshotError = SnapshotError::Damaged("the partition cannot be understood");
+        let partition = Partition::decode(codec::read_array(input)?).ok_or(DAMAGED)?;
+        let shared_version = codec::read_varint(input)?;
+        let map = PartitionMap::decode(&codec::read_bytes(input, u64::MAX)?).ok_or(DAMAGED)?;
+        Ok(Self { partition, shared_version, map: Arc::new(map) })
+    }
+}
+
+impl Store {
+    #[doc(hidden)]
+    #[inline]
+    pub fn placement(&self) -> &Placement {
+        &self.placement
+    }
+
+    /// Records that the root's shared state may have changed.
+    pub(crate) fn count_shared_change(&mut self) {
+        if self.placement.is_sealed() && self.placement.partition.group.is_root() {
+            self.placement.shared_version += 1;
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn encode_shared(&self) -> Vec<u8> {
+        let mut out = self.skew_ms.to_le_bytes().to_vec();
+        self.settings.encode(self.level, &mut out);
+        codec::put_bytes(&mut out, &self.users.encode());
+        let mut libraries = Vec::new();
+        Catalog::default().with_libraries_of(&self.scripts).encode(&mut libraries);
+        codec::put_bytes(&mut out, &libraries);
+        out
+    }
+
+    /// Replaces the shared state by a newer one. Returns `None`, without effect, if it is malformed.
+    pub(crate) fn adopt_shared(
+        &mut self,
+        version: u64,
+        mut encoded: &[u8],
+        find_commands: FindCommands,
+    ) -> Option<()> {
+        if version <= self.placement.shared_version {
+            return Some(());
+        }
+        let skew_ms = i64::from_le_bytes(codec::read_array(&mut encoded).ok()?);
+        let settings = Settings::read(&mut encoded).ok()?;
+        let users = Users::decode(codec::take_slice(&mut encoded)?, find_commands)?;
+        let libraries = Catalog::decode(codec::take_slice(&mut encoded)?)?;
+        (self.skew_ms, self.settings, self.users) = (skew_ms, settings, users);
+        self.scripts = core::mem::take(&mut self.scripts).with_libraries_of(&libraries);
+        self.placement.shared_version = version;
+        self.update_accounts();
+        Some(())
+    }
+}

@@ -1,0 +1,265 @@
+//! Opens a group's files, and assembles its replica with the parts that all groups of a node share.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
+
+use squall_api::features;
+use squall_api::partitions::{GroupId, Partition};
+use squall_client::config::{ConfigFile, MemberAddress};
+use squall_kvserver_core::command::Owner;
+use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Offspring};
+use squall_raft::RaftError;
+use squall_raft::core::types::NodeId;
+use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Storage, Timeline};
+use squall_rpc::{LocalIdentity, RpcMetrics};
+
+use super::files::{self, Marker, Stored};
+use crate::change_feed::ChangeFeed;
+use crate::frontend::{ApplyObserver, SharedState};
+use crate::node::cluster::{
+    ChunkSizes, Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers,
+    RaftTransport, Sites,
+};
+use crate::node::error::NodeError;
+use crate::node::options::{self, NodeOptions};
+use crate::node::replica::{NodeGauges, Outlets, Repair, ReplicatedMachine, Traces};
+use crate::node::request::{Router, SessionPool};
+use crate::node::routing::Replica;
+use crate::node::shared::Shared;
+
+/// What a node knows before it opens any file.
+#[derive(Clone)]
+pub(crate) struct Startup {
+    pub file: Arc<ConfigFile>,
+    pub address: MemberAddress,
+    /// The node's own directory.
+    pub dir: PathBuf,
+    pub identity: LocalIdentity,
+    pub rpc_metrics: Arc<RpcMetrics>,
+}
+
+impl Startup {
+    fn id(&self) -> NodeId {
+        self.identity.node_id
+    }
+
+    pub(super) fn system_error(&self, source: io::Error) -> NodeError {
+        NodeError::System { id: self.id(), source }
+    }
+
+    fn data_error(&self, group: GroupId, source: RaftError) -> NodeError {
+        NodeError::Data { id: self.id(), dir: files::group_dir(&self.dir, group), source }
+    }
+
+    fn create_peers(&self, group: GroupId) -> Result<Peers, NodeError> {
+        let config = &self.file.cluster;
+        let rpc = options::rpc_client(&config.settings, self.rpc_metrics.clone());
+        Peers::new(config, group, self.address.clone(), self.identity, rpc)
+            .map_err(|source| NodeError::Rpc { id: self.id(), source })
+    }
+
+    fn open_storage(&self, group: GroupId, share: u64) -> Result<Storage, NodeError> {
+        let settings = &self.file.cluster.settings;
+        let identity = files::identity(settings.cluster_id, group, self.id());
+        let peers_have_quorum = options::peers_have_quorum(&self.file, self.id());
+        let (dir, wal) = (files::group_dir(&self.dir, group), options::wal(settings, share));
+        Storage::open_replica(&dir, identity, wal, peers_have_quorum)
+            .map_err(|source| self.data_error(group, source))
+    }
+}
+
+pub(super) struct Factory {
+    pub file: Arc<ConfigFile>,
+    pub startup: Startup,
+    options: NodeOptions,
+    /// That of the root's log.
+    incarnation: u64,
+    offspring: mpsc::Sender<Offspring>,
+    front_state: Arc<SharedState>,
+    node_gauges: Arc<NodeGauges>,
+    sites: Arc<Sites>,
+    origins: Arc<Origins>,
+    clock: Arc<Clock>,
+    levels: Arc<FeatureLevels>,
+}
+
+impl Factory {
+    /// Opens the root's files. The appliers send the results of seals to `offspring`.
+    pub fn open(
+        startup: Startup,
+        options: NodeOptions,
+        offspring: mpsc::Sender<Offspring>,
+    ) -> Result<(Self, Stored), NodeError> {
+        let (id, file) = (startup.id(), startup.file.clone());
+        // Before the files: settings that the RPC layer refuses must change nothing on disk.
+        startup.create_peers(GroupId::ROOT)?.close();
+        let mut storage = startup.open_storage(GroupId::ROOT, 1)?;
+        let origins = Origins::load(id, &startup.dir, &storage, options.join)
+            .map_err(|source| startup.system_error(source))?;
+        let repair = Repair::start(id, &startup.dir, &mut storage)?;
+        let run = getrandom::u64()
+            .map_err(|error| startup.system_error(io::Error::other(error.to_string())))?;
+        let password = file.cluster.settings.password.as_ref();
+        let front_state =
+            SharedState::during(Owner { node_id: id, run }, password, &file.server.transition);
+        let sites = Arc::new(Sites::new(&file));
+        let mut levels = FeatureLevels::new(id, startup.identity.feature_level, sites.clone());
+        if file.server.partitions > 1 {
+            levels = levels.assuming(features::PARTITIONS);
+        }
+        let factory = Self {
+            file,
+            startup,
+            options,
+            incarnation: storage.recovered.incarnation,
+            offspring,
+            front_state: Arc::new(front_state),
+            node_gauges: Arc::default(),
+            sites,
+            origins: Arc::new(origins),
+            clock: Arc::new(Clock::new(id)),
+            levels: Arc::new(levels),
+        };
+        Ok((factory, Stored { partition: Partition::UNSPLIT, storage, repair }))
+    }
+
+    /// Opens the partitions that the node has, and completes a deletion that was interrupted.
+    /// Also returns the groups that it has deleted.
+    pub fn open_partitions(&self) -> Result<(Vec<Stored>, Vec<GroupId>), NodeError> {
+        let Startup { dir, .. } = &self.startup;
+        let system_error = |source| self.startup.system_error(source);
+        let retired = files::retired_groups(dir).map_err(system_error)?;
+        let mut stored = Vec::new();
+        for Marker { partition, .. } in Marker::list(dir).map_err(system_error)? {
+            if retired.contains(&partition.group) {
+                files::retire(dir, partition.group).map_err(system_error)?;
+            } else {
+                stored.push(self.open_partition(partition)?);
+            }
+        }
+        Ok((stored, retired))
+    }
+
+    /// Opens the files of a partition that the node has not deleted, or creates them.
+    pub fn open_partition(&self, partition: Partition) -> Result<Stored, NodeError> {
+        let Startup { dir, .. } = &self.startup;
+        let (id, group) = (self.startup.id(), partition.group);
+        let system_error = |source| self.startup.system_error(source);
+        let mut storage = self.startup.open_storage(group, options::share_of(partition))?;
+        let found = Marker { partition, incarnation: storage.recovered.incarnation };
+        let markers = Marker::list(dir).map_err(system_error)?;
+        match markers.iter().find(|marker| marker.partition.group == group) {
+            Some(marker) if marker.incarnation != found.incarnation => log::error!(
+                "node {id} has lost the log of group {group}, so that group refuses it: remove the \
+                 member, empty its directory, and add it again"
+            ),
+            known => {
+                if known.is_none() {
+                    found.create(dir).map_err(system_error)?;
+                }
+                storage.recovered.incarnation = self.incarnation;
+            }
+        }
+        let repair = Repair::start(id, &files::group_dir(dir, group), &mut storage)?;
+        Ok(Stored { partition, storage, repair })
+    }
+
+    /// Starts Raft with the state on disk, or else with the child of a split.
+    pub fn start(
+        &self,
+        stored: Stored,
+        child: Option<(KvStateMachine, Seed)>,
+    ) -> Result<Replica, NodeError> {
+        let Stored { partition, storage, repair } = stored;
+        let (id, group_id) = (self.startup.id(), partition.group);
+        let settings = &self.file.cluster.settings;
+        let disk_space = Arc::<DiskSpace>::default();
+        let transport = Arc::new(self.create_transport(group_id, disk_space.clone())?);
+
+        let gauges = self.node_gauges.of(group_id).clone();
+        let feed_bytes_max = settings.watch_history_bytes / options::share_of(partition);
+        let change_feed =
+            Arc::new(ChangeFeed::new(feed_bytes_max.try_into().unwrap_or(usize::MAX)));
+        let timeline = Arc::<Timeline>::default();
+        let traces = Arc::new(Traces::new(id, timeline.clone()));
+        let outlets = Outlets {
+            gauges: gauges.clone(),
+            change_feed: change_feed.clone(),
+            traces: traces.clone(),
+            offspring: self.offspring.clone(),
+        };
+        let (state, seed) = child.unzip();
+        let machine_options =
+            MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
+        let machine = ReplicatedMachine::new(
+            state.unwrap_or_else(|| KvStateMachine::new(machine_options)),
+            self.startup.identity.feature_level,
+            outlets,
+            ApplyObserver::new(self.front_state.clone(), group_id),
+            self.front_state.owner.run ^ u64::from(u8::from(group_id)),
+        );
+
+        let config = GroupConfig {
+            disk_space,
+            timeline: timeline.clone(),
+            ..options::group(&self.file, id, partition, self.options.clone())
+        };
+        let mut start_options = StartOptions::default();
+        start_options.group = group_id.into();
+        start_options.worker = options::worker_of(group_id);
+        start_options.seed = seed;
+        let group = Group::start_with(config, storage, transport.clone(), machine, start_options)
+            .map_err(|source| self.startup.data_error(group_id, source))?;
+        let shared = Arc::new(Shared {
+            id,
+            partition,
+            group,
+            gauges,
+            change_feed,
+            timeline,
+            traces,
+            repair,
+            has_children: AtomicBool::new(false),
+            peers: transport.peers.clone(),
+            members: transport.members.clone(),
+            disks: transport.disks.clone(),
+            transport,
+            front_state: self.front_state.clone(),
+            node_gauges: self.node_gauges.clone(),
+            sites: self.sites.clone(),
+            origins: self.origins.clone(),
+            clock: self.clock.clone(),
+            levels: self.levels.clone(),
+        });
+        let router = Arc::new(Router::start(shared.clone(), settings));
+        let sessions = SessionPool::new(router.clone(), options::proposal_bytes_max(settings));
+        Ok(Replica { shared, router, sessions })
+    }
+
+    fn create_transport(
+        &self,
+        group: GroupId,
+        disk_space: Arc<DiskSpace>,
+    ) -> Result<RaftTransport, NodeError> {
+        let (id, settings) = (self.startup.id(), &self.file.cluster.settings);
+        let members = Arc::<Members>::default();
+        Ok(RaftTransport {
+            group,
+            peers: Arc::new(self.startup.create_peers(group)?),
+            disks: Arc::new(DiskAdmission::new(
+                id,
+                disk_space,
+                members.clone(),
+                self.sites.clone(),
+            )),
+            members,
+            sites: self.sites.clone(),
+            clock: self.clock.clone(),
+            origins: self.origins.clone(),
+            leader_watch: LeaderWatch::new(id, settings),
+            chunk_sizes: ChunkSizes::new(settings),
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! The files of a node's groups.
+//!
+//! ```text
+//! node-<id>/wal/, snapshots/            the root
+//! node-<id>/group-<g>/wal/, snapshots/  a partition; its files have the cluster id XOR g
+//! node-<id>/partition-<hex>-<hex>       a marker: the partition, and the incarnation of its log
+//! node-<id>/retired-<g>                 a marker: the group was deleted
+//! ```
+//!
+//! A node has one incarnation in all groups, that of its root, so a partition's members can follow
+//! the root's. A log that was lost must not vote under it again. So the marker precedes the first
+//! vote, a log that differs from its marker keeps its own incarnation, and a group that was deleted
+//! is never created again.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use squall_api::partitions::{GroupId, Partition};
+use squall_raft::core::types::{HardState, NodeId};
+use squall_raft::group::Storage;
+use squall_raft::wal::Identity;
+
+use crate::node::marker;
+use crate::node::replica::Repair;
+
+const PARTITION_MARKER: &str = "partition-";
+const RETIRED_MARKER: &str = "retired-";
+
+/// The open files of a group that does not run yet.
+pub(super) struct Stored {
+    pub partition: Partition,
+    pub storage: Storage,
+    pub repair: Repair,
+}
+
+impl Stored {
+    pub fn has_snapshot(&self) -> bool {
+        // The group's start reports a directory that cannot be listed.
+        self.storage.snapshots.list().map_or(true, |snapshots| !snapshots.is_empty())
+    }
+
+    /// Whether the group has run on this node, which shows that its parent was sealed.
+    pub fn has_run(&self) -> bool {
+        self.storage.recovered.hard_state != HardState::default()
+    }
+}
+
+/// Returns the directory of a group, within that of its node.
+pub(crate) fn group_dir(node_dir: &Path, group: GroupId) -> PathBuf {
+    if group.is_root() { node_dir.into() } else { node_dir.join(format!("group-{group}")) }
+}
+
+/// Returns what a group's files record as their owner, so that a misplaced directory is refused.
+pub(crate) fn identity(cluster_id: u128, group: GroupId, node_id: NodeId) -> Identity {
+    Identity { cluster_id: (cluster_id ^ u128::from(u8::from(group))).to_be_bytes(), node_id }
+}
+
+/// A partition that the node has created.
+pub(crate) struct Marker {
+    pub partition: Partition,
+    pub incarnation: u64,
+}
+
+impl Marker {
+    fn name(&self) -> String {
+        let partition = u64::from_be_bytes(self.partition.encode());
+        format!("{PARTITION_MARKER}{partition:016x}-{:016x}", self.incarnation)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (partition, incarnation) = name.strip_prefix(PARTITION_MARKER)?.split_once('-')?;
+        let number = |digits| u64::from_str_radix(digits, 16).ok();
+        let partition = Partition::decode(number(partition)?.to_be_bytes())?;
+        Some(Self { partition, incarnation: number(incarnation)? })
+    }
+
+    /// Returns the markers in a node's directory, by group.
+    pub fn list(node_dir: &Path) -> io::Result<Vec<Self>> {
+        let mut names = marker::list(node_dir, PARTITION_MARKER)?;
+        names.sort();
+        Ok(names.iter().filter_map(|name| Self::parse(name)).collect())
+    }
+
+    pub fn create(&self, node_dir: &Path) -> io::Result<()> {
+        marker::create(node_dir, &self.name())
+    }
+}
+
+/// Returns the groups that the node has deleted.
+pub(crate) fn retired_groups(node_dir: &Path) -> io::Result<Vec<GroupId>> {
+    let group = |name: &String| GroupId::new(name[RETIRED_MARKER.len()..].parse().ok()?);
+    Ok(marker::list(node_dir, RETIRED_MARKER)?.iter().filter_map(group).collect())
+}
+
+/// Deletes a group whose files are closed. After an error or a crash, call it again.
+pub(super) fn retire(node_dir: &Path, group: GroupId) -> io::Result<()> {
+    debug_assert!(!group.is_root());
+    marker::create(node_dir, &format!("{RETIRED_MARKER}{group}"))?;
+    let dir = group_dir(node_dir, group);
+    match squall_fiber::run_blocking(move || fs::remove_dir_all(dir)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    for own in Marker::list(node_dir)?.iter().filter(|own| own.partition.group == group) {
+        marker::remove(node_dir, &own.name())?;
+    }
+    Ok(())
+}
+
+/// Raises the commit index of each parent to the seal at which a child's log begins. A child without
+/// a snapshot then gets its state again even if the parent never has another leader.
+pub(super) fn note_committed_seals(root: &mut Stored, partitions: &mut [Stored]) {
+    let seal_of = |child: &Stored| (child.partition.parent, child.storage.recovered.snapshot);
+    let unsaved = partitions.iter().filter(|child| !child.has_snapshot());
+    for (parent, seal) in Vec::from_iter(unsaved.map(seal_of)) {
+        let mut groups = partitions.iter_mut().chain([&mut *root]);
+        let Some(parent) = groups.find(|stored| stored.partition.group == parent) else { continue };
+        let log = &mut parent.storage.recovered;
+        if log.entries.iter().any(|entry| entry.position() == seal) {
+            log.hard_state.commit = log.hard_state.commit.max(seal.index);
+        }
+    }
+}

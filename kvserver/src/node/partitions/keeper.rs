@@ -1,0 +1,328 @@
+//! The task that gives a node a replica of each partition, and deletes those that have retired.
+//!
+//! A partition starts from its snapshot, from its parent's seal, or empty. Empty is always safe: the
+//! member is then one that lags. But it costs a transfer of the whole state, and a majority of such
+//! members could not elect a leader. So the keeper waits while an ancestor may still apply the seal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use squall_api::partitions::{GroupId, Partition, PartitionMap, Split, Stage};
+use squall_hook::spawn_named;
+use squall_kvserver_core::state_machine::{KvStateMachine, Offspring};
+use squall_raft::RaftError;
+use squall_raft::bugs::{Bug, planted};
+use squall_raft::core::types::SnapshotMeta;
+use squall_raft::group::Seed;
+
+use super::Partitions;
+use super::files::{self, Stored};
+use crate::node::error::NodeError;
+use crate::node::replica::{stop_group, visit};
+use crate::node::routing::{Replica, in_parallel};
+
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// While a split is in progress.
+const BUSY_INTERVAL: Duration = Duration::from_millis(20);
+/// The records of one step of a preparation, which takes the applier about 0.3 ms.
+const PREPARED_RECORDS: usize = 1000;
+/// The steps of one round, and the pause after each, in which the applier serves clients.
+const PREPARED_STEPS: usize = 16;
+const PREPARE_PAUSE: Duration = Duration::from_micros(500);
+/// The first candidate campaigns this often, because the other members may not have started yet.
+const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(5);
+const CAMPAIGNS_MAX: usize = 200;
+
+pub(super) struct Keeper {
+    partitions: Arc<Partitions>,
+    seals: Receiver<Offspring>,
+    /// The partitions whose files are open, and that wait for their state.
+    waiting: BTreeMap<GroupId, Stored>,
+    /// The states that wait for their files.
+    children: BTreeMap<GroupId, Child>,
+    /// Of each parent, the children that lack a snapshot.
+    unsaved: BTreeMap<GroupId, Vec<GroupId>>,
+    /// The groups that this node has deleted.
+    retired: BTreeSet<GroupId>,
+    /// The latest failure, so that the log has it once.
+    failure: Option<String>,
+}
+
+/// The state with which a partition starts after its parent's seal.
+struct Child {
+    partition: Partition,
+    machine: KvStateMachine,
+    seed: Seed,
+    is_candidate: bool,
+}
+
+impl Keeper {
+    pub fn new(
+        partitions: Arc<Partitions>,
+        seals: Receiver<Offspring>,
+        stored: Vec<Stored>,
+        retired: Vec<GroupId>,
+    ) -> Self {
+        Self {
+            partitions,
+            seals,
+            waiting: stored.into_iter().map(|stored| (stored.partition.group, stored)).collect(),
+            children: BTreeMap::new(),
+            unsaved: BTreeMap::new(),
+            retired: retired.into_iter().collect(),
+            failure: None,
+        }
+    }
+
+    /// Runs until the root has stopped.
+    pub fn run(mut self) {
+        let partitions = self.partitions.clone();
+        let root = &partitions.replicas.root().shared;
+        let mut pause = Duration::ZERO;
+        loop {
+            let first = self.seals.recv_timeout(pause).ok();
+            let is_stopped = partitions.is_stopped.lock();
+            if *is_stopped || !root.is_running() {
+                return;
+            }
+            for offspring in Vec::from_iter(first.into_iter().chain(self.seals.try_iter())) {
+                self.adopt(offspring);
+            }
+            pause = self.run_round(&root.gauges.placement().map).unwrap_or_else(|error| {
+                let text = error.to_string();
+                if self.failure.replace(text.clone()).is_none_or(|earlier| earlier != text) {
+                    log::warn!("the replicas wait for the disk: {text}");
+                }
+                IDLE_INTERVAL
+            });
+        }
+    }
+
+    /// Returns the pause before the next round.
+    fn run_round(&mut self, map: &PartitionMap) -> Result<Duration, NodeError> {
+        self.start_children()?;
+        self.release_parents();
+        self.start_orphans(map)?;
+        self.delete_retired(map)?;
+        let split = map.current();
+        let is_prepared = match split {
+            Some(split) if split.stage == Stage::Planned => self.prepare(split)?,
+            _ => true,
+        };
+        Ok(match split {
+            _ if !is_prepared => Duration::ZERO,
+            None if self.unsaved.is_empty() => IDLE_INTERVAL,
+            _ => BUSY_INTERVAL,
+        })
+    }
+
+    /// Whether the node has neither started nor deleted the group.
+    fn lacks(&self, group: GroupId) -> bool {
+        self.partitions.replicas.get(group).is_none() && !self.retired.contains(&group)
+    }
+
+    fn open(&mut self, partition: Partition) -> Result<(), NodeError> {
+        if self.lacks(partition.group) && !self.waiting.contains_key(&partition.group) {
+            self.waiting
+                .insert(partition.group, self.partitions.factory.open_partition(partition)?);
+        }
+        Ok(())
+    }
+
+    /// Creates the children's files, and counts some records for them. Returns whether this node can
+    /// do no more before the seal.
+    fn prepare(&mut self, split: &Split) -> Result<bool, NodeError> {
+        let partitions = self.partitions.clone();
+        let Some(parent) = partitions.replicas.get(split.parent) else { return Ok(true) };
+        split.children.iter().try_for_each(|child| self.open(*child))?;
+        if parent.shared.gauges.placement().partition != parent.shared.partition {
+            // It is sealed, or has no state yet.
+            return Ok(true);
+        }
+        for _ in 0..PREPARED_STEPS {
+            let own = split.clone();
+            let step =
+                move |machine: &mut KvStateMachine| machine.prepare_split(&own, PREPARED_RECORDS);
+            let is_prepared = visit(&parent.shared.group, step).unwrap_or(true);
+            *partitions.prepared.lock() = is_prepared.then_some(split.parent);
+            if is_prepared {
+                return Ok(true);
+            }
+            std::thread::sleep(PREPARE_PAUSE);
+        }
+        Ok(false)
+    }
+
+    /// Takes the children of a seal. After a restart, some may have their own state.
+    fn adopt(&mut self, offspring: Offspring) {
+        let Offspring { seal, position, children, .. } = offspring;
+        let position = SnapshotMeta { index: position.index, term: position.term };
+        let id = self.partitions.replicas.root().shared.id;
+        let mut unsaved = Vec::new();
+        for ((partition, candidate), machine) in
+            seal.split.children.into_iter().zip(seal.candidates).zip(children)
+        {
+            if self.lacks(partition.group) {
+                let seed = Seed::new(position, seal.members.clone());
+                let child = Child { partition, machine, seed, is_candidate: candidate == id };
+                self.children.insert(partition.group, child);
+                unsaved.push(partition.group);
+            } else {
+                squall_fiber::offload_if(true, || drop(machine));
+            }
+        }
+        log::info!("node {id}: group {} has split at entry {}", seal.split.parent, position.index);
+        self.unsaved.insert(seal.split.parent, unsaved);
+    }
+
+    fn start_children(&mut self) -> Result<(), NodeError> {
+        for partition in Vec::from_iter(self.children.values().map(|child| child.partition)) {
+            self.open(partition)?;
+        }
+        let children = std::mem::take(&mut self.children).into_iter();
+        let with_files =
+            children.filter_map(|(group, child)| Some((self.waiting.remove(&group)?, child)));
+        let partitions = &self.partitions;
+        // Each takes a sync, and clients wait for all of them.
+        in_parallel(with_files.collect(), &|| true, |(stored, child), _| {
+            let Child { machine, seed, is_candidate, .. } = child;
+            if let Some(replica) = start(partitions, stored, Some((machine, seed)))
+                && is_candidate
+            {
+                spawn_named(replica.shared.task_name("campaign"), move || campaign(&replica));
+            }
+        });
+        Ok(())
+    }
+
+    /// Lets each parent whose children have their snapshots take its own, which frees the disk.
+    fn release_parents(&mut self) {
+        let replicas = &self.partitions.replicas;
+        let is_saved = |group: &GroupId| {
+            self.retired.contains(group)
+                || replicas.get(*group).is_some_and(|child| child.is_saved())
+        };
+        let released = self.unsaved.iter().filter(|(_, children)| children.iter().all(is_saved));
+        for parent in Vec::from_iter(released.map(|(parent, _)| *parent)) {
+            self.unsaved.remove(&parent);
+            let parent = replicas.of(parent).shared.clone();
+            parent.gauges.has_unsaved_children.store(false, Relaxed);
+            if parent.partition.group.is_root() {
+                // The group logs a failure, and tries again.
+                spawn_named(parent.task_name("release"), move || {
+                    drop(parent.group.take_snapshot())
+                });
+            }
+        }
+    }
+
+    /// Starts the partitions whose seal this node has missed, or that have lost their state.
+    fn start_orphans(&mut self, map: &PartitionMap) -> Result<(), NodeError> {
+        let live = map.partitions();
+        live.iter().try_for_each(|partition| self.open(*partition))?;
+        let exists = |stored: &Stored| stored.has_run() || live.contains(&stored.partition);
+        let is_orphan = |stored: &&Stored| {
+            exists(stored)
+                && map.stage_of(stored.partition.group) != Some(Stage::Retired)
+                && !self.may_inherit(stored.partition, map)
+        };
+        for group in Vec::from_iter(
+            self.waiting.values().filter(is_orphan).map(|stored| stored.partition.group),
+        ) {
+            if let Some(stored) = self.waiting.remove(&group) {
+                start(&self.partitions, stored, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an ancestor on this node may still apply the seal that creates `partition`.
+    fn may_inherit(&self, partition: Partition, map: &PartitionMap) -> bool {
+        let may_seal = |ancestor: &Arc<Replica>| {
+            let (shared, group) = (&ancestor.shared, ancestor.group_id());
+            // The other members may have deleted it, and then it gets no further entry.
+            let is_stuck = || {
+                let status = shared.group.status();
+                map.stage_of(group) == Some(Stage::Retired)
+                    && status.is_none_or(|status| shared.group.applied() >= status.raft.committed)
+            };
+            // The applier sets the flag before it publishes the placement and the applied index.
+            let has_state = shared.gauges.placement().partition == shared.partition;
+            (has_state && !is_stuck()) || shared.gauges.has_unsaved_children.load(Relaxed)
+        };
+        let is_ancestor = |replica: &&Arc<Replica>| {
+            let own = replica.shared.partition;
+            own.group < partition.group && own.scope.includes(partition.scope)
+        };
+        !planted(Bug::ChildStartsEmpty)
+            && self.partitions.replicas.all().filter(is_ancestor).any(may_seal)
+    }
+
+    /// Deletes the groups that have retired, once all partitions run here and none needs them.
+    fn delete_retired(&mut self, map: &PartitionMap) -> Result<(), NodeError> {
+        let partitions = self.partitions.clone();
+        if map.partitions().iter().any(|partition| self.lacks(partition.group)) {
+            return Ok(());
+        }
+        let retired = map.splits.iter().filter(|split| split.stage == Stage::Retired);
+        for group in retired.map(|split| split.parent).filter(|group| !group.is_root()) {
+            let replica = partitions.replicas.get(group).map(|replica| &replica.shared);
+            let is_needed =
+                || replica.is_some_and(|own| own.gauges.has_unsaved_children.load(Relaxed));
+            if self.retired.contains(&group) || is_needed() {
+                continue;
+            }
+            if let Some(replica) = replica {
+                stop_group(&replica.group);
+                replica.peers.close();
+                replica.gauges.clear();
+                replica.change_feed.restart(replica.change_feed.revision());
+            }
+            self.waiting.remove(&group);
+            let startup = &partitions.factory.startup;
+            files::retire(&startup.dir, group).map_err(|source| startup.system_error(source))?;
+            self.retired.insert(group);
+            log::info!("node {} has deleted group {group}", startup.identity.node_id);
+        }
+        Ok(())
+    }
+}
+
+/// Starts a replica, and routes requests to it. A failure stops the node.
+fn start(
+    partitions: &Arc<Partitions>,
+    stored: Stored,
+    child: Option<(KvStateMachine, Seed)>,
+) -> Option<Arc<Replica>> {
+    let replica = match partitions.factory.start(stored, child) {
+        Ok(replica) => Arc::new(replica),
+        Err(error) => {
+            log::error!("{error}");
+            partitions.fail(Arc::new(match error {
+                NodeError::Data { source, .. } => source,
+                other => RaftError::Spawn(std::io::Error::other(other.to_string())),
+            }));
+            return None;
+        }
+    };
+    partitions.replicas.add(replica.clone());
+    partitions.start_tasks_of(&replica);
+    // Watchers continue at the children.
+    let has_split = |other: &&Arc<Replica>| other.shared.has_children.load(Relaxed);
+    partitions
+        .replicas
+        .all()
+        .filter(has_split)
+        .for_each(|parent| parent.shared.change_feed.close());
+    Some(replica)
+}
+
+fn campaign(replica: &Replica) {
+    for _ in (0..CAMPAIGNS_MAX).take_while(|_| replica.shared.leader().is_none()) {
+        replica.shared.group.campaign();
+        std::thread::sleep(CAMPAIGN_INTERVAL);
+    }
+}

@@ -1,0 +1,159 @@
+//! The task by which the root's leader advances a split. All that it knows is in the root and in the
+//! nodes' reports, so any later leader continues.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use squall_api::features;
+use squall_api::partitions::{NodeReport, PartitionMap, Split, Stage};
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Seal};
+use squall_raft::core::Membership;
+use squall_raft::core::types::NodeId;
+use squall_resp::Frame;
+
+use super::Partitions;
+use super::steward::preferred_leaders;
+
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+const BUSY_INTERVAL: Duration = Duration::from_millis(25);
+/// After this long in one stage, a majority no longer waits for the other members that respond.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(super) fn run(partitions: &Partitions) {
+    let root = &partitions.replicas.root().shared;
+    // The map, and since when this node has known it.
+    let mut known = (root.gauges.placement().map, Instant::now());
+    while root.is_running() {
+        let map = root.gauges.placement().map;
+        if map != known.0 {
+            known = (map.clone(), Instant::now());
+        }
+        let is_new = starts_split(partitions, &map);
+        let result = match map.current() {
+            _ if !root.is_leader() => Ok(()),
+            Some(split) => Splitter::new(partitions, &map, known.1).advance(split),
+            None if is_new => plan_first_split(partitions, &map),
+            None => Ok(()),
+        };
+        if let Err(failure) = result {
+            log::debug!("the split waits: {failure}");
+        }
+        std::thread::sleep(if is_new || map.current().is_some() {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        });
+    }
+}
+
+/// Whether the cluster is new, and its configuration has partitions.
+fn starts_split(partitions: &Partitions, map: &PartitionMap) -> bool {
+    let gauges = &partitions.replicas.root().shared.gauges;
+    partitions.settings().partitions > 1
+        && map.splits.is_empty()
+        && gauges.store_stats().revision == 0
+}
+
+fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), ExecuteFailure> {
+    let root = partitions.replicas.root();
+    // A leader that replays its log has no keys yet, either.
+    let is_current =
+        root.router.follower.wait_until_current(Instant::now() + IDLE_INTERVAL).is_ok();
+    if is_current
+        && starts_split(partitions, map)
+        && root.shared.gauges.level() >= features::PARTITIONS
+        && let Ok(planned) = map.plan(0, partitions.settings().partitions as usize)
+    {
+        partitions.remap(map, &planned)?;
+    }
+    Ok(())
+}
+
+/// One round.
+struct Splitter<'a> {
+    partitions: &'a Partitions,
+    map: &'a PartitionMap,
+    members: Arc<Membership>,
+    reports: BTreeMap<NodeId, NodeReport>,
+    is_patient: bool,
+}
+
+impl<'a> Splitter<'a> {
+    fn new(partitions: &'a Partitions, map: &'a PartitionMap, since: Instant) -> Self {
+        Self {
+            partitions,
+            map,
+            members: partitions.replicas.root().shared.members.get(),
+            reports: partitions.reports(),
+            is_patient: since.elapsed() < PATIENCE,
+        }
+    }
+
+    fn advance(&self, split: &Split) -> Result<(), ExecuteFailure> {
+        let is_saved = |report: &NodeReport| {
+            let mut children = split.children.iter().map(|child| report.replica(child.group));
+            children.all(|child| child.is_some_and(|child| child.is_saved))
+        };
+        let is_done = match split.stage {
+            Stage::Planned => self.is_sealed(split) || self.seal(split)?,
+            Stage::Sealed | Stage::Retired => self.holds(is_saved),
+        };
+        if is_done && self.partitions.remap(self.map, &self.map.advanced())? {
+            let verb = if split.stage == Stage::Planned { "is sealed" } else { "has retired" };
+            log::info!("the split advances: group {} {verb}", split.parent);
+        }
+        Ok(())
+    }
+
+    /// Whether `test` holds for a majority, and for a while also for all that respond.
+    fn holds(&self, test: impl Fn(&NodeReport) -> bool) -> bool {
+        self.members.has_quorum(|id| self.reports.get(&id).is_some_and(&test))
+            && (!self.is_patient || self.reports.values().all(&test))
+    }
+
+    fn is_sealed(&self, split: &Split) -> bool {
+        self.reports
+            .values()
+            .filter_map(|report| report.replica(split.parent))
+            .any(|parent| parent.is_sealed)
+    }
+
+    /// Proposes the seal if the members are ready for it, and returns whether it is applied.
+    fn seal(&self, split: &Split) -> Result<bool, ExecuteFailure> {
+        let Some(parent) = self.partitions.replicas.get(split.parent) else { return Ok(false) };
+        let is_prepared = |report: &NodeReport| {
+            // A member whose incarnation is unknown would not vote in the children.
+            self.members.get(report.node_id).is_some_and(|member| member.incarnation != 0)
+                && report.replica(split.parent).is_some_and(|parent| parent.is_prepared)
+        };
+        let roles =
+            |members: &Membership| Vec::from_iter(members.iter().map(|(id, _, role)| (id, role)));
+        let root = self.partitions.replicas.root().shared.group.status();
+        let is_settled = root.is_some_and(|root| {
+            root.raft.membership == self.members
+                && root.raft.membership_index <= root.raft.committed
+        });
+        // Only the parent's members have the state.
+        let has_same_members = roles(&parent.shared.members.get()) == roles(&self.members);
+        if !is_settled || self.members.is_joint() || !has_same_members || !self.holds(is_prepared) {
+            return Ok(false);
+        }
+        let is_ready = |id: &NodeId| {
+            self.members.is_voter(*id) && self.reports.get(id).is_some_and(is_prepared)
+        };
+        let leaders =
+            preferred_leaders(self.map, &Vec::from_iter(self.members.ids().filter(is_ready)));
+        let own = parent.shared.id;
+        let candidates =
+            split.children.iter().map(|child| *leaders.get(&child.group).unwrap_or(&own));
+        let seal = Seal {
+            split: split.clone(),
+            members: (*self.members).clone(),
+            candidates: candidates.collect(),
+        };
+        let request = Request::of(None, Batch { calls: vec![seal.to_call()], ..Batch::default() });
+        Ok(parent.router.route(&request, &|| true)?.replies == [Frame::OK])
+    }
+}

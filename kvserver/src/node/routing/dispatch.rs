@@ -1,0 +1,362 @@
+//! Runs a connection's batch at the group that has its keys, also while that group splits.
+//!
+//! A request that the parent has refused is routed again. One that is *in doubt* may have run before
+//! the seal. The children have inherited its session, so it is repeated there with its number: as it
+//! is if one child has all its keys, and else with placeholders, which only fetch its replies.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use squall_api::partitions::{GroupId, Partition};
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Caller, Elsewhere, Footprint, Reach, Shortage};
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_resp::Frame;
+
+use super::replicas::{Replica, Replicas};
+use super::routes::{Routes, Target};
+use crate::frontend::{ClientSession, IsWanted};
+use crate::node::request::{NO_LEADER, group_of_session};
+
+/// How often a request checks whether a new cluster has made its first split.
+const FIRST_SPLIT_POLL: Duration = Duration::from_millis(5);
+
+pub(super) type Dispatched = Result<BatchOutcome, ExecuteFailure>;
+
+/// Sends a batch to the partition of this slot, whatever its calls are.
+#[derive(Clone, Copy)]
+pub(super) struct Pin {
+    pub database: u8,
+    pub slot: u16,
+}
+
+impl Pin {
+    pub fn first_of(partition: &Partition) -> Self {
+        let scope = partition.scope;
+        Self { database: scope.databases().first().unwrap_or(0), slot: scope.slots().0 }
+    }
+}
+
+pub(crate) struct Dispatcher {
+    pub replicas: Arc<Replicas>,
+    /// The configuration has a new cluster start with partitions.
+    pub starts_split: bool,
+}
+
+impl Dispatcher {
+    /// As [`Cluster::execute`](crate::frontend::Cluster::execute).
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    pub fn execute(
+        &self,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let root = self.replicas.root();
+        root.shared.front_state.crossings.count_batch(&request.commands);
+        if self.starts_split || self.replicas.routes().is_split() {
+            return self.execute_split(session, request, is_wanted);
+        }
+        let result = self.attempt(root, session, request, is_wanted);
+        if result.as_ref().is_ok_and(|outcome| outcome.stop != Some(Stop::Moved))
+            && (request.read_only || !changes_shared(&request.commands))
+        {
+            return result;
+        }
+        self.finish_at_root(result, session, request, is_wanted)
+    }
+
+    /// Continues a request to a root that had all keys, as far as this node knew.
+    #[cold]
+    #[inline(never)]
+    fn finish_at_root(
+        &self,
+        result: Dispatched,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let (root, since) = (self.replicas.root(), request.received);
+        match self.settle(result, root, session, request, None, is_wanted)? {
+            Some(outcome) => self.share_changes(outcome, session, request, is_wanted),
+            None if self.replicas.wait_for_routes(
+                self.replicas.first_routes(),
+                since,
+                is_wanted,
+            ) =>
+            {
+                self.execute_split(session, request, is_wanted)
+            }
+            None => Err(NO_LEADER),
+        }
+    }
+
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    pub(super) fn execute_split(
+        &self,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let since = request.received;
+        self.wait_for_first_split(since, is_wanted)?;
+        let mut pin = None;
+        loop {
+            let routes = self.replicas.routes();
+            let batch = Arc::clone(&request.commands);
+            let group = match target(routes, &batch, pin) {
+                Target::One(group) => group,
+                Target::Shared => GroupId::ROOT,
+                Target::Refused(footprint) => return Ok(refusal(&footprint, &batch)),
+                Target::Divided if !routes.is_split() => GroupId::ROOT,
+                Target::Divided => return Ok(BatchOutcome::stopped(Vec::new(), Stop::Moved)),
+                Target::Each(databases, merge) => {
+                    return self.execute_merged(databases, merge, session, request, is_wanted);
+                }
+            };
+            let Some(mut outcome) = self.execute_at(group, session, request, pin, is_wanted)?
+            else {
+                if self.replicas.wait_for_routes(routes, since, is_wanted) {
+                    continue;
+                }
+                return Err(NO_LEADER);
+            };
+            match (outcome.stop, &batch.calls[..], &outcome.replies[..]) {
+                (Some(Stop::UnknownScript), _, []) => {
+                    request.commands = Arc::new(self.with_sought_scripts(&batch));
+                }
+                (Some(Stop::UnknownScript), ..) => {
+                    // The connection sends the rest again, and the script comes first then.
+                    outcome.stop = Some(Stop::Moved);
+                    return Ok(outcome);
+                }
+                (None, [call], [reply])
+                    if pin.is_none() && pin_of_script(call, reply).is_some() =>
+                {
+                    pin = pin_of_script(call, reply);
+                }
+                _ if group.is_root() => {
+                    return self.share_changes(outcome, session, request, is_wanted);
+                }
+                _ => return Ok(outcome),
+            }
+        }
+    }
+
+    /// Holds a request back until a new cluster has the partitions of its configuration. Otherwise
+    /// its first commands would follow other rules than all later ones.
+    #[inline]
+    pub(super) fn wait_for_first_split(
+        &self,
+        since: Instant,
+        is_wanted: IsWanted,
+    ) -> Result<(), ExecuteFailure> {
+        let root = self.replicas.root();
+        while self.starts_split
+            && !self.replicas.routes().is_split()
+            && root.shared.gauges.store_stats().revision == 0
+        {
+            if since.elapsed() >= root.router.leader_wait_timeout || !is_wanted() {
+                return Err(NO_LEADER);
+            }
+            std::thread::sleep(FIRST_SPLIT_POLL);
+        }
+        Ok(())
+    }
+
+    /// Runs a batch at one group. Returns `None` if it has not run, and must be routed again.
+    pub(super) fn execute_at(
+        &self,
+        group: GroupId,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        pin: Option<Pin>,
+        is_wanted: IsWanted,
+    ) -> Result<Option<BatchOutcome>, ExecuteFailure> {
+        let replica = self.replicas.of(group);
+        if !request.read_only {
+            count_bytes_elsewhere(replica, request);
+        }
+        let result = self.attempt(replica, session, request, is_wanted);
+        self.settle(result, replica, session, request, pin, is_wanted)
+    }
+
+    /// Routes a read as it is, and a write within a session.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn attempt(
+        &self,
+        replica: &Replica,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        if !request.read_only {
+            if group_of_session(session).is_some_and(|group| group != replica.group_id()) {
+                self.reserve(session);
+            }
+            return replica.sessions.write(session, request, is_wanted);
+        }
+        let executed = replica.router.route(request, is_wanted)?;
+        session.times = executed.times;
+        Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
+    }
+
+    /// Decides what the result of an attempt means if the group has split; see [`Self::execute_at`].
+    fn settle(
+        &self,
+        result: Dispatched,
+        replica: &Replica,
+        session: &mut ClientSession,
+        request: &Request<Batch>,
+        pin: Option<Pin>,
+        is_wanted: IsWanted,
+    ) -> Result<Option<BatchOutcome>, ExecuteFailure> {
+        use ExecuteFailure::{Indefinite, NotLeader, Stopped, Unreachable};
+        match result {
+            Ok(outcome) => Ok((outcome.stop != Some(Stop::Moved)).then_some(outcome)),
+            Err(failure) if !replica.shared.has_passed_on(&request.commands) => Err(failure),
+            Err(NotLeader { .. } | Unreachable(_) | Stopped) => Ok(None),
+            Err(doubt @ Indefinite(_)) => {
+                let outcome = self.repeat_pinned(request, pin, is_wanted).map_err(|_| doubt)?;
+                if outcome.as_ref().is_none_or(|outcome| outcome.stop != Some(Stop::Blocked)) {
+                    self.release(session);
+                }
+                Ok(outcome)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Repeats a request that is blocked or in doubt, at the group that has its session's state now.
+    pub fn repeat(&self, request: &Request<Batch>) -> Dispatched {
+        let batch = &request.commands;
+        let outcome = self.repeat_pinned(request, None, &|| true)?;
+        Ok(outcome.unwrap_or_else(|| refusal(&Footprint::of(&batch.calls, batch.database), batch)))
+    }
+
+    /// Returns `None` if the request has not run, and no longer fits one group. It then never runs.
+    fn repeat_pinned(
+        &self,
+        request: &Request<Batch>,
+        pin: Option<Pin>,
+        is_wanted: IsWanted,
+    ) -> Result<Option<BatchOutcome>, ExecuteFailure> {
+        let batch = &request.commands;
+        let is_part = pin.is_some() && batch.calls.iter().any(|call| call.merge().is_some());
+        let since = Instant::now();
+        let mut doubt = None;
+        loop {
+            let routes = self.replicas.routes();
+            let (group, commands) = match target(routes, batch, pin) {
+                Target::One(group) if !is_part => (group, Arc::clone(batch)),
+                Target::One(group) => (group, placeholders(batch)),
+                _ => {
+                    let first = Footprint::of(batch.calls.first(), batch.database);
+                    (routes.home(&first, batch.database).group, placeholders(batch))
+                }
+            };
+            let replica = self.replicas.of(group);
+            let repetition = Request { commands, received: since, ..request.clone() };
+            match replica.router.route(&repetition, is_wanted) {
+                Ok(executed) if BatchOutcome::is_moved(&executed.replies) => {}
+                Ok(executed)
+                    if executed.replies.first().is_some_and(Shortage::is_placeholder_reply) =>
+                {
+                    return Ok(None);
+                }
+                Ok(executed) => return Ok(Some(BatchOutcome::decode(executed.replies, batch))),
+                Err(failure) if replica.shared.has_passed_on(&repetition.commands) => {
+                    doubt = Some(failure)
+                }
+                Err(failure) => return Err(failure),
+            }
+            if !self.replicas.wait_for_routes(routes, since, is_wanted) {
+                return Err(doubt.unwrap_or(NO_LEADER));
+            }
+        }
+    }
+
+    /// Runs a read that any partition can serve, and returns its replies.
+    pub fn read_anywhere(
+        &self,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<Vec<Frame>, ExecuteFailure> {
+        loop {
+            let (routes, replica) = (self.replicas.routes(), self.replicas.nearest());
+            match replica.router.route(request, is_wanted) {
+                Ok(executed) if !BatchOutcome::is_moved(&executed.replies) => {
+                    return Ok(executed.replies);
+                }
+                Err(failure) if !replica.shared.has_passed_on(&request.commands) => {
+                    return Err(failure);
+                }
+                _ if self.replicas.wait_for_routes(routes, request.received, is_wanted) => {}
+                _ => return Err(NO_LEADER),
+            }
+        }
+    }
+
+    /// Returns the connection's session to the pool that it came from.
+    pub fn release(&self, session: &mut ClientSession) {
+        if let Some(replica) = group_of_session(session).and_then(|group| self.replicas.get(group))
+        {
+            replica.sessions.release(session);
+        }
+    }
+
+    /// See [`SessionPool::reserve`](crate::node::request::SessionPool::reserve).
+    #[cold]
+    pub(super) fn reserve(&self, session: &mut ClientSession) {
+        if let Some(replica) = group_of_session(session).and_then(|group| self.replicas.get(group))
+        {
+            replica.sessions.reserve(session);
+        }
+    }
+}
+
+#[inline]
+pub(super) fn changes_shared(batch: &Batch) -> bool {
+    batch.all_calls().any(|call| call.spec.action.reach == Reach::Shared)
+}
+
+#[inline]
+fn target(routes: &Routes, batch: &Batch, pin: Option<Pin>) -> Target {
+    match pin {
+        Some(Pin { database, slot }) => Target::One(routes.partition(database, slot).group),
+        None => routes.target(batch),
+    }
+}
+
+/// Returns where a script without declared keys must run again, if its reply says so.
+fn pin_of_script(call: &Call, reply: &Frame) -> Option<Pin> {
+    let Elsewhere { database, slot } = Elsewhere::decode(reply)?;
+    (call.runs_script() && call.keys().next().is_none()).then_some(Pin { database, slot })
+}
+
+fn refusal(footprint: &Footprint, batch: &Batch) -> BatchOutcome {
+    let replies = vec![footprint.refusal()];
+    if batch.calls.len() == 1 {
+        BatchOutcome::complete(replies)
+    } else {
+        BatchOutcome::stopped(replies, Stop::Refused)
+    }
+}
+
+/// Returns a batch that changes nothing, and whose replies have the form of those to `batch`.
+fn placeholders(batch: &Batch) -> Arc<Batch> {
+    let calls: Vec<Call> = vec![Shortage::placeholder(); batch.calls.len()];
+    Arc::new(Batch { calls, caller: None, waiting: batch.waiting.clone(), ..*batch })
+}
+
+/// Tells a partition what the user of a write has in the others, if that has a limit.
+#[inline]
+fn count_bytes_elsewhere(replica: &Replica, request: &mut Request<Batch>) {
+    let Some(caller) = &request.commands.caller else { return };
+    let others = replica.shared.node_gauges.except(replica.group_id());
+    let bytes_elsewhere = others.map(|gauges| gauges.user_bytes(&caller.user)).sum();
+    if bytes_elsewhere != caller.bytes_elsewhere {
+        let caller = Arc::new(Caller { bytes_elsewhere, ..Caller::clone(caller) });
+        Arc::make_mut(&mut request.commands).caller = Some(caller);
+    }
+}

@@ -1,0 +1,26 @@
+//! Takes each request to the groups that have its keys. Every node has a replica of every group.
+//!
+//! | file | job |
+//! |---|---|
+//! | `replicas.rs`, `routes.rs` | The node's replicas; which of them has a key. |
+//! | `dispatch.rs` | Runs a connection's batch, and carries it across a split. |
+//! | `gather.rs`, `merge.rs` | Runs a batch on several partitions; makes one reply of theirs. |
+//! | `shared_state.rs`, `scripts.rs` | Copies users, settings and functions; and loaded scripts. |
+//! | `client_batch.rs` | Runs the batch of a `KvClient`, which has its own session. |
+//!
+//! Routes may be out of date. A group checks each request against its own scope, and one that has
+//! split replies `Stop::Moved`.
+
+mod client_batch;
+mod dispatch;
+mod gather;
+mod merge;
+mod replicas;
+mod routes;
+mod scripts;
+mod shared_state;
+
+pub(super) use self::dispatch::Dispatcher;
+pub(super) use self::gather::in_parallel;
+pub(super) use self::replicas::{Replica, Replicas};
+pub(super) use self::shared_state::share_from_own_root;

@@ -1,0 +1,203 @@
+//! Which group has each key, as far as this node has started the groups. It never changes.
+
+use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Merge, Reach, Slots, scanned_slot};
+
+pub(crate) struct Routes {
+    /// 0 while the root is the only replica.
+    version: usize,
+    /// By database: the first slot of each range, ascending from 0, and its partition.
+    ranges: [Vec<(u16, Partition)>; DATABASES as usize],
+    base: Partition,
+    /// Those that have a range, by group.
+    partitions: Vec<Partition>,
+}
+
+/// Where a batch runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    One(GroupId),
+    /// Its only call changes the root's shared state.
+    Shared,
+    /// Its only call runs on each partition of these databases.
+    Each(DatabaseSet, Merge),
+    /// It is a pipeline whose calls have different targets.
+    Divided,
+    /// Its calls must run as one, and no partition has all that they use.
+    Refused(Footprint),
+}
+
+impl Routes {
+    /// `started` ascends by group, and begins with the root. Of the groups that were created with a
+    /// key, the latest has it. While the children of a split start, their parent has the rest.
+    pub(super) fn new(version: usize, started: &[Partition]) -> Self {
+        let latest = |has: &dyn Fn(&Partition) -> bool| {
+            *started.iter().rfind(|partition| has(partition)).expect("the root has everything")
+        };
+        let ranges: [Vec<_>; _] = std::array::from_fn(|database| {
+            let bounds = started.iter().map(|partition| partition.scope.slots());
+            let mut starts = Vec::from_iter(bounds.flat_map(|(first, last)| [first, last + 1]));
+            starts.sort_unstable();
+            let range =
+                |slot| (slot, latest(&|partition| partition.scope.has(database as u8, slot)));
+            let mut ranges =
+                Vec::from_iter(starts.into_iter().filter(|slot| *slot < SLOTS).map(range));
+            ranges.dedup_by_key(|(_, partition)| partition.group);
+            ranges
+        });
+        let mut partitions =
+            Vec::from_iter(ranges.iter().flatten().map(|(_, partition)| *partition));
+        partitions.sort_by_key(|partition| partition.group);
+        partitions.dedup();
+        Self { version, ranges, base: latest(&|partition| partition.is_base), partitions }
+    }
+
+    pub(super) fn version(&self) -> usize {
+        self.version
+    }
+
+    #[inline]
+    pub fn is_split(&self) -> bool {
+        self.version > 0
+    }
+
+    /// Returns the groups that have keys.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.partitions.iter().map(|partition| partition.group)
+    }
+
+    /// Returns the partitions of a database in the order of their slots, each with its first one.
+    pub fn ranges(&self, database: u8) -> &[(u16, Partition)] {
+        &self.ranges[usize::from(database)]
+    }
+
+    #[inline]
+    pub fn partition(&self, database: u8, slot: u16) -> &Partition {
+        let ranges = self.ranges(database);
+        &ranges[ranges.partition_point(|(first, _)| *first <= slot) - 1].1
+    }
+
+    /// Returns the partition of the first key of `footprint`. Without keys, any would do.
+    #[inline]
+    pub fn home(&self, footprint: &Footprint, database: u8) -> &Partition {
+        let slot = if let Slots::One(slot) = footprint.slots { slot } else { 0 };
+        match footprint.databases.first() {
+            None if footprint.needs_base => &self.base,
+            first => self.partition(first.unwrap_or(database), slot),
+        }
+    }
+
+    /// Returns where calls with this footprint run as one.
+    #[inline]
+    pub fn target_of_footprint(&self, footprint: Footprint, database: u8) -> Target {
+        let home = self.home(&footprint, database);
+        if footprint.fits(home) { Target::One(home.group) } else { Target::Refused(footprint) }
+    }
+
+    #[inline]
+    pub fn target_of_call(&self, call: &Call, database: u8) -> Target {
+        let by_footprint = || self.target_of_footprint(Footprint::of([call], database), database);
+        match call.spec.action.reach {
+            Reach::Shared => Target::Shared,
+            Reach::Cluster(merge) => Target::Each(DatabaseSet::ALL, merge),
+            Reach::Database(Merge::Scan) => {
+                Target::One(self.partition(database, scanned_slot(&call.args)).group)
+            }
+            Reach::Database(merge) => match by_footprint() {
+                Target::Refused(_) => Target::Each(DatabaseSet::of(database), merge),
+                one => one,
+            },
+            _ => by_footprint(),
+        }
+    }
+
+    /// Returns the group of a call that may share a batch with others of a pipeline.
+    #[inline]
+    pub fn group_in_pipeline(&self, call: &Call, database: u8) -> Option<GroupId> {
+        // Only its run shows the partition of such a script, and a split may divide the others.
+        let runs_alone =
+            call.merge().is_some() || (call.runs_script() && call.keys().next().is_none());
+        match self.target_of_call(call, database) {
+            Target::One(group) if !runs_alone => Some(group),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub fn target(&self, batch: &Batch) -> Target {
+        let database = batch.database;
+        match &batch.calls[..] {
+            [call] => self.target_of_call(call, database),
+            [first, rest @ ..] if batch.may_postpone => {
+                let group = self.group_in_pipeline(first, database);
+                let is_common = |_: &GroupId| {
+                    rest.iter().all(|call| self.group_in_pipeline(call, database) == group)
+                };
+                group.filter(is_common).map_or(Target::Divided, Target::One)
+            }
+            calls => self.target_of_footprint(Footprint::of(calls, database), database),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use squall_api::partitions::PartitionMap;
+
+    use super::*;
+
+    /// Database 0 has groups 2 and 3, and the others group 1.
+    fn children() -> Vec<Partition> {
+        PartitionMap::default().plan(0, 2).unwrap().splits.remove(0).children
+    }
+
+    fn target(routes: &Routes, database: u8, line: &str) -> Target {
+        let call = Call::find(line.split(' ').map(|word| word.to_owned().into()).collect());
+        routes.target_of_call(&call.unwrap(), database)
+    }
+
+    fn one(group: u8) -> Target {
+        Target::One(GroupId::new(group).unwrap())
+    }
+
+    #[test]
+    fn calls_go_to_the_partition_of_their_keys() {
+        let routes = Routes::new(3, &[&[Partition::UNSPLIT], &children()[..]].concat());
+        // The slot of `a` is 15495, and that of `b` 3300.
+        for (database, line, expected) in [
+            (0, "GET a", one(3)),
+            (0, "GET b", one(2)),
+            (0, "MGET {a}1 {a}2", one(3)),
+            (0, "SORT {a}1 BY {a}w* GET #", one(3)),
+            (0, "PREFIX {b}:", one(2)),
+            (0, "NEXTID", one(1)),
+            (0, "SCAN 1073741824", one(3)),
+            (0, "DBSIZE", Target::Each(DatabaseSet::of(0), Merge::Sum)),
+            (5, "DBSIZE", one(1)),
+            (5, "MSET a 1 b 2", one(1)),
+            (5, "MOVE a 6", one(1)),
+            (5, "CONFIG SET maxmemory 1", Target::Shared),
+        ] {
+            assert_eq!(target(&routes, database, line), expected, "{line}");
+        }
+        for (database, line) in [
+            (0, "MGET a b"),
+            (0, "MGET b c"),
+            (0, "SORT a BY w*"),
+            (0, "MOVE a 1"),
+            (1, "COPY a a DB 0"),
+            (1, "SWAPDB 0 1"),
+            (0, "TRANSACTION 1 a 0 2 GET b"),
+            (0, "TRANSACTION 0 2 GET b 1 NEXTID"),
+            (1, "TRANSACTION 0 1 FLUSHALL"),
+        ] {
+            assert!(matches!(target(&routes, database, line), Target::Refused(_)), "{line}");
+        }
+    }
+
+    #[test]
+    fn parent_has_the_slots_of_children_that_have_not_started() {
+        let routes = Routes::new(1, &[Partition::UNSPLIT, children()[2]]);
+        assert_eq!([target(&routes, 0, "GET a"), target(&routes, 0, "GET b")], [one(3), one(0)]);
+    }
+}

@@ -1,0 +1,92 @@
+//! Copies the root's users, settings and functions to the partitions.
+//!
+//! The node that has changed them does that before it replies, so that the reply means that every
+//! partition has the change. If it fails, each partition's leader copies them from its own root.
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_api::partitions::DatabaseSet;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
+use squall_raft::bugs::{Bug, planted};
+use squall_resp::Frame;
+
+use super::dispatch::{Dispatcher, changes_shared};
+use super::replicas::Replica;
+use crate::frontend::{ClientSession, IsWanted};
+use crate::node::replica::visit;
+
+impl Dispatcher {
+    /// Returns the outcome of a batch that the root has run, once the partitions have its changes.
+    pub fn share_changes<Outcome>(
+        &self,
+        outcome: Outcome,
+        session: &mut ClientSession,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<Outcome, ExecuteFailure> {
+        let gauges = &self.replicas.root().shared.gauges;
+        let may_be_split =
+            self.replicas.routes().is_split() || gauges.level() >= features::PARTITIONS;
+        if request.read_only
+            || !may_be_split
+            || !changes_shared(&request.commands)
+            || planted(Bug::SharedChangeNotAwaited)
+        {
+            return Ok(outcome);
+        }
+        match self.share(session, is_wanted) {
+            Err(failure)
+                if self.replicas.routes().is_split() || !gauges.placement().is_default() =>
+            {
+                let reason = format!("some partitions may lack the change so far: {failure}");
+                Err(ExecuteFailure::Indefinite(reason))
+            }
+            _ => Ok(outcome),
+        }
+    }
+
+    fn share(
+        &self,
+        session: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Result<(), ExecuteFailure> {
+        let read = Request { read_only: true, ..request_of(Call::internal(Internal::Shared, [])) };
+        let replies = self.replicas.root().router.route(&read, is_wanted)?.replies;
+        let [Frame::Array(reply)] = &replies[..] else { return Err(unexpected(&replies)) };
+        // Without a state, the root has not split: its children will inherit the change.
+        let [Frame::Integer(version), Frame::Bulk(state)] = &reply[..] else { return Ok(()) };
+        let write = share_request(*version as u64, state.clone());
+        let outcome =
+            self.execute_merged(DatabaseSet::ALL, Merge::Same, session, &write, is_wanted)?;
+        if outcome.replies == [Frame::OK] { Ok(()) } else { Err(unexpected(&outcome.replies)) }
+    }
+}
+
+/// Gives a partition that this node leads the shared state of this node's root, if that is newer.
+pub(crate) fn share_from_own_root(root: &Replica, partition: &Replica) {
+    let version_of = |replica: &Replica| replica.shared.gauges.placement().shared_version;
+    if version_of(root) <= version_of(partition) {
+        return;
+    }
+    let Some((version, state)) = visit(&root.shared.group, |machine| {
+        (machine.store().placement().shared_version, machine.store().encode_shared())
+    }) else {
+        return;
+    };
+    if let Err(failure) = partition.router.leader.execute(&share_request(version, state.into())) {
+        log::debug!("group {} lacks shared state {version}: {failure}", partition.group_id());
+    }
+}
+
+fn share_request(version: u64, state: Bytes) -> Request<Batch> {
+    request_of(Call::internal(Internal::Share, [version.to_string().into(), state]))
+}
+
+fn request_of(call: Call) -> Request<Batch> {
+    Request::of(None, Batch { calls: vec![call], ..Batch::default() })
+}
+
+fn unexpected(replies: &[Frame]) -> ExecuteFailure {
+    ExecuteFailure::Refused(format!("an unexpected reply: {replies:?}"))
+}
