@@ -116,6 +116,12 @@ impl PartitionMap {
         self.splits.iter().find(|split| split.stage != Stage::Retired)
     }
 
+    /// Returns a number that grows with each change of the map, so the newest of several has the
+    /// highest.
+    pub fn version(&self) -> usize {
+        self.splits.iter().map(|split| 1 + split.stage as usize).sum()
+    }
+
     /// Returns how far the split of `parent` has come, if it has one.
     pub fn stage_of(&self, parent: GroupId) -> Option<Stage> {
         self.splits.iter().find(|split| split.parent == parent).map(|split| split.stage)

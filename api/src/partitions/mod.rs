@@ -6,6 +6,7 @@
 mod map;
 mod report;
 mod scope;
+mod slot;
 
 pub use self::map::{PartitionMap, PlanError, Split, Stage};
 pub use self::report::{
@@ -13,6 +14,7 @@ pub use self::report::{
     SplitResponse,
 };
 pub use self::scope::{DatabaseSet, GroupId, Partition, Scope};
+pub use self::slot::{hash_tag, key_slot};
 
 /// The number of slots of a database, as in Redis Cluster.
 pub const SLOTS: u16 = 16384;

@@ -5,6 +5,7 @@ mod archives;
 mod inspect;
 mod members;
 mod nodes;
+mod partitions;
 #[cfg(feature = "kvctl")]
 mod sites;
 mod snapshots;

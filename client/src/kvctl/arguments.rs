@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::admin::{compact, log_level, members, site, snapshot, wal};
+use super::admin::{compact, log_level, members, partitions, site, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
@@ -25,6 +25,7 @@ Examples:
   kvctl doctor                           kvctl status --since 30d
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
   kvctl backup run --to s3://bucket/shop kvctl backup --help
+  kvctl database split 0 --into 8        kvctl partition list
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
 With the nodes' file, writes are applied exactly once, even across failovers. With --url, --user or
@@ -90,6 +91,12 @@ pub enum Action {
     /// Show the sites, add a standby site, or switch to it.
     #[command(subcommand)]
     Site(site::Site),
+    /// Show the databases, or split one into partitions.
+    #[command(subcommand)]
+    Database(partitions::Database),
+    /// Show the partitions, or find that of a key.
+    #[command(subcommand)]
+    Partition(partitions::Partition),
     /// Compare the checksums of all nodes' states at the same log entry.
     Check,
     /// Save, verify or restore a backup.

@@ -166,6 +166,11 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Member(member) => member.run(&running_cluster()?),
         Action::Transfer(transfer) => transfer.run(&running_cluster()?),
         Action::Site(site) => site.run(&running_cluster()?, &config()?),
+        Action::Database(database) => database.run(&running_cluster()?),
+        Action::Partition(partition) => {
+            ensure!(target.user.is_none(), "this subcommand takes no --user");
+            partition.run(&cluster_of_file()?, target.db)
+        }
         Action::Check => inspect::check::run(&running_cluster()?),
         Action::Snapshot(Snapshot::Save { output, node }) => {
             snapshot::save(&running_cluster()?, &output, node)

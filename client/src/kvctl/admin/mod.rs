@@ -3,6 +3,7 @@
 pub mod compact;
 pub mod log_level;
 pub mod members;
+pub mod partitions;
 pub mod site;
 pub mod snapshot;
 pub mod staging;

@@ -3,13 +3,12 @@
 //! A node routes by these rules, and a partition checks by them what it receives. They decide
 //! replies, so they change only with a feature level.
 
-use squall_api::partitions::{DatabaseSet, Partition, Scope};
+use squall_api::partitions::{DatabaseSet, Partition, Scope, hash_tag, key_slot};
 
 use super::keyspace::sort;
 use super::prelude::*;
 use super::{Batch, Call, Search, flag, transaction};
 use crate::store::Placement;
-use crate::store::hash::key_slot;
 
 /// What a command uses: the action `reach` of its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,15 +142,15 @@ impl Footprint {
     pub fn add_key(&mut self, database: u8, key: &[u8]) {
         self.databases = self.databases.union(DatabaseSet::of(database));
         self.slots = match self.slots {
-            Slots::None => Slots::One(key_slot(key) as u16),
-            Slots::One(slot) if usize::from(slot) == key_slot(key) => Slots::One(slot),
+            Slots::None => Slots::One(key_slot(key)),
+            Slots::One(slot) if slot == key_slot(key) => Slots::One(slot),
             _ => Slots::Several,
         };
     }
 
     /// Adds the keys that begin with `prefix`.
     pub fn add_prefix(&mut self, database: u8, prefix: &[u8]) {
-        if crate::store::hash::hash_tag(prefix).is_some() {
+        if hash_tag(prefix).is_some() {
             self.add_key(database, prefix);
         } else {
             self.add_whole(DatabaseSet::of(database));

@@ -28,9 +28,6 @@ pub const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
 /// The number of a group of keys whose removals are tracked together, below [`SLOTS`].
 pub(super) type RemovalGroup = u16;
 
-static CRC16: crc::Crc<u16, crc::Table<16>> =
-    crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
-
 /// How the keys of a database, and the members of its collections, are ordered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Order {
@@ -70,14 +67,7 @@ impl Order {
 
 /// Returns the slot that Redis Cluster gives a key: that of its `{tag}`, if it has one.
 pub fn key_slot(key: &[u8]) -> usize {
-    usize::from(CRC16.checksum(hash_tag(key).unwrap_or(key))) % SLOTS
-}
-
-/// Returns what lies between the first `{` and the next `}`, unless that is empty.
-pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let after_brace = &key[memchr::memchr(b'{', key)? + 1..];
-    let tag = &after_brace[..memchr::memchr(b'}', after_brace)?];
-    if tag.is_empty() { None } else { Some(tag) }
+    squall_api::partitions::key_slot(key).into()
 }
 
 /// Returns the position within a slot that the lower bits of `hash` select.
