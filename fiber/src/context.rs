@@ -37,6 +37,12 @@ pub fn in_fiber() -> bool {
     !CURRENT.get().is_null()
 }
 
+/// Returns the index of the caller's worker, which may change at the next wait.
+#[inline]
+pub fn worker_index() -> Option<usize> {
+    with_worker(|here| here.map(|(_, worker)| worker.index))
+}
+
 pub(crate) fn set_current(inner: *const Inner) {
     CURRENT.set(inner);
 }

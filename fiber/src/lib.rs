@@ -108,6 +108,8 @@ pub use backtrace::{Backtrace, Frame};
 pub use blocking::{Lane, offload_if, run_blocking};
 pub use child::is_forked_child;
 pub use compat::*;
+#[doc(hidden)]
+pub use context::worker_index;
 pub use context::{in_fiber, with_current};
 pub use dedicated::DedicateError;
 pub use driver::{Driver, Unpark};

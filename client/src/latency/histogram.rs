@@ -69,6 +69,13 @@ impl Counted {
         Counted { buckets: buckets.collect(), sum: self.sum.saturating_sub(earlier.sum) }
     }
 
+    /// Returns the samples of both.
+    #[doc(hidden)]
+    pub fn plus(&self, other: &Counted) -> Counted {
+        let buckets = self.buckets.iter().zip(&other.buckets).map(|(a, b)| a + b);
+        Counted { buckets: buckets.collect(), sum: self.sum + other.sum }
+    }
+
     /// Returns the quantile `share`, at most 12.5 % too high; zero without samples.
     pub fn quantile(&self, share: f64) -> Duration {
         let wanted = (self.count() as f64 * share).ceil().max(1.0) as u64;

@@ -63,7 +63,7 @@ impl FrontEnd {
 
     /// Counts the commands of all connections.
     pub fn commands_total(&self) -> u64 {
-        self.shared.stats.lock().commands_total
+        self.shared.stats.commands_total()
     }
 
     /// Whether the node can serve clients, or soon will: it has a leader, and is not stopping.
@@ -73,7 +73,7 @@ impl FrontEnd {
 
     /// Counts a request that came through the RPC port.
     pub(crate) fn count(&self, request: &Completed) {
-        self.shared.stats.lock().activity.count(request);
+        self.shared.stats.count_activity(request);
         if self.is_slow(request.took.as_micros() as u64) {
             self.shared.stats.count_slow(request);
         }

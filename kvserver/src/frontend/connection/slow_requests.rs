@@ -34,7 +34,7 @@ impl Connection<'_> {
         let stages = describe_stages(self.session.times.as_ref(), took);
         let entries_max = Tunable::SlowLogEntriesMax;
         self.add_entry(CommandLogKind::Slow, entries_max, micros(took), command, Some(stages));
-        front.shared.stats.lock().counters.count_slow(took);
+        front.shared.stats.count_slow_entry(took);
     }
 
     /// Adds a call that has just arrived, if it reaches `commandlog-request-larger-than`.

@@ -23,16 +23,13 @@ impl Connection<'_> {
         if front.hot_keys.is_tracking() {
             front.hot_keys.count(calls, replies, took_us);
         }
-        let mut state = front.shared.stats.lock();
-        state.count_calls(calls, replies, now, took_us);
         let spike_ms_min = front.config.get(Tunable::LatencyThresholdMs) as u64;
         if spike_ms_min > 0 && took_us / 1000 >= spike_ms_min {
-            state.add_spike(took_us / 1000);
+            front.shared.stats.lock().add_spike(took_us / 1000);
         }
         let client = &|| self.client.label();
         let request = Completed { calls, replies, took, times: &self.session.times, client };
-        state.activity.count(&request);
-        drop(state);
+        front.shared.stats.count_request(&request, now);
         if front.is_slow(took_us) {
             self.add_to_slow_log(calls, took);
             front.shared.stats.count_slow(&request);

@@ -274,29 +274,30 @@ fn stats(report: &mut Report) {
     let channels = subscribed(Topic::Channel);
     let patterns = subscribed(Topic::Pattern);
     let shards = subscribed(Topic::Shard);
+    let (calls, rate) = (shared.stats.calls(), shared.stats.commands_per_second());
     let state = shared.stats.lock();
     let baseline = state.counters.baseline;
     let milliseconds = |time: Duration| format!("{:.2}", time.as_secs_f64() * 1e3);
-    let of_command = |local| state.counters.used().find(|(spec, _)| spec.is(local));
+    let of_command = |local| calls.used().find(|(spec, _)| spec.is(local));
     report.add(&[
         ("sync_full", &of_command(Local::Sync).map_or(0, |(_, sync)| sync.calls - sync.failed)),
         ("sync_partial_err", &of_command(Local::Psync).map_or(0, |(_, psync)| psync.calls)),
     ]);
     report.add(&[
         ("total_connections_received", &(shared.clients.total() - baseline.connections)),
-        ("total_commands_processed", &state.counters.processed),
-        ("instantaneous_ops_per_sec", &state.commands_per_second()),
+        ("total_commands_processed", &calls.processed),
+        ("instantaneous_ops_per_sec", &rate),
         ("expired_keys", &report.store.expired_keys.saturating_sub(baseline.expired_keys)),
         ("evicted_keys", &report.store.evicted_keys.saturating_sub(baseline.evicted_keys)),
-        ("keyspace_hits", &state.counters.hits),
-        ("keyspace_misses", &state.counters.misses),
+        ("keyspace_hits", &calls.hits),
+        ("keyspace_misses", &calls.misses),
         ("pubsub_channels", &channels),
         ("pubsub_patterns", &patterns),
         ("pubsubshard_channels", &shards),
         ("total_error_replies", &state.counters.errors.values().sum::<u64>()),
-        ("slowlog_commands_count", &state.counters.slow_requests),
-        ("slowlog_commands_time_ms_max", &milliseconds(state.counters.slow_max)),
-        ("slowlog_commands_time_ms_sum", &milliseconds(state.counters.slow_total)),
+        ("slowlog_commands_count", &calls.slow_requests),
+        ("slowlog_commands_time_ms_max", &milliseconds(calls.slow_max)),
+        ("slowlog_commands_time_ms_sum", &milliseconds(calls.slow_total)),
     ]);
     drop(state);
     let table = shared.tracking.lock();
@@ -397,8 +398,7 @@ fn cpu(report: &mut Report) {
 }
 
 fn commands(report: &mut Report) {
-    let stats = report.front.shared.stats.lock();
-    for (spec, counters) in stats.counters.used() {
+    for (spec, counters) in report.front.shared.stats.calls().used() {
         let CommandCounters { calls, total_us, rejected, failed, .. } = counters;
         let each_us = *total_us as f64 / (*calls).max(1) as f64;
         let times = format!("usec={total_us},usec_per_call={each_us:.2}");
@@ -416,8 +416,8 @@ fn latencies(report: &mut Report) {
     }
     let percents = front.config.remembered(LATENCY_PERCENTILES);
     let percents: Vec<f64> = percents.split(' ').filter_map(|word| word.parse().ok()).collect();
-    let stats = front.shared.stats.lock();
-    let called = stats.counters.used().filter(|(_, counters)| counters.calls > 0);
+    let calls = front.shared.stats.calls();
+    let called = calls.used().filter(|(_, counters)| counters.calls > 0);
     for (spec, counters) in called.filter(|_| !percents.is_empty()) {
         let describe = |&percent| format!("p{percent}={}.000", counters.percentile_us(percent));
         let values: Vec<_> = percents.iter().map(describe).collect();

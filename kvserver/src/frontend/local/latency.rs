@@ -27,9 +27,8 @@ pub fn histogram(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         .map(|spec| spec.number)
         .collect();
     let is_wanted = |spec: &Spec| names.is_empty() || numbers.contains(&spec.number);
-    let stats = connection.front.shared.stats.lock();
-    let called =
-        stats.counters.used().filter(|(spec, counters)| counters.calls > 0 && is_wanted(spec));
+    let calls = connection.front.shared.stats.calls();
+    let called = calls.used().filter(|(spec, counters)| counters.calls > 0 && is_wanted(spec));
     Ok(Frame::fields(called.map(|(spec, counters)| (spec.name, describe_histogram(counters)))))
 }
 

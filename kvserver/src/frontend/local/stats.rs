@@ -4,7 +4,7 @@ use squall_kvserver_core::command::prelude::Outcome;
 use squall_resp::Frame;
 
 use crate::frontend::Connection;
-use crate::frontend::shared::{Baseline, Counters};
+use crate::frontend::shared::Baseline;
 
 /// `CONFIG RESETSTAT`
 pub fn reset(connection: &mut Connection) -> Outcome {
@@ -16,7 +16,7 @@ pub fn reset(connection: &mut Connection) -> Outcome {
         connections: shared.clients.total(),
         traffic: shared.clients.traffic(),
     };
-    shared.stats.lock().counters = Counters::starting_at(baseline);
+    shared.stats.reset(baseline);
     shared.clients.dismissals().reset();
     shared.access.denials.lock().reset_counts();
     Ok(Frame::OK)

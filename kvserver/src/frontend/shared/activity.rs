@@ -1,5 +1,5 @@
-//! What clients have done since the node last collected it for its health report. `Stats` holds
-//! the lock.
+//! What clients have done since the node last collected it for its health report. `Stats` has
+//! one for each worker.
 //!
 //! A request costs a few additions. Names are built only for sampled and for slow requests.
 
@@ -129,6 +129,13 @@ impl Activity {
 }
 
 impl Outcomes {
+    pub(super) fn add(&mut self, other: Outcomes) {
+        self.answered += other.answered;
+        for (waited, commands) in other.unanswered {
+            *self.unanswered.entry(waited).or_default() += commands;
+        }
+    }
+
     #[inline]
     fn count(&mut self, request: &Completed, commands: u64) {
         if request.took >= LATE

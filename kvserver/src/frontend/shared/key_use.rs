@@ -121,8 +121,8 @@ impl KeyUse {
     pub fn follow_policy(&self, store: &Store) {
         let order = store.settings().eviction().map(|policy| policy.order);
         let decides_eviction = matches!(order, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
-        self.counts_frequency.store(order == Some(EvictionOrder::Lfu), Relaxed);
-        self.decides_eviction.store(decides_eviction, Relaxed);
+        set_if_changed(&self.counts_frequency, order == Some(EvictionOrder::Lfu));
+        set_if_changed(&self.decides_eviction, decides_eviction);
         if decides_eviction && self.table().len() < store.stored_len() {
             self.grow();
         }
@@ -180,7 +180,11 @@ impl KeyUse {
         } else {
             0
         };
-        cell.store(now.0 | u32::from(counter), Relaxed);
+        // As in `set_if_changed`. Most uses fall into the tick of the previous one.
+        let used = now.0 | u32::from(counter);
+        if cell.load(Relaxed) != used {
+            cell.store(used, Relaxed);
+        }
     }
 
     /// Returns the logarithmic counter after one more use.
@@ -189,6 +193,14 @@ impl KeyUse {
         let log_factor = self.log_factor.load(Relaxed) as usize;
         let rises = random.below(usize::from(counter) * log_factor + 1) == 0;
         if rises { counter.saturating_add(1) } else { counter }
+    }
+}
+
+/// Any store takes the cache line from the other cores, which read it for each request.
+#[inline]
+fn set_if_changed(flag: &AtomicBool, value: bool) {
+    if flag.load(Relaxed) != value {
+        flag.store(value, Relaxed);
     }
 }
 

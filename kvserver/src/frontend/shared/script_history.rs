@@ -1,17 +1,20 @@
 //! Remembers which scripts of this node's clients have written, so that the others can run as
-//! reads. A wrong guess costs only time, so a checksum identifies a script.
+//! reads. A wrong guess costs only time, so a checksum identifies a script, and each worker
+//! has its own history.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use squall_kvserver_core::command::{Call, flag};
 
+use super::per_worker::PerWorker;
+
 /// A longer history starts again.
 const SCRIPTS_MAX: usize = 50_000;
 
 /// Has the scripts by a checksum of their text, digest or name.
 #[derive(Default)]
-pub(crate) struct ScriptHistory(Mutex<BTreeMap<u32, Known>>);
+pub(crate) struct ScriptHistory(PerWorker<Mutex<BTreeMap<u32, Known>>>);
 
 #[derive(Clone, Copy, Default)]
 struct Known {
@@ -25,7 +28,7 @@ impl ScriptHistory {
             return true;
         }
         let checksum = checksum(script);
-        let mut history = self.0.lock();
+        let mut history = self.0.own().lock();
         match history.get(&checksum) {
             Some(known) => !known.has_written,
             // The first `EVAL` of a text loads it, which needs the log anyway.
@@ -39,7 +42,7 @@ impl ScriptHistory {
 
     pub fn record_write(&self, script: &Call) {
         let checksum = checksum(script);
-        entry(&mut self.0.lock(), checksum).has_written = true;
+        entry(&mut self.0.own().lock(), checksum).has_written = true;
     }
 }
 

@@ -58,7 +58,7 @@ fn collect(admin: &Admin) -> Registry {
     register_archives(&mut registry, &admin.history.archives(admin.shared.cluster_time_ms()));
 
     let writes = admin.router.leader.latencies.clone();
-    let requests = admin.shared.front_state.stats.lock().activity.latency.counted();
+    let requests = admin.shared.front_state.stats.latency();
     registry.register_collector(Box::new(Histograms { writes, requests }));
     registry
 }

@@ -17,6 +17,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -148,14 +150,12 @@ pub(crate) struct Origins {
     pub(super) id: NodeId,
     /// Where the marker is.
     dir: PathBuf,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    own: Option<Origin>,
+    /// As on the wire. It takes no lock, because each message of each group needs it.
+    own: AtomicU64,
     /// When each node's latest message was refused.
-    refused: BTreeMap<NodeId, Instant>,
+    refused: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Until it is set, `refused` is empty.
+    has_refused: AtomicBool,
 }
 
 impl Origins {
@@ -164,7 +164,13 @@ impl Origins {
         let is_new = storage.recovered.hard_state == HardState::default();
         let stored = Origin::read(dir)?;
         let derived = Origin::derive(storage, is_new && !joins);
-        let origins = Self { id, dir: dir.into(), state: Mutex::default() };
+        let origins = Self {
+            id,
+            dir: dir.into(),
+            own: 0.into(),
+            refused: Mutex::default(),
+            has_refused: false.into(),
+        };
         // Beside a new log, a marker may be left from other data.
         origins.set(if is_new { derived.or(stored) } else { stored.or(derived) });
         Ok(origins)
@@ -175,11 +181,11 @@ impl Origins {
         if let Err(error) = Origin::write(origin, &self.dir) {
             log::warn!("cannot record the origin of the data in {}: {error}", self.dir.display());
         }
-        self.state.lock().own = origin;
+        self.own.store(origin.map_or(0, |origin| origin.0), Relaxed);
     }
 
     pub fn own(&self) -> Option<Origin> {
-        self.state.lock().own
+        Origin::from_wire(self.own.load(Relaxed))
     }
 
     /// Takes a leader's origin if this node has no data yet. May block for the disk.
@@ -195,17 +201,17 @@ impl Origins {
 
     /// Returns whether this node accepts messages of node `from`, and logs a new refusal.
     pub(super) fn admit(&self, from: NodeId, origin: Option<Origin>) -> bool {
-        let mut state = self.state.lock();
-        let (own, other) = match (state.own, origin) {
+        let (own, other) = match (self.own(), origin) {
             (Some(own), Some(other)) if own != other && !planted(Bug::OriginIgnored) => {
                 (own, other)
             }
             _ => {
-                state.refused.remove(&from);
+                if self.has_refused.load(Relaxed) {
+                    self.refused.lock().remove(&from);
+                }
                 return true;
             }
         };
-        drop(state);
         if self.record_refusal(from) {
             log::warn!(
                 "node {} refuses node {from}: they did not start from the same state, but from \
@@ -231,13 +237,14 @@ impl Origins {
 
     /// Returns whether the refusal is new.
     fn record_refusal(&self, from: NodeId) -> bool {
-        let refused_before = self.state.lock().refused.insert(from, Instant::now());
+        self.has_refused.store(true, Relaxed);
+        let refused_before = self.refused.lock().insert(from, Instant::now());
         refused_before.is_none_or(|at| at.elapsed() >= REFUSAL_TIME)
     }
 
     /// Returns the nodes whose latest messages were refused.
     pub fn refused(&self) -> Vec<NodeId> {
-        let refused = &mut self.state.lock().refused;
+        let mut refused = self.refused.lock();
         refused.retain(|_, at| at.elapsed() < REFUSAL_TIME);
         refused.keys().copied().collect()
     }

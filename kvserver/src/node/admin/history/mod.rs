@@ -93,12 +93,12 @@ impl History {
             if let Some(id) = leader {
                 self.week.lock().note_leader(now_ms, status.raft.term, id);
                 if last_leader.is_some() && last_leader != leader {
-                    shared.front_state.stats.lock().activity.workload.leader_changes += 1;
+                    shared.front_state.stats.count_leader_change();
                 }
                 last_leader = leader;
             }
 
-            let outcomes = std::mem::take(&mut shared.front_state.stats.lock().activity.outcomes);
+            let outcomes = shared.front_state.stats.take_outcomes();
             let length = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
             let service = if leader.is_some() { Service::Serving } else { Service::Leaderless };
             self.journal.lock().tick(now_ms, length, service, &outcomes);

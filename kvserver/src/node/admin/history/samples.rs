@@ -32,7 +32,7 @@ impl Samples {
         let mut whole = Workload::default();
         if period.contains(&now_ms) {
             // The requests since the last sample.
-            whole = shared.front_state.stats.lock().activity.workload.clone();
+            whole = shared.front_state.stats.workload();
         }
         let within = samples.iter().filter(|(sample, _)| period.contains(&sample.end_ms));
         for (merged, (_, workload)) in (1_usize..).zip(within) {
@@ -73,7 +73,7 @@ impl Counters {
         Self {
             at: Instant::now(),
             end_ms: shared.cluster_time_ms() / SAMPLE_MS * SAMPLE_MS,
-            requests: shared.front_state.stats.lock().activity.latency.counted(),
+            requests: shared.front_state.stats.latency(),
             stages: stages.map(|(_, histogram)| histogram.counted()).collect(),
         }
     }
@@ -95,7 +95,7 @@ impl<'a> Sampler<'a> {
         let resident_bytes = resident_bytes();
         // Locked first, so that a report finds each request in exactly one place.
         let mut samples = samples.0.lock();
-        let mut workload = self.shared.front_state.stats.lock().activity.take_workload();
+        let mut workload = self.shared.front_state.stats.take_workload();
         workload.keep_largest(NAMES_MAX);
 
         let seconds = (now.at - self.last.at).max(RATE_INTERVAL_MIN).as_secs_f64();
