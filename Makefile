@@ -9,7 +9,8 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 
 .PHONY: all run check test test-long test-scenarios compat differential million connections \
 	models arm64 allocators glibc soak sim scenarios planted bench bench-runtime bench-store \
-	bench-page bench-backups instructions perf clean console install-c deb release fiberize FORCE
+	bench-page bench-backups bench-partitions instructions perf clean console install-c deb \
+	release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -38,7 +39,7 @@ bin/planted: bin/sim
 
 # What a program starts or loads.
 bin/kv_raft_performance_test: bin/kvserver bin/kvctl bin/squall-profile
-bin/store_bench: bin/kvserver
+bin/store_bench: bin/kvserver bin/kvctl
 bin/runtime_bench bin/micro_bench: bin/bench_squall
 bin/squall-doctor: bin/libsquall_preload.so
 bin/comprehensive_performance_test: all
@@ -202,6 +203,12 @@ bench-store: bin/store_bench
 bench-page: bin/store_bench
 	bin/store_bench --page --out perf/results --renew perf/store.md,README.md,README.zh-CN.md \
 		$(BENCH)
+
+# Measures what partitions gain and cost, and renews the tables of perf/partitions.md. The largest
+# node has a partition and a worker for each core, or PARTITIONS of them.
+PARTITIONS ?= $(shell n=$$(nproc); echo $$((n < 2 ? 2 : n > 63 ? 63 : n)))
+bench-partitions: bin/store_bench
+	bin/store_bench --partitions $(PARTITIONS) --renew perf/partitions.md $(BENCH)
 
 # Measures the archive and a standby site, and renews the tables of perf/backups.md.
 bench-backups: bin/kvserver bin/kvctl bin/squall-bench

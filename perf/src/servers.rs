@@ -56,6 +56,10 @@ pub struct Options {
     pub settings: String,
     /// A command that runs each server in its own process, such as `valgrind`.
     pub launcher: Vec<OsString>,
+    /// Of each Squall node.
+    pub workers: Option<u16>,
+    /// Squall opens its cluster port. Each redis-server is a primary in cluster mode, without slots.
+    pub is_cluster: bool,
 }
 
 #[derive(Debug)]
@@ -65,6 +69,8 @@ struct Node {
     client: SocketAddr,
     /// The HTTP status port. etcd uses its client port.
     status: SocketAddr,
+    /// The port for clients of Redis Cluster.
+    cluster: Option<SocketAddr>,
 }
 
 /// A running store. Nodes are numbered from 0.
@@ -116,28 +122,34 @@ impl Store {
         let path = |name: &str| folder.path().join(name).display().to_string();
         let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut nodes = Vec::new();
-        let mut add_node = |client: u16, status: u16, arguments: &[&str]| {
+        let mut add_node = |client: u16, status: u16, cluster: u16, arguments: &[&str]| {
             let arguments = arguments.iter().map(ToString::to_string).collect();
             nodes.push(Node {
                 arguments,
                 child: None,
                 client: local(client),
                 status: local(status),
+                cluster: options.is_cluster.then(|| local(cluster)),
             });
         };
         match kind {
             Kind::Squall => {
                 let mut file = options.settings;
-                for (index, ports) in free_ports(3 * count)?.chunks(3).enumerate() {
-                    let (rpc, redis, admin) = (ports[0], ports[1], ports[2]);
+                for (index, ports) in free_ports(4 * count)?.chunks(4).enumerate() {
+                    let (rpc, redis, admin, cluster) = (ports[0], ports[1], ports[2], ports[3]);
                     file += &format!("node{index}ip=127.0.0.1\nnode{index}port={rpc}\n");
                     file +=
                         &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
+                    if options.is_cluster {
+                        file += &format!("node{index}clusterport={cluster}\n");
+                    }
                     let id = (index + 1).to_string();
                     let (file, data) = (path("cluster.conf"), path("data"));
                     // `--data` is the spelling that older builds (`--against`) accept too.
                     let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
-                    add_node(redis, admin, &line);
+                    let workers = options.workers.map(|count| format!("--workers={count}"));
+                    let line = Vec::from_iter(line.into_iter().chain(workers.as_deref()));
+                    add_node(redis, admin, cluster, &line);
                 }
                 fs::write(path("cluster.conf"), file)?;
             }
@@ -161,7 +173,7 @@ impl Store {
                         // GB.
                         "--quota-backend-bytes=8589934592",
                     ];
-                    add_node(ports[1], ports[1], &line);
+                    add_node(ports[1], ports[1], ports[1], &line);
                 }
             }
             Kind::Redis => {
@@ -171,12 +183,15 @@ impl Store {
                     fs::create_dir(&data)?;
                     let place = format!("--port {port} --bind 127.0.0.1");
                     let role = match index {
+                        _ if options.is_cluster => {
+                            format!("--cluster-enabled yes --cluster-port {}", free_ports(1)?[0])
+                        }
                         0 => "--repl-diskless-sync-delay 0".into(),
                         _ => format!("--replicaof 127.0.0.1 {}", ports[0]),
                     };
                     let words = [&place, &role, REDIS_OPTIONS].map(str::split_whitespace);
                     let words = words.into_iter().flatten().chain(["--save", "", "--dir", &data]);
-                    add_node(*port, *port, &words.collect::<Vec<_>>());
+                    add_node(*port, *port, *port, &words.collect::<Vec<_>>());
                 }
             }
         }
@@ -237,7 +252,25 @@ impl Store {
     /// Sends a Redis command to a node. Returns the reply, which must be a string or a number.
     #[doc(hidden)]
     pub fn call(&self, number: usize, command: &[&str]) -> Result<String> {
-        call(&self.nodes[number], command)
+        call(self.nodes[number].client, command)
+    }
+
+    /// Works like [`Store::call`], at the cluster port.
+    #[doc(hidden)]
+    pub fn call_cluster_port(&self, number: usize, command: &[&str]) -> Result<String> {
+        call(self.cluster_address(number).context("the node has no cluster port")?, command)
+    }
+
+    /// Returns the cluster port of a node, if [`Options::is_cluster`] was set.
+    #[doc(hidden)]
+    pub fn cluster_address(&self, number: usize) -> Option<SocketAddr> {
+        self.nodes[number].cluster
+    }
+
+    /// Returns the `/metrics` of a Squall node.
+    #[doc(hidden)]
+    pub fn metrics(&self, number: usize) -> Result<String> {
+        Ok(node::request(self.nodes[number].status, "GET /metrics", "", STATUS_TIMEOUT)?)
     }
 
     /// Returns the client port of a node.
@@ -289,14 +322,13 @@ fn leads(kind: Kind, node: &Node) -> bool {
         Kind::Etcd => ask(node.status, "POST /v3/maintenance/status", "{}").is_ok_and(|status| {
             status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
         }),
-        Kind::Redis => {
-            call(node, &["INFO", "replication"]).is_ok_and(|info| info.contains("role:master"))
-        }
+        Kind::Redis => call(node.client, &["INFO", "replication"])
+            .is_ok_and(|info| info.contains("role:master")),
     }
 }
 
-fn call(node: &Node, command: &[&str]) -> Result<String> {
-    let mut stream = TcpStream::connect(node.client)?;
+fn call(address: SocketAddr, command: &[&str]) -> Result<String> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
     let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
     stream.write_all(format!("*{}\r\n{}", command.len(), words.collect::<String>()).as_bytes())?;

@@ -145,10 +145,14 @@ fn cpu_times(servers: &[u32]) -> Result<[Duration; 4]> {
         }
         if index == 0 {
             // The goal is a ratio of this time, so it needs finer steps than ticks.
-            times[3] = clock_getcpuclockid(Pid::from_raw(process.cast_signed()))?.now()?.into();
+            times[3] = cpu_time_of(*process)?;
         }
     }
     Ok(times)
+}
+
+pub fn cpu_time_of(process: u32) -> Result<Duration> {
+    Ok(clock_getcpuclockid(Pid::from_raw(process.cast_signed()))?.now()?.into())
 }
 
 fn rounded(value: f64) -> f64 {

@@ -6,10 +6,12 @@ use super::redis::{Redis, Template};
 use anyhow::{Context, ensure};
 use clap::{Parser, ValueEnum};
 use serde::{Deserialize, Serialize};
+use squall_api::partitions::key_slot;
 use squall_bench_harness::raise_descriptor_limit;
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::{Range, RangeInclusive};
 use std::time::Instant;
 
 /// As in `redis-benchmark` and etcd's benchmark.
@@ -49,6 +51,12 @@ pub struct Arguments {
     /// Number of keys; requests choose among them at random.
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
+    /// What precedes the number of a key.
+    #[arg(long, default_value = "key:")]
+    prefix: String,
+    /// For each address in turn: its connections use only the keys of these slots.
+    #[arg(long, value_name = "FIRST-LAST", value_parser = slot_range)]
+    slots: Vec<RangeInclusive<u16>>,
     /// Length of values.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     value_bytes: u32,
@@ -60,6 +68,11 @@ pub struct Arguments {
     /// A server process whose processor time is reported; may be repeated. The leader is first.
     #[arg(long = "server", value_name = "PID")]
     servers: Vec<u32>,
+}
+
+pub fn slot_range(text: &str) -> anyhow::Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Ok(first.parse()?..=last.parse()?)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -85,6 +98,64 @@ pub struct StoreFigures {
     pub client_cpu_us: f64,
     /// The longest time without a successful request.
     pub gap_ms_max: f64,
+}
+
+impl StoreFigures {
+    /// Combines two generators that ran at the same time. The latencies are those of the slower.
+    pub fn beside(self, other: Self) -> Self {
+        // Each has divided the servers' whole time by only its own requests.
+        let per_request = |one: f64, other: f64| 1.0 / (1.0 / one + 1.0 / other);
+        Self {
+            requests: self.requests + other.requests,
+            requests_per_s: self.requests_per_s + other.requests_per_s,
+            failures: self.failures + other.failures,
+            p50_us: self.p50_us.max(other.p50_us),
+            p99_us: self.p99_us.max(other.p99_us),
+            p999_us: self.p999_us.max(other.p999_us),
+            max_us: self.max_us.max(other.max_us),
+            server_cpu_us: per_request(self.server_cpu_us, other.server_cpu_us),
+            leader_cpu_us: per_request(self.leader_cpu_us, other.leader_cpu_us),
+            client_cpu_us: self.client_cpu_us.max(other.client_cpu_us),
+            gap_ms_max: self.gap_ms_max.min(other.gap_ms_max),
+        }
+    }
+}
+
+/// The keys that some connections use.
+struct KeySet {
+    /// Their numbers. `None` stands for all below `count`.
+    numbers: Option<Vec<u32>>,
+    count: u32,
+    /// The positions that `--fill` has not requested yet.
+    unfilled: Range<u32>,
+}
+
+impl KeySet {
+    /// Returns one for each of `--slots`, or else one of all keys.
+    fn all_of(arguments: &Arguments) -> anyhow::Result<Vec<Self>> {
+        let Arguments { keys, ref slots, ref prefix, .. } = *arguments;
+        let new = |numbers, count| Self { numbers, count, unfilled: 0..count };
+        if slots.is_empty() {
+            return Ok(vec![new(None, keys)]);
+        }
+        ensure!(slots.len() == arguments.addresses.len(), "give --slots once for each address");
+        ensure!(arguments.clients >= slots.len(), "each of --slots needs a client");
+        let slot_of = |number| key_slot(format!("{prefix}{number:0KEY_DIGITS$}").as_bytes());
+        let slot_by_number = Vec::from_iter((0..keys).map(slot_of));
+        let within = |slots: &RangeInclusive<u16>| {
+            let is_within = |number: &u32| slots.contains(&slot_by_number[*number as usize]);
+            let numbers = Vec::from_iter((0..keys).filter(is_within));
+            let count = numbers.len() as u32;
+            ensure!(count > 0, "no key has a slot from {} to {}", slots.start(), slots.end());
+            Ok(new(Some(numbers), count))
+        };
+        slots.iter().map(within).collect()
+    }
+
+    fn next(&mut self, is_filling: bool) -> Option<u32> {
+        let position = if is_filling { self.unfilled.next()? } else { fastrand::u32(..self.count) };
+        Some(self.numbers.as_ref().map_or(position, |numbers| numbers[position as usize]))
+    }
 }
 
 struct Connection<'a> {
@@ -170,14 +241,15 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         }
         streams.push(stream);
     }
-    let Arguments { keys, fill, pipeline, ref servers, ref period, .. } = arguments;
-    let (mut unfilled, mut key) = (0..keys, Vec::new());
-    let mut next_key = || if fill { unfilled.next() } else { Some(fastrand::u32(0..keys)) };
-    let mut send = |connection: &mut Connection, requests: usize| {
-        let now = Instant::now();
-        for number in (0..requests).map_while(|_| next_key()) {
+    let Arguments { fill, pipeline, ref prefix, ref servers, ref period, .. } = arguments;
+    let (mut key_sets, mut key) = (KeySet::all_of(&arguments)?, Vec::new());
+    let total = fill.then(|| key_sets.iter().map(|keys| u64::from(keys.count)).sum());
+    let mut send = |index: usize, connection: &mut Connection, requests: usize| {
+        let (now, set) = (Instant::now(), index % key_sets.len());
+        for number in (0..requests).map_while(|_| key_sets[set].next(fill)) {
             key.clear();
-            write!(key, "key:{number:0KEY_DIGITS$}")?;
+            key.extend_from_slice(prefix.as_bytes());
+            write!(key, "{number:0KEY_DIGITS$}")?;
             let request = connection.protocol.push(&key, &value, &mut connection.output);
             connection.sent.push_back((request, now));
         }
@@ -192,10 +264,9 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
     for (index, connection) in connections.iter_mut().enumerate() {
         // The last connection may have fewer clients.
         let clients = arguments.share.min(arguments.clients - index * arguments.share);
-        send(connection, clients * pipeline)?;
+        send(index, connection, clients * pipeline)?;
     }
 
-    let total = fill.then_some(keys.into());
     let tally = super::run(&streams, servers, period, total, true, |index, bytes, now, tally| {
         let Connection { protocol, sent, input, output, .. } = &mut connections[index];
         input.extend_from_slice(bytes);
@@ -211,7 +282,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
             _ if sent.is_empty() => pipeline,
             _ => 0,
         };
-        send(&mut connections[index], requests)
+        send(index, &mut connections[index], requests)
     })?;
     let [user, system, own, leader] = tally.cpu;
     let figures = StoreFigures {

@@ -174,10 +174,8 @@ impl Contender {
         self.id.server().kind()
     }
 
-    /// Returns a number from a node's `INFO`.
     pub fn info(&self, node: usize, field: &str) -> Option<u64> {
-        let info = self.store.call(node, &["INFO"]).ok()?;
-        info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
+        info_of(&self.store, node, field)
     }
 
     /// Returns the number of keys that a node has loaded.
@@ -225,13 +223,23 @@ impl Contender {
         nodes.try_for_each(|node| self.store.call(node, &["BGREWRITEAOF"]).map(drop))
     }
 
-    /// Returns the resident memory of the largest node.
     pub fn resident_bytes(&self) -> Result<u64> {
-        self.store.processes().into_iter().try_fold(0, |largest, process| {
-            let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-            let kibibytes = line.context("a node has ended")?.trim_end_matches("kB").trim();
-            Ok(largest.max(kibibytes.parse::<u64>()? << 10))
-        })
+        resident_bytes_of(&self.store)
     }
+}
+
+/// Returns a number from a node's `INFO`.
+pub fn info_of(store: &Store, node: usize, field: &str) -> Option<u64> {
+    let info = store.call(node, &["INFO"]).ok()?;
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
+}
+
+/// Returns the resident memory of the largest node.
+pub fn resident_bytes_of(store: &Store) -> Result<u64> {
+    store.processes().into_iter().try_fold(0, |largest, process| {
+        let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let kibibytes = line.context("a node has ended")?.trim_end_matches("kB").trim();
+        Ok(largest.max(kibibytes.parse::<u64>()? << 10))
+    })
 }

@@ -1,24 +1,27 @@
 //! `store_bench`, which compares the store with etcd, Redis and Valkey: its options and its output.
 
 mod contender;
+mod partitions;
 mod plan;
 mod results;
 mod session;
 mod tables;
 
 use crate::figures::summarize;
-use crate::page;
+use crate::page::{self, Table};
 use crate::program::{self, Programs};
 use crate::record::Record;
 use crate::report::{number, progress};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Parser, ValueEnum};
 use contender::{Id, Server};
+use partitions::{Benchmark, Results};
 use plan::Scope;
 use results::{FAILOVER, MEMORY, RECOVERY, SNAPSHOTS};
 use serde_json::{Value, json};
 use session::Session;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use squall_api::partitions::PARTITIONS_MAX;
 use squall_bench_harness::raise_descriptor_limit;
 use squall_perf::servers::Kind;
 use std::fs::File;
@@ -44,11 +47,21 @@ What can be run (--only):
   memory                                   bytes per string, per hash and per idle client
   snapshots                                the slowest writes while snapshots are taken, and without
 
+With --partitions:
+  unsplit     a store that was never split, and the build of --against
+  cores       one node with 1, 2, 4, ... partitions and workers, and a Redis Cluster
+  logs        three nodes with 1, 4 and 16 partitions, and a Redis Cluster
+  shared      the memory that all workers write, and the cores at which it would bound the rate
+  idle        CPU time and memory of a node with 64 replicas
+  failover    time without writes after a node is killed, with 1 and 16 partitions
+  split       the pause in a split of a million keys
+
 Examples:
   store_bench --only write-64 --rounds 3 --seconds 1
   store_bench --only write-64 --stores squall,redis            without the other peers
   store_bench --page --stores squall --against OLD/kvserver    two builds of Squall, in turn
   store_bench --page --renew perf/store.md                     new figures for that page
+  store_bench --partitions 8 --workers 8                       what partitions gain and cost
 
 Exit status: 0 measured (even if a target is missed), 1 failed or stopped, 2 wrong usage.";
 
@@ -62,7 +75,8 @@ pub struct Arguments {
     /// Measured rounds; at most three for slow experiments. By default 5, and 3 with --page.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: Option<u16>,
-    /// Seconds that a store is under load in a round. By default 1.5, and 0.6 with --page.
+    /// Seconds that a store is under load in a round. By default 1.5; 0.6 with --page and
+    /// --partitions.
     #[arg(long, value_parser = positive_seconds)]
     seconds: Option<f64>,
     /// Smoke test: one short round of a few loads.
@@ -71,6 +85,14 @@ pub struct Arguments {
     /// Only what perf/store.md shows, in shorter rounds.
     #[arg(long)]
     page: bool,
+    /// Measure partitions instead; see perf/partitions.md. The largest single node has this many.
+    #[arg(long, conflicts_with = "page", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(2..PARTITIONS_MAX as i64))]
+    partitions: Option<u16>,
+    /// The workers of that node; by default one for each partition.
+    #[arg(long, requires = "partitions", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: Option<u16>,
     /// Only these; see below.
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     only: Vec<String>,
@@ -129,6 +151,7 @@ impl Arguments {
     fn seconds(&self) -> f64 {
         self.seconds.unwrap_or(match self.scope() {
             Scope::Quick => 0.3,
+            Scope::Full if self.partitions.is_some() => 0.6,
             Scope::Page => 0.6,
             Scope::Full => 1.5,
         })
@@ -144,6 +167,11 @@ impl Arguments {
     fn find_contenders(&self, folders: &[PathBuf]) -> Result<Vec<(Id, PathBuf)>> {
         let mut servers = Server::value_variants().to_vec();
         servers.retain(|server| self.stores.is_empty() || self.stores.contains(server));
+        if self.partitions.is_some() {
+            let is_wanted = |server: &Server| *server == Server::Redis8;
+            servers =
+                [Server::Squall].into_iter().chain(servers.into_iter().filter(is_wanted)).collect();
+        }
         let mut found = Vec::new();
         for server in servers {
             let is_squall = server.kind() == Kind::Squall;
@@ -185,6 +213,49 @@ fn first_failure(record: &Value) -> Option<anyhow::Error> {
     })
 }
 
+/// The results of a run that has measured something.
+struct Measured {
+    figures: Value,
+    /// The tables that `--renew` replaces.
+    summaries: Vec<Table>,
+    /// A late failure does not discard the earlier experiments.
+    outcome: Result<()>,
+}
+
+/// Prints the tables, and adds the experiments to `figures`.
+fn measure_stores(mut session: Session, mut figures: Value) -> Result<Measured> {
+    let outcome = session.run();
+    progress("");
+    if session.experiments.is_empty() || session.check_stop().is_err() {
+        outcome?;
+        bail!("nothing was measured");
+    }
+    let Session { arguments, experiments, .. } = session;
+    figures["experiments"] =
+        experiments.iter().map(|one| one.to_json(arguments.seconds())).collect();
+    let summaries = Vec::from(tables::summaries(&experiments, &figures));
+    if arguments.page {
+        summaries.iter().for_each(|table| arguments.say(&table.to_string()));
+    }
+    arguments.say(&tables::builds(&experiments).to_string());
+    arguments.say(&tables::targets(&experiments).to_string());
+    Ok(Measured { figures, summaries, outcome })
+}
+
+/// As [`measure_stores`], for `--partitions`.
+fn measure_partitions(session: &Session, partitions: u16, mut figures: Value) -> Result<Measured> {
+    let workers = session.arguments.workers.unwrap_or(partitions);
+    let mut benchmark = Benchmark { session, partitions, workers, results: Results::default() };
+    let outcome = benchmark.run();
+    progress("");
+    session.check_stop()?;
+    benchmark.results.add_to(&mut figures);
+    let measured = benchmark.results.tables();
+    measured.iter().rev().for_each(|table| session.arguments.say(&table.to_string()));
+    let summaries = measured.into_iter().chain([tables::run(&figures)]).collect();
+    Ok(Measured { figures, summaries, outcome })
+}
+
 fn run(arguments: &Arguments) -> Result<()> {
     if let Some(missing) = arguments.renew.iter().find(|page| !page.is_file()) {
         bail!("--renew: there is no file {}", missing.display());
@@ -201,7 +272,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         signal_hook::flag::register(signal, Arc::clone(&stopping))?;
     }
     raise_descriptor_limit();
-    let record = Record::begin("store");
+    let record = Record::begin(if arguments.partitions.is_some() { "partitions" } else { "store" });
     let sync_us = sync_us(&arguments.disk)?;
     arguments.say(&format!("{}; 4 KiB are on disk in {} µs\n", record.headline(), number(sync_us)));
     let versions: Value = available
@@ -210,25 +281,15 @@ fn run(arguments: &Arguments) -> Result<()> {
         .map(|(id, program)| (id.server().product(), contender::version(program)))
         .collect();
 
-    let mut session = Session { arguments, programs, available, stopping, experiments: Vec::new() };
-    let outcome = session.run();
-    progress("");
-    // A late failure does not discard the earlier experiments.
-    if session.experiments.is_empty() || session.check_stop().is_err() {
-        outcome?;
-        bail!("nothing was measured");
-    }
-    let (experiments, seconds) = (session.experiments, arguments.seconds());
-    let figures = record.with(json!({
-        "sync_us": sync_us, "versions": versions, "rounds": arguments.rounds(), "seconds": seconds,
-        "experiments": experiments.iter().map(|one| one.to_json(seconds)).collect::<Value>(),
+    let session = Session { arguments, programs, available, stopping, experiments: Vec::new() };
+    let of_run = record.with(json!({
+        "sync_us": sync_us, "versions": versions,
+        "rounds": arguments.rounds(), "seconds": arguments.seconds(),
     }));
-    let summaries = tables::summaries(&experiments, &figures);
-    if arguments.page {
-        summaries.iter().for_each(|table| arguments.say(&table.to_string()));
-    }
-    arguments.say(&tables::builds(&experiments).to_string());
-    arguments.say(&tables::targets(&experiments).to_string());
+    let Measured { figures, summaries, outcome } = match arguments.partitions {
+        Some(count) => measure_partitions(&session, count, of_run)?,
+        None => measure_stores(session, of_run)?,
+    };
     if arguments.json {
         println!("{figures}");
     }
@@ -246,7 +307,10 @@ fn run(arguments: &Arguments) -> Result<()> {
 
 pub fn main(arguments: Arguments) -> ExitCode {
     let loads = plan::all_loads().map(|load| load.key);
-    let known: Vec<_> = loads.chain([FAILOVER, RECOVERY, MEMORY, SNAPSHOTS]).collect();
+    let known: Vec<_> = match arguments.partitions {
+        Some(_) => partitions::KEYS.into(),
+        None => loads.chain([FAILOVER, RECOVERY, MEMORY, SNAPSHOTS]).collect(),
+    };
     if let Some(unknown) = arguments.only.iter().find(|key| !known.contains(&key.as_str())) {
         eprintln!("store_bench: there is no `{unknown}`; there are {}", known.join(", "));
         return ExitCode::from(2);

@@ -152,7 +152,7 @@ const fn command(key: &'static str, title: &'static str, words: &'static str) ->
 }
 
 /// Counts requests per key, as a rate limiter does.
-const SCRIPT: &str = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 86400) \
+pub const SCRIPT: &str = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 86400) \
     return redis.call('GET', KEYS[1])";
 
 /// The loads on stores with the keys of [`WRITE`]. The reads precede the writes of longer values.

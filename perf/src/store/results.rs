@@ -159,11 +159,11 @@ fn verdict(
     })
 }
 
-fn entry<T: Serialize>(result: &Rounds<T>) -> Value {
+pub fn entry<T: Serialize>(result: &Rounds<T>) -> Value {
     json!({ "label": result.label, "failure": result.failure, "rounds": result.rounds })
 }
 
-fn load_entry(result: &Rounds<StoreFigures>) -> Value {
+pub fn load_entry(result: &Rounds<StoreFigures>) -> Value {
     let mut entry = entry(result);
     entry["requests_per_s"] = json!(result.summary(|figures| figures.requests_per_s));
     entry["p50_us"] = json!(result.summary(|figures| figures.p50_us));

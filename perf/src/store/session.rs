@@ -130,7 +130,7 @@ impl Session<'_> {
         self.experiments.push(experiment);
     }
 
-    fn long_rounds(&self) -> u16 {
+    pub fn long_rounds(&self) -> u16 {
         self.arguments.rounds().min(LONG_ROUNDS_MAX)
     }
 
@@ -140,7 +140,7 @@ impl Session<'_> {
     }
 
     /// Returns the time until `condition` holds.
-    fn wait_until(&self, what: &str, condition: impl Fn() -> bool) -> Result<Duration> {
+    pub fn wait_until(&self, what: &str, condition: impl Fn() -> bool) -> Result<Duration> {
         let started = Instant::now();
         while !condition() {
             self.check_stop()?;
@@ -369,7 +369,7 @@ fn select<'a>(contenders: &'a mut [Contender], servers: &[Server]) -> Vec<&'a mu
 }
 
 /// Returns the load generator's options for a round.
-fn period(seconds: f64) -> [String; 2] {
+pub fn period(seconds: f64) -> [String; 2] {
     [format!("--seconds={seconds}"), format!("--warm-up-seconds={}", (seconds / 4.0).min(0.3))]
 }
 

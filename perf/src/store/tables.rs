@@ -102,7 +102,7 @@ pub fn summaries(all: &[Experiment], record: &Value) -> [Table; 8] {
     [run(record), goals, peers, latencies, commands, events, memory, headline]
 }
 
-fn run(record: &Value) -> Table {
+pub fn run(record: &Value) -> Table {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let [processors, processor, memory_mib, kernel] =
         ["processors", "processor", "memory_mib", "kernel"]
@@ -315,6 +315,9 @@ mod tests {
         let [tables @ .., headline] = summaries(&[], &Value::Null);
         for table in tables {
             assert!(table.replace_in(&read("perf/store.md")).is_some(), "{table:?}");
+        }
+        for table in super::super::partitions::Results::default().tables() {
+            assert!(table.replace_in(&read("perf/partitions.md")).is_some(), "{table:?}");
         }
         for path in ["README.md", "README.zh-CN.md"] {
             assert!(headline.replace_in(&read(path)).is_some(), "{path}");

@@ -79,7 +79,8 @@ impl Connection<'_> {
         let name = self.client.state().name.clone().into();
         let fields = [now, amount, Frame::bulks(command), peer, name].into_iter().chain(stages);
         let entries_max = self.front.config.get(entries_max) as usize;
-        self.front.command_logs.lock(kind).add(fields, entries_max);
+        let displaced = self.front.command_logs.lock(kind).add(fields, entries_max);
+        drop(displaced);
     }
 }
 

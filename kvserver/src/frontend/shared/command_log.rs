@@ -34,11 +34,18 @@ impl CommandLogs {
 }
 
 impl CommandLog {
-    /// Adds an entry, which has these fields after its id.
-    pub fn add(&mut self, fields: impl Iterator<Item = Frame>, entries_max: usize) {
+    /// Adds an entry, which has these fields after its id. Returns the entry that it displaces, so
+    /// that the caller frees it without the lock.
+    pub fn add(
+        &mut self,
+        fields: impl Iterator<Item = Frame>,
+        entries_max: usize,
+    ) -> Option<Frame> {
         self.entries.push_front(Frame::array(iter::once(self.next_id.into()).chain(fields)));
-        self.entries.truncate(entries_max);
         self.next_id += 1;
+        let displaced = (self.entries.len() > entries_max).then(|| self.entries.pop_back());
+        self.entries.truncate(entries_max);
+        displaced.flatten()
     }
 }
 

@@ -1,0 +1,346 @@
+//! The experiments of `store_bench --partitions`: what partitions gain, and what they cost.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `cluster.rs` | Starts the servers, and aims load at them. |
+//! | `writers.rs` | Times each write during a failover or a split. |
+//! | `sharing.rs` | Estimates the bound that shared memory sets. |
+//! | `results.rs` | Tables and JSON. |
+
+mod cluster;
+mod results;
+mod sharing;
+mod writers;
+
+use super::contender::{Id, Server, resident_bytes_of};
+use super::plan::{Load, Request, SCRIPT, Scope, WRITE};
+use super::session::Session;
+use crate::figures::{Rounds, Summary, alternate};
+use crate::load::store::StoreFigures;
+use crate::report::{grouped, progress};
+use anyhow::{Context, Result};
+use cluster::{Cluster, Route, Setup};
+use results::Goal::{AtLeast, AtMost};
+pub use results::Results;
+use sharing::{Counts, Observed};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+use writers::Writers;
+
+/// The names for `--only`, in the order of measurement.
+pub const KEYS: [&str; 7] = ["unsplit", "cores", "logs", "shared", "idle", "failover", "split"];
+
+const UNSPLIT: Setup = Setup::three_nodes(1);
+const READ: Load = Load { request: Request::Get, ..WRITE };
+/// On one node, for each partition of the largest setup.
+const CLIENTS_PER_PARTITION: u32 = 32;
+/// With the root and the partition of the other databases, a node has 64 replicas.
+const IDLE_PARTITIONS: u16 = 62;
+/// The groups quiesce in this time, and the nodes return free memory.
+const REST: Duration = Duration::from_secs(4);
+/// The load before a node is killed, and after that.
+const FAILOVER_MARGIN: Duration = Duration::from_millis(500);
+/// The load before a split, whose latencies are the baseline.
+const SPLIT_MARGIN: Duration = Duration::from_secs(2);
+
+pub struct Benchmark<'a> {
+    pub session: &'a Session<'a>,
+    /// Of the largest single node.
+    pub partitions: u16,
+    pub workers: u16,
+    pub results: Results,
+}
+
+impl Benchmark<'_> {
+    pub fn run(&mut self) -> Result<()> {
+        let wants = KEYS.map(|key| self.session.arguments.wants(key, Scope::Quick));
+        let [unsplit, cores, logs, shared, idle, failover, split] = wants;
+        if unsplit {
+            self.unsplit()?;
+        }
+        if cores {
+            self.cores()?;
+        }
+        if logs {
+            self.logs()?;
+        }
+        if shared {
+            self.shared()?;
+        }
+        if idle {
+            self.idle()?;
+        }
+        // The goal of a split is a ratio to a failover.
+        let failover_ms = if failover || split { self.failover()? } else { None };
+        if split {
+            self.split(failover_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the program is not installed, or was not given.
+    fn program(&self, setup: Setup) -> Option<&Path> {
+        let wanted = match setup {
+            Setup::Squall { .. } => Id::This(Server::Squall),
+            Setup::OtherBuild => Id::Other(Server::Squall),
+            Setup::RedisCluster => Id::This(Server::Redis8),
+        };
+        let found = self.session.available.iter().find(|(id, _)| *id == wanted);
+        found.map(|(_, program)| program.as_path())
+    }
+
+    /// Starts those that are available, with the keys of the loads.
+    fn start(&self, setups: &[Setup]) -> Result<Vec<Cluster>> {
+        progress("starting the servers");
+        let session = self.session;
+        let start = |setup: Setup, program: &Path| {
+            let mut cluster = Cluster::start(session, setup, program)?;
+            cluster.fill(session, WRITE.keys)?;
+            anyhow::Ok(cluster)
+        };
+        // At the same time, because each mostly waits for its elections.
+        thread::scope(|scope| {
+            let spawn = |&setup: &Setup| {
+                let program = self.program(setup)?;
+                Some(scope.spawn(move || start(setup, program).with_context(|| setup.to_string())))
+            };
+            let starts = Vec::from_iter(setups.iter().filter_map(spawn));
+            starts.into_iter().map(|start| start.join().expect("it does not panic")).collect()
+        })
+    }
+
+    /// Measures a load on each case whose cluster runs. Returns each case's ratio to the first.
+    fn compare(
+        &mut self,
+        clusters: &mut [Cluster],
+        title: &str,
+        load: Load,
+        cases: &[(Setup, Route)],
+    ) -> Result<Vec<Option<Summary>>> {
+        let session = self.session;
+        let position = |setup| clusters.iter().position(|cluster| cluster.setup == setup);
+        let with_cluster = |case: &(Setup, Route)| Some((*case, position(case.0)?));
+        let running = Vec::from_iter(cases.iter().filter_map(with_cluster));
+        let labels = running.iter().map(|((setup, route), _)| match route {
+            Route::RedisPorts => format!("{setup}, Redis port"),
+            _ => setup.to_string(),
+        });
+        let all = alternate(title, labels, 1..=session.arguments.rounds(), |index| {
+            let ((_, route), cluster) = running[index];
+            let figures = clusters[cluster].load(session, &load, route)?;
+            if !matches!(load.request, Request::Get) {
+                clusters[cluster].settle(session)?;
+            }
+            Ok(Some(figures))
+        });
+        session.check_stop()?;
+        let ratio = |case: &(Setup, Route)| {
+            let result = &all[running.iter().position(|(known, _)| known == case)?];
+            result.ratio_to(&all[0], |figures: &StoreFigures| figures.requests_per_s)
+        };
+        let ratios = cases.iter().map(ratio).collect();
+        self.results.rates.push((title.into(), all));
+        Ok(ratios)
+    }
+
+    /// Compares a store that was never split with another build.
+    fn unsplit(&mut self) -> Result<()> {
+        if self.program(Setup::OtherBuild).is_none() {
+            eprintln!("SKIPPED: never split ÷ other build: --against names no build\n");
+            return Ok(());
+        }
+        let cases = [Setup::OtherBuild, UNSPLIT].map(|setup| (setup, Route::Leader));
+        let clusters = &mut self.start(&cases.map(|(setup, _)| setup))?;
+        for (name, load) in [("writes", WRITE), ("reads", READ)] {
+            let title = format!("{name}, {} clients, never split", load.clients);
+            let ratios = self.compare(clusters, &title, load, &cases)?;
+            let what = format!("never split ÷ other build: {name}");
+            self.results.judge(&what, AtLeast(0.97), ratios[1]);
+        }
+        Ok(())
+    }
+
+    /// Doubles the partitions and workers of one node.
+    fn cores(&mut self) -> Result<()> {
+        let doubled = std::iter::successors(Some(1), |count| Some(2 * count));
+        let fewer = doubled.take_while(|count| *count < self.partitions);
+        let sizes = fewer.map(|count| (count, count.min(self.workers)));
+        let alone =
+            |(partitions, workers)| Setup::Squall { nodes: 1, partitions, workers: Some(workers) };
+        let mut setups = Vec::from_iter(sizes.chain([(self.partitions, self.workers)]).map(alone));
+        setups.push(Setup::RedisCluster);
+        let clusters = &mut self.start(&setups)?;
+
+        let clients = CLIENTS_PER_PARTITION * u32::from(self.partitions);
+        let pipelined = Load { clients, pipeline: 16, ..WRITE };
+        let scripts = Load { clients, request: Request::Script(SCRIPT), ..WRITE };
+        for (name, load, route, goal) in [
+            ("16 writes at once, to one partition", pipelined, Route::ClusterPort, 1.3),
+            ("16 writes at once, to any partition", pipelined, Route::RedisPorts, 1.3),
+            ("scripts", scripts, Route::ClusterPort, 1.7),
+        ] {
+            let has_route =
+                |setup: &&Setup| route == Route::ClusterPort || **setup != Setup::RedisCluster;
+            let cases =
+                Vec::from_iter(setups.iter().filter(has_route).map(|setup| (*setup, route)));
+            let ratios =
+                self.compare(clusters, &format!("{name}, {clients} clients"), load, &cases)?;
+            let of_two = setups.iter().position(|setup| *setup == alone((2, 2)));
+            let what = format!("2 workers and partitions ÷ 1: {name}");
+            self.results.judge(&what, AtLeast(goal), of_two.and_then(|index| ratios[index]));
+        }
+        Ok(())
+    }
+
+    /// Measures what a log for each partition costs three nodes.
+    fn logs(&mut self) -> Result<()> {
+        let [four, sixteen] = [4, 16].map(Setup::three_nodes);
+        let clusters = &mut self.start(&[UNSPLIT, four, sixteen, Setup::RedisCluster])?;
+        for (name, load, goals) in [
+            ("writes", Load { clients: 256, ..WRITE }, &[(4, 0.8), (16, 0.45)][..]),
+            ("writes", Load { clients: 64, ..WRITE }, &[(4, 0.55)]),
+            ("reads", Load { clients: 256, ..READ }, &[(4, 0.8)]),
+        ] {
+            let divided = goals.iter().map(|(partitions, _)| Setup::three_nodes(*partitions));
+            let setups = Vec::from_iter([UNSPLIT].into_iter().chain(divided));
+            let by = |route| setups.iter().map(move |setup| (*setup, route));
+            let redis = (Setup::RedisCluster, Route::ClusterPort);
+            let cases = by(Route::ClusterPort).chain(by(Route::RedisPorts)).chain([redis]);
+            let title = format!("{name}, {} clients", load.clients);
+            let ratios = self.compare(clusters, &title, load, &Vec::from_iter(cases))?;
+            for ((partitions, goal), ratio) in goals.iter().zip(&ratios[1..]) {
+                let what = format!("{partitions} partitions ÷ 1: {title}");
+                self.results.judge(&what, AtLeast(*goal), *ratio);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts how often three nodes with several workers write memory that those share.
+    fn shared(&mut self) -> Result<()> {
+        let Some(transfer_ns) = sharing::transfer_ns()? else {
+            eprintln!("SKIPPED: shared memory: there is only one processor\n");
+            return Ok(());
+        };
+        self.add_figure("a cache line moves to another core, ns", transfer_ns);
+        let workers = Some((self.workers / 3).max(2));
+        let setup = Setup::Squall { nodes: 3, partitions: self.partitions.max(3), workers };
+        let cluster = &mut self.start(&[setup])?.pop().context("kvserver")?;
+        // Both join a bundle. A write also borrows a session, and returns it.
+        for (name, load, partition_locks) in [("reads", READ, 1.0), ("writes", WRITE, 3.0)] {
+            progress(&format!("shared memory: {name}"));
+            let before = Counts::read(cluster)?;
+            let load = Load { clients: 256, ..load };
+            let cpu_us = cluster.load(self.session, &load, Route::ClusterPort)?.server_cpu_us;
+            let counts = [before, Counts::read(cluster)?];
+            let observed = Observed { load: name, counts, cpu_us, partition_locks };
+            self.results.shared.extend(observed.costs(transfer_ns));
+        }
+        Ok(())
+    }
+
+    fn idle(&mut self) -> Result<()> {
+        let clusters = self.start(&[UNSPLIT, Setup::three_nodes(IDLE_PARTITIONS)])?;
+        progress("idle nodes");
+        thread::sleep(REST);
+        let cpu_times = || clusters.iter().map(Cluster::cpu_time).collect::<Result<Vec<_>>>();
+        let (before, started) = (cpu_times()?, Instant::now());
+        thread::sleep(REST);
+        let (after, elapsed) = (cpu_times()?, started.elapsed());
+        let mut figures = Vec::new();
+        for (index, replicas) in ["1 replica", "64 replicas"].into_iter().enumerate() {
+            let Cluster { store, .. } = &clusters[index];
+            let share = (after[index] - before[index]).div_duration_f64(elapsed);
+            let percent = 100.0 * share / store.node_count() as f64;
+            let mib = resident_bytes_of(store)? as f64 / f64::from(1 << 20);
+            figures.push([
+                self.add_figure(&format!("idle node, {replicas}: % of a core"), percent),
+                self.add_figure(&format!("idle node, {replicas}: memory, MiB"), mib),
+            ]);
+        }
+        for (index, (what, goal)) in [("CPU time", 16.0), ("memory", 3.0)].into_iter().enumerate() {
+            let ratio = figures[1][index].ratio_to(&figures[0][index], |value| *value);
+            self.results.judge(&format!("idle node, 64 replicas ÷ 1: {what}"), AtMost(goal), ratio);
+        }
+        Ok(())
+    }
+
+    /// Kills a leader under load. Returns the milliseconds without writes if there is one partition.
+    fn failover(&mut self) -> Result<Option<f64>> {
+        let session = self.session;
+        let mut clusters = self.start(&[UNSPLIT, Setup::three_nodes(16)])?;
+        let label = |cluster: &Cluster| format!("kill -9, {}: longest write, ms", cluster.setup);
+        let labels = Vec::from_iter(clusters.iter().map(label));
+        let waits = alternate("failover", labels.into_iter(), 1..=session.long_rounds(), |index| {
+            let cluster = &mut clusters[index];
+            cluster.wait_for_leaders(session)?;
+            let leader = cluster.store.leader()?;
+            let others = cluster.nodes().filter(|node| *node != leader);
+            let addresses = &Vec::from_iter(others.map(|node| cluster.store.address(node)));
+            // So many that one waits for each partition of the node.
+            let writers = Writers { addresses, clients: 32, database: 0, keys: WRITE.keys };
+            let written = writers.during(|| {
+                thread::sleep(FAILOVER_MARGIN);
+                cluster.store.kill_node(leader);
+                thread::sleep(FAILOVER_MARGIN);
+                Ok(())
+            });
+            cluster.store.start_node(leader)?;
+            let has_rejoined = || cluster.store.call(leader, &["SET", "restarted", "1"]).is_ok();
+            session.wait_until("the restarted node", has_rejoined)?;
+            written?.0.percentile_ms(1.0).map(Some)
+        });
+        session.check_stop()?;
+        let what = "time without writes after kill -9, 16 partitions ÷ 1";
+        self.results.judge(what, AtMost(1.5), waits[1].ratio_to(&waits[0], |wait| *wait));
+        let unsplit_ms = waits[0].summary(|wait| *wait).map(|summary| summary.median);
+        self.results.figures.extend(waits);
+        Ok(unsplit_ms)
+    }
+
+    /// Splits a large database while clients write to it, and to one with a partition of its own.
+    fn split(&mut self, failover_ms: Option<f64>) -> Result<()> {
+        let keys = if self.session.arguments.quick { 50_000 } else { 1_000_000 };
+        let title = format!("split of {} keys", grouped(&keys.to_string()));
+        let cluster = &mut self.start(&[UNSPLIT])?.pop().context("kvserver")?;
+        progress(&format!("{title}: writing keys"));
+        cluster.fill(self.session, keys)?;
+        cluster.split(1, 1)?;
+        progress(&title);
+        let addresses = &Vec::from_iter(cluster.nodes().map(|node| cluster.store.address(node)));
+        let writers = |database, keys| Writers { addresses, clients: 6, database, keys };
+        let (divided, (other, (started, took))) = writers(0, keys).during(|| {
+            writers(1, WRITE.keys).during(|| {
+                thread::sleep(SPLIT_MARGIN);
+                let started = Instant::now();
+                cluster.split(0, 4)?;
+                Ok((started, started.elapsed()))
+            })
+        })?;
+        let pause_ms = divided.divide_at(started).1.percentile_ms(1.0)?;
+        let (before, meanwhile) = other.divide_at(started);
+        let (before_ms, meanwhile_ms) =
+            (before.percentile_ms(0.99)?, meanwhile.percentile_ms(0.99)?);
+        for (what, value) in [
+            ("duration, s", took.as_secs_f64()),
+            ("longest write, ms", pause_ms),
+            ("p99 of another partition before, ms", before_ms),
+            ("p99 of another partition meanwhile, ms", meanwhile_ms),
+        ] {
+            self.add_figure(&format!("{title}: {what}"), value);
+        }
+        let once = |ratio: f64| Summary { median: ratio, min: ratio, max: ratio };
+        let ratio = failover_ms.map(|failover_ms| once(pause_ms / failover_ms));
+        self.results.judge(&format!("{title}: longest write ÷ failover"), AtMost(0.25), ratio);
+        let what = format!("{title}: p99 of another partition ÷ before");
+        self.results.judge(&what, AtMost(2.0), Some(once(meanwhile_ms / before_ms)));
+        Ok(())
+    }
+
+    fn add_figure(&mut self, label: &str, value: f64) -> Rounds<f64> {
+        let figure = Rounds { label: label.into(), rounds: vec![value], failure: None };
+        self.results.figures.push(figure.clone());
+        figure
+    }
+}

@@ -1,0 +1,100 @@
+//! What the benchmark of partitions has measured: its tables, and its JSON form.
+
+use super::sharing::Shared;
+use crate::figures::{Rounds, Summary};
+use crate::load::store::StoreFigures;
+use crate::page::Table;
+use crate::report::{grouped, number};
+use crate::store::results::{Verdict, entry, load_entry};
+use serde_json::{Value, json};
+
+#[derive(Clone, Copy)]
+pub enum Goal {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+#[derive(Default)]
+pub struct Results {
+    pub verdicts: Vec<Verdict>,
+    /// Each load with its contenders. The first is the baseline.
+    pub rates: Vec<(String, Vec<Rounds<StoreFigures>>)>,
+    /// Each label names its unit.
+    pub figures: Vec<Rounds<f64>>,
+    pub shared: Vec<Shared>,
+}
+
+impl Results {
+    /// Adds a ratio, unless one of its sides is missing.
+    pub fn judge(&mut self, what: &str, goal: Goal, measured: Option<Summary>) {
+        let Some(measured) = measured else { return };
+        let (target, limit, met) = match goal {
+            Goal::AtLeast(limit) => (format!("≥ {limit}"), limit, measured.median >= limit),
+            Goal::AtMost(limit) => (format!("≤ {limit}"), limit, measured.median <= limit),
+        };
+        self.verdicts.push(Verdict { what: what.into(), target, limit, measured, met });
+    }
+
+    /// Returns the tables of `perf/partitions.md`.
+    pub fn tables(&self) -> [Table; 4] {
+        let verdict = |Verdict { what, target, measured, met, .. }: &Verdict| {
+            let met = if *met { "met" } else { "missed" };
+            vec![
+                what.clone(),
+                number(measured.median),
+                measured.range(),
+                target.clone(),
+                met.into(),
+            ]
+        };
+        let rates = self.rates.iter().flat_map(|(title, all)| rate_rows(title, all));
+        let figures = self.figures.iter().map(|figure| figure.row(|value| *value));
+        let shared = |cost: &Shared| {
+            let cores = cost.cores_max.map_or("-".into(), |cores| grouped(&format!("{cores:.0}")));
+            let what = format!("{}: {}", cost.load, cost.what);
+            vec![what, number(cost.transfers), number(100.0 * cost.share), cores]
+        };
+        [
+            Table::new(
+                &["ratio", "median", "min-max", "goal", ""],
+                self.verdicts.iter().map(verdict),
+            ),
+            Table::new(&["load and servers", "requests/s", "÷ first", "p99, ms", "CPU µs"], rates),
+            Table::new(&["figure", "median", "min-max"], figures),
+            Table::new(
+                &["shared by all workers", "transfers", "% of CPU time", "bounds at cores"],
+                self.shared.iter().map(shared),
+            ),
+        ]
+    }
+
+    /// Adds all rounds to a run's JSON object.
+    pub fn add_to(&self, record: &mut Value) {
+        let load = |(title, all): &(String, Vec<_>)| {
+            let entries = Vec::from_iter(all.iter().map(load_entry));
+            json!({ "key": title, "entries": entries })
+        };
+        let figures = Vec::from_iter(self.figures.iter().map(entry));
+        let mut experiments = Vec::from_iter(self.rates.iter().map(load));
+        experiments.push(json!({ "key": "figures", "entries": figures }));
+        record["experiments"] = experiments.into();
+        record["targets"] = json!(self.verdicts);
+        record["shared"] = json!(self.shared);
+    }
+}
+
+fn rate_rows(title: &str, all: &[Rounds<StoreFigures>]) -> Vec<Vec<String>> {
+    let rate = |figures: &StoreFigures| figures.requests_per_s;
+    let row = |result: &Rounds<StoreFigures>| {
+        vec![
+            result.label.clone(),
+            result.median(rate),
+            result.ratio_to(&all[0], rate).map_or("-".into(), |ratio| number(ratio.median)),
+            result.median(|figures| figures.p99_us / 1e3),
+            result.median(|figures| figures.server_cpu_us),
+        ]
+    };
+    let mut heading = vec![String::new(); 5];
+    heading[0] = format!("**{title}**");
+    std::iter::once(heading).chain(all.iter().map(row)).collect()
+}
