@@ -203,6 +203,12 @@ bugs! {
     SessionsLostInSplit = "sessions-lost-in-split",
     /// The children of a split start without the blocked clients.
     WaitersLostInSplit = "waiters-lost-in-split",
+    /// The child of a split forgets its vote if it restarts before its first snapshot.
+    VoteLostBeforeSnapshot = "vote-lost-before-snapshot",
+    /// A request for a key waits for the root's leader.
+    KeysNeedRoot = "keys-need-root",
+    /// Only the root's changes invalidate the caches of clients.
+    PartitionsUntracked = "partitions-untracked",
 }
 
 /// Returns whether the bug is active.

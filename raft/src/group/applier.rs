@@ -62,6 +62,7 @@ impl<M: StateMachine> Applier<M> {
         if let Some((node, observer)) = &self.observer {
             observer.restored(*node, self.applied);
         }
+        self.show_state();
         while let Ok(job) = self.jobs.recv() {
             match job {
                 ApplyJob::Apply { entries, proposals } => {

@@ -718,6 +718,9 @@ pub(super) fn send_messages(
     messages: Vec<Message>,
     mut dropped: impl FnMut(NodeId),
 ) {
+    if observer.is_some_and(Observer::drops_messages) {
+        return;
+    }
     let mut by_peer: BTreeMap<NodeId, Vec<Message>> = BTreeMap::new();
     for message in messages {
         match (observer, &message.body) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::start_options::Seed;
 use super::traits::{LogStore, StateMachine};
+use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
@@ -146,7 +147,10 @@ pub(super) fn restart(
         && fit(&recovered, position) != Fit::Unrelated
     {
         damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
-        let restart = continue_after(log, recovered, position, members)?;
+        let mut restart = continue_after(log, recovered, position, members)?;
+        if planted(Bug::VoteLostBeforeSnapshot) {
+            restart.hard_state.vote = None;
+        }
         return Ok(Restart { is_new, is_seeded: true, ..restart });
     }
     if recovered.entries_after(0).is_none() {

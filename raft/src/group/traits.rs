@@ -162,6 +162,11 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns whether the group's messages are lost, while those of other groups arrive.
+    fn drops_messages(&self) -> bool {
+        false
+    }
+
     /// Reports a new role, leader or term.
     fn role_changed(&self, node: NodeId, state: SoftState) {
         #[allow(deprecated)]

@@ -27,19 +27,22 @@ pub(crate) struct Traffic {
     pub(crate) history: History,
     pub(crate) changes: Changes,
     pub(crate) stop: AtomicBool,
+    /// The store has partitions, or may get some.
+    pub(crate) has_splits: bool,
     tokens: AtomicU32,
     /// Replies that a correct cluster never gives.
     pub(crate) invalid_replies: std::sync::Mutex<Vec<String>>,
 }
 
 impl Traffic {
-    pub(crate) fn new(config: ClusterConfig, password: &'static str) -> Self {
+    pub(crate) fn new(config: ClusterConfig, password: &'static str, has_splits: bool) -> Self {
         Self {
             config,
             password,
             history: History::default(),
             changes: Changes::default(),
             stop: AtomicBool::new(false),
+            has_splits,
             tokens: AtomicU32::new(1),
             invalid_replies: std::sync::Mutex::default(),
         }
@@ -66,6 +69,17 @@ enum ClientOp {
 
 /// Prefix of key pairs (suffixes `a` and `b`). Transactions write both, so they are always equal.
 const TWINS: &str = "twins-";
+/// The hash tag of the keys that watchers follow in a run with splits: revisions belong to one
+/// partition. Twins without it get `CROSSSLOT` once their database is divided, and nothing runs.
+const TAG: &str = "{watched}";
+
+fn is_twins(key: &str) -> bool {
+    key.trim_start_matches(TAG).starts_with(TWINS)
+}
+
+fn tag(traffic: &Traffic, random: &mut Random) -> &'static str {
+    if traffic.has_splits && random.chance(0.6) { TAG } else { "" }
+}
 
 impl ClientOp {
     /// Returns the history entry for an unknown outcome. Reads have none.
@@ -123,7 +137,8 @@ pub(crate) fn work(traffic: &Traffic, world: &World, client: usize, with_redis: 
         let reads = random.chance(reads);
         if random.chance(0.08) {
             let op = if reads { ClientOp::Get } else { ClientOp::Append(traffic.token()) };
-            step(traffic, &mut kind, client, &format!("{TWINS}{epoch}"), op);
+            let key = format!("{}{TWINS}{epoch}", tag(traffic, &mut random));
+            step(traffic, &mut kind, client, &key, op);
             continue;
         }
         let key = format!("key-{epoch}-{}", random.below(KEYS));
@@ -133,7 +148,7 @@ pub(crate) fn work(traffic: &Traffic, world: &World, client: usize, with_redis: 
         }
         if random.chance(0.15) {
             // Expiry depends on clocks, so only the comparison of replicas checks these keys.
-            set_expiring(&kind, &mut random);
+            set_expiring(&kind, tag(traffic, &mut random), &mut random);
             continue;
         }
         let op = match random.below(12) {
@@ -160,7 +175,9 @@ pub(crate) fn watch(traffic: &Traffic, first: usize) {
             slot = connect(traffic, node).ok();
         }
         let ask = |connection: &mut Connection| {
-            cmd("CHANGES").arg(seen).arg("COUNT").arg(100).arg("BLOCK").arg(300).query(connection)
+            let filter = traffic.has_splits.then_some(("PREFIX", TAG));
+            let options = (filter, "COUNT", 100, "BLOCK", 300);
+            cmd("CHANGES").arg(seen).arg(options).query(connection)
         };
         let reply: Option<RedisResult<Value>> = slot.as_mut().map(ask);
         let quiet = match reply {
@@ -216,9 +233,9 @@ fn page(reply: &Value) -> Option<(u64, Vec<(u64, String)>)> {
     Some((u64::try_from(*seen).ok()?, changes.iter().map(change).collect::<Option<_>>()?))
 }
 
-fn set_expiring(kind: &ClientKind, random: &mut Random) {
+fn set_expiring(kind: &ClientKind, tag: &str, random: &mut Random) {
     if let ClientKind::KvClient(Some(kv_client)) = kind {
-        let key = format!("fleeting-{}", random.below(20));
+        let key = format!("{tag}fleeting-{}", random.below(20));
         let ms = (random.below(3_000) + 1).to_string();
         let _ = kv_client.execute(vec![words(["SET", &key, "x", "PX", &ms])], false);
     }
@@ -321,10 +338,10 @@ fn appended(token: Token, length: i64) -> OpResult {
 fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
     let (a, b) = (format!("{key}a"), format!("{key}b"));
     let command = match op {
-        ClientOp::Get if key.starts_with(TWINS) => words(["MGET", &a, &b]),
+        ClientOp::Get if is_twins(key) => words(["MGET", &a, &b]),
         ClientOp::Get => words(["GET", key]),
         // `INCR` fails, and the other commands must still run.
-        ClientOp::Append(token) if key.starts_with(TWINS) => {
+        ClientOp::Append(token) if is_twins(key) => {
             let token = encode(*token);
             let line =
                 format!("TRANSACTION 0 3 APPEND {a} {token} 2 INCR {a} 3 APPEND {b} {token}");
@@ -339,7 +356,19 @@ fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
         }
         ClientOp::Delete => words(["DEL", key]),
     };
-    let replies = match kv_client.execute(vec![command], *op == ClientOp::Get) {
+    let mut result = kv_client.execute(vec![command], *op == ClientOp::Get);
+    if let Ok([Reply::Error(text)]) = result.as_deref()
+        && text.starts_with("CROSSSLOT")
+        && key.starts_with(TWINS)
+    {
+        if *op != ClientOp::Get {
+            return Refused;
+        }
+        // No transaction can write them any more.
+        let reads = vec![words(["GET", &a]), words(["GET", &b])];
+        result = kv_client.execute(reads, true).map(|values| vec![Reply::Array(values)]);
+    }
+    let replies = match result {
         Ok(replies) => replies,
         Err(KvClientError::Uncertain(_)) => return Unknown,
         Err(
@@ -399,9 +428,9 @@ fn by_redis(connection: &mut Connection, key: &str, op: &ClientOp) -> Option<OpR
         reply => Invalid(format!("{reply:?}")),
     };
     let reply = match op {
-        ClientOp::Get if key.starts_with(TWINS) => cmd("MGET").arg(a).arg(b).query(connection),
+        ClientOp::Get if is_twins(key) => cmd("MGET").arg(a).arg(b).query(connection),
         ClientOp::Get => cmd("GET").arg(key).query(connection),
-        ClientOp::Append(token) if key.starts_with(TWINS) => {
+        ClientOp::Append(token) if is_twins(key) => {
             let token = encode(*token);
             let mut pipe = redis::pipe();
             pipe.atomic().cmd("APPEND").arg(a).arg(&token).cmd("APPEND").arg(b).arg(&token);
@@ -440,6 +469,7 @@ fn by_redis(connection: &mut Connection, key: &str, op: &ClientOp) -> Option<OpR
         (_, Ok(value)) => Invalid(format!("{value:?}")),
         (_, Err(error)) => match error.code() {
             Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => Refused,
+            Some("CROSSSLOT") if key.starts_with(TWINS) => Refused,
             Some("UNCERTAIN") => Unknown,
             Some(code) => Invalid(format!("{code}: {error}")),
             None => return None,

@@ -18,7 +18,7 @@ use squall_raft::wal::WalError;
 use squall_sim::{Host, Process, World};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 /// Time for a graceful stop, even of an isolated node. The real supervisor then kills the node.
@@ -134,6 +134,10 @@ pub struct Cluster {
     pub faults_ended: AtomicBool,
     /// Serializes membership changes. True if the outcome of the last one is unknown.
     pub operator: Mutex<bool>,
+    /// Each request for a split holds it for reading.
+    pub splits: RwLock<()>,
+    /// The key `partitions` of the configuration.
+    pub partitions: u64,
     /// Failed expectations about nodes and progress.
     pub unexpected: Mutex<Vec<String>>,
     /// Each node whose clock was ever far off, and whether it was ahead.
@@ -236,6 +240,17 @@ impl Cluster {
         self.members.iter().filter(votes).collect()
     }
 
+    /// Returns the members that must reach the last entry after the faults.
+    pub fn working(&self) -> Vec<&Arc<Member>> {
+        let membership = self.checker.membership();
+        let belongs = |member: &&Arc<Member>| {
+            membership.as_ref().is_none_or(|known| known.contains(member.id))
+                && !member.is_retired()
+                && !member.is_foreign.load(Relaxed)
+        };
+        self.members.iter().filter(belongs).collect()
+    }
+
     /// Returns the target if its disk may be damaged. Every majority has a good copy of each
     /// acknowledged entry only while a minority is damaged. No damage is allowed during a
     /// membership change, when two majorities count.
@@ -243,7 +258,8 @@ impl Cluster {
         let (member, voters) = (self.find(target), self.voters());
         let others =
             voters.iter().filter(|other| other.id != member.id && !self.is_healthy(other)).count();
-        let is_settled = self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt);
+        let is_settled = self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt)
+            && self.checker.has_common_members();
         (others < (voters.len() - 1) / 2 && member.host.is_up() && is_settled).then_some(member)
     }
 
@@ -292,6 +308,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let config = if lists_all { &inner.traffic.config } else { &inner.bootstrap };
             let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
             config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
+            config.server.partitions = inner.partitions;
             if inner.has_standby {
                 sites::configure(&inner, &mut config);
             }

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Target};
+use crate::splits::{self, SPREAD_KEYS};
 use crate::{lock, members, replicas};
 use squall_kvserver::client::KvClient;
 use squall_sim::{Counted, DiskFaults, Host};
@@ -127,6 +128,15 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
                 cluster.fail(format!("no write succeeded within {limit:?}"));
             }
         }
+        Fault::ExpectService(limit) => splits::expect_service(cluster, limit),
+        Fault::Split(database, count) => splits::split(cluster, database, count),
+        Fault::StartDivided(_) => cluster.world.count_fault("divided start"),
+        Fault::CutRoot(time) => {
+            cluster.world.count_fault("cut of the root");
+            cluster.checker.set_cut(true);
+            cluster.later(time, |cluster| cluster.checker.set_cut(false));
+        }
+        Fault::Sweep(_) => unreachable!("`plan::sweep` replaces it"),
         Fault::Transfer(to) => members::transfer(cluster, cluster.find(to)),
         Fault::Add(node) => members::add(cluster, cluster.find(node), true),
         Fault::AddLearner(node) => members::add(cluster, cluster.find(node), false),
@@ -325,11 +335,14 @@ pub fn write_within(cluster: &Cluster, limit: Duration) -> bool {
         return false;
     };
     let began = cluster.world.now();
-    while kv_client.put("progress", "1").is_err() {
-        if cluster.world.now() - began > limit {
-            return false;
+    let spread = SPREAD_KEYS.into_iter().filter(|_| cluster.traffic.has_splits);
+    for key in ["progress"].into_iter().chain(spread) {
+        while kv_client.put(key, "1").is_err() {
+            if cluster.world.now() - began > limit {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(200));
         }
-        std::thread::sleep(Duration::from_millis(200));
     }
     cluster.world.now() - began <= limit
 }

@@ -1,8 +1,9 @@
 //! A cluster of the real server in a simulated world, with clients, faults and checks.
 //!
 //! [`run`] runs one seed. [`plan`] describes its faults as data, which [`shrink`] minimizes after a
-//! failure. The checks are in `checker.rs` (Raft's invariants), `history.rs` (linearizability),
-//! `changes.rs` (the change feed), `probes.rs`, `workloads/` and `archive/` (restores).
+//! failure. The checks are in `checker/` (Raft's invariants, and seals), `history.rs`
+//! (linearizability), `changes.rs` (the change feed), `probes.rs`, `workloads/` and `archive/`
+//! (restores).
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,7 @@ mod replicas;
 pub mod run;
 pub mod shrink;
 mod sites;
+mod splits;
 mod workloads;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

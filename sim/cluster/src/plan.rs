@@ -98,6 +98,16 @@ pub enum Fault {
     /// `switch site`: makes the standby the active site. Only a run with this step has a standby,
     /// whose nodes follow the others. Never drawn.
     SwitchSite,
+    /// `split DATABASE into N`: with 1, the database stays whole and gets a partition of its own.
+    Split(u8, usize),
+    /// `start with N partitions`: sets `partitions` in the configuration, whatever its time is.
+    StartDivided(u64),
+    /// `cut root for TIME`: the root's Raft messages are lost, and the partitions' are not.
+    CutRoot(Duration),
+    /// `expect service within TIME`: each voter must write and read keys of all partitions.
+    ExpectService(Duration),
+    /// `crash NODE in each disk-call`: the seeds try one call after the other; see [`sweep`].
+    Sweep(Target),
     /// A fault of the backup process or its bucket. Only a run with such a step has an archive.
     Archive(ArchiveFault),
 }
@@ -160,6 +170,36 @@ impl Fault {
         use Fault::*;
         matches!(self, Add(_) | AddLearner(_) | Remove(_) | RemoveWrong(_) | Wipe(_))
     }
+
+    /// Returns whether the run has partitions.
+    pub fn divides(&self) -> bool {
+        matches!(self, Fault::Split(..) | Fault::StartDivided(_))
+    }
+}
+
+/// The disk calls that a sweep tries in one world.
+pub const SWEPT_CALLS: u64 = 400;
+
+/// Returns the seed of the world, and the steps with each [`Fault::Sweep`] as one crash.
+///
+/// With a sweep, [`SWEPT_CALLS`] consecutive seeds have the same world, so their runs are equal up
+/// to the crash. The node is killed in even worlds, and loses power in odd ones.
+pub fn sweep(seed: u64, steps: &[Step]) -> (u64, Vec<Step>) {
+    let (world, calls) = (seed / SWEPT_CALLS, seed % SWEPT_CALLS);
+    let crash = |step: &Step| {
+        let fault = match step.fault {
+            Fault::Sweep(node) if world.is_multiple_of(2) => {
+                Fault::KillInCall(node, calls, Counted::DiskCalls)
+            }
+            Fault::Sweep(node) => {
+                Fault::PowerOffInCall(node, calls, Counted::DiskCalls, Duration::from_millis(20))
+            }
+            other => other,
+        };
+        Step { fault, ..*step }
+    };
+    let crashes = Vec::from_iter(steps.iter().map(crash));
+    (if crashes == steps { seed } else { world }, crashes)
 }
 
 /// One line of a scenario.
@@ -186,6 +226,8 @@ pub enum Profile {
     Membership,
     /// Faults of the backup process and its bucket, with some network, clock and host faults.
     Archive,
+    /// Splits, with the faults of `swarm` or of `membership`.
+    Split,
     /// No faults.
     #[value(alias = "calm")]
     None,
@@ -193,13 +235,14 @@ pub enum Profile {
 
 impl Profile {
     /// The profiles of `--profile all`.
-    pub const FAULTY: [Profile; 6] = [
+    pub const FAULTY: [Profile; 7] = [
         Profile::Swarm,
         Profile::Disk,
         Profile::Net,
         Profile::Clock,
         Profile::Membership,
         Profile::Archive,
+        Profile::Split,
     ];
 
     /// Returns the name for `--profile`.
@@ -211,6 +254,7 @@ impl Profile {
             Profile::Clock => "clock",
             Profile::Membership => "membership",
             Profile::Archive => "archive",
+            Profile::Split => "split",
             Profile::None => "none",
         }
     }
@@ -271,7 +315,7 @@ impl Profile {
             Profile::Archive => {
                 [crashes, &[churn, pause], network, &[draw_clock, transfer]].concat()
             }
-            Profile::None => Vec::new(),
+            Profile::Split | Profile::None => Vec::new(),
         }
     }
 }
@@ -303,6 +347,14 @@ pub const SPARES: u64 = 2;
 
 /// Draws the faults of a run that lasts `length`, in a cluster of `nodes`.
 pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random) -> Vec<Step> {
+    if profile == Profile::Split {
+        let other = *random.choice(&[Profile::Swarm, Profile::Swarm, Profile::Membership]);
+        let mut steps = draw(other, nodes, length, random);
+        steps.extend(draw_splits(nodes, length, random));
+        steps.retain(|step| step.at < length);
+        steps.sort_by_key(|step| step.at);
+        return steps;
+    }
     let mut kinds = profile.kinds();
     if kinds.is_empty() {
         return Vec::new();
@@ -360,6 +412,48 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
     steps.retain(|step| step.at < length);
     steps
 }
+
+/// Draws up to six partitions: each costs a run about as much as the root.
+fn draw_splits(nodes: u64, length: Duration, random: &mut Random) -> Vec<Step> {
+    let splits: &[(u8, usize)] = random.choice::<&[_]>(&[
+        &[(0, 2)],
+        &[(0, 3)],
+        &[(0, 2), (0, 4)],
+        &[(0, 1), (0, 2)],
+        &[(3, 1), (0, 2)],
+        &[(0, 2), (3, 2)],
+        &[(0, 2), (5, 2)],
+        &[(5, 1), (5, 2), (0, 2)],
+    ]);
+    let mut times = Vec::from_iter(splits.iter().map(|_| random.duration(Duration::ZERO..length)));
+    times.sort();
+    let mut steps = Vec::new();
+    for (at, (database, count)) in times.into_iter().zip(splits.iter().copied()) {
+        if steps.is_empty() && database == 0 && count > 1 && random.chance(0.25) {
+            steps.push(Step { at: Duration::ZERO, fault: Fault::StartDivided(count as u64) });
+            continue;
+        }
+        steps.push(Step { at, fault: Fault::Split(database, count) });
+        // A split takes a moment, so the other faults would rarely meet it.
+        for _ in 0..random.below(3) {
+            let kind = *random.choice(&DURING_SPLIT);
+            let delay = random.duration(Duration::ZERO..Duration::from_millis(400));
+            steps.push(Step { at: at + delay, fault: draw_fault(kind, nodes, random) });
+        }
+    }
+    steps
+}
+
+const DURING_SPLIT: [Kind; 8] = [
+    |d| Fault::KillInCall(d.target, d.random.below(100), Counted::DiskCalls),
+    |d| Fault::PowerOffInCall(d.target, d.random.below(100), Counted::DiskCalls, d.time),
+    |d| Fault::PowerOffAll(d.time),
+    |d| Fault::Isolate(d.target, d.time * 2),
+    |d| Fault::Reset(d.target),
+    |d| Fault::SlowDisk(d.target, d.random.below(100) + 1, d.time),
+    |d| Fault::CutRoot(d.time),
+    |d| Fault::Transfer(d.other),
+];
 
 fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
     let target = match random.below(3) {
@@ -460,6 +554,11 @@ impl fmt::Display for Fault {
             Wipe(node) => write!(f, "wipe {node}"),
             ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
             ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
+            Split(database, count) => write!(f, "split {database} into {count}"),
+            StartDivided(count) => write!(f, "start with {count} partitions"),
+            CutRoot(span) => write!(f, "cut root for {}", time(span)),
+            ExpectService(limit) => write!(f, "expect service within {}", time(limit)),
+            Sweep(node) => write!(f, "crash {node} in each disk-call"),
             SwitchSite => f.write_str("switch site"),
             Archive(fault) => fault.fmt(f),
         }
@@ -570,6 +669,11 @@ fn parse_step(line: &str) -> Option<Step> {
         ["restore", node] => Restore(parse_target(node)?),
         ["diverge", node] => Diverge(parse_target(node)?),
         ["switch", "site"] => SwitchSite,
+        ["split", database, "into", count] => Split(database.parse().ok()?, count.parse().ok()?),
+        ["start", "with", count, "partitions"] => StartDivided(count.parse().ok()?),
+        ["cut", "root", "for", time] => CutRoot(parse_time(time)?),
+        ["expect", "service", "within", time] => ExpectService(parse_time(time)?),
+        ["crash", node, "in", "each", "disk-call"] => Sweep(parse_target(node)?),
         ["rot", node] => Rot(parse_target(node)?),
         ["transfer", "to", node] => Transfer(parse_target(node)?),
         ["add", node] => Add(parse_target(node)?),
@@ -677,8 +781,20 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kinds.len(), 31, "{kinds:?}");
+        assert_eq!(kinds.len(), 34, "{kinds:?}");
         assert!(draw(Profile::None, 3, Duration::from_secs(60), &mut random).is_empty());
+    }
+
+    #[test]
+    fn sweep_tries_each_call_in_one_world() {
+        let swept = |seed, line: &str| {
+            let (world, steps) = sweep(seed, &[line.parse().unwrap()]);
+            format!("{world}: {}", steps[0].fault)
+        };
+        let line = "1s crash node2 in each disk-call";
+        assert_eq!(swept(7, line), "0: kill node2 after 7 disk-calls");
+        assert_eq!(swept(SWEPT_CALLS + 8, line), "1: power-off node2 after 8 disk-calls for 20ms");
+        assert_eq!(swept(7, "1s kill node2"), "7: kill node2");
     }
 
     #[test]

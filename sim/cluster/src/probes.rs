@@ -1,9 +1,10 @@
-//! Checks of `WATCH` and expiry: short sequences on private keys, with known results.
+//! Checks of `WATCH`, expiry and shared state: short sequences on private keys, with known results.
 //!
 //! No probe bounds the expiry time during faults, because a delayed message may delay log time.
 
 use crate::checker::Checker;
 use crate::clients::{Traffic, connect};
+use crate::splits::SPREAD_KEYS;
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_kvserver::features;
 use squall_sim::{Random, World};
@@ -24,7 +25,10 @@ pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool
             || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
         let key = format!("probe-{}", traffic.token());
         // An error leaves the outcome open, and the key is never used again.
-        let _ = if random.chance(0.5) && checker.level() >= features::REMOVED_VERSIONS {
+        let _ = if traffic.has_splits && random.chance(0.25) {
+            let probe = if random.chance(0.5) { load_function } else { revoke_user };
+            probe(traffic, &mut connection, &mut random)
+        } else if random.chance(0.5) && checker.level() >= features::REMOVED_VERSIONS {
             watch_absent(traffic, &mut connection, &key, &mut random)
         } else {
             expire(traffic, &mut connection, &key, &mut random)
@@ -72,6 +76,43 @@ fn expire(
         std::thread::sleep(Duration::from_millis(2));
     }
     cmd("DEL").arg(key).exec(connection)
+}
+
+/// After `OK` a function runs in each partition, at any node.
+fn load_function(
+    traffic: &Traffic,
+    connection: &mut Connection,
+    random: &mut Random,
+) -> RedisResult<()> {
+    let (name, mut other) = (format!("f{}", traffic.token()), connect(traffic, random.index(100))?);
+    let library = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+    cmd("FUNCTION").arg("LOAD").arg(library).exec(connection)?;
+    for key in SPREAD_KEYS {
+        let result = cmd("FCALL").arg(&name).arg(1).arg(key).exec(&mut other);
+        if result.as_ref().is_err_and(|error| error.to_string().contains("Function not found")) {
+            traffic.fail(format!("the partition of {key} lacks function {name} after its load"));
+        }
+        result?;
+    }
+    cmd("FUNCTION").arg("DELETE").arg(name).exec(connection)
+}
+
+/// After `OK` a user that has lost a command runs it in no partition, at no node.
+fn revoke_user(
+    traffic: &Traffic,
+    connection: &mut Connection,
+    random: &mut Random,
+) -> RedisResult<()> {
+    let (user, mut other) = (format!("u{}", traffic.token()), connect(traffic, random.index(100))?);
+    cmd("ACL").arg(("SETUSER", &user, "on", ">word", "~*", "+set")).exec(connection)?;
+    cmd("AUTH").arg(&user).arg("word").exec(&mut other)?;
+    cmd("ACL").arg(("SETUSER", &user, "-set")).exec(connection)?;
+    for key in SPREAD_KEYS {
+        if cmd("SET").arg(key).arg(1).exec(&mut other).is_ok() {
+            traffic.fail(format!("user {user} has written {key} after it lost the permission"));
+        }
+    }
+    cmd("ACL").arg("DELUSER").arg(user).exec(connection)
 }
 
 /// Checks, without faults, that a key expires and that one with a day to live is still there.

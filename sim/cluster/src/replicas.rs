@@ -123,7 +123,7 @@ fn run_tool(
     member.set_start(start);
 }
 
-fn options(config: &ClusterConfig) -> MachineOptions {
+pub fn options(config: &ClusterConfig) -> MachineOptions {
     MachineOptions { hash_key: config.settings.cluster_id, sessions: config.settings.sessions }
 }
 

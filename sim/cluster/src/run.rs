@@ -2,12 +2,13 @@
 //! and checks the results.
 
 use crate::archive::{Backups, Clocks};
+use crate::checker::Checker;
 use crate::clients::{Traffic, read_all, watch, work};
 use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
-use crate::plan::{Fault, NODES, Profile, SPARES, Step, draw};
+use crate::plan::{Fault, NODES, Profile, SPARES, Step, draw, sweep};
 use crate::workloads::{Kind, Running};
-use crate::{lock, members, probes, replicas, sites};
+use crate::{lock, members, probes, replicas, sites, splits};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
 use squall_raft::core::types::NodeId;
@@ -15,7 +16,7 @@ use squall_sim::{Conditions, DiskFaults, Host, Line, Outcome, Process, Random, S
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 const PASSWORD: &str = "secret";
@@ -93,7 +94,8 @@ pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
 pub fn run(seed: u64, options: &Options) -> Report {
     squall_sim::log_to_timeline(log::LevelFilter::Info);
     let steps = steps_of(seed, options);
-    let mut random = Random::new(seed, "conditions");
+    let (world_seed, planned) = sweep(seed, &steps);
+    let mut random = Random::new(world_seed, "conditions");
     let conditions = Conditions {
         // LAN or WAN latency. The latter causes split votes.
         latency: match random.chance(0.75) {
@@ -111,7 +113,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         has_tiny_limits: random.chance(0.4),
         scrub_interval_ms: *random.choice(&[0, 3_000]),
         compare_interval_ms: *random.choice(&[0, 2_000]),
-        workload: Kind::of(seed),
+        workload: Kind::of(world_seed),
     };
     if steps.iter().any(|step| matches!(step.fault, Fault::Diverge(_))) {
         // With a short log, the leader's snapshot would replace the state before a comparison.
@@ -120,9 +122,9 @@ pub fn run(seed: u64, options: &Options) -> Report {
     }
     // A restore replays with the default limits, which no configuration file can change.
     tuning.has_tiny_limits &= !has_archive(&steps);
-    let simulation = Simulation::new(seed).conditions(conditions);
+    let simulation = Simulation::new(world_seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
-    let (planned, nodes, length) = (steps.clone(), options.nodes, options.length);
+    let (nodes, length) = (options.nodes, options.length);
     let outcome = simulation.run(move |world| scenario(world, nodes, length, &planned, tuning));
     let mut failures = outcome.failures;
     // A power loss exposes this only within a few calls, so fail on the write itself.
@@ -179,6 +181,11 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let members = (1..).zip(hosts).map(|(id, host)| Arc::new(Member::new(id, host, start(id))));
     let mut bootstrap = config.clone();
     bootstrap.nodes.truncate(nodes as usize);
+    let has_splits = steps.iter().any(|step| step.fault.divides());
+    let partitions = steps.iter().find_map(|step| match step.fault {
+        Fault::StartDivided(count) => Some(count),
+        _ => None,
+    });
     const CLIENTS: usize = 6;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
@@ -187,10 +194,12 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         bootstrap,
         tuning,
         checker: Arc::default(),
-        traffic: Arc::new(Traffic::new(config, PASSWORD)),
+        traffic: Arc::new(Traffic::new(config, PASSWORD, has_splits)),
         backups,
         faults_ended: AtomicBool::new(false),
         operator: Mutex::new(false),
+        splits: RwLock::default(),
+        partitions: partitions.unwrap_or(1),
         unexpected: Mutex::default(),
         far_clocks: Mutex::default(),
         has_lasting_key: AtomicBool::new(false),
@@ -261,6 +270,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     }
     failures.extend(lock(&cluster.unexpected).drain(..));
     failures.extend(cluster.checker.violations());
+    failures.extend(cluster.checker.check_seals(replicas::options(&cluster.bootstrap)));
     failures.extend(cluster.traffic.changes.violations());
     let invalid_replies = lock(&cluster.traffic.invalid_replies).clone();
     failures.extend(invalid_replies);
@@ -283,6 +293,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     cluster.faults_ended.store(true, Relaxed);
     cluster.backups.iter().for_each(|backups| backups.end_faults());
     world.heal_all();
+    cluster.checker.set_cut(false);
     for member in &cluster.members {
         member.host.set_disk_faults(DiskFaults::default());
         if !member.host.is_up() {
@@ -319,27 +330,35 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     if let Some(failure) = replicas::require_repairs(cluster) {
         return vec![failure];
     }
+    if cluster.traffic.has_splits
+        && let Some(failure) = splits::require_completion(cluster)
+    {
+        return vec![failure];
+    }
+    let partitions = cluster.checker.partitions();
+    let mut groups = partitions.iter().chain([&cluster.checker]);
+    Vec::from_iter(groups.find_map(|group| require_catch_up(cluster, group)))
+}
+
+/// Waits until all nodes have applied the same entry of a group. Returns a failure otherwise.
+fn require_catch_up(cluster: &Cluster, group: &Checker) -> Option<String> {
+    let (world, id) = (&cluster.world, group.partition().group);
+    let place = if id.is_root() { String::new() } else { format!(" of group {id}") };
     let until = world.now() + CATCH_UP_MAX;
     loop {
-        let known = cluster.checker.applied();
-        let membership = cluster.checker.membership();
-        let belongs = |member: &&Arc<Member>| {
-            membership.as_ref().is_none_or(|known| known.contains(member.id))
-                && !member.is_retired()
-                && !member.is_foreign.load(Relaxed)
-        };
-        let working = cluster.members.iter().filter(belongs);
+        let known = group.applied();
+        let of_member = |member: &Arc<Member>| (member.id, known.get(&member.id).copied());
         let applied: Vec<(NodeId, Option<u64>)> =
-            working.map(|member| (member.id, known.get(&member.id).copied())).collect();
+            cluster.working().into_iter().map(of_member).collect();
         let first = applied.first().and_then(|(_, index)| *index);
         if first.is_some() && applied.iter().all(|(_, index)| *index == first) {
-            world.note(format!("all nodes are at entry {}", first.unwrap_or(0)));
-            return Vec::new();
+            world.note(format!("all nodes are at entry {}{place}", first.unwrap_or(0)));
+            return None;
         }
         if world.now() > until {
-            return vec![format!(
-                "the nodes are at different entries for {CATCH_UP_MAX:?}: {applied:?}"
-            )];
+            return Some(format!(
+                "the nodes are at different entries{place} for {CATCH_UP_MAX:?}: {applied:?}"
+            ));
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -124,10 +124,13 @@ scenarios! {
     clocks;
     constrained_election;
     crashes_between_names;
+    crash_in_a_first_split;
+    crash_in_a_later_split;
     cut_configuration;
     damaged_log;
     deposed_leaders;
     diverged_replica;
+    divided_members;
     failing_reads;
     failing_syncs;
     full_disk_behind_the_log;
@@ -147,6 +150,7 @@ scenarios! {
     lost_names;
     members_come_and_go;
     misdirected_reads;
+    missed_seals;
     one_way_links;
     orderly_stops;
     partial_restore;
@@ -156,10 +160,13 @@ scenarios! {
     reset_connections;
     restart_after_a_snapshot;
     restart_in_a_joint_configuration;
+    root_unreachable;
     rotten_disk;
     served_while_away;
     single_server_change;
     site_switches;
+    splits;
+    splits_without_power;
     stale_hints;
     stale_suffix;
     stop_while_cut_off;

@@ -12,6 +12,7 @@ use squall_kvserver_core::host::paced;
 use squall_kvserver_core::state_machine::{Notifications, Observer};
 use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_core::store::{Message, Store};
+use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::{DenialContext, SharedState, monitor_line};
@@ -72,7 +73,8 @@ impl Observer for ApplyObserver {
     ) {
         let has_served_waiters = !notifications.wakeups.is_empty();
         self.deliver(index, notifications);
-        if self.shared.tracking.is_used() {
+        let is_untracked = planted(Bug::PartitionsUntracked) && !self.group.is_root();
+        if self.shared.tracking.is_used() && !is_untracked {
             let reader = caller.and_then(|caller| self.local_client_id(caller));
             // Blocked clients that an entry serves make some of its changes.
             let writer = if has_served_waiters { None } else { reader };

@@ -11,6 +11,7 @@ use squall_api::partitions::{GroupId, Partition};
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Caller, Elsewhere, Footprint, Reach, Shortage};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::replicas::{Replica, Replicas};
@@ -100,6 +101,9 @@ impl Dispatcher {
     ) -> Dispatched {
         let since = request.received;
         self.wait_for_first_split(since, is_wanted)?;
+        if planted(Bug::KeysNeedRoot) && self.replicas.root().shared.leader().is_none() {
+            return Err(NO_LEADER);
+        }
         let mut pin = None;
         loop {
             let routes = self.replicas.routes();

@@ -31,7 +31,7 @@ impl Queue {
     fn take(self, key: &str) -> String {
         match self {
             Queue::List => format!("BLPOP {key} 0"),
-            Queue::Move => format!("BLMOVE {key} {key}-moved LEFT LEFT 0"),
+            Queue::Move => format!("BLMOVE {key} {{{key}}}-moved LEFT LEFT 0"),
             Queue::Sorted => format!("BZMPOP 0 1 {key} MIN COUNT 2"),
             Queue::Group => format!("XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS {key} >"),
         }

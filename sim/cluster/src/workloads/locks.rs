@@ -1,5 +1,5 @@
 //! A lock with fencing numbers, made of scripts. Also scripts that a limit stops, and random
-//! commands for the comparison of replicas.
+//! commands for the comparison of replicas. The scripts declare no keys, and all have one hash tag.
 
 use super::client::{Client, Failure, words};
 use super::{LIMIT_STEPS, Verdict, Workload, lock};
@@ -8,17 +8,18 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 /// Returns the fencing number, or nil if the lock is held.
-const ACQUIRE: &str =
-    "return redis.call('SET', 'lock', ARGV[1], 'NX', 'PX', 700) and redis.call('INCR', 'fence')";
+const ACQUIRE: &str = "return redis.call('SET', '{m}lock', ARGV[1], 'NX', 'PX', 700) \
+                       and redis.call('INCR', '{m}fence')";
 /// Returns the latest fencing number, or nil if the lock has expired.
-const RELEASE: &str = "if redis.call('GET', 'lock') ~= ARGV[1] then return end \
-                       redis.call('DEL', 'lock') return tonumber(redis.call('GET', 'fence'))";
-const ENDLESS: &str = "redis.call('RPUSH', 'unseen-undone', 1) redis.call('INCR', 'fence') \
-                       redis.call('SPOP', 'pool') redis.call('DEL', 'lock') while true do end";
-const RANDOM: &str = "for _ = 1, 3 do redis.call('SADD', 'pool', 'm' .. math.random(30)) end \
-                      local member = redis.call('SPOP', 'pool') \
-                      redis.call('HSET', 'drawn', member, math.random()) \
-                      redis.call('HPEXPIRE', 'drawn', math.random(3000), 'FIELDS', 1, member)";
+const RELEASE: &str = "if redis.call('GET', '{m}lock') ~= ARGV[1] then return end \
+                       redis.call('DEL', '{m}lock') return tonumber(redis.call('GET', '{m}fence'))";
+const ENDLESS: &str = "redis.call('RPUSH', '{m}unseen-undone', 1) redis.call('INCR', '{m}fence') \
+                       redis.call('SPOP', '{m}pool') redis.call('DEL', '{m}lock') \
+                       while true do end";
+const RANDOM: &str = "for _ = 1, 3 do redis.call('SADD', '{m}pool', 'm' .. math.random(30)) end \
+                      local member = redis.call('SPOP', '{m}pool') \
+                      redis.call('HSET', '{m}drawn', member, math.random()) \
+                      redis.call('HPEXPIRE', '{m}drawn', math.random(3000), 'FIELDS', 1, member)";
 
 #[derive(Default)]
 struct Fences {
@@ -85,7 +86,7 @@ impl Workload for Locks {
         client.pause(1_800);
         match client.random.below(12) {
             0 => client.call(&["EVAL", ENDLESS, "0"]).map(drop),
-            1 => client.call(&["SPOP", "pool", "2"]).map(drop),
+            1 => client.call(&["SPOP", "{m}pool", "2"]).map(drop),
             2 | 3 => client.call(&["EVAL", RANDOM, "0"]).map(drop),
             4 => {
                 // The text is new, so the next node knows it only through the log.
@@ -99,9 +100,9 @@ impl Workload for Locks {
     }
 
     fn check(&self, client: &mut Client) -> Verdict {
-        let exists = client.retry(|client| client.call(&["EXISTS", "unseen-undone"]))?;
+        let exists = client.retry(|client| client.call(&["EXISTS", "{m}unseen-undone"]))?;
         require!(exists == Value::Int(0), "a script that hit its limit has left a key");
-        let counter = client.retry(|client| client.call(&["GET", "fence"]))?;
+        let counter = client.retry(|client| client.call(&["GET", "{m}fence"]))?;
         lock(&self.0).check(words(&counter).concat().parse().unwrap_or(0))
     }
 }

@@ -11,7 +11,7 @@ const CONSUMERS_PER_QUEUE: usize = 2;
 /// The consumers' command, the database and the key. Two databases share a key's name.
 const QUEUES: [(&str, u8, &str); 3] =
     [("BLPOP", 0, "jobs"), ("BLMOVE", 3, "jobs"), ("BZPOPMIN", 0, "ranked")];
-/// The destination of `BLMOVE`.
+/// The destination of `BLMOVE`, after the hash tag that puts it in the queue's slot.
 const MOVED: &str = "unseen-moved";
 
 /// What went into a queue, and what came out.
@@ -88,9 +88,10 @@ impl Queues {
             (seconds, client.next_timeout) = ("0", Some(Duration::from_millis(300)));
         }
         client.database = database;
+        let (moved, empty) = (format!("{{{key}}}{MOVED}"), format!("{{{key}}}empty"));
         let (position, outcome) = match pop {
-            "BLMOVE" => (0, client.call(&[pop, key, MOVED, "LEFT", "RIGHT", seconds])?),
-            _ => (1, client.call(&[pop, "empty", key, seconds])?),
+            "BLMOVE" => (0, client.call(&[pop, key, &moved, "LEFT", "RIGHT", seconds])?),
+            _ => (1, client.call(&[pop, &empty, key, seconds])?),
         };
         let ledger = &mut *lock(&self.0[queue]);
         match outcome {
@@ -116,7 +117,8 @@ impl Workload for Queues {
     fn check(&self, client: &mut Client) -> Verdict {
         for ((pop, database, key), ledger) in QUEUES.into_iter().zip(&self.0) {
             let range = if pop == "BZPOPMIN" { "ZRANGE" } else { "LRANGE" };
-            let reads: [&[&str]; 2] = [&[range, key, "0", "-1"], &["LRANGE", MOVED, "0", "-1"]];
+            let moved = format!("{{{key}}}{MOVED}");
+            let reads: [&[&str]; 2] = [&[range, key, "0", "-1"], &["LRANGE", &moved, "0", "-1"]];
             client.database = database;
             let [left, moved] = parts(&client.retry(|client| client.transaction(&reads))?)?;
             lock(ledger).check(pop, &left)?;

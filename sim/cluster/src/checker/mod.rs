@@ -1,5 +1,12 @@
 //! Checks the invariants of Raft that span members. Every node calls it as its `Observer`.
+//!
+//! The run has the root's checker. What it records about a node's process or disk holds for the
+//! node's partitions, too; see `groups.rs`.
 
+mod groups;
+mod seals;
+
+use self::groups::Birth;
 use crate::lock;
 use bytes::Bytes;
 use squall_kvserver::state_machine::SnapshotSummary;
@@ -7,7 +14,7 @@ use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, Snaps
 use squall_raft::core::{Membership, PeerRole, Role, SoftState};
 use squall_raft::group::{Observer, RecoveredState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Entries between two comparisons of replicas.
@@ -27,6 +34,13 @@ macro_rules! fail {
 
 #[derive(Debug, Default)]
 struct Seen {
+    /// `None` for the root.
+    birth: Option<Birth>,
+    /// Empty until the seal is applied.
+    children: Vec<Arc<Checker>>,
+    /// The applied commands, up to the seal.
+    commands: Vec<Entry>,
+    is_cut: bool,
     leaders: BTreeMap<Term, NodeId>,
     /// The data of every entry ever written, and the previous entry's term if known.
     written: BTreeMap<(Index, Term), (Bytes, Option<Term>)>,
@@ -120,10 +134,12 @@ impl Checker {
         let Member { kept, owes, is_damaged, disk, found, .. } = before;
         seen.members
             .insert(node, Member { kept, owes, is_damaged, disk, found, ..Member::default() });
-        if seen.discarded.remove(&node) {
-            drop(seen);
+        let has_discarded = seen.discarded.remove(&node);
+        drop(seen);
+        if has_discarded {
             self.may_lack_entries(node);
         }
+        self.children().iter().for_each(|child| child.starts(node));
     }
 
     /// Records the state after every entry from now on. Each costs a snapshot.
@@ -146,6 +162,7 @@ impl Checker {
         let member = seen.members.entry(node).or_default();
         member.owes = member.owes.max(std::mem::take(&mut member.kept));
         member.is_damaged = true;
+        seen.children.iter().for_each(|child| child.may_lack_entries(node));
     }
 
     /// Exempts a node from the comparison of states until it has replaced its own.
@@ -160,10 +177,16 @@ impl Checker {
 
     /// Returns whether a node has yet to recover from disk damage.
     pub fn is_recovering(&self, node: NodeId) -> bool {
-        let seen = self.seen();
-        seen.discarded.contains(&node)
-            || seen.diverged.contains(&node)
-            || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
+        let is_recovering = |group: &Checker| {
+            let seen = group.seen();
+            // The damage may have taken the parent's state.
+            let first = seen.birth.map_or(0, |birth| birth.index);
+            let lacks = |member: &Member| member.is_damaged && member.kept < member.owes.max(first);
+            seen.discarded.contains(&node)
+                || seen.diverged.contains(&node)
+                || seen.members.get(&node).is_some_and(lacks)
+        };
+        is_recovering(self) || self.partitions().iter().any(|group| is_recovering(group))
     }
 
     /// Forgets the log and votes of a node whose disk is gone.
@@ -171,6 +194,7 @@ impl Checker {
         let mut seen = self.seen();
         seen.members.remove(&node);
         seen.votes.retain(|(voter, _), _| *voter != node);
+        seen.children.iter().for_each(|child| child.forgets(node));
     }
 
     pub fn membership(&self) -> Option<Membership> {
@@ -179,9 +203,12 @@ impl Checker {
 
     /// Returns whether one of these nodes is in a joint configuration.
     pub fn is_changing(&self, nodes: &[NodeId]) -> bool {
-        let seen = self.seen();
-        let known = nodes.iter().filter_map(|id| seen.membership_of(&seen.members.get(id)?.log));
-        known.into_iter().any(Membership::is_joint)
+        let is_changing = |group: &Checker| {
+            let seen = group.seen();
+            let of_node = |id| seen.membership_of(&seen.members.get(id)?.log);
+            nodes.iter().filter_map(of_node).any(Membership::is_joint)
+        };
+        is_changing(self) || self.partitions().iter().any(|group| is_changing(group))
     }
 
     /// Waits up to `limit` for a leader in a term above `after`.
@@ -203,7 +230,12 @@ impl Checker {
     }
 
     pub fn violations(&self) -> Vec<String> {
-        self.seen().violations.clone()
+        let mut all = self.seen().violations.clone();
+        for group in self.descendants() {
+            let id = group.partition().group;
+            all.extend(group.seen().violations.iter().map(|text| format!("group {id}: {text}")));
+        }
+        all
     }
 
     /// Returns the most recently elected node.
@@ -212,7 +244,8 @@ impl Checker {
     }
 
     pub fn elections(&self) -> usize {
-        self.seen().leaders.len()
+        let of_children: usize = self.children().iter().map(|child| child.elections()).sum();
+        self.seen().leaders.len() + of_children
     }
 
     pub fn applied(&self) -> BTreeMap<NodeId, Index> {
@@ -372,6 +405,15 @@ impl Seen {
 }
 
 impl Observer for Checker {
+    fn of_group(&self, group: u8) -> Option<Arc<dyn Observer>> {
+        let is_wanted = |known: &Arc<Checker>| u8::from(known.partition().group) == group;
+        Some(self.descendants().into_iter().find(is_wanted)?)
+    }
+
+    fn drops_messages(&self) -> bool {
+        self.seen().is_cut
+    }
+
     /// A node remembers its vote for the whole term, and has a vote floor only after disk damage.
     fn recovers(&self, node: NodeId, found: RecoveredState) {
         let seen = &mut *self.seen();
@@ -560,6 +602,12 @@ impl Observer for Checker {
     /// State machine safety: all nodes apply the same entries, in order and without gaps.
     fn applies(&self, node: NodeId, entry: &Entry) {
         let seen = &mut *self.seen();
+        if seen.children.is_empty() && !seen.log.contains_key(&entry.index) {
+            seen.commands.extend((entry.kind == EntryKind::Command).then(|| entry.clone()));
+            if let Some((split, members)) = groups::seal_in(entry) {
+                seen.seal(entry, &split, &members);
+            }
+        }
         let member = seen.members.entry(node).or_default();
         if let Some(before) = member.applied.filter(|before| before + 1 != entry.index) {
             fail!(seen, "node {node} applied entry {} after {before}", entry.index);
@@ -615,7 +663,10 @@ impl Observer for Checker {
     fn wants_state(&self, node: NodeId, index: Index) -> bool {
         let seen = self.seen();
         let is_new = seen.all_states.as_ref().is_some_and(|states| !states.contains_key(&index));
-        (is_new || index.is_multiple_of(STATE_INTERVAL)) && !seen.diverged.contains(&node)
+        let is_first = seen.birth.is_some_and(|birth| birth.index == index);
+        index > 0
+            && (is_new || is_first || index.is_multiple_of(STATE_INTERVAL))
+            && !seen.diverged.contains(&node)
     }
 
     /// Replicas are equal at the same index, byte for byte.
