@@ -40,13 +40,11 @@ pub fn delete(cluster: &Cluster, prefix: &str) -> Result<usize> {
         if keys.is_empty() {
             return Ok(deleted);
         }
-        let mut command = command!["DEL"];
-        for key in keys {
-            if let Reply::Bulk(name) = key {
-                command.push(name.clone());
-            }
-        }
-        call(cluster, command)?;
+        let deletion = |key: &Reply| match key {
+            Reply::Bulk(name) => Some(command!["DEL", name.clone()]),
+            _ => None,
+        };
+        write(cluster, keys.iter().filter_map(deletion).collect())?;
         deleted += keys.len();
     }
 }
@@ -64,11 +62,9 @@ pub fn fill(
         if !proceed() {
             break;
         }
-        let mut command = command!["MSET"];
-        for number in first..load.keys.min(first + keys_per_request) {
-            command.extend([load_generator::key(prefix, number).into(), value.clone()]);
-        }
-        call(cluster, command)?;
+        let set =
+            |number| vec!["SET".into(), load_generator::key(prefix, number).into(), value.clone()];
+        write(cluster, (first..load.keys.min(first + keys_per_request)).map(set).collect())?;
     }
     Ok(())
 }
@@ -78,6 +74,14 @@ fn key_bytes(load: &Load) -> u64 {
     let value_bytes = load.value_bytes as u64;
     let allocator_rounding_bytes = value_bytes / 8;
     value_bytes.saturating_add(KEY_OVERHEAD_BYTES + allocator_rounding_bytes)
+}
+
+/// Executes writes in one request. Each has one key, as a divided database demands.
+fn write(cluster: &Cluster, commands: Vec<Command>) -> Result<()> {
+    for reply in cluster.kv_client()?.execute(commands, false)? {
+        ensure!(!reply.is_error(), "{}", reply_text(&reply));
+    }
+    Ok(())
 }
 
 /// Executes a command. An error reply is a failure.
