@@ -9,9 +9,12 @@
 
 mod buffer;
 
+use std::ops::RangeInclusive;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::SLOTS;
+use squall_kvserver_core::store::hash::key_slot;
 use squall_kvserver_core::store::{Change, ChangeRef};
 
 use self::buffer::ChangeBuffer;
@@ -39,6 +42,27 @@ impl Filter {
             Filter::Key(wanted) => key == wanted,
             Filter::Prefix(prefix) => key.starts_with(prefix),
         })
+    }
+}
+
+/// Consecutive slots of a database.
+pub(crate) type SlotRange = RangeInclusive<u16>;
+
+pub(crate) const ALL_SLOTS: SlotRange = 0..=SLOTS - 1;
+
+/// What one page has.
+pub(crate) struct Selection<'a> {
+    pub database: u8,
+    pub slots: SlotRange,
+    pub filter: &'a Filter,
+    pub count_max: usize,
+}
+
+impl Selection<'_> {
+    /// As [`Filter::matches`], and within the slots.
+    pub fn matches(&self, key: Option<&[u8]>) -> bool {
+        let has_slot = |key| self.slots.contains(&(key_slot(key) as u16));
+        self.filter.matches(key) && (self.slots == ALL_SLOTS || key.is_none_or(has_slot))
     }
 }
 
@@ -77,8 +101,8 @@ struct State {
     /// The calls that wait. A watcher is removed when it is woken, so it is woken once.
     watchers: Vec<Watcher>,
     next_watcher_id: u64,
-    /// Invariant: there is then no watcher.
-    is_closed: bool,
+    /// Invariant: once it is set, there is no watcher.
+    closed_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -90,13 +114,7 @@ struct Watcher {
 
 impl State {
     /// Returns the matching changes after `seen`.
-    fn read(
-        &self,
-        database: u8,
-        seen: u64,
-        filter: &Filter,
-        count_max: usize,
-    ) -> Result<Page, Compacted> {
+    fn read(&self, selection: &Selection, seen: u64) -> Result<Page, Compacted> {
         let first_after = self.changes.first_after();
         if seen < first_after {
             return Err(Compacted { seen, first_after });
@@ -104,11 +122,11 @@ impl State {
         let mut page = Page { seen, changes: Vec::new() };
         let mut bytes = 0;
         for (revision, recorded) in self.changes.after(seen) {
-            if page.changes.len() >= count_max || bytes > PAGE_BYTES {
+            if page.changes.len() >= selection.count_max || bytes > PAGE_BYTES {
                 break;
             }
             page.seen = revision;
-            if recorded.database == database && filter.matches(recorded.key()) {
+            if recorded.database == selection.database && selection.matches(recorded.key()) {
                 let change = Change { revision, kind: recorded.to_kind() };
                 bytes += change.bytes();
                 page.changes.push(change);
@@ -119,7 +137,7 @@ impl State {
 
     /// Registers the current thread as a watcher, and returns its id.
     fn add_watcher(&mut self, filter: &Filter) -> u64 {
-        debug_assert!(!self.is_closed);
+        debug_assert!(self.closed_at.is_none());
         let id = self.next_watcher_id;
         self.next_watcher_id += 1;
         self.watchers.push(Watcher { id, filter: filter.clone(), thread: thread::current() });
@@ -167,8 +185,17 @@ impl ChangeFeed {
     /// Ends all current and future waits, for shutdown.
     pub fn close(&self) {
         let mut state = self.state.lock();
-        state.is_closed = true;
+        state.closed_at.get_or_insert_with(Instant::now);
         state.wake_all_watchers();
+    }
+
+    /// Drops all changes, if the feed has been closed for `age`.
+    pub(crate) fn drop_if_closed_for(&self, age: Duration) {
+        let mut state = self.state.lock();
+        if state.closed_at.is_some_and(|at| at.elapsed() >= age) {
+            let last = state.changes.last();
+            state.changes.restart(last);
+        }
     }
 
     /// Returns the revision of the last change.
@@ -187,21 +214,31 @@ impl ChangeFeed {
     pub(crate) fn read_in(
         &self,
         database: u8,
-        mut seen: u64,
+        seen: u64,
         filter: &Filter,
         count_max: usize,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        self.read_selected(&Selection { database, slots: ALL_SLOTS, filter, count_max }, seen, wait)
+    }
+
+    /// As [`Self::read_in`], for some slots.
+    pub(crate) fn read_selected(
+        &self,
+        selection: &Selection,
+        mut seen: u64,
         wait: Duration,
     ) -> Result<Page, Compacted> {
         let started = Instant::now();
         loop {
             let mut state = self.state.lock();
-            let page = state.read(database, seen, filter, count_max)?;
-            if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
+            let page = state.read(selection, seen)?;
+            if !page.changes.is_empty() || state.closed_at.is_some() || started.elapsed() >= wait {
                 return Ok(page);
             }
             // The next round skips the changes that did not match.
             seen = page.seen;
-            let id = state.add_watcher(filter);
+            let id = state.add_watcher(selection.filter);
             drop(state);
             thread::park_timeout(wait.saturating_sub(started.elapsed()));
             // After a timeout or a spurious wakeup it is still registered.

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
-use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::command::{Batch, Call, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
-use super::{LogIndexes, ServerInfo, StoreStats, Topology};
-use crate::change_feed::{Compacted, Filter, Page};
+use super::{EntryId, Leaders, LogIndexes, PartitionInfo, ServerInfo, StoreStats, Topology};
+use crate::change_feed::{ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange};
 use crate::config::MemberAddress;
 use crate::latency::StageTimes;
 use crate::trace_parent::TraceParent;
@@ -157,6 +157,33 @@ pub(crate) trait Cluster: Send + Sync {
         Box::new(|_, _| Some(GroupId::ROOT))
     }
 
+    /// Returns the groups that have keys.
+    fn groups(&self) -> Vec<GroupId> {
+        vec![GroupId::ROOT]
+    }
+
+    /// Returns the partitions of a database, in the order of their slots.
+    fn slot_ranges(&self, _database: u8) -> Vec<(SlotRange, GroupId)> {
+        vec![(ALL_SLOTS, GroupId::ROOT)]
+    }
+
+    /// Whether a database has several partitions, as far as this node knows.
+    fn is_divided(&self, database: u8) -> bool {
+        self.is_split() && self.slot_ranges(database).len() > 1
+    }
+
+    /// Executes one read of all keys, on the partitions that have any of `slots`.
+    fn read_in_slots(
+        &self,
+        session: &mut ClientSession,
+        batch: Arc<Batch>,
+        _slots: &[SlotRange],
+        _merge: Merge,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, BackendError> {
+        self.execute(session, batch, BatchKind::Read, is_wanted)
+    }
+
     /// As [`Self::execute`], for the parts of a pipeline, in parallel. Returns a result for each.
     fn execute_parts(
         &self,
@@ -206,6 +233,19 @@ pub(crate) trait Cluster: Send + Sync {
         wait: Duration,
     ) -> Result<Page, Compacted>;
 
+    /// As [`Self::changes`], for slots of one partition. If a split divides them, the wait ends.
+    fn selected_changes(
+        &self,
+        selection: &Selection,
+        seen: u64,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        let Selection { database, filter, count_max, .. } = *selection;
+        let mut page = self.changes(database, seen, filter, count_max, wait)?;
+        page.changes.retain(|change| selection.matches(change.key()));
+        Ok(page)
+    }
+
     /// Returns this node's keys, once it has applied all that was committed before the call.
     fn export_view(&self) -> Result<ExportView, BackendError> {
         Err(BackendError::Refused("this server cannot copy its store".into()))
@@ -222,14 +262,14 @@ pub(crate) trait Cluster: Send + Sync {
         self.committed_index().map(LogIndexes::of_root)
     }
 
-    /// Counts the members that have synced the entry at `index`, as far as the leader knows.
-    fn synced_copies(&self, _index: u64) -> SyncedCopies {
+    /// Counts the members that have synced these entries, as far as the leaders know.
+    fn synced_copies(&self, _entries: &[EntryId]) -> SyncedCopies {
         SyncedCopies::default()
     }
 
-    /// Counts the standby nodes that have applied the entry at `index`. Broadcasts have no
-    /// responses from them, unless this node is one; then the count is 0.
-    fn standby_copies(&self, _index: u64) -> usize {
+    /// Counts the standby nodes that have applied these entries. Broadcasts have no responses from
+    /// them, unless this node is one; then the count is 0.
+    fn standby_copies(&self, _entries: &[EntryId]) -> usize {
         0
     }
 
@@ -263,8 +303,9 @@ pub(crate) trait Cluster: Send + Sync {
         None
     }
 
-    /// Whether this node leads, as far as it knows. A cluster without other members always does.
-    fn is_leader(&self) -> bool {
+    /// Whether this node leads the partition that has a key of database 0, as far as it knows. A
+    /// cluster without other members always does.
+    fn leads_key(&self, _key: &[u8]) -> bool {
         true
     }
 
@@ -273,9 +314,9 @@ pub(crate) trait Cluster: Send + Sync {
         Topology::default()
     }
 
-    /// As [`Self::topology`], with a leader only if it has responded after `since`. Waits for an
-    /// election.
-    fn confirmed_topology(&self, _since: Instant) -> Topology {
+    /// As [`Self::topology`], where each of `leaders` is named only if it has responded after
+    /// `since`. Waits for their elections.
+    fn confirmed_topology(&self, _leaders: Leaders, _since: Instant) -> Topology {
         self.topology()
     }
 
@@ -285,6 +326,11 @@ pub(crate) trait Cluster: Send + Sync {
     fn info(&self) -> ServerInfo;
 
     fn store_stats(&self) -> StoreStats;
+
+    /// Returns this node's view of each partition; none before the first split.
+    fn partitions(&self) -> Vec<PartitionInfo> {
+        Vec::new()
+    }
 
     /// Writes a snapshot.
     fn save(&self) -> Result<(), String>;

@@ -26,6 +26,10 @@ impl LogIndexes {
         Self::new(vec![EntryId { group: GroupId::ROOT, index }])
     }
 
+    pub fn entries(&self) -> &[EntryId] {
+        &self.0
+    }
+
     /// Whether `entry` came after the moment.
     pub fn precede(&self, entry: EntryId) -> bool {
         match self.0.binary_search_by_key(&entry.group, |known| known.group) {

@@ -46,13 +46,13 @@ pub(crate) use self::log_indexes::{EntryId, LogIndexes};
 pub use self::parser::{ProtocolError, Request, RequestParser};
 pub use self::server::{RedisServer, protected_mode_refusal};
 pub use self::server_info::ServerInfo;
-pub(crate) use self::server_info::StoreStats;
+pub(crate) use self::server_info::{PartitionInfo, StoreStats};
 pub use self::settings::FrontEndOptions;
 pub(crate) use self::settings::NodeLimits;
 pub(crate) use self::shared::{
     ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState, VACANCY_RELIED_ON,
 };
-pub(crate) use self::topology::{ClientAddresses, Member, Port, Topology};
+pub(crate) use self::topology::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
 pub(crate) use self::unix_socket::UnixSocket;
 
 /// Returns this node's wall clock.

@@ -13,7 +13,9 @@ use squall_kvserver_core::command::prelude::{ensure, is};
 use squall_kvserver_core::command::{self, Call, Local, Spec, flag};
 use squall_resp::{Frame, error};
 
-use super::local::{self, cluster, multi, pause, replication, scripts, sentinel};
+use super::local::{
+    self, changes, cluster, multi, pause, replication, scripts, sentinel, shard_reads,
+};
 use super::shared::NO_AUTH;
 use super::{Connection, Port, Request};
 
@@ -116,7 +118,10 @@ fn admit(
 }
 
 fn dispatch_to_store(connection: &mut Connection, call: Call) {
-    let checked = call.check();
+    let checked = call.check().and_then(|()| changes::check_revision(connection, &call));
+    if checked.is_ok() && shard_reads::is_limited(connection, &call) {
+        return shard_reads::run(connection, &call);
+    }
     if checked.is_ok() && !call.may_block() {
         return connection.add_to_pipeline(call);
     }

@@ -1,5 +1,6 @@
 //! What a node reports to its front end about itself and its store, mainly for `INFO`.
 
+use squall_api::partitions::Partition;
 use squall_kvserver_core::state_machine::{MachineStats, RemovalCounts};
 use squall_kvserver_core::store::{DATABASES, DatabaseStats, Settings, Store};
 use squall_script::CatalogStats;
@@ -25,6 +26,17 @@ pub struct ServerInfo {
     pub raft_last_index: u64,
     pub raft_log_bytes: u64,
     pub machine: MachineStats,
+}
+
+/// A node's replica of one partition, for `INFO`.
+pub(crate) struct PartitionInfo {
+    pub partition: Partition,
+    pub leader: Option<u64>,
+    pub term: u64,
+    pub applied_index: u64,
+    pub revision: u64,
+    pub keys: usize,
+    pub bytes: u64,
 }
 
 /// The statistics of the store, which the applier publishes after each entry.

@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::change_feed::SlotRange;
+
 /// The ports that speak the Redis protocol. They share the users, the limits and the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
@@ -10,7 +12,7 @@ pub(crate) enum Port {
     Redis,
     /// Looks like a Sentinel that monitors the cluster. It gives no access to keys.
     Sentinel,
-    /// Looks like a node of a Redis Cluster with one shard.
+    /// Looks like a node of a Redis Cluster.
     Cluster,
 }
 
@@ -45,6 +47,25 @@ pub(crate) struct Member {
     pub applied_index: u64,
 }
 
+/// A partition of database 0.
+#[derive(Clone, Debug)]
+pub(crate) struct LedSlots {
+    pub slots: SlotRange,
+    pub term: u64,
+    /// `None` also if the leader is down.
+    pub leader_id: Option<u64>,
+}
+
+/// The leaders that a client asks for.
+#[derive(Clone, Copy)]
+pub(crate) enum Leaders {
+    /// The one of [`Topology::leader_id`].
+    Any,
+    /// That of one slot of database 0.
+    OfSlot(u16),
+    OfAllSlots,
+}
+
 /// One node's view of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topology {
@@ -53,8 +74,10 @@ pub(crate) struct Topology {
     pub sentinel_name: String,
     pub own_id: u64,
     pub term: u64,
-    /// `None` also if the leader is down.
+    /// The root's leader, or while that is down, a partition's. `None` if all are down.
     pub leader_id: Option<u64>,
+    /// They ascend, and cover all slots.
+    pub partitions: Vec<LedSlots>,
     /// The number of voters that an election needs.
     pub quorum: usize,
     /// Those whose addresses are known, by id.
@@ -95,7 +118,15 @@ impl Topology {
     /// hop. While the leader lacks the port, as in a rolling upgrade, the first member at its
     /// site that has it stands in.
     pub fn primary(&self, port: Port) -> Option<Listener<'_>> {
-        let leader_id = self.leader_id?;
+        self.listener_for(self.leader_id?, port)
+    }
+
+    /// As [`Self::primary`], for the cluster port and a partition.
+    pub fn primary_of(&self, partition: &LedSlots) -> Option<Listener<'_>> {
+        self.listener_for(partition.leader_id?, Port::Cluster)
+    }
+
+    fn listener_for(&self, leader_id: u64, port: Port) -> Option<Listener<'_>> {
         let active = || self.listeners(port).filter(|listener| !listener.member.is_standby);
         let of_leader = active().find(|listener| listener.member.id == leader_id);
         of_leader.or_else(|| active().find(|listener| listener.member.is_up))
@@ -107,9 +138,9 @@ impl Topology {
         format!("{low_half:08x}{:0>16}{id:016x}", self.cluster_id)
     }
 
-    /// As [`Self::node_name`], for the only shard. No node has the id 0.
-    pub fn shard_name(&self) -> String {
-        self.node_name(0)
+    /// As [`Self::node_name`], for the shard that begins at a slot. No node has such an id.
+    pub fn shard_name(&self, first_slot: u16) -> String {
+        self.node_name(u64::from(first_slot) << (u64::BITS - u16::BITS))
     }
 }
 

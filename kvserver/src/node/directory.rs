@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use squall_api::partitions::GroupId;
 use squall_client::config::{ConfigFile, MemberAddress, NodeSettings};
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
+use super::routing::Replicas;
 use super::shared::Shared;
-use crate::frontend::{ClientAddresses, Member, Port, Topology};
+use crate::frontend::{ClientAddresses, EntryId, Leaders, LedSlots, Member, Port, Topology};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,7 +30,11 @@ const ELECTION_POLL: Duration = Duration::from_millis(20);
 #[derive(Clone, Serialize, Deserialize)]
 struct Report {
     addresses: ClientAddresses,
+    /// With partitions, the sum of theirs.
     applied_index: u64,
+    /// That of each partition; empty before the first split.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    applied_by_group: BTreeMap<u8, u64>,
     is_stopping: bool,
 }
 
@@ -44,7 +48,9 @@ struct Peer {
 }
 
 pub(super) struct Directory {
+    /// That of the root.
     shared: Arc<Shared>,
+    replicas: Arc<Replicas>,
     own: ClientAddresses,
     cluster_id: String,
     sentinel_name: String,
@@ -55,7 +61,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub fn new(shared: Arc<Shared>, config: &ConfigFile, own: &MemberAddress) -> Self {
+    pub fn new(replicas: Arc<Replicas>, config: &ConfigFile, own: &MemberAddress) -> Self {
+        let shared = replicas.root().shared.clone();
         let settings = config.server.nodes.get(&shared.id).cloned().unwrap_or_default();
         Self {
             own: announced_addresses(own, settings),
@@ -65,54 +72,113 @@ impl Directory {
             peers: Mutex::default(),
             named: Mutex::default(),
             shared,
+            replicas,
         }
     }
 
     /// Returns the view as of the latest probes.
     pub fn topology(&self) -> Topology {
-        let state = self.shared.group.soft_state();
+        self.topology_with(|_| true)
+    }
+
+    /// As [`Self::topology`], which names only leaders that are `is_fit`.
+    fn topology_with(&self, is_fit: impl Fn(NodeId) -> bool) -> Topology {
         let membership = self.shared.members.get();
         let members: Vec<_> = membership.ids().filter_map(|id| self.member(id)).collect();
         let is_up = |id: &NodeId| members.iter().any(|member| member.id == *id && member.is_up);
+        let is_named = |id: &NodeId| is_up(id) && is_fit(*id);
+        let partitions = self.replicas.routes().slot_ranges(0).map(|(slots, group)| {
+            let state = self.replicas.of(group).shared.group.soft_state();
+            LedSlots { slots, term: state.term, leader_id: state.leader.filter(is_named) }
+        });
         Topology {
             cluster_id: self.cluster_id.clone(),
             sentinel_name: self.sentinel_name.clone(),
             own_id: self.shared.id,
-            term: state.term,
-            leader_id: state.leader.filter(is_up),
+            term: self.shared.group.soft_state().term,
+            leader_id: self.groups().filter_map(Shared::leader).find(is_named),
+            partitions: partitions.collect(),
             quorum: membership.ids().filter(|id| membership.is_voter(*id)).count() / 2 + 1,
             members,
         }
     }
 
-    /// Returns a view whose leader has responded after `since`, or one without a leader.
+    /// Returns the root, and then the partitions.
+    fn groups(&self) -> impl Iterator<Item = &Shared> {
+        let partitions = self.replicas.serving().filter(|replica| !replica.group_id().is_root());
+        std::iter::once(&*self.shared).chain(partitions.map(|replica| &*replica.shared))
+    }
+
+    /// Returns a view whose leaders have responded after `since`. It lacks some of `leaders` only
+    /// if waiting was in vain.
     ///
     /// A client that asks has often just lost its connection. Naming the dead leader again would
     /// send it into its backoff, so this waits for the election.
     ///
     /// # Blocking
     /// For up to `leader_wait_timeout_ms`, but only while a majority is up.
-    pub fn confirmed_topology(&self, since: Instant) -> Topology {
+    pub fn confirmed_topology(&self, leaders: Leaders, since: Instant) -> Topology {
         loop {
-            // A quiesced group would notice late that its leader has failed.
-            self.shared.group.unquiesce();
-            if let Some(leader) = self.shared.leader()
-                // After a switch it leads only until the new site has taken over.
-                && !self.shared.sites.is_standby(leader)
-                && self.is_up_after(leader, since)
-                && let topology = self.topology()
-                && topology.leader_id == Some(leader)
-            {
-                self.named.lock().insert(leader);
-                return topology;
+            let confirmed = self.confirm(leaders, since);
+            let topology = self.topology_with(|id| confirmed.contains(&id));
+            let mut leaderless = topology.partitions.iter().filter(|led| led.leader_id.is_none());
+            let is_complete = match leaders {
+                Leaders::Any => topology.leader_id.is_some(),
+                Leaders::OfSlot(slot) => !leaderless.any(|led| led.slots.contains(&slot)),
+                Leaders::OfAllSlots => leaderless.next().is_none(),
+            };
+            if let Leaders::Any = leaders {
+                self.named.lock().extend(topology.leader_id);
             }
-            let can_elect = self.shared.members.get().has_quorum(|id| self.is_up(id));
+            let can_elect = || self.shared.members.get().has_quorum(|id| self.is_up(id));
             let is_stopping = self.shared.front_state.is_stopping();
-            if !can_elect || is_stopping || since.elapsed() >= self.leader_wait {
-                return Topology { leader_id: None, ..self.topology() };
+            if is_complete || !can_elect() || is_stopping || since.elapsed() >= self.leader_wait {
+                return topology;
             }
             std::thread::sleep(ELECTION_POLL);
         }
+    }
+
+    /// Returns those of `leaders` that have responded after `since`. It probes each at most once.
+    fn confirm(&self, leaders: Leaders, since: Instant) -> Vec<NodeId> {
+        let routes = self.replicas.routes();
+        let of_group = |group| &*self.replicas.of(group).shared;
+        let groups: Vec<&Shared> = match leaders {
+            Leaders::Any => self.groups().collect(),
+            Leaders::OfSlot(slot) => vec![of_group(routes.partition(0, slot).group)],
+            Leaders::OfAllSlots => {
+                routes.slot_ranges(0).map(|(_, group)| of_group(group)).collect()
+            }
+        };
+        let (mut asked, mut confirmed) = (BTreeSet::new(), Vec::new());
+        for shared in groups {
+            // A quiesced group would notice late that its leader has failed.
+            shared.group.unquiesce();
+            if let Some(leader) = shared.leader()
+                && asked.insert(leader)
+                // After a switch it leads only until the new site has taken over.
+                && !self.shared.sites.is_standby(leader)
+                && self.is_up_after(leader, since)
+            {
+                confirmed.push(leader);
+                if let Leaders::Any = leaders {
+                    break;
+                }
+            }
+        }
+        confirmed
+    }
+
+    /// Counts the standby nodes that had applied these entries of partitions at the latest probe.
+    pub fn standbys_with(&self, entries: &[EntryId]) -> usize {
+        let has_entries = |Report { applied_by_group, .. }: &Report| {
+            let applied = |entry: &EntryId| applied_by_group.get(&u8::from(entry.group)).copied();
+            entries.iter().all(|entry| applied(entry) >= Some(entry.index))
+        };
+        let members = self.shared.members.get();
+        let standbys = members.ids().filter(|id| self.shared.sites.is_standby(*id));
+        let report_of = |id| self.peers.lock().get(&id)?.report.clone();
+        standbys.filter(|id| self.is_up(*id)).filter_map(report_of).filter(has_entries).count()
     }
 
     /// Responds to the probe of another node. Its report makes a node known as soon as it starts.
@@ -199,8 +265,9 @@ impl Directory {
     fn probe(&self, id: NodeId) {
         let began = Instant::now();
         let report = self.request_report(id);
-        if report.is_none() && self.shared.leader() == Some(id) {
-            self.shared.group.unquiesce();
+        if report.is_none() {
+            let led = self.groups().filter(|shared| shared.leader() == Some(id));
+            led.for_each(|shared| shared.group.unquiesce());
         }
         self.record(id, report, began);
     }
@@ -214,7 +281,8 @@ impl Directory {
             Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
                 let address = self.shared.peers.address(id)?;
                 let addresses = announced_addresses(&address, NodeSettings::default());
-                Some(Report { addresses, applied_index: 0, is_stopping: false })
+                let applied_by_group = BTreeMap::new();
+                Some(Report { addresses, applied_index: 0, applied_by_group, is_stopping: false })
             }
             Err(_) => None,
         }
@@ -236,15 +304,18 @@ impl Directory {
 
     fn own_report(&self) -> Report {
         let state = &self.shared.front_state;
+        let routes = self.replicas.routes();
+        let applied = || routes.groups().map(|group| (u8::from(group), state.applied_index(group)));
         Report {
             addresses: self.own.clone(),
-            applied_index: state.applied_index(GroupId::ROOT),
+            applied_index: applied().map(|(_, index)| index).sum(),
+            applied_by_group: applied().filter(|_| routes.is_split()).collect(),
             is_stopping: state.is_stopping(),
         }
     }
 
     fn encoded_report(&self) -> Bytes {
-        serde_json::to_vec(&self.own_report()).expect("a report has no map that could fail").into()
+        serde_json::to_vec(&self.own_report()).expect("the keys of its map are numbers").into()
     }
 }
 

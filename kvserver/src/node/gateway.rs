@@ -1,16 +1,19 @@
 //! Connects the Redis front end to the cluster: implements [`Cluster`] with the request path.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_api::features;
+use squall_api::partitions::GroupId;
 use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Internal};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Internal, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
+use squall_kvserver_core::store::hash::key_slot;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{Member, MembersRequest, MembersResponse};
@@ -23,10 +26,10 @@ use super::replica::Query;
 use super::request::{Messages, Router, SpanQueue};
 use super::routing::{Dispatcher, Replica, Replicas, in_parallel};
 use super::shared::{Shared, reported_role};
-use crate::change_feed::{Compacted, Filter, Page};
+use crate::change_feed::{Compacted, Filter, Page, Selection, SlotRange};
 use crate::frontend::{
-    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, LogIndexes,
-    Part, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
+    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders,
+    LogIndexes, Part, PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
 };
 use crate::trace_parent::TraceParent;
 
@@ -51,19 +54,23 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    /// Has the leader serve a request of `kvctl member`. Returns the members as it sees them.
-    fn call_leader(&self, action: Action, node_id: u64) -> Result<Vec<Member>, BackendError> {
+    /// Has a group's leader serve a request of `kvctl member`. Returns the members as it sees them.
+    fn call_leader(
+        shared: &Shared,
+        action: Action,
+        node_id: u64,
+    ) -> Result<Vec<Member>, BackendError> {
         let request = MembersRequest { action: action.into(), node_id, ..Default::default() };
-        let leader = self.shared.leader().ok_or(BackendError::NoLeader)?;
-        let response: MembersResponse = if leader == self.shared.id {
-            self.shared.new_member_changes().serve(&request, MajorityCheck::Required)
+        let leader = shared.leader().ok_or(BackendError::NoLeader)?;
+        let response: MembersResponse = if leader == shared.id {
+            shared.new_member_changes().serve(&request, MajorityCheck::Required)
         } else {
-            let client = self.shared.peers.client(leader).ok_or(BackendError::NoLeader)?;
-            let body = proto::encode(&request);
-            let is_leader = || action == Action::Transfer || self.shared.leader() == Some(leader);
+            let client = shared.peers.client(leader).ok_or(BackendError::NoLeader)?;
+            let (method, body) = (shared.method(Method::KV_MEMBERS), proto::encode(&request));
+            let is_leader = || action == Action::Transfer || shared.leader() == Some(leader);
             let uncertain = |cause: &dyn Display| BackendError::Uncertain(cause.to_string());
             let body = client
-                .call_while(Method::KV_MEMBERS, body, MEMBERS_TIMEOUT, UNTRACED, &is_leader)
+                .call_while(method, body, MEMBERS_TIMEOUT, UNTRACED, &is_leader)
                 .map_err(|error| uncertain(&error))?;
             proto::decode(body).map_err(|error| uncertain(&error))?
         };
@@ -151,6 +158,26 @@ impl Cluster for Gateway {
         Box::new(|database, call| routes.group_in_pipeline(call, database))
     }
 
+    fn groups(&self) -> Vec<GroupId> {
+        self.replicas.routes().groups().collect()
+    }
+
+    fn slot_ranges(&self, database: u8) -> Vec<(SlotRange, GroupId)> {
+        self.replicas.routes().slot_ranges(database).collect()
+    }
+
+    fn read_in_slots(
+        &self,
+        session: &mut ClientSession,
+        batch: Arc<Batch>,
+        slots: &[SlotRange],
+        merge: Merge,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, BackendError> {
+        let read = Request { read_only: true, ..Request::of(None, batch) };
+        Ok(self.dispatcher.execute_in_slots(slots, merge, session, &read, is_wanted)?)
+    }
+
     fn execute_parts(
         &self,
         session: &mut ClientSession,
@@ -203,6 +230,15 @@ impl Cluster for Gateway {
         replica.shared.change_feed.read_in(database, seen, filter, count_max, wait)
     }
 
+    fn selected_changes(
+        &self,
+        selection: &Selection,
+        seen: u64,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        self.replicas.changes(selection, seen, wait)
+    }
+
     fn broadcast(&self, request: &Frame) -> Vec<Frame> {
         self.broadcast.call(request)
     }
@@ -242,15 +278,25 @@ impl Cluster for Gateway {
         entries.into_iter().collect::<Option<_>>().map(LogIndexes::new)
     }
 
-    fn synced_copies(&self, index: u64) -> SyncedCopies {
-        let members = self.call_leader(Action::List, 0).unwrap_or_default();
-        let synced = || members.iter().filter(|member| member.matched >= index);
-        let is_local = synced().any(|member| member.node_id == self.shared.id);
-        SyncedCopies { is_local, others: synced().count() - usize::from(is_local) }
+    fn synced_copies(&self, entries: &[EntryId]) -> SyncedCopies {
+        let by_entry = in_parallel(entries.to_vec(), &|| true, |EntryId { group, index }, _| {
+            let members = Self::call_leader(&self.replicas.of(group).shared, Action::List, 0);
+            let synced = members.into_iter().flatten().filter(|member| member.matched >= index);
+            BTreeSet::from_iter(synced.map(|member| member.node_id))
+        });
+        let synced = by_entry.into_iter().reduce(|all, next| &all & &next).unwrap_or_default();
+        let is_local = synced.contains(&self.shared.id);
+        SyncedCopies { is_local, others: synced.len() - usize::from(is_local) }
     }
 
-    fn standby_copies(&self, index: u64) -> usize {
-        if self.is_standby() { 0 } else { self.shared.sites.standbys_with(index) }
+    fn standby_copies(&self, entries: &[EntryId]) -> usize {
+        match entries {
+            _ if self.is_standby() => 0,
+            [EntryId { group, index }] if group.is_root() => {
+                self.shared.sites.standbys_with(*index)
+            }
+            _ => self.directory.standbys_with(entries),
+        }
     }
 
     fn is_standby(&self) -> bool {
@@ -269,7 +315,7 @@ impl Cluster for Gateway {
     fn transfer_leadership(&self, to: Option<u64>) -> Result<(), BackendError> {
         let await_leader = || self.shared.group.wait_for_leader(MEMBERS_TIMEOUT);
         await_leader().map_err(|_| BackendError::NoLeader)?;
-        self.call_leader(Action::Transfer, to.unwrap_or(0))?;
+        Self::call_leader(&self.shared, Action::Transfer, to.unwrap_or(0))?;
         // The old leader responds when it has stepped down, which precedes the election's end.
         await_leader().map(drop).map_err(|error| BackendError::Uncertain(error.to_string()))
     }
@@ -331,21 +377,42 @@ impl Cluster for Gateway {
         self.replicas.leader_loss()
     }
 
-    fn is_leader(&self) -> bool {
-        self.shared.is_leader()
+    fn leads_key(&self, key: &[u8]) -> bool {
+        let routes = self.replicas.routes();
+        let slot = if routes.is_split() { key_slot(key) as u16 } else { 0 };
+        self.replicas.of(routes.partition(0, slot).group).shared.is_leader()
     }
 
     fn topology(&self) -> Topology {
         self.directory.topology()
     }
 
-    fn confirmed_topology(&self, since: Instant) -> Topology {
-        self.directory.confirmed_topology(since)
+    fn confirmed_topology(&self, leaders: Leaders, since: Instant) -> Topology {
+        self.directory.confirmed_topology(leaders, since)
     }
 
     fn save(&self) -> Result<(), String> {
         let save = |replica: &Arc<Replica>| replica.shared.group.take_snapshot().map(drop);
-        self.replicas.serving().try_for_each(save).map_err(|error| error.to_string())
+        // The root has the users, settings and functions.
+        let root = self.is_split().then(|| self.replicas.root());
+        self.replicas.serving().chain(root).try_for_each(save).map_err(|error| error.to_string())
+    }
+
+    fn partitions(&self) -> Vec<PartitionInfo> {
+        let describe = |replica: &Arc<Replica>| {
+            let shared = &replica.shared;
+            let (state, stats) = (shared.group.soft_state(), shared.gauges.store_stats());
+            PartitionInfo {
+                partition: shared.partition,
+                leader: state.leader,
+                term: state.term,
+                applied_index: shared.group.applied(),
+                revision: stats.revision,
+                keys: stats.databases.iter().map(|database| database.keys).sum(),
+                bytes: stats.bytes,
+            }
+        };
+        self.replicas.serving().filter(|_| self.is_split()).map(describe).collect()
     }
 
     fn info(&self) -> ServerInfo {

@@ -193,7 +193,7 @@ impl<'a> Startup<'a> {
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
         let directory =
-            Arc::new(Directory::new(shared.clone(), file, &self.config.address(self.node)));
+            Arc::new(Directory::new(replicas.clone(), file, &self.config.address(self.node)));
         let gateway = Gateway {
             shared: shared.clone(),
             router: router.clone(),

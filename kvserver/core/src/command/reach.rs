@@ -5,7 +5,8 @@
 
 use squall_api::partitions::{DatabaseSet, Partition, Scope, hash_tag, key_slot};
 
-use super::keyspace::sort;
+use super::keyspace::revision::Subject;
+use super::keyspace::{slots, sort};
 use super::prelude::*;
 use super::{Batch, Call, Search, flag, transaction};
 use crate::store::Placement;
@@ -27,6 +28,8 @@ pub enum Reach {
     Swap,
     /// It selects the database of its last argument.
     Select,
+    /// The slot that its arguments name.
+    Slot,
     /// All keys of the database. In a divided one, the node merges the partitions' replies.
     Database(Merge),
     /// As `Database`, for all partitions.
@@ -63,6 +66,10 @@ pub enum Merge {
     Prefix,
     /// Only the partition of the cursor runs it.
     Scan,
+    /// The rows of `CLUSTER SLOT-STATS`, in the requested order.
+    SlotStats,
+    /// As `Least`, or a list of the partitions. A call may also name one of them.
+    Revision,
 }
 
 /// The slots of some keys.
@@ -128,6 +135,17 @@ impl Footprint {
                 self.slots = Slots::Several;
             }
             Reach::Select => *database = args.last().and_then(index_of).unwrap_or(*database),
+            Reach::Slot => match slots::named_slot(call.spec.name, args) {
+                Some(slot) => self.add_slot(*database, slot),
+                None => self.add_databases([*database]),
+            },
+            Reach::Database(Merge::Revision) => match Subject::parse(args) {
+                Ok(Subject::Key(key)) => self.add_key(*database, key),
+                Ok(Subject::Prefix(prefix)) => self.add_prefix(*database, prefix),
+                Ok(Subject::Slot(slot)) => self.add_slot(*database, slot),
+                Ok(Subject::Partitions) => self.add_whole(DatabaseSet::of(*database)),
+                Ok(Subject::Unnamed) | Err(_) => self.add_databases([*database]),
+            },
             Reach::Database(Merge::Prefix) => self.add_prefix(*database, &args[1]),
             Reach::Database(_) => self.add_whole(DatabaseSet::of(*database)),
             // One partition's scripts are as good as another's.
@@ -140,10 +158,15 @@ impl Footprint {
 
     #[inline]
     pub fn add_key(&mut self, database: u8, key: &[u8]) {
+        self.add_slot(database, key_slot(key) as u16);
+    }
+
+    #[inline]
+    fn add_slot(&mut self, database: u8, slot: u16) {
         self.databases = self.databases.union(DatabaseSet::of(database));
         self.slots = match self.slots {
-            Slots::None => Slots::One(key_slot(key)),
-            Slots::One(slot) if slot == key_slot(key) => Slots::One(slot),
+            Slots::None => Slots::One(slot),
+            Slots::One(only) if only == slot => Slots::One(slot),
             _ => Slots::Several,
         };
     }
@@ -227,6 +250,12 @@ impl Call {
             Reach::Database(merge) | Reach::Cluster(merge) => Some(merge),
             _ => None,
         }
+    }
+
+    /// Whether it is `REVISION` without options. Alone, it reads all partitions of its database.
+    #[inline]
+    pub fn is_bare_revision(&self) -> bool {
+        self.spec.action.reach == Reach::Database(Merge::Revision) && self.args.len() == 1
     }
 
     /// Returns the digest of `EVALSHA` and `EVALSHA_RO`.

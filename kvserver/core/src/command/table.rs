@@ -52,7 +52,7 @@ use super::keyspace::database::Scope;
 use super::keyspace::expiry::{EX, EXAT, PX, PXAT};
 use super::keyspace::key::IfPresent;
 use super::keyspace::{
-    database, debug, dump, eviction, expiry, key, object, range, slots, sort, version,
+    database, debug, dump, eviction, expiry, key, object, range, revision, slots, sort, version,
 };
 use super::local::Topic::{Channel, Pattern, Shard};
 use super::local::{ClusterCommand, Local, SentinelCommand};
@@ -309,7 +309,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Sets a string if it has this value.";
     85 @4 "changes" -2 "generic" [READONLY NO_MULTI CATCH_UP] []
         acl(ChangeFilter) local(Changes)
-        => "revision [KEY key|PREFIX prefix] [COUNT count] [BLOCK ms]"
+        => "revision [KEY key|PREFIX prefix] [SLOT slots] [COUNT count] [BLOCK ms]"
         "Reads or awaits the changes after a revision.";
     4 @1 "check" 2 "server" [ADMIN NOSCRIPT] [] reach(Group) write(server::check)
         => "number" "Makes every node sum up its state.";
@@ -388,7 +388,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::FailureReports))
             => "node-id" "Gives 1 if this node does not reach that one.";
         501 @6 "cluster|countkeysinslot" 3 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
-            reach(Database(Merge::Sum)) read(slots::count_keys)
+            reach(Slot) read(slots::count_keys)
             => "slot" "Counts the keys of a slot.";
         502 @6 "cluster|delslots" -3 "cluster" [ADMIN NOSCRIPT] []
             local(Cluster(ClusterCommand::Change))
@@ -409,7 +409,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::Change))
             => "node-id" "Fails: `kvctl` manages the cluster.";
         508 @6 "cluster|getkeysinslot" 4 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
-            reach(Database(Merge::Join)) read(slots::get_keys)
+            reach(Slot) read(slots::get_keys)
             => "slot count" "Lists keys of a slot.";
         509 @6 "cluster|getslotmigrations" 2 "cluster" [ADMIN] []
             local(Cluster(ClusterCommand::Empty))
@@ -459,7 +459,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         521 @6 "cluster|slaves" 3 "cluster" [ADMIN] [] local(Cluster(ClusterCommand::Replicas))
             => "node-id" "Is `CLUSTER REPLICAS`.";
         522 @6 "cluster|slot-stats" -4 "cluster" [READONLY NOSCRIPT ALL_KEYS] []
-            read(slots::slot_stats)
+            reach(Database(Merge::SlotStats)) read(slots::slot_stats)
             => "<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT limit] [ASC|DESC]>"
             "Counts the keys of several slots.";
         108 @4 "cluster|slots" 2 "cluster" [] [] local(Cluster(ClusterCommand::Slots))
@@ -468,7 +468,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             local(Cluster(ClusterCommand::Change))
             => "argument ..." "Fails: `kvctl` manages the cluster.";
     };
-    542 @6 "clusterscan" -2 "generic" [READONLY NOSCRIPT ALL_KEYS] [] read(slots::scan)
+    542 @6 "clusterscan" -2 "generic" [READONLY NOSCRIPT ALL_KEYS] [] reach(Slot) read(slots::scan)
         => "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]"
         "Lists the keys of all slots, or of one, page by page.";
     109 @4 "command" -1 "server" [ACL_CONNECTION] [] local(CommandInfo)
@@ -1001,8 +1001,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(dump::restore) cost(PerByte { argument: 3, factor: 8 })
         => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
             "As RESTORE. A Redis in cluster mode sends it for MIGRATE.";
-    38 @1 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
-        => "" "Reads the number of the last change.";
+    38 @1 "revision" -1 "server" [READONLY FAST ARITY_WAS_EXACT] []
+        reach(Database(Merge::Revision)) read(revision::revision)
+        => "[KEY key|PREFIX prefix|SLOT slot|PARTITIONS]" "Reads the number of the last change.";
     265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP ACL_ADMIN] [] local(Role)
         => "" "Replies as a primary does: every node takes writes.";
     266 @4 "rpop" -2 "list" [WRITE FAST] [one(1, POP)] write(list::pop, Right)
@@ -1042,7 +1043,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         485 @6 "script|show" 3 "scripting" [NOSCRIPT] []
             reach(Cluster(Merge::Found)) read(script::query)
             => "sha1" "Gives the text of a loaded script.";
-        279 @4 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
+        279 @4 "script|writes" 4 "scripting" [NOSCRIPT] []
+            reach(Cluster(Merge::Least)) read(script::writes)
             => "<EVAL|EVALSHA|FCALL> script" "Tests whether a script or function may write.";
     };
     280 @4 "sdiff" -2 "set" [READONLY LINEAR] [many(1, -1, 1, GET)] read(set::combine, Diff)

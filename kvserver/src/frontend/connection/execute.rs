@@ -11,12 +11,13 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use squall_kvserver_core::command::{Batch, Call, Caller, flag};
+use squall_kvserver_core::command::{Batch, Call, Caller, Merge, flag};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_core::store::users::Limit;
 use squall_resp::Frame;
 
 use super::Connection;
+use crate::change_feed::SlotRange;
 use crate::frontend::shared::NO_AUTH;
 use crate::frontend::{
     BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, Part,
@@ -136,6 +137,20 @@ impl Connection<'_> {
             Some(Stop::Refused) => Err(outcome.replies.remove(0)),
             Some(_) => Err(BatchError::WrongReplyCount.into()),
         }
+    }
+
+    /// Executes one read of all keys, on the partitions that have any of `slots`.
+    pub fn read_in_slots(
+        &mut self,
+        call: Call,
+        slots: &[SlotRange],
+        merge: Merge,
+    ) -> Result<Frame, Frame> {
+        let batch = Arc::new(self.batch(vec![call]));
+        let outcome = self.while_connected(|cluster, session, is_wanted| {
+            cluster.read_in_slots(session, Arc::clone(&batch), slots, merge, is_wanted)
+        })?;
+        Ok(self.check_outcome(&batch, BatchKind::Read, outcome)?.replies.remove(0))
     }
 
     /// Executes one call on behalf of a local command. An error reply is an `Err`.

@@ -21,6 +21,7 @@ mod execute;
 mod hand_over;
 mod own_writes;
 mod pipeline;
+mod progress;
 mod publish;
 mod replies;
 mod reply_writer;
@@ -45,6 +46,7 @@ use self::copying::Copying;
 #[cfg(test)]
 pub(super) use self::pipeline::BATCH_COMMANDS_MAX;
 use self::pipeline::Pipeline;
+pub(super) use self::progress::{Goal, has_groups};
 pub(super) use self::publish::count_receivers;
 pub(super) use self::replies::Replies;
 use self::reply_writer::ReplyWriter;

@@ -3,16 +3,14 @@
 //! A follower replies to a write before it has applied it. Only the requests that could observe the
 //! difference wait here, so other writes take no longer.
 
-use std::iter;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Batch, Call, Local, flag};
-use squall_resp::Frame;
 
 use super::Connection;
+use super::progress::{Goal, NodeProgress};
 use super::publish::count_receivers_request;
 use crate::frontend::BroadcastRequest;
-use crate::frontend::shared::integers;
 
 /// A node that lags further must not hold up the clients of the others.
 const LAG_MAX: Duration = Duration::from_millis(500);
@@ -53,35 +51,16 @@ impl Connection<'_> {
     /// a number as its result: a node for which all are 0 is not awaited.
     #[cold]
     fn wait_for_nodes<'a>(&self, receiver_counts: impl IntoIterator<Item = BroadcastRequest<'a>>) {
-        let requests = iter::once(BroadcastRequest::AppliedIndex).chain(receiver_counts);
-        let broadcast = BroadcastRequest::encode_all(requests);
+        let receiver_counts = Vec::from_iter(receiver_counts);
+        let is_done = |node: &NodeProgress| {
+            node.has_reached_goal || node.numbers.iter().all(|receivers| *receivers <= 0)
+        };
         let started = Instant::now();
-        let mut target = None;
-        while started.elapsed() < LAG_MAX {
-            let mut responses = self.front.cluster.broadcast(&broadcast);
-            responses.push(self.front.shared.respond(&broadcast));
-            let nodes: Vec<_> = responses.iter().filter_map(NodeProgress::decode).collect();
-            let furthest = nodes.iter().map(|node| node.applied_index).max().unwrap_or(0);
-            let target = *target.get_or_insert(furthest);
-            if nodes.iter().all(|node| node.applied_index >= target || !node.has_receivers) {
-                return;
-            }
+        let mut goal = Goal::default();
+        while started.elapsed() < LAG_MAX
+            && !goal.poll(self.front, &receiver_counts).iter().all(is_done)
+        {
             std::thread::sleep(POLL_INTERVAL);
         }
-    }
-}
-
-/// One node's response in [`Connection::wait_for_nodes`].
-struct NodeProgress {
-    applied_index: i64,
-    has_receivers: bool,
-}
-
-impl NodeProgress {
-    fn decode(response: &Frame) -> Option<Self> {
-        let Frame::Array(results) = response else { return None };
-        let mut numbers = integers(results);
-        let applied_index = numbers.next()?;
-        Some(Self { applied_index, has_receivers: numbers.any(|receivers| receivers > 0) })
     }
 }

@@ -1,7 +1,8 @@
 //! `CHANGES`: reads the change feed after a revision.
 //!
 //! ```text
-//! CHANGES seen [KEY key | PREFIX prefix] [COUNT count] [BLOCK milliseconds]
+//! CHANGES seen [KEY key | PREFIX prefix] [SLOT slot | SLOT first-last]
+//!         [COUNT count] [BLOCK milliseconds]
 //! ```
 //!
 //! The reply is a pair: the revision for the next request, and the changes. Each is an array:
@@ -20,12 +21,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::Call;
-use squall_kvserver_core::command::prelude::{Options, Outcome, Parsed, SYNTAX_ERROR, integer};
+use squall_kvserver_core::command::prelude::{
+    Options, Outcome, Parsed, SYNTAX_ERROR, ensure, integer, text,
+};
+use squall_kvserver_core::command::{Call, Footprint, SEVERAL_REVISIONS, Slots};
 use squall_kvserver_core::store::{Change, ChangeKind};
 use squall_resp::{Frame, array, error};
 
-use crate::change_feed::Filter;
+use crate::change_feed::{ALL_SLOTS, Filter, Selection, SlotRange};
 use crate::frontend::Connection;
 
 const COUNT_DEFAULT: usize = 1000;
@@ -36,6 +39,7 @@ struct Request {
     /// The client has the changes up to this revision.
     seen: u64,
     filter: Filter,
+    slots: Option<SlotRange>,
     count_max: usize,
     /// How long to wait while no change passes the filter.
     wait: Duration,
@@ -46,6 +50,7 @@ impl Request {
         let mut request = Self {
             seen: unsigned(&args[1])?,
             filter: Filter::Everything,
+            slots: None,
             count_max: COUNT_DEFAULT,
             wait: Duration::ZERO,
         };
@@ -56,6 +61,7 @@ impl Request {
             match &*option {
                 "KEY" if !has_filter => request.filter = Filter::Key(value.to_vec()),
                 "PREFIX" if !has_filter => request.filter = Filter::Prefix(value.to_vec()),
+                "SLOT" if request.slots.is_none() => request.slots = Some(slot_range(value)?),
                 "COUNT" => request.count_max = unsigned(value)?.max(1) as usize,
                 // 0 means as long as possible, as in Redis.
                 "BLOCK" if value == "0" => request.wait = WAIT_MAX,
@@ -71,12 +77,49 @@ fn unsigned(argument: &[u8]) -> Parsed<u64> {
     u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR)
 }
 
+/// Parses `slot` or `first-last`.
+fn slot_range(argument: &[u8]) -> Parsed<SlotRange> {
+    let text = text(argument);
+    let (first, last) = text.split_once('-').unwrap_or((&*text, &*text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if first <= last && ALL_SLOTS.contains(&last) => Ok(first..=last),
+        _ => Err(Frame::error("ERR Invalid or out of range slot")),
+    }
+}
+
+/// Returns the slots in which the keys of a filter can be.
+fn slots_of(filter: &Filter, database: u8) -> SlotRange {
+    let mut footprint = Footprint::default();
+    match filter {
+        Filter::Key(key) => footprint.add_key(database, key),
+        Filter::Prefix(prefix) => footprint.add_prefix(database, prefix),
+        Filter::Everything => {}
+    }
+    if let Slots::One(slot) = footprint.slots { slot..=slot } else { ALL_SLOTS }
+}
+
+/// Refuses a client's `REVISION` that names no partition of a divided database. A client with a
+/// cache uses it only as a barrier.
+#[inline]
+pub fn check_revision(connection: &Connection, call: &Call) -> Parsed<()> {
+    let is_ambiguous = call.is_bare_revision()
+        && !connection.caching.is_on()
+        && connection.front.cluster.is_divided(connection.database);
+    ensure!(!is_ambiguous, SEVERAL_REVISIONS);
+    Ok(())
+}
+
 pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let Request { seen, filter, count_max, wait } = Request::parse(args)?;
+    let Request { seen, filter, slots, count_max, wait } = Request::parse(args)?;
+    let database = connection.database;
+    let slots = slots.unwrap_or_else(|| slots_of(&filter, database));
+    let has_all = |own: &SlotRange| own.contains(slots.start()) && own.contains(slots.end());
+    let partitions = connection.front.cluster.slot_ranges(database);
+    ensure!(partitions.iter().any(|(own, _)| has_all(own)), SEVERAL_REVISIONS);
     // Earlier replies must not wait for the next change.
     connection.flush();
-    let page =
-        connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
+    let selection = Selection { database, slots, filter: &filter, count_max };
+    let page = connection.front.cluster.selected_changes(&selection, seen, wait);
     // The wait does not make a request slow.
     connection.session.received = Instant::now();
     // The user may have lost the permission during the wait.

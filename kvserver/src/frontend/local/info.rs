@@ -14,10 +14,10 @@ use squall_resp::Frame;
 
 use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
 use super::memory::{ResidentMemory, store_stats, system_bytes};
-use super::replication::Role;
+use super::replication::{Role, replication_offset};
 use super::sentinel::master_summary;
 use crate::frontend::clients::{ClientState, Dismissal};
-use crate::frontend::server_info::{ServerInfo, StoreStats};
+use crate::frontend::server_info::{PartitionInfo, ServerInfo, StoreStats};
 use crate::frontend::settings::Tunable;
 use crate::frontend::shared::CommandCounters;
 use crate::frontend::{Connection, FrontEnd, Port, unix_time};
@@ -25,6 +25,8 @@ use crate::frontend::{Connection, FrontEnd, Port, unix_time};
 const SECONDS_PER_DAY: u64 = 86_400;
 const LRU_CLOCK_BITS: u32 = 24;
 const REPLID_DIGITS: usize = 40;
+/// A store that was never split lacks this section.
+const PARTITIONS: &str = "Partitions";
 
 /// The text so far, and the state that its sections show.
 struct Report<'a> {
@@ -77,6 +79,7 @@ const SECTIONS: &[Section] = &[
     Section { is_default: false, ..section("Latencystats", latencies) },
     section("Cluster", cluster),
     section("Raft", raft),
+    section(PARTITIONS, partitions),
     section("Keyspace", keyspace),
 ];
 
@@ -100,7 +103,8 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     };
     let sections = if port == Port::Sentinel { SENTINEL_SECTIONS } else { SECTIONS };
     for &Section { title, add_fields, is_default } in sections {
-        if wants_all || is_named(title) || (wants_default && is_default) {
+        let exists = title != PARTITIONS || front.cluster.is_split();
+        if exists && (wants_all || is_named(title) || (wants_default && is_default)) {
             report.text += &format!("\r\n# {title}\r\n");
             add_fields(&mut report);
         }
@@ -362,7 +366,7 @@ fn replication(report: &mut Report) {
 }
 
 fn add_role(report: &mut Report, role: &str) {
-    let offset = report.info.raft_applied_index;
+    let offset = replication_offset(report.front, report.info);
     report.add(&[("role", &role), ("connected_slaves", &0), ("master_repl_offset", &offset)]);
     report.add(&[
         ("master_failover_state", &"no-failover"),
@@ -456,6 +460,23 @@ fn raft(report: &mut Report) {
         ("raft_log_bytes", &info.raft_log_bytes),
         ("raft_sessions", &info.machine.sessions),
     ]);
+}
+
+fn partitions(report: &mut Report) {
+    let all = report.front.cluster.partitions();
+    let led = all.iter().filter(|each| each.leader == Some(report.info.node_id)).count();
+    report.add(&[("partitions", &all.len()), ("partitions_led", &led)]);
+    for PartitionInfo { partition, leader, term, applied_index, revision, keys, bytes } in all {
+        // A comma separates the fields.
+        let databases = partition.scope.databases().to_string().replace(", ", "+");
+        let (first, last) = partition.scope.slots();
+        let leader = leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
+        let fields = format!(
+            "databases={databases},slots={first}-{last},leader={leader},term={term},\
+             applied_index={applied_index},revision={revision},keys={keys},bytes={bytes}"
+        );
+        report.add(&[(&format!("partition{}", partition.group), &fields)]);
+    }
 }
 
 fn keyspace(report: &mut Report) {

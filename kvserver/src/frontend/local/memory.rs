@@ -49,7 +49,10 @@ pub fn object(connection: &mut Connection, args: &[Bytes], command: Local) -> Ou
 /// the store's own `INFO` has shown at the command's position.
 pub fn store_stats(connection: &Connection) -> StoreStats {
     let mut stats = connection.front.cluster.store_stats();
-    let reply = connection.transaction.position().and_then(|position| position.reply.as_ref());
+    // The reply of one partition lacks the keys of the others.
+    let position =
+        connection.transaction.position().filter(|_| !connection.front.cluster.is_split());
+    let reply = position.and_then(|position| position.reply.as_ref());
     let Some(Frame::Verbatim(text) | Frame::Bulk(text)) = reply else { return stats };
     let text = String::from_utf8_lossy(text);
     // Below feature level 6 it lacks this section.

@@ -14,6 +14,7 @@ use squall_kvserver_core::command::prelude::{
     Outcome, Parsed, SYNTAX_ERROR, ensure, integer, text, wrong_arity,
 };
 use squall_kvserver_core::host::paced;
+use squall_kvserver_core::store::hash::key_slot;
 use squall_resp::{Frame, error};
 
 use crate::frontend::Connection;
@@ -114,7 +115,10 @@ pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         }
     }
     // Also after a failure, since the target has these keys.
-    for calls in deletions.chunks(DELETIONS_PER_ENTRY) {
+    let is_divided = connection.front.cluster.is_divided(connection.database);
+    let fit_one_entry =
+        |a: &Call, b: &Call| !is_divided || key_slot(&a.args[1]) == key_slot(&b.args[1]);
+    for calls in deletions.chunk_by(fit_one_entry).flat_map(|run| run.chunks(DELETIONS_PER_ENTRY)) {
         if let Err(error) = delete(connection, calls) {
             failure = failure.or(Some(error));
         }

@@ -6,7 +6,7 @@
 //! the store, a function may read the clock, wait, and send requests to the cluster.
 
 mod acl;
-mod changes;
+pub(crate) mod changes;
 mod client;
 mod client_filter;
 pub(crate) mod cluster;
@@ -32,6 +32,8 @@ pub(crate) mod replication;
 pub(crate) mod scripts;
 pub(crate) mod sentinel;
 pub(crate) mod session;
+pub(crate) mod shard_reads;
+mod shards;
 mod stats;
 mod sync;
 mod syntax;

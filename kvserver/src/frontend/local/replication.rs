@@ -13,12 +13,15 @@ use squall_kvserver_core::command::prelude::{
 use squall_kvserver_core::command::{Call, flag};
 use squall_resp::{Frame, array};
 
+use super::shards::Shards;
 use crate::config::MemberAddress;
+use crate::frontend::connection::{Goal, has_groups};
 use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
-use crate::frontend::shared::integers;
 use crate::frontend::topology::Listener;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd, Port, SyncedCopies, unix_time};
+use crate::frontend::{
+    Connection, FrontEnd, LogIndexes, Port, ServerInfo, SyncedCopies, unix_time,
+};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -29,12 +32,11 @@ const REPLICA_COUNT_LIFETIME: Duration = Duration::from_secs(1);
 /// Counts the nodes, except one, that have applied what the furthest had when the wait began.
 pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let wanted = integer(&args[1])?;
-    let mut goal = None;
+    let mut goal = Goal::default();
     poll(connection, &args[2], |front| {
-        let applied = front.broadcast([BroadcastRequest::AppliedIndex]).remove(0);
-        let goal = *goal.get_or_insert_with(|| integers(&applied).max().unwrap_or(0));
-        let nodes = integers(&applied).filter(|index| *index >= goal).count();
-        let replicas = (nodes.saturating_sub(1) + front.cluster.standby_copies(goal as u64)) as i64;
+        let nodes = goal.poll(front, &[]).iter().filter(|node| node.has_reached_goal).count();
+        let replicas =
+            (nodes.saturating_sub(1) + front.cluster.standby_copies(goal.entries())) as i64;
         (replicas.into(), replicas >= wanted)
     })
 }
@@ -47,11 +49,14 @@ pub fn wait_aof(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let local = integer(&args[1])?;
     ensure!((0..=1).contains(&local), "ERR value is out of range, value must between 0 and 1");
     let replicas = at_least(0, &args[2], "ERR value is out of range, must be positive")?;
-    let mut goal = None;
+    let mut goal: Option<LogIndexes> = None;
     poll(connection, &args[3], |front| {
-        goal = goal.or_else(|| front.cluster.committed_index());
+        let cluster = &front.cluster;
+        // A group that has split retires, and its children have all its writes.
+        goal.take_if(|goal| !has_groups(goal.entries(), &cluster.groups()));
+        goal = goal.take().or_else(|| cluster.committed_indexes());
         let SyncedCopies { is_local, others } =
-            goal.map(|index| front.cluster.synced_copies(index)).unwrap_or_default();
+            goal.as_ref().map(|goal| cluster.synced_copies(goal.entries())).unwrap_or_default();
         let own = i64::from(is_local);
         (array![own, others], own >= local && others >= replicas)
     })
@@ -82,6 +87,7 @@ fn poll(
 ///
 /// Transfers the leadership, and replies when that has ended. So there is never one to abort. Raft
 /// limits its time, and never elects a node that lacks writes, so the options have no effect.
+/// With partitions it moves the root, whose leader the Sentinel port names.
 pub fn failover(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     if let [_, word] = args {
         ensure!(!is(word, "ABORT"), "ERR No failover in progress.");
@@ -167,12 +173,22 @@ impl Role {
             return Role::Master;
         }
         let topology = front.cluster.topology();
-        match topology.primary(port) {
+        let primary = match port {
+            Port::Cluster => Shards::of(&topology).own().map(|shard| shard.primary),
+            _ => topology.primary(port),
+        };
+        match primary {
             Some(primary) if primary.member.id == topology.own_id => Role::Master,
             Some(Listener { host, port, .. }) => Role::Replica { host: host.to_owned(), port },
             None => Role::CutOff,
         }
     }
+}
+
+/// Returns the applied index, or the sum of the partitions' ones.
+pub fn replication_offset(front: &FrontEnd, info: &ServerInfo) -> u64 {
+    let applied = front.cluster.partitions().into_iter().map(|partition| partition.applied_index);
+    applied.reduce(u64::saturating_add).unwrap_or(info.raft_applied_index)
 }
 
 /// `ROLE`
@@ -181,7 +197,7 @@ pub fn role(connection: &mut Connection) -> Outcome {
     if client.port == Port::Sentinel {
         return Ok(array!["sentinel", array![front.cluster.topology().sentinel_name]]);
     }
-    let offset = front.cluster.info().raft_applied_index;
+    let offset = replication_offset(front, &front.cluster.info());
     let replicas = Frame::EMPTY;
     Ok(match Role::of(front, client.port) {
         Role::Master => array!["master", offset, replicas],

@@ -9,7 +9,7 @@ use squall_kvserver_core::command::{Call, Local, SentinelCommand, Topic};
 use squall_resp::{Frame, array, error};
 
 use crate::frontend::topology::Listener;
-use crate::frontend::{Connection, Port, Topology};
+use crate::frontend::{Connection, Leaders, Port, Topology};
 
 /// Refuses the commands that a Sentinel lacks.
 pub fn admit(call: &Call) -> Parsed<()> {
@@ -33,7 +33,7 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
         "ERR unknown command 'sentinel' at this port; use the Sentinel port (node0sentinelport)"
     );
     let cluster = &connection.front.cluster;
-    let confirmed = || cluster.confirmed_topology(connection.session.received);
+    let confirmed = || cluster.confirmed_topology(Leaders::Any, connection.session.received);
     let topology = cluster.topology();
     let is_named = args.get(2).is_some_and(|name| *name == topology.sentinel_name);
     match command {

@@ -34,8 +34,8 @@ pub(crate) enum BroadcastRequest<'a> {
     KeyUsage(&'a Bytes),
     /// Replaces the node's users by these encoded ones, if they are newer.
     OfferUsers(&'a Bytes),
-    /// Result: the index of the last applied entry.
-    AppliedIndex,
+    /// Result: the index of the last applied entry of a group.
+    AppliedIndex(GroupId),
     /// Result: the number of monitors.
     CountMonitors,
     /// Makes the node broadcast the commands of its clients for this long.
@@ -68,7 +68,8 @@ impl<'a> BroadcastRequest<'a> {
             Self::KeyFrequency(key) => array!["frequency", key],
             Self::KeyUsage(key) => array!["use", key],
             Self::OfferUsers(users) => array!["users", users.clone()],
-            Self::AppliedIndex => array!["applied"],
+            Self::AppliedIndex(GroupId::ROOT) => array!["applied"],
+            Self::AppliedIndex(group) => array!["applied", group.index()],
             Self::CountMonitors => array!["monitors"],
             Self::RenewMonitorLease { duration_ms } => array!["monitor", duration_ms],
             Self::ShowToMonitors(line) => array!["show", line.into_owned()],
@@ -97,7 +98,10 @@ impl<'a> BroadcastRequest<'a> {
             (b"frequency", [Bulk(key)]) => Self::KeyFrequency(key),
             (b"use", [Bulk(key)]) => Self::KeyUsage(key),
             (b"users", [Bulk(users)]) => Self::OfferUsers(users),
-            (b"applied", []) => Self::AppliedIndex,
+            (b"applied", []) => Self::AppliedIndex(GroupId::ROOT),
+            (b"applied", [Integer(group)]) => {
+                Self::AppliedIndex(GroupId::new(u8::try_from(*group).ok()?)?)
+            }
             (b"monitors", []) => Self::CountMonitors,
             (b"monitor", [Integer(duration_ms)]) => {
                 Self::RenewMonitorLease { duration_ms: u64::try_from(*duration_ms).ok()? }
@@ -136,7 +140,7 @@ impl<'a> BroadcastRequest<'a> {
                 }
                 Frame::Nil
             }
-            Self::AppliedIndex => shared.applied_index(GroupId::ROOT).into(),
+            Self::AppliedIndex(group) => shared.applied_index(group).into(),
             Self::CountMonitors => subscribers().monitors.len().into(),
             Self::RenewMonitorLease { duration_ms } => {
                 shared.monitor_lease.extend(duration_ms);
@@ -215,7 +219,8 @@ mod tests {
             (KeyFrequency(name), array!["frequency", "a"]),
             (KeyUsage(name), array!["use", "a"]),
             (OfferUsers(name), array!["users", "a"]),
-            (AppliedIndex, array!["applied"]),
+            (AppliedIndex(GroupId::ROOT), array!["applied"]),
+            (AppliedIndex(GroupId::new(3).unwrap()), array!["applied", 3_i64]),
             (CountMonitors, array!["monitors"]),
             (RenewMonitorLease { duration_ms: 7 }, array!["monitor", 7_i64]),
             (ShowToMonitors(Cow::Owned(Frame::OK)), array!["show", Frame::OK]),

@@ -35,6 +35,8 @@ const PREPARE_PAUSE: Duration = Duration::from_micros(500);
 /// The first candidate campaigns this often, because the other members may not have started yet.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(5);
 const CAMPAIGNS_MAX: usize = 200;
+/// How long watchers that are behind a split can read the parent's changes.
+const PARENT_FEED_LIFETIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Keeper {
     partitions: Arc<Partitions>,
@@ -107,6 +109,11 @@ impl Keeper {
         self.release_parents();
         self.start_orphans(map)?;
         self.delete_retired(map)?;
+        for replica in self.partitions.replicas.all() {
+            if replica.shared.has_children.load(Relaxed) {
+                replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
+            }
+        }
         let split = map.current();
         let is_prepared = match split {
             Some(split) if split.stage == Stage::Planned => self.prepare(split)?,
@@ -279,7 +286,6 @@ impl Keeper {
                 stop_group(&replica.group);
                 replica.peers.close();
                 replica.gauges.clear();
-                replica.change_feed.restart(replica.change_feed.revision());
             }
             self.waiting.remove(&group);
             let startup = &partitions.factory.startup;

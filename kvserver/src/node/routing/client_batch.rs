@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use squall_api::partitions::{DatabaseSet, Partition};
 use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, Shortage};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, SEVERAL_REVISIONS, Shortage};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
@@ -138,6 +138,7 @@ impl Dispatcher {
             let mut given =
                 Vec::from_iter(parts.iter_mut().filter_map(|part| part.get_mut(at)?.take()));
             replies.push(match (call.merge(), given.pop()) {
+                (_, Some(_)) if call.is_bare_revision() && !given.is_empty() => SEVERAL_REVISIONS,
                 (Some(merge), Some(last)) => {
                     merge_replies(merge, call, [given, vec![last]].concat())
                 }

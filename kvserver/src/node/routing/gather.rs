@@ -14,6 +14,7 @@ use squall_resp::Frame;
 use super::dispatch::{Dispatched, Dispatcher, Pin};
 use super::merge::merge_replies;
 use super::routes::Routes;
+use crate::change_feed::SlotRange;
 use crate::frontend::{ClientSession, IsWanted};
 use crate::node::request::NO_LEADER;
 
@@ -84,12 +85,41 @@ impl Dispatcher {
         request: &Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
-        self.reserve(session);
-        let idle = &*session;
         let has_database = |_: &Routes, partition: &Partition| {
             databases.includes(partition.scope.databases())
                 || partition.scope.databases().includes(databases)
         };
+        self.merge_among(has_database, merge, session, request, is_wanted)
+    }
+
+    /// As [`Self::execute_merged`], on the partitions that have any of these slots.
+    pub fn execute_in_slots(
+        &self,
+        slots: &[SlotRange],
+        merge: Merge,
+        session: &mut ClientSession,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let database = request.commands.database;
+        let has_slot = |_: &Routes, Partition { scope, .. }: &Partition| {
+            let (first, last) = scope.slots();
+            scope.has(database, first)
+                && slots.iter().any(|slots| *slots.start() <= last && first <= *slots.end())
+        };
+        self.merge_among(has_slot, merge, session, request, is_wanted)
+    }
+
+    fn merge_among(
+        &self,
+        is_needed: impl Fn(&Routes, &Partition) -> bool,
+        merge: Merge,
+        session: &mut ClientSession,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        self.reserve(session);
+        let idle = &*session;
         let run = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
             let (session, pin) = (&mut idle.clone(), Some(Pin::first_of(partition)));
             let result =
@@ -97,7 +127,7 @@ impl Dispatcher {
             self.reserve(session);
             result
         };
-        let outcomes = self.on_each(request, is_wanted, has_database, run)?;
+        let outcomes = self.on_each(request, is_wanted, is_needed, run)?;
         let replies: Vec<Frame> =
             outcomes.into_iter().flat_map(|outcome| outcome.replies).collect();
         let reply = merge_replies(merge, &request.commands.calls[0], replies);

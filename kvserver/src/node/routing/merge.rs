@@ -1,6 +1,8 @@
 //! Makes one reply of those that several partitions have given to the same call.
 
-use squall_kvserver_core::command::{Call, Merge, merge_ranges};
+use squall_kvserver_core::command::{
+    Call, Merge, SEVERAL_REVISIONS, merge_ranges, merge_slot_stats,
+};
 use squall_resp::Frame;
 
 /// `replies` has one for each partition, and at least one.
@@ -36,8 +38,25 @@ pub(super) fn merge_replies(merge: Merge, call: &Call, mut replies: Vec<Frame>) 
             let at = getrandom::u32().unwrap_or(0) as usize % replies.len().max(1);
             replies.into_iter().nth(at).unwrap_or(Frame::Nil)
         }
+        Merge::SlotStats => merge_slot_stats(&call.args, replies.into_iter().flat_map(items))
+            .unwrap_or_else(|error| error),
+        Merge::Revision => merge_revisions(call, replies),
         Merge::Range | Merge::Prefix => {
             merge_ranges(&call.args, replies).unwrap_or_else(|error| error)
+        }
+    }
+}
+
+fn merge_revisions(call: &Call, mut replies: Vec<Frame>) -> Frame {
+    match replies[..] {
+        [_] => replies.remove(0),
+        // It serves as a barrier. A watcher that starts from the lowest revision misses nothing.
+        _ if call.is_bare_revision() => replies.iter().filter_map(integer).min().into(),
+        [Frame::Integer(_), ..] => SEVERAL_REVISIONS,
+        _ => {
+            let mut partitions = Vec::from_iter(replies.into_iter().flat_map(items));
+            partitions.sort_by_cached_key(|row| items(row.clone()).first().and_then(integer));
+            Frame::Array(partitions)
         }
     }
 }

@@ -7,10 +7,12 @@
 //! | `gather.rs`, `merge.rs` | Runs a batch on several partitions; makes one reply of theirs. |
 //! | `shared_state.rs`, `scripts.rs` | Copies users, settings and functions; and loaded scripts. |
 //! | `client_batch.rs` | Runs the batch of a `KvClient`, which has its own session. |
+//! | `changes.rs` | Finds the feed that has a watcher's next changes. |
 //!
 //! Routes may be out of date. A group checks each request against its own scope, and one that has
 //! split replies `Stop::Moved`.
 
+mod changes;
 mod client_batch;
 mod dispatch;
 mod gather;

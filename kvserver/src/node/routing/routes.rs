@@ -3,6 +3,8 @@
 use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS};
 use squall_kvserver_core::command::{Batch, Call, Footprint, Merge, Reach, Slots, scanned_slot};
 
+use crate::change_feed::SlotRange;
+
 pub(crate) struct Routes {
     /// 0 while the root is the only replica.
     version: usize,
@@ -77,6 +79,19 @@ impl Routes {
         &ranges[ranges.partition_point(|(first, _)| *first <= slot) - 1].1
     }
 
+    /// Returns the partition that has all these slots, if there is one.
+    pub fn partition_of_all(&self, database: u8, slots: &SlotRange) -> Option<&Partition> {
+        let partition = self.partition(database, *slots.start());
+        (partition.group == self.partition(database, *slots.end()).group).then_some(partition)
+    }
+
+    /// As [`Self::ranges`], with the last slot of each.
+    pub fn slot_ranges(&self, database: u8) -> impl Iterator<Item = (SlotRange, GroupId)> {
+        let ranges = self.ranges(database);
+        let ends = ranges.iter().skip(1).map(|(next, _)| *next).chain([SLOTS]);
+        ranges.iter().zip(ends).map(|((first, partition), end)| (*first..=end - 1, partition.group))
+    }
+
     /// Returns the partition of the first key of `footprint`. Without keys, any would do.
     #[inline]
     pub fn home(&self, footprint: &Footprint, database: u8) -> &Partition {
@@ -102,6 +117,11 @@ impl Routes {
             Reach::Cluster(merge) => Target::Each(DatabaseSet::ALL, merge),
             Reach::Database(Merge::Scan) => {
                 Target::One(self.partition(database, scanned_slot(&call.args)).group)
+            }
+            Reach::Database(merge)
+                if call.is_bare_revision() && self.ranges(database).len() > 1 =>
+            {
+                Target::Each(DatabaseSet::of(database), merge)
             }
             Reach::Database(merge) => match by_footprint() {
                 Target::Refused(_) => Target::Each(DatabaseSet::of(database), merge),
@@ -171,6 +191,11 @@ mod tests {
             (0, "SORT {a}1 BY {a}w* GET #", one(3)),
             (0, "PREFIX {b}:", one(2)),
             (0, "NEXTID", one(1)),
+            (0, "REVISION KEY a", one(3)),
+            (0, "REVISION", Target::Each(DatabaseSet::of(0), Merge::Revision)),
+            (0, "CLUSTER COUNTKEYSINSLOT 8192", one(3)),
+            (0, "CLUSTERSCAN 0 SLOT 8192", one(3)),
+            (5, "REVISION", one(1)),
             (0, "SCAN 1073741824", one(3)),
             (0, "DBSIZE", Target::Each(DatabaseSet::of(0), Merge::Sum)),
             (5, "DBSIZE", one(1)),

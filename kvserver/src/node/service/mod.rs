@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_raft::core::types::NodeId;
+use squall_rpc::proto::kv::MembersRequest;
+use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
 use self::backups::Backups;
@@ -83,6 +85,14 @@ impl Service {
     }
 }
 
+/// Lists the members of a partition, or transfers its leadership. They change only with the root's.
+fn serve_partition_members(shared: &Shared, request: &MembersRequest) -> Result<Bytes, Status> {
+    if !matches!(Action::try_from(request.action), Ok(Action::List | Action::Transfer)) {
+        return Err(failed("the members of a partition follow those of the root"));
+    }
+    Ok(proto::encode(&shared.new_member_changes().serve(request, MajorityCheck::Required)))
+}
+
 impl Handler for Service {
     fn is_cluster_alias(&self, cluster_id: &[u8; 16]) -> bool {
         self.handshake_ids.contains(cluster_id)
@@ -131,6 +141,9 @@ impl Handler for Service {
             }
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
+            (Method::KV_MEMBERS, _) if !replica.group_id().is_root() => {
+                serve_partition_members(shared, &proto::decode(body)?)
+            }
             (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
             (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
             (Method::KV_SITE_REPORT, Some(from)) => {

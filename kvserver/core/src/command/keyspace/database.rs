@@ -42,6 +42,20 @@ pub fn scanned_slot(args: &[Bytes]) -> u16 {
     slot_of(position_of(cursor, OMITTED_BITS)).min(SLOTS - 1) as u16
 }
 
+/// Returns the cursor with which a `SCAN` begins at `slot`.
+pub fn cursor_of_slot(slot: u16) -> u64 {
+    position_in_slot(slot.into(), 0) >> OMITTED_BITS
+}
+
+/// Returns where a scan continues after a page. At the end of a partition, that is the next one.
+pub fn next_position(db: Reader, after_page: u64) -> u64 {
+    let next_slot = usize::from(db.store.placement.partition.scope.slots().1) + 1;
+    match after_page {
+        0 if next_slot < SLOTS => position_in_slot(next_slot, 0),
+        position => position,
+    }
+}
+
 /// Returns the next cursor and the keys.
 fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
     offload_if(is_long_scan(db, scan), || {
@@ -52,12 +66,7 @@ fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
             db.database.scan_coarsely(start, omitted_bits, scan.count, scan.pattern, db.now_ms);
         let has_type =
             |key: &&Bytes| scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)));
-        // The next partition continues where this one ends.
-        let next_slot = usize::from(db.store.placement.partition.scope.slots().1) + 1;
-        let cursor = match page.cursor {
-            0 if next_slot < SLOTS => position_in_slot(next_slot, 0),
-            cursor => cursor,
-        };
+        let cursor = next_position(db, page.cursor);
         (cursor >> omitted_bits, Frame::bulks(page.keys.iter().filter(has_type)))
     })
 }

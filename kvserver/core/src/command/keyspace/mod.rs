@@ -9,6 +9,7 @@ pub(super) mod expiry;
 pub(super) mod key;
 pub(super) mod object;
 pub(super) mod range;
+pub(super) mod revision;
 pub(super) mod slots;
 pub(super) mod sort;
 pub(super) mod version;

@@ -4,7 +4,7 @@
 use core::cmp::Reverse;
 use core::ops::RangeInclusive;
 
-use super::database::is_long_scan;
+use super::database::{is_long_scan, next_position};
 use super::key::type_name;
 use crate::command::data_types::collection::Scan;
 use crate::command::prelude::*;
@@ -22,9 +22,23 @@ fn parse_slot(argument: &[u8]) -> Parsed<Option<usize>> {
     Ok(usize::try_from(integer(argument)?).ok().filter(|slot| *slot < SLOTS))
 }
 
+pub fn valid_slot(argument: &[u8]) -> Parsed<usize> {
+    parse_slot(argument)?.ok_or(Frame::error("ERR Invalid slot"))
+}
+
+/// Returns the slot that a call with [`Reach::Slot`](crate::command::Reach) reads first, unless it
+/// is malformed.
+pub fn named_slot(name: &str, args: &[Bytes]) -> Option<u16> {
+    let slot = match name {
+        "clusterscan" => slot_of(SlotScan::parse(args).ok()?.start).min(SLOTS - 1),
+        _ => valid_slot(&args[2]).ok()?,
+    };
+    Some(slot as u16)
+}
+
 /// `CLUSTER COUNTKEYSINSLOT slot`
 pub fn count_keys(args: &[Bytes]) -> Parsed<impl Query> {
-    let slot = parse_slot(&args[2])?.ok_or(Frame::error("ERR Invalid slot"))?;
+    let slot = valid_slot(&args[2])?;
     Ok(move |db: Reader| Ok(keys_in_slot(db, slot).count().into()))
 }
 
@@ -37,33 +51,48 @@ pub fn get_keys(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| Ok(Frame::array(keys_in_slot(db, slot).take(count).map(Frame::bulk))))
 }
 
+/// The arguments of `CLUSTERSCAN`.
+struct SlotScan {
+    /// The position at which it continues.
+    start: u64,
+    slot: Option<usize>,
+    /// Those that `SCAN` has, too.
+    scan_args: Vec<Bytes>,
+}
+
+impl SlotScan {
+    fn parse(args: &[Bytes]) -> Parsed<Self> {
+        let cursor: u64 = text(&args[1]).parse().map_err(|_| Frame::error("ERR Invalid cursor"))?;
+        let mut scan_args = vec![args[1].clone()];
+        let mut slot = None;
+        for option in args[2..].chunks(2) {
+            match option {
+                [name, number] if is(name, "SLOT") => slot = Some(valid_slot(number)?),
+                _ => scan_args.extend_from_slice(option),
+            }
+        }
+        Scan::parse(&scan_args, None)?;
+        let start = cursor.max(slot.map_or(0, |slot| position_in_slot(slot, 0)));
+        Ok(Self { start, slot, scan_args })
+    }
+}
+
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
-/// The cursor is opaque to clients. With one shard it needs no hash tag, and is a position.
+/// The cursor is opaque to clients. Any node serves it, so it needs no hash tag, and is a position.
 pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
-    let cursor: u64 = text(&args[1]).parse().map_err(|_| Frame::error("ERR Invalid cursor"))?;
-    let mut scan_args = vec![args[1].clone()];
-    let mut slot = None;
-    for option in args[2..].chunks(2) {
-        match option {
-            [name, number] if is(name, "SLOT") => {
-                slot = Some(parse_slot(number)?.ok_or(Frame::error("ERR Invalid slot"))?);
-            }
-            _ => scan_args.extend_from_slice(option),
-        }
-    }
-    Scan::parse(&scan_args, None)?;
+    let SlotScan { start, slot, scan_args } = SlotScan::parse(args)?;
     Ok(move |db: Reader| {
         let scan = Scan::parse(&scan_args, None)?;
-        let start = cursor.max(slot.map_or(0, |slot| position_in_slot(slot, 0)));
         Ok(offload_if(is_long_scan(db, &scan), || {
             let page = db.database.scan(start, scan.count, scan.pattern, db.now_ms);
             let is_wanted = |key: &&Bytes| {
                 slot.is_none_or(|slot| key_slot(key) == slot)
                     && scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)))
             };
-            let has_left_slot = slot.is_some_and(|slot| slot_of(page.cursor) != slot);
-            let next = if has_left_slot { 0 } else { page.cursor };
+            let next = next_position(db, page.cursor);
+            let has_left_slot = slot.is_some_and(|slot| slot_of(next) != slot);
+            let next = if has_left_slot { 0 } else { next };
             array![next.to_string(), Frame::bulks(page.keys.iter().filter(is_wanted))]
         }))
     })
@@ -119,11 +148,16 @@ impl Selection {
 
     /// Returns each selected slot with the number of its keys.
     fn count(&self, db: Reader) -> Vec<(usize, usize)> {
-        let slots = match self {
-            Self::Range(range) => range.clone(),
-            Self::Fullest { .. } | Self::Emptiest { .. } => 0..=SLOTS - 1,
-        };
-        let mut counts: Vec<_> = slots.map(|slot| (slot, keys_in_slot(db, slot).count())).collect();
+        let (first, last) = db.store.placement.partition.scope.slots();
+        let slots = (usize::from(first)..=usize::from(last)).filter(|slot| match self {
+            Self::Range(range) => range.contains(slot),
+            Self::Fullest { .. } | Self::Emptiest { .. } => true,
+        });
+        self.rank(slots.map(|slot| (slot, keys_in_slot(db, slot).count())).collect())
+    }
+
+    /// Orders and limits counts that ascend by slot.
+    fn rank(&self, mut counts: Vec<(usize, usize)>) -> Vec<(usize, usize)> {
         match *self {
             Self::Range(_) => {}
             Self::Fullest { limit } => {
@@ -144,10 +178,25 @@ pub fn slot_stats(args: &[Bytes]) -> Parsed<impl Query> {
     let selection = Selection::parse(&args[2..])?;
     Ok(move |db: Reader| {
         let is_long = db.database.stored_len() >= LONG_COST;
-        let counts = offload_if(is_long, || selection.count(db));
-        let describe = |(slot, keys): (usize, usize)| {
-            array![slot, Frame::fields([("key-count", keys.into())])]
-        };
-        Ok(Frame::array(counts.into_iter().map(describe)))
+        Ok(describe(offload_if(is_long, || selection.count(db))))
     })
+}
+
+fn describe(counts: Vec<(usize, usize)>) -> Frame {
+    let row =
+        |(slot, keys): (usize, usize)| array![slot, Frame::fields([("key-count", keys.into())])];
+    Frame::array(counts.into_iter().map(row))
+}
+
+/// Makes one reply to `CLUSTER SLOT-STATS` of the rows of several partitions' replies.
+pub fn merge_slot_stats(args: &[Bytes], rows: impl Iterator<Item = Frame>) -> Outcome {
+    let count_of = |row: Frame| {
+        let Frame::Array(row) = row else { return None };
+        let [Frame::Integer(slot), Frame::Map(fields)] = &row[..] else { return None };
+        let [(_, Frame::Integer(keys))] = fields[..] else { return None };
+        Some((*slot as usize, keys as usize))
+    };
+    let mut counts = Vec::from_iter(rows.filter_map(count_of));
+    counts.sort_unstable();
+    Ok(describe(Selection::parse(&args[2..])?.rank(counts)))
 }

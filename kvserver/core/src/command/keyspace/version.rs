@@ -10,11 +10,6 @@ pub fn parse(argument: &[u8]) -> Parsed<u64> {
     u64::try_from(integer(argument)?).map_err(|_| NOT_AN_INTEGER)
 }
 
-/// `REVISION`
-pub fn revision(_: &[Bytes]) -> Parsed<impl Query> {
-    Ok(|db: Reader| Ok(db.store.revision().into()))
-}
-
 /// `VERSION key ...`. An absent key has version 0.
 pub fn version(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {

@@ -80,7 +80,10 @@ fn find_matches(all: &Parameters, patterns: &[Bytes]) -> Vec<Match> {
 /// are the best there are.
 pub fn current_settings(connection: &mut Connection) -> Settings {
     if connection.front.cluster.has_leader() {
-        let _ = connection.execute_call(Call::of("revision", &[]));
+        // Every partition has each change that was acknowledged, so one is enough.
+        let slot = ["SLOT".into(), "0".into()];
+        let options = if connection.front.cluster.is_split() { &slot[..] } else { &[] };
+        let _ = connection.execute_call(Call::of("revision", options));
     }
     connection.front.cluster.store_stats().settings
 }

@@ -6,7 +6,7 @@
 
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use squall_api::partitions::DATABASES;
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::host::paced;
@@ -113,18 +114,12 @@ impl Tracking {
     /// Runs while any client tracks. A linearizable read proves that this node has applied every
     /// write that was acknowledged before the read began.
     fn run_watchdog(&self, cluster: &Arc<dyn Cluster>, session: &ClientSession) {
-        let read = Arc::new(Batch {
-            calls: vec![Call::of("revision", &[])],
-            // A lagging follower would forward a read without a caller.
-            caller: Some(Arc::default()),
-            ..Batch::default()
-        });
         let current_at = Arc::new(Mutex::new(Instant::now()));
         loop {
             // A probe may hang. It holds the second reference until it ends.
             let is_probing = Arc::strong_count(&current_at) > 1;
             if !is_probing {
-                spawn_probe(cluster, session, &read, &current_at);
+                spawn_probe(cluster, session, &current_at);
             }
             std::thread::sleep(PROBE_INTERVAL);
             let table = self.lock();
@@ -140,19 +135,33 @@ impl Tracking {
     }
 }
 
-/// Starts `read`, and sets `current_at` to its start if it succeeds.
+/// Starts a read of each partition, and sets `current_at` to its start if they succeed.
 fn spawn_probe(
     cluster: &Arc<dyn Cluster>,
     session: &ClientSession,
-    read: &Arc<Batch>,
     current_at: &Arc<Mutex<Instant>>,
 ) {
     let cluster = Arc::clone(cluster);
-    let read = Arc::clone(read);
     let current_at = Arc::clone(current_at);
     let mut session = ClientSession { received: Instant::now(), ..session.clone() };
     spawn_named("tracking-probe", move || {
-        if cluster.execute(&mut session, read, BatchKind::Read, ALWAYS_WANTED).is_ok() {
+        let groups = cluster.groups();
+        let mut probed = BTreeSet::new();
+        // Whole databases may share a partition.
+        let mut databases =
+            (0..DATABASES).filter(|database| probed.insert(cluster.slot_ranges(*database)[0].1));
+        let is_current = databases.all(|database| {
+            let read = Batch {
+                calls: vec![Call::of("revision", &[])],
+                database,
+                // A lagging follower would forward a read without a caller.
+                caller: Some(Arc::default()),
+                ..Batch::default()
+            };
+            cluster.execute(&mut session, Arc::new(read), BatchKind::Read, ALWAYS_WANTED).is_ok()
+        });
+        // After a split, the reads may have missed a child.
+        if is_current && cluster.groups() == groups {
             *current_at.lock() = session.received;
         }
     });
