@@ -72,6 +72,7 @@ mod server_commands;
 mod service;
 mod site_health;
 mod sites;
+mod split_clients;
 mod stop;
 mod stored;
 mod tracking;
