@@ -7,9 +7,13 @@ there. Then a second node is killed, and each of HAProxy's checks must reject th
 
 That is repeated for each kind of access: open, password, user (with few rights), and tls.
 
+With --split, the nodes have two workers, and database 0 is split into 2 and then 6 partitions while
+the clients write. The node that dies leads some of them. No client may pause for longer in a split.
+
 Examples:
   failover.py
   failover.py --only redis-py,ioredis --modes sentinel --access tls
+  failover.py --split --modes cluster,sentinel --access open
 
 Needs haproxy, openssl, node and npm, cargo, and Go 1.21 or later.
 """
@@ -24,6 +28,7 @@ import itertools
 import socket
 import tempfile
 import time
+from argparse import Namespace
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -45,6 +50,8 @@ GO_PACKAGES = (
 # The writes that each client must complete before the kill, and again after it.
 WRITES = 50
 TIMEOUT_SECONDS = 40
+# The numbers of partitions that --split takes in turn.
+SPLITS = 2, 6
 
 
 @dataclass
@@ -87,16 +94,16 @@ class Writer:
     def count_since(self, start: float) -> int:
         return sum(at > start for at in self.acknowledged().values())
 
-    def pause(self, killed_at: float) -> float:
-        """Returns the longest time without a write, from the kill on."""
-        times = [killed_at, *(at for at in self.acknowledged().values() if at > killed_at)]
+    def pause(self, start: float) -> float:
+        """Returns the longest time without a write, from `start` on."""
+        times = [start, *(at for at in self.acknowledged().values() if at > start)]
         return max((later - at for at, later in itertools.pairwise(times)), default=float("inf"))
 
     def lost(self, cluster: Cluster) -> int:
         numbers = list(map(str, self.acknowledged()))
         keys = [self.prefix(self.name, self.mode) + number for number in numbers]
         with cluster.connect(cluster.leader()) as connection:
-            values = connection("MGET", *keys).items
+            values = [connection("GET", key) for key in keys]
         return sum(value.text != number for value, number in zip(values, numbers, strict=True))
 
 
@@ -185,9 +192,21 @@ class Trial:
         tool.eventually(lambda: not late(), TIMEOUT_SECONDS, pause=0.2)
         return late()
 
-    def run(self, pause_max: float) -> bool:
+    def split(self, pause_max: float) -> bool:
+        """Returns whether all writers have continued without an error."""
+        cluster, start = self.cluster, time.time()
+        kvctl = cluster.program.with_name("kvctl"), "-f", "cluster.conf"
+        for count in SPLITS:
+            downloads.execute(cluster.folder, *kvctl, *f"database split 0 --into {count}".split())
+            late = self.wait_for_writes(time.time())
+        writers = self.writers
+        results = [self.report(each, "split", start, pause_max, each in late) for each in writers]
+        return all(results) and not any(writer.lines("error ") for writer in writers)
+
+    def run(self, pause_max: float, splits: bool) -> bool:
         for writer in self.wait_for_writes(0):
             raise CheckError(f"{writer.name} does not write:\n{writer.process.tail()}")
+        results = [self.split(pause_max)] if splits else []
         if self.cluster.leader() != self.nodes[0]:
             raise CheckError("the leader changed before it was killed")
         killed_at = time.time()
@@ -195,7 +214,8 @@ class Trial:
         late = self.wait_for_writes(killed_at)
         for writer in self.writers:
             writer.process.kill()
-        results = [self.report(each, killed_at, pause_max, each in late) for each in self.writers]
+        for writer in self.writers:
+            results.append(self.report(writer, "kill", killed_at, pause_max, writer in late))
         if self.balancer:
             self.balancer.wait_for_last_node("UP L7OK")
             self.cluster.kill(self.nodes[1])
@@ -203,24 +223,27 @@ class Trial:
             print(f"{self.kind:9} HAProxy rejects a node without a leader: {checks}", flush=True)
         return all(results)
 
-    def report(self, writer: Writer, killed_at: float, pause_max: float, is_late: bool) -> bool:
-        pause = float("inf") if is_late else writer.pause(killed_at)
+    def report(
+        self, writer: Writer, event: str, start: float, pause_max: float, is_late: bool
+    ) -> bool:
+        pause = float("inf") if is_late else writer.pause(start)
         lost = writer.lost(self.cluster)
         has_passed = pause <= pause_max and not lost
         print(
-            f"{self.kind:9} {writer.name:9} {writer.mode:9} {'ok' if has_passed else 'FAILED'}: "
+            f"{self.kind:9} {writer.name:9} {writer.mode:9} {event:5} "
+            f"{'ok' if has_passed else 'FAILED'}: "
             f"pause {pause:.2f} s, {len(writer.lines('error '))} errors, "
             f"{lost} of {len(writer.acknowledged())} acknowledged writes lost",
             flush=True,
         )
-        if not has_passed:
+        if not has_passed or event == "split":
             for error in dict.fromkeys(writer.lines("error ")):
                 print(f"    {error}")
         return has_passed
 
 
 def check(
-    setup: Setup, kind: str, programs: dict[str, Program], modes: list[str], pause_max: float
+    setup: Setup, kind: str, programs: dict[str, Program], modes: list[str], options: Namespace
 ) -> bool:
     with tempfile.TemporaryDirectory(None, "squall-") as folder:
         if kind != "open":
@@ -233,7 +256,7 @@ def check(
             trial = Trial(cluster, kind)
             for mode, (name, program) in itertools.product(modes, programs.items()):
                 trial.start(name, program, mode)
-            return trial.run(pause_max)
+            return trial.run(options.pause_max, options.split)
 
 
 def main() -> bool:
@@ -243,15 +266,18 @@ def main() -> bool:
     add("--modes", metavar="MODE,...", help=f"of {', '.join(MODES)}")
     add("--access", metavar="KIND,...", help=f"of {', '.join(ACCESS)}")
     add("--pause-max", type=float, default=3, metavar="S", help="default: 3")
+    add("--split", action="store_true", help="split database 0 before the kill")
     Setup.add_options(parser, nodes=3)
     options = parser.parse_args()
     setup = dataclasses.replace(Setup.from_options(options), has_all_ports=True)
+    if options.split:
+        setup = dataclasses.replace(setup, node_options=("--workers", "2"))
     if (setup.server, setup.nodes, setup.at) != ("squall", 3, "leader"):
         raise SetupError("it needs three nodes of Squall, and starts at their leader")
     modes, kinds = tool.select(options.modes, MODES), tool.select(options.access, ACCESS)
     clients.check_manual()
     programs = {name: install(name) for name in tool.select(options.only, NAMES)}
-    results = [check(setup, kind, programs, modes, options.pause_max) for kind in kinds]
+    results = [check(setup, kind, programs, modes, options) for kind in kinds]
     return all(results)
 
 

@@ -32,8 +32,11 @@ class Setup:
     data: Path | None = None
     programs: Path = Path(os.environ.get("SQUALL_BIN", ROOT / "bin"))
     settings: tuple[str, ...] = ()
+    node_options: tuple[str, ...] = ()
     redis_options: tuple[str, ...] = ()
     redis_program: Path = Path("redis-server")
+    # A single node serves all slots in cluster mode. Squall needs `has_all_ports` for that.
+    is_cluster: bool = False
     # The next three are for Squall only. The first adds the Sentinel port and the cluster port.
     has_all_ports: bool = False
     password: str = ""
@@ -161,7 +164,18 @@ class RedisServer(Server):
     def command(self, node: int) -> list[object]:
         address = "--bind", "127.0.0.1", "--port", self.ports[node]
         options = "--save", "", "--enable-debug-command", "yes", *self.setup.redis_options
+        if self.setup.is_cluster:
+            options += "--cluster-enabled", "yes", "--cluster-port", str(self.reserve_port())
         return [self.setup.redis_program, *address, *options]
+
+    def is_ready(self, node: int) -> bool:
+        is_up = super().is_ready(node)
+        if not is_up or not self.setup.is_cluster:
+            return is_up
+        with self.connect(node) as connection:
+            # It fails from the second time on.
+            connection("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+            return "cluster_state:ok" in connection("CLUSTER", "INFO").text
 
     def is_leader(self, node: int) -> bool:
         return True
@@ -200,7 +214,13 @@ class Cluster(Server):
     def command(self, node: int) -> list[object]:
         # A supervised node exits when its standard input closes, even if this tool is killed.
         files = "-f", "cluster.conf", "--data", "data"
-        return [self.program, "node", "--supervised", "--id", node, *files]
+        options = self.setup.node_options
+        return [self.program, "node", "--supervised", "--id", node, *files, *options]
+
+    def port(self) -> int:
+        """Of several nodes each would redirect some keys, so their Redis port stays in use."""
+        is_single = self.setup.is_cluster and len(self.ports) == 1
+        return self.cluster_ports[1] if is_single else super().port()
 
     def is_leader(self, node: int) -> bool:
         address = "127.0.0.1", self.admin_ports[node]

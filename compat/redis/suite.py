@@ -169,9 +169,11 @@ class Suite(ABC):
     def baseline(self, unit: str) -> list[str]:
         """Returns the tests that pass on Redis. The others run too: later ones use their data."""
         version = digest(self.judge.version, self.driver.read_text())
-        path = CACHE / f"baseline-{self.source.name}-{version}" / f"{unit}.json"
+        mode = "-cluster" if self.setup.is_cluster else ""
+        path = CACHE / f"baseline-{self.source.name}-{version}{mode}" / f"{unit}.json"
         if self.options.new_baseline or not path.exists():
             setup = Setup("redis", data=self.setup.data, redis_program=self.judge.program)
+            setup = dataclasses.replace(setup, is_cluster=self.setup.is_cluster)
             outcome = self.run_unit(unit, setup, set())
             if outcome.abort:
                 raise SetupError(f"{unit} aborts on redis-server: {outcome.abort}")

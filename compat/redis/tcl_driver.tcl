@@ -1,5 +1,5 @@
 # Runs one unit of Redis's suite in this process, and writes the events that suite.py describes.
-# Usage: tclsh tcl_driver.tcl UNIT PORT CLOSED_PORT, in a folder that has Redis's tests/.
+# Usage: tclsh tcl_driver.tcl UNIT PORT CLOSED_PORT [OPTION...], in a folder with Redis's tests/.
 
 namespace eval driver {
     proc slurp {path} {
@@ -7,7 +7,7 @@ namespace eval driver {
         try {read $file} finally {close $file}
     }
 
-    lassign $::argv ::driver::unit ::driver::port ::driver::closed_port
+    variable options [lassign $::argv ::driver::unit ::driver::port ::driver::closed_port]
     variable skip [split [slurp skip] \n]
     variable events [open events a]
     variable current ""
@@ -24,7 +24,7 @@ namespace eval driver {
 }
 
 # Loads the suite without its main program, which distributes units to processes.
-set argv [list --host 127.0.0.1 --port $driver::port --durable]
+set argv [list --host 127.0.0.1 --port $driver::port --durable {*}$driver::options]
 eval [regsub {\nif \{\$::client\} .*} [driver::slurp tests/test_helper.tcl] ""]
 set ::test_server_fd ""
 

@@ -5,14 +5,19 @@ Each unit gets a new server. The baseline is every test that passes on an extern
 the first run measures and caches it. Tests listed in exceptions.md under "Exceptions in Redis's
 suite" are skipped and count as not passed. Any other failure fails the run.
 
+With --partitions, database 0 is divided and the suite runs in its cluster mode. The baseline is
+then that of a Redis Cluster with one node, and "Exceptions in cluster mode" apply, too.
+
 Examples:
   tcl_suite.py --data /dev/shm
   tcl_suite.py --only unit/type/list,unit/multi --at follower
+  tcl_suite.py --partitions 4
 
 Needs tclsh, redis-server, redis-cli, and for the download apt-get and dpkg-source.
 """
 
 import argparse
+import dataclasses
 import re
 import shutil
 
@@ -32,6 +37,14 @@ class TclSuite(suite.Suite):
     def __init__(self, options: argparse.Namespace) -> None:
         super().__init__(options)
         self.source = downloads.redis_source()
+        if options.partitions:
+            settings = (*self.setup.settings, f"partitions={options.partitions}")
+            self.setup = dataclasses.replace(
+                self.setup, settings=settings, has_all_ports=True, is_cluster=True
+            )
+            self.exceptions += suite.read_exceptions(
+                options.exceptions, "Exceptions in cluster mode"
+            )
 
     def units(self) -> list[str]:
         main_program = (self.source / "tests/test_helper.tcl").read_text()
@@ -48,8 +61,15 @@ class TclSuite(suite.Suite):
         (folder / "src").mkdir()
         (folder / "src/redis-cli").symlink_to(cli)
         command = ["tclsh", self.driver, unit, server.port(), server.reserve_port()]
+        command += ["--cluster-mode"] if self.setup.is_cluster else []
         return Process(command, folder / "suite.log", env={"REDISCLI_HISTFILE": "/dev/null"})
 
 
+def main() -> bool:
+    parser = suite.parser(__doc__)
+    parser.add_argument("--partitions", type=int, metavar="N", help="divide database 0")
+    return TclSuite(parser.parse_args()).run()
+
+
 if __name__ == "__main__":
-    tool.run(lambda: TclSuite(suite.parser(__doc__).parse_args()).run())
+    tool.run(main)
