@@ -19,6 +19,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} knows no leader"
           description: "Start the stopped nodes, or repair the network."
+      # Group 0 is the root. Without a split, SquallNoLeader and SquallNodeLags cover it.
+      - alert: SquallPartitionWithoutLeader
+        expr: >-
+          max by (job, group) (squall_partition_is_leader) == 0
+          and on (job) squall_partitions > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} has no leader"
+          description: "Start the stopped nodes, and run `kvctl doctor`."
+      - alert: SquallPartitionLags
+        expr: >-
+          max by (job, group) (squall_partition_commit_index{group!="0"} offset 2m)
+          > on (job, group) group_right () squall_partition_applied_index
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is over 2 minutes behind in group {{ $labels.group }}"
+          description: "Check the node's disk, cores and network."
       - alert: SquallUnansweredCommands
         expr: >-
           rate(squall_unanswered_commands_total[5m]) > 0.01 * rate(squall_store_commands_total[5m])

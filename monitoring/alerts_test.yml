@@ -187,3 +187,35 @@ tests:
           - { labels: '{alertname="SquallStandbyLags",job="cut"}', value: 1 }
           - { labels: '{alertname="SquallNoLeader",job="lost"}', value: 1 }
           - { labels: '{alertname="SquallVotersDependOnOneSite",job="two"}', value: 1 }
+
+  # Group 1 is well, group 2 has no leader, and node 2 lags in group 3. Cluster "one" has no split.
+  - interval: 1m
+    input_series:
+      - series: squall_partitions{job="split",instance="1"}
+        values: "3x30"
+      - series: squall_partitions{job="one",instance="1"}
+        values: "1x30"
+      - series: squall_partition_is_leader{job="one",instance="1",group="0"}
+        values: "0x30"
+      - series: squall_partition_is_leader{job="split",instance="1",group="1"}
+        values: "1x30"
+      - series: squall_partition_is_leader{job="split",instance="2",group="1"}
+        values: "0x30"
+      - series: squall_partition_is_leader{job="split",instance="1",group="2"}
+        values: "0x30"
+      - series: squall_partition_is_leader{job="split",instance="2",group="2"}
+        values: "0x30"
+      - series: squall_partition_commit_index{job="split",instance="1",group="1"}
+        values: "0+900x30"
+      - series: squall_partition_commit_index{job="split",instance="1",group="3"}
+        values: "0+900x30"
+      - series: squall_partition_applied_index{job="split",instance="2",group="1"}
+        values: "0+900x30"
+      - series: squall_partition_applied_index{job="split",instance="2",group="3"}
+        values: "0x30"
+    promql_expr_test:
+      - expr: count by (alertname, job, group) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallPartitionWithoutLeader",job="split",group="2"}', value: 1 }
+          - { labels: '{alertname="SquallPartitionLags",job="split",group="3"}', value: 1 }

@@ -56,6 +56,10 @@ pub struct NodeStatus {
     pub refused_nodes: Vec<u64>,
     /// The archives about which a backup process has reported to this node.
     pub archives: Vec<ArchiveStatus>,
+    /// Empty if the cluster was never split. With partitions, the page's sizes and counts are sums,
+    /// and its role, indexes, members, check and comparison are the root's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub partitions: Vec<PartitionStatus>,
     /// `None` once the node has stopped.
     #[serde(flatten)]
     pub raft: Option<RaftStatus>,
@@ -80,9 +84,37 @@ impl NodeStatus {
         self.members().iter().find(|member| member.node_id == id)
     }
 
+    pub fn partition(&self, group: u8) -> Option<&PartitionStatus> {
+        self.partitions.iter().find(|partition| partition.group == group)
+    }
+
+    /// Returns the partitions that this node leads.
+    pub fn led_partitions(&self) -> impl Iterator<Item = &PartitionStatus> {
+        self.partitions.iter().filter(|partition| partition.leader == Some(self.node_id))
+    }
+
     pub fn is_standby(&self) -> bool {
         self.member(self.node_id).is_some_and(|own| own.standby)
     }
+}
+
+/// A node's replica of a partition. The fields are as those of the whole page.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PartitionStatus {
+    pub group: u8,
+    /// Describes its databases or slots.
+    pub scope: String,
+    pub term: u64,
+    pub leader: Option<u64>,
+    pub commit: u64,
+    pub applied: u64,
+    pub keys: u64,
+    pub store_bytes: u64,
+    pub log_bytes: u64,
+    pub snapshot_bytes: u64,
+    pub check: Option<Check>,
+    pub comparison: Option<Comparison>,
 }
 
 /// The three ports of a node.

@@ -9,9 +9,9 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, archives, replicas, sites};
+use crate::{SlowRequests, Workload, archives, partitions, replicas, sites};
 
-const LAG_ENTRIES_MAX: u64 = 10_000;
+pub(crate) const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Besides the space for a snapshot of the store.
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
 const MEMORY_WARNING_PERCENT: u64 = 90;
@@ -36,6 +36,8 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     let leader = statuses.values().find(|status| status.is_leader());
     match leader {
         Some(_) => examination.check_outages(reports),
+        // Keys are served without the root, and `partitions.rs` reports that group.
+        None if partitions::is_any_led(reports) => {}
         None => {
             let values: Values = &[("responding", &statuses.len()), ("nodes", &reports.len())];
             examination.add(Kind::NoLeader, None, values);
@@ -62,9 +64,11 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     }
     examination.check_elections(reports);
     examination.check_hot_keys(&workload);
+    let of_partitions = partitions::examine(reports, &statuses, &workload, language);
     examination.check_slow_requests(workload);
 
     let mut findings = examination.findings;
+    findings.extend(of_partitions);
     findings.extend(replicas::examine(&statuses, language));
     findings.extend(archives::examine(&statuses, language));
     findings.extend(sites::examine(&statuses, language));
@@ -278,7 +282,7 @@ mod tests {
     use squall_rpc::{CloseReason, RpcError};
 
     use super::*;
-    use crate::{Record, Service, Span};
+    use crate::{PartitionsReport, Record, Service, Span};
 
     fn slow(cause: Kind, count: u64) -> SlowRequests {
         let [command, key, client] = ["set", "{3}", "shop"].map(String::from);
@@ -362,6 +366,8 @@ mod tests {
         let recorded = Report { record: restarted(), ..Report::default() };
         let mut busy =
             Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
+        busy.partitions =
+            Some(PartitionsReport { split_stage_ms: Some(u64::MAX), ..Default::default() });
         busy.status["read_only"] = json!(true);
         busy.status["members"] = json!([
             { "peer_role": "voter", "site": "east" },

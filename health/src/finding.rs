@@ -21,6 +21,7 @@ pub enum Kind {
     Archive,
     Standby,
     Sites,
+    Partitions,
     DiskLow,
     DamagedFiles,
     Memory,

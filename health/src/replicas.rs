@@ -66,13 +66,20 @@ fn list_origins(statuses: &BTreeMap<u64, NodeStatus>) -> String {
     origins.join("; ")
 }
 
-/// Returns the comparisons at the highest index: a node that is cut off keeps an old one.
+/// Returns each group's comparisons at the highest index: a node that is cut off keeps an old one.
 fn latest_comparisons(statuses: &BTreeMap<u64, NodeStatus>) -> Vec<&Comparison> {
-    let mut comparisons: Vec<_> =
-        statuses.values().filter_map(|status| status.comparison.as_ref()).collect();
-    let latest = comparisons.iter().map(|comparison| comparison.index).max();
-    comparisons.retain(|comparison| Some(comparison.index) == latest);
-    comparisons
+    let mut by_group = BTreeMap::<u8, Vec<&Comparison>>::new();
+    for status in statuses.values() {
+        by_group.entry(0).or_default().extend(&status.comparison);
+        for partition in &status.partitions {
+            by_group.entry(partition.group).or_default().extend(&partition.comparison);
+        }
+    }
+    for comparisons in by_group.values_mut() {
+        let latest = comparisons.iter().map(|comparison| comparison.index).max();
+        comparisons.retain(|comparison| Some(comparison.index) == latest);
+    }
+    by_group.into_values().flatten().collect()
 }
 
 #[cfg(test)]
@@ -87,8 +94,12 @@ mod tests {
         let minority = json!({ "comparison": { "index": 8, "differing_nodes": [2] } });
         let repaired = |seconds| json!({ "repaired": true, "uptime_seconds": seconds });
         let refusing = json!({ "origin": "an empty store", "refused_nodes": [2] });
+        let mut in_partition = json!({ "comparison": { "index": 9, "result": "equal" } });
+        in_partition["partitions"] = json!([minority]);
+        in_partition["partitions"][0]["group"] = json!(3);
         let critical = |node_id| vec![(Severity::Critical, node_id)];
         for (statuses, expected) in [
+            ([in_partition, json!({})], critical(Some(2))),
             ([split.clone(), json!({})], critical(None)),
             ([minority.clone(), split], critical(Some(2))),
             ([minority, repaired(5)], vec![(Severity::Warning, Some(2))]),

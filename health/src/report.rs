@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use squall_api::partitions::NodeReport;
 use squall_api::status::NodeStatus;
 
 use crate::certificates::Certificate;
@@ -43,6 +44,19 @@ pub struct Report {
     pub transitional_keys: Vec<String>,
     /// The file's password changes, but the user `default` does not have it.
     pub has_own_password: bool,
+    /// `None` if the cluster was never split.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<PartitionsReport>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PartitionsReport {
+    pub node: NodeReport,
+    /// Those that the process may use.
+    pub cores: usize,
+    /// For how long the split in progress has been at its stage.
+    pub split_stage_ms: Option<u64>,
 }
 
 impl Report {

@@ -18,7 +18,11 @@ pub struct Workload {
     pub by_command: Tally,
     pub by_key: Tally,
     pub slow: Vec<SlowRequests>,
+    /// Of the root.
     pub leader_changes: u64,
+    /// By group, as its leaders have counted them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub writes_by_partition: BTreeMap<u8, u64>,
 }
 
 /// The slow requests with one command and one likely cause.
@@ -42,6 +46,9 @@ impl Workload {
         add_tally(&mut self.by_client, &other.by_client);
         add_tally(&mut self.by_command, &other.by_command);
         add_tally(&mut self.by_key, &other.by_key);
+        for (group, writes) in &other.writes_by_partition {
+            *self.writes_by_partition.entry(*group).or_default() += writes;
+        }
         for slow in &other.slow {
             match self.slow_of(slow.cause, &slow.command) {
                 Some(own) if own.took_us >= slow.took_us => own.count += slow.count,

@@ -7,6 +7,7 @@ mod map;
 mod report;
 mod scope;
 mod slot;
+mod survey;
 
 pub use self::map::{PartitionMap, PlanError, Split, Stage};
 pub use self::report::{
@@ -15,6 +16,7 @@ pub use self::report::{
 };
 pub use self::scope::{DatabaseSet, GroupId, Partition, Scope};
 pub use self::slot::{hash_tag, key_slot};
+pub use self::survey::Survey;
 
 /// The number of slots of a database, as in Redis Cluster.
 pub const SLOTS: u16 = 16384;

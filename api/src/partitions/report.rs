@@ -61,6 +61,9 @@ pub struct ReplicaReport {
     pub applied: u64,
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
+    /// Its members are joint, or not known to be committed.
+    #[serde(default)]
+    pub is_changing_members: bool,
     /// The version of its copy of the users, settings and functions.
     pub shared_version: u64,
     /// Counts its changes, from the revision of its parent on.

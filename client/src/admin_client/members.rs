@@ -97,7 +97,11 @@ impl AdminClient {
         let list = MembersRequest::default();
         let response = self.nodes.call(node.id, Method::KV_MEMBERS, &list, JOIN_TIMEOUT);
         let incarnation = response.map_or(0, |response: MembersResponse| response.incarnation);
-        self.change(&MembersRequest { address, incarnation, ..request(Action::Add, node.id) })
+        self.change_members(&MembersRequest {
+            address,
+            incarnation,
+            ..request(Action::Add, node.id)
+        })
     }
 
     /// Adds the node at `HOST:PORT` as a learner. Its other ports default to those in the
@@ -129,16 +133,17 @@ impl AdminClient {
 
     /// Makes a learner a voter, once it has caught up.
     pub fn promote(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
-        self.change(&request(Action::Promote, id))
+        self.change_members(&request(Action::Promote, id))
     }
 
     /// Removes a member, unless no majority of the other voters responds. A leader that is removed
     /// transfers leadership.
     pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
-        self.change(&request(Action::Remove, id))
+        self.change_members(&request(Action::Remove, id))
     }
 
-    /// Transfers leadership to a voter, by default to the most up-to-date one.
+    /// Transfers leadership to a voter, by default to the most up-to-date one. In a store with
+    /// partitions this concerns only the root.
     pub fn transfer(&mut self, to: Option<u64>) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut members = self.change(&request(Action::Transfer, to.unwrap_or(NO_NODE)))?;
@@ -149,6 +154,13 @@ impl AdminClient {
             std::thread::sleep(RETRY_PAUSE);
             members = self.members()?;
         }
+        Ok(members)
+    }
+
+    fn change_members(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
+        let members = self.change(request)?;
+        let leader = members.iter().find(|member| member.leads).map(|member| member.id);
+        self.wait_for_partitions(leader)?;
         Ok(members)
     }
 

@@ -5,6 +5,7 @@ mod archives;
 mod inspect;
 mod members;
 mod nodes;
+mod partition_members;
 mod partitions;
 #[cfg(feature = "kvctl")]
 mod sites;
@@ -59,18 +60,20 @@ pub enum AdminError {
 /// Each request fails with an [`AdminError`], which tells whether it may have taken effect.
 ///
 /// # Blocking
-/// Each request suspends the calling fiber or thread until it completes or times out.
+/// Each request suspends the calling fiber or thread until it completes or times out. A change of
+/// members then waits, for up to the timeout again, until every partition has it.
 pub struct AdminClient {
     nodes: Nodes,
     timeout: Duration,
     is_forced: bool,
+    report_progress: fn(&str),
 }
 
 impl AdminClient {
     /// Creates a client, which connects on first use.
     #[must_use]
     pub fn new(config: &ClusterConfig, timeout: Duration) -> Self {
-        Self { nodes: Nodes::new(config), timeout, is_forced: false }
+        Self { nodes: Nodes::new(config), timeout, is_forced: false, report_progress: |_| {} }
     }
 
     /// Makes [`promote`](Self::promote) and [`remove`](Self::remove) proceed even if no majority of

@@ -12,7 +12,7 @@ use squall_rpc::{Client, Method, RpcError, StatusCode, UNTRACED};
 
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node first catches up, and requests the reports of the others.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -67,7 +67,7 @@ impl AdminClient {
     }
 }
 
-fn call<R: DeserializeOwned>(
+pub(super) fn call<R: DeserializeOwned>(
     client: &Client,
     id: u64,
     request: &PartitionsRequest,

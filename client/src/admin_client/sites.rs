@@ -65,6 +65,7 @@ impl AdminClient {
         loop {
             let status = self.sites()?;
             if is_switched(&status, &request.site) {
+                self.wait_for_partitions(status.leader_id)?;
                 return Ok(status);
             }
             let reason = match self.attempt_switch(status.leader_id, request) {

@@ -41,6 +41,7 @@ pub struct BackupProgress {
 
 impl AdminClient {
     /// Makes a node take a snapshot and compact its log. Waits up to an hour for the snapshot.
+    /// With partitions it does so for each group; the sizes are sums, and the index is the root's.
     pub fn compact(&mut self, id: u64) -> Result<Compaction, AdminError> {
         let CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes } = self
             .nodes

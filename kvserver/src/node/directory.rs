@@ -19,7 +19,7 @@ use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
 use super::routing::Replicas;
 use super::shared::Shared;
-use crate::frontend::{ClientAddresses, EntryId, Leaders, LedSlots, Member, Port, Topology};
+use crate::frontend::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,9 +32,6 @@ struct Report {
     addresses: ClientAddresses,
     /// With partitions, the sum of theirs.
     applied_index: u64,
-    /// That of each partition; empty before the first split.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    applied_by_group: BTreeMap<u8, u64>,
     is_stopping: bool,
 }
 
@@ -169,18 +166,6 @@ impl Directory {
         confirmed
     }
 
-    /// Counts the standby nodes that had applied these entries of partitions at the latest probe.
-    pub fn standbys_with(&self, entries: &[EntryId]) -> usize {
-        let has_entries = |Report { applied_by_group, .. }: &Report| {
-            let applied = |entry: &EntryId| applied_by_group.get(&u8::from(entry.group)).copied();
-            entries.iter().all(|entry| applied(entry) >= Some(entry.index))
-        };
-        let members = self.shared.members.get();
-        let standbys = members.ids().filter(|id| self.shared.sites.is_standby(*id));
-        let report_of = |id| self.peers.lock().get(&id)?.report.clone();
-        standbys.filter(|id| self.is_up(*id)).filter_map(report_of).filter(has_entries).count()
-    }
-
     /// Responds to the probe of another node. Its report makes a node known as soon as it starts.
     pub fn serve_probe(&self, from: NodeId, request: &[u8]) -> Bytes {
         self.record(from, serde_json::from_slice(request).ok(), Instant::now());
@@ -281,8 +266,7 @@ impl Directory {
             Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
                 let address = self.shared.peers.address(id)?;
                 let addresses = announced_addresses(&address, NodeSettings::default());
-                let applied_by_group = BTreeMap::new();
-                Some(Report { addresses, applied_index: 0, applied_by_group, is_stopping: false })
+                Some(Report { addresses, applied_index: 0, is_stopping: false })
             }
             Err(_) => None,
         }
@@ -305,17 +289,15 @@ impl Directory {
     fn own_report(&self) -> Report {
         let state = &self.shared.front_state;
         let routes = self.replicas.routes();
-        let applied = || routes.groups().map(|group| (u8::from(group), state.applied_index(group)));
         Report {
             addresses: self.own.clone(),
-            applied_index: applied().map(|(_, index)| index).sum(),
-            applied_by_group: applied().filter(|_| routes.is_split()).collect(),
+            applied_index: routes.groups().map(|group| state.applied_index(group)).sum(),
             is_stopping: state.is_stopping(),
         }
     }
 
     fn encoded_report(&self) -> Bytes {
-        serde_json::to_vec(&self.own_report()).expect("the keys of its map are numbers").into()
+        serde_json::to_vec(&self.own_report()).expect("a report has no map that could fail").into()
     }
 }
 

@@ -290,13 +290,10 @@ impl Cluster for Gateway {
     }
 
     fn standby_copies(&self, entries: &[EntryId]) -> usize {
-        match entries {
-            _ if self.is_standby() => 0,
-            [EntryId { group, index }] if group.is_root() => {
-                self.shared.sites.standbys_with(*index)
-            }
-            _ => self.directory.standbys_with(entries),
-        }
+        let located =
+            |entry: &EntryId| (self.replicas.of(entry.group).shared.partition, entry.index);
+        let entries = Vec::from_iter(entries.iter().map(located));
+        if self.is_standby() { 0 } else { self.shared.sites.standbys_with(&entries) }
     }
 
     fn is_standby(&self) -> bool {

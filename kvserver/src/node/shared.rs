@@ -157,7 +157,9 @@ impl Shared {
     /// node, and a standby node of itself.
     pub fn lag(&self, id: NodeId) -> Option<Duration> {
         if id == self.id {
-            self.sites.lag(id, self.age_of(self.gauges.log_time_ms()))
+            let with_keys = self.node_gauges.iter().filter(|own| !own.placement().is_sealed());
+            let oldest_ms = with_keys.map(|gauges| gauges.log_time_ms()).min();
+            self.sites.lag(id, oldest_ms.and_then(|time_ms| self.age_of(time_ms)))
         } else {
             self.sites.lag(id, None).filter(|_| self.members.get().is_voter(self.id))
         }
@@ -196,6 +198,7 @@ impl Shared {
             peers: self.peers.clone(),
             clock: self.clock.clone(),
             sites: self.sites.clone(),
+            partitions: None,
         })
     }
 

@@ -258,15 +258,17 @@ fn start_background_tasks(admin: &Arc<Admin>) {
     spawn("directory", |admin| admin.directory.run());
     spawn("names", |admin| upkeep::resolve_names(&admin.shared));
     if admin.shared.sites.of(admin.node.id).is_some() {
-        spawn("standby", |admin| upkeep::report_progress(&admin.shared, &admin.config));
+        spawn("standby", |admin| {
+            let progress = || admin.partitions.replicas.progress();
+            upkeep::report_progress(&admin.shared, &admin.config, progress);
+        });
     }
     if admin.config.settings.tls.is_some() {
         spawn("certificates", |admin| upkeep::watch_certificates(&admin.shared, &admin.config));
     }
     // Operators know the history's task by this name in `/fibers`.
     spawn("monitor", |admin| {
-        let latencies = &admin.router.leader.latencies;
-        admin.history.record(&admin.shared, latencies, &admin.front_end, &admin.config.settings);
+        admin.history.record(&admin.partitions.replicas, &admin.front_end, &admin.config.settings);
     });
     spawn("journal", |admin| admin.history.keep_saved(&admin.shared));
     spawn("otlp", admin::export_traces);

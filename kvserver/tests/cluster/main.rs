@@ -73,6 +73,8 @@ mod service;
 mod site_health;
 mod sites;
 mod split_clients;
+mod split_members;
+mod split_operations;
 mod stop;
 mod stored;
 mod tracking;

@@ -544,4 +544,15 @@ await scenario("charts outlast a restart, and a node outlasts their damage", {},
   await page.locator(".tooltip", { hasText: /Node \d elected, term \d+/ }).waitFor();
 });
 
+await scenario("the overview lists databases and partitions after a split", {}, async () => {
+  await row(/^\d leader/);
+  assert.equal(await page.getByRole("heading", { name: "Partitions" }).count(), 0);
+  redis("-n", 9, "FLUSHDB");
+  ["a", "b", "c"].forEach((key) => redis("-n", 9, "SET", key, 1));
+  kvctl("database", "split", 9, "--into", 2, "--force");
+  await row(/^9 2 3 /);
+  await row(/database 9, slots 0-8191 Node \d/);
+  await assertAccessible();
+});
+
 await browser.close();

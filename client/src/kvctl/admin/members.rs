@@ -1,5 +1,6 @@
 //! `kvctl member` and `kvctl transfer`: list and change the members, and transfer leadership.
 
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
@@ -61,7 +62,7 @@ pub enum Member {
 
 impl Member {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let mut admin = cluster.admin();
+        let mut admin = cluster.admin().with_progress(show_progress);
         let members = match self {
             Member::List => admin.members()?,
             Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
@@ -91,9 +92,24 @@ pub struct Transfer {
 
 impl Transfer {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        print(cluster, &cluster.admin().transfer(self.node)?);
+        let mut admin = cluster.admin();
+        let members = admin.transfer(self.node)?;
+        print(cluster, &members);
+        let leader = members.iter().find(|member| member.leads).map(|member| member.id);
+        if admin.is_split(leader).unwrap_or(false) {
+            eprintln!(
+                "kvctl: this moves only the root's leader; the cluster spreads those of the \
+                 partitions by itself, and `kvctl partition list` shows them"
+            );
+        }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Shows how many partitions have followed a change.
+pub(super) fn show_progress(state: &str) {
+    // A closed pipe must not end the wait.
+    let _ = writeln!(io::stderr(), "kvctl: waiting: {state}");
 }
 
 fn print(cluster: &Cluster, members: &[MemberInfo]) {

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use squall_api::sites::{SiteMember, SiteStatus, SwitchRequest};
 
+use super::members::show_progress;
 use crate::config::ConfigFile;
 use crate::kvctl::output::{Column, OutputFormat, Progress, Table, or_dash, say};
 use crate::kvctl::{Cluster, FAILED};
@@ -65,7 +66,7 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
         file.sites().contains(site),
         "the file has no node at site {site}; add lines such as node3site={site}"
     );
-    let mut admin = cluster.admin();
+    let mut admin = cluster.admin().with_progress(show_progress);
     // An earlier release would take the nodes for future voters.
     let members = admin.sites()?.members;
     let is_new = |id| members.iter().all(|member| member.node_id != id);
@@ -81,7 +82,7 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
 fn switch(cluster: &Cluster, file: &ConfigFile, request: &SwitchRequest) -> Result<SiteStatus> {
     let progress = Progress::new(cluster.format);
     let mut is_first = true;
-    let status = cluster.admin().switch_site(request, |reason| {
+    let status = cluster.admin().with_progress(show_progress).switch_site(request, |reason| {
         // The first reason appears at once, also in a log.
         if std::mem::take(&mut is_first) {
             progress.warn(format_args!("waiting: {reason}"));

@@ -1,5 +1,6 @@
 //! `kvctl wal`: inspects and verifies a stopped node's log and snapshots.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -32,8 +33,8 @@ const RECORDS: Table<5> = Table([
 ]);
 
 const AFTER_HELP: &str = "\
-DIR is a node's data directory, such as squall-data/node-1. The command changes nothing, and needs
-no cluster.
+DIR is a node's data directory, such as squall-data/node-1, with all its partitions; or that of one,
+such as squall-data/node-1/group-2. The command changes nothing, and needs no cluster.
 Exit codes: 0 intact (the node truncates a torn tail when it starts), 1 damaged, 2 unreadable, or
 a node runs there.";
 
@@ -105,8 +106,50 @@ impl Wal {
             Wal::Inspect { target, records: false } => (target, Detail::Segments),
             Wal::Inspect { target, records: true } => (target, Detail::Records),
         };
+        let is_text = format == OutputFormat::Text;
+        let root = target.read(detail, format)?;
+        let mut is_intact = root.is_intact();
+        let mut partitions = Vec::new();
+        for (group, partition) in target.partitions()? {
+            if is_text {
+                say!("\npartition {group}, in {}", partition.dir.display());
+            }
+            let report = partition.read(detail, format)?;
+            is_intact &= report.is_intact();
+            let mut json = report.to_json(detail);
+            json["group"] = group.into();
+            partitions.push(json);
+        }
+        if !is_text {
+            let mut json = root.to_json(detail);
+            if !partitions.is_empty() {
+                json["partitions"] = partitions.into();
+            }
+            say!("{json:#}");
+        }
+        Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })
+    }
+}
+
+impl Target {
+    /// Returns the directories of the node's partitions, by group.
+    fn partitions(&self) -> Result<BTreeMap<u8, Target>> {
+        let mut partitions = BTreeMap::new();
+        let entries = self.dir.read_dir();
+        for entry in entries.with_context(|| format!("cannot list {}", self.dir.display()))? {
+            let dir = entry?.path();
+            let number = || dir.file_name()?.to_str()?.strip_prefix("group-")?.parse::<u8>().ok();
+            if let Some(group) = number() {
+                partitions.insert(group, Target { dir, running: self.running });
+            }
+        }
+        Ok(partitions)
+    }
+
+    /// Reads the files of one group. In the text format it also prints the report.
+    fn read(&self, detail: Detail, format: OutputFormat) -> Result<Report> {
         let mut records = Vec::new();
-        let log = inspect(&target.log_dir()?, target.running, &mut |segment, info| {
+        let log = inspect(&self.log_dir()?, self.running, &mut |segment, info| {
             if detail < Detail::Records && !matches!(info.content, RecordContent::Damaged(_)) {
                 return;
             }
@@ -118,17 +161,14 @@ impl Wal {
                 records.push(record);
             }
         })?;
-        let snapshots = verify_snapshots(&target.dir.join("snapshots"))?;
+        let snapshots = verify_snapshots(&self.dir.join("snapshots"))?;
         let report = Report { log, records, snapshots };
-        match format {
-            OutputFormat::Text => report.print(detail),
-            OutputFormat::Json => say!("{:#}", report.to_json(detail)),
+        if format == OutputFormat::Text {
+            report.print(detail);
         }
-        Ok(if report.is_intact() { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })
+        Ok(report)
     }
-}
 
-impl Target {
     /// The user may also name the log's directory itself.
     fn log_dir(&self) -> Result<PathBuf> {
         let inside = self.dir.join("wal");

@@ -1,5 +1,6 @@
 //! `kvctl status`: prints the status of every member.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 use std::process::ExitCode;
 use std::thread;
@@ -33,6 +34,13 @@ const NODES: Table<10> = Table([
     Column::right("log MiB", 9),
     Column::right("snapshot MiB", 13),
     Column::last("redis").gap(2),
+]);
+
+const LEADERS: Table<4> = Table([
+    Column::left("node", 5),
+    Column::right("partitions", 13),
+    Column::right("leads", 6),
+    Column::last("groups that it leads").gap(2),
 ]);
 
 const SITES: Table<4> = Table([
@@ -74,7 +82,7 @@ struct Page {
 }
 
 impl Status {
-    /// Succeeds if a member is the leader and, with `--wait`, all have caught up with it.
+    /// Succeeds if each group has a leader and, with `--wait`, all members have caught up with it.
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         if let Some(period) = self.since {
             return super::availability::run(cluster, period.into());
@@ -83,12 +91,13 @@ impl Status {
             wait_until_caught_up(cluster)
         } else {
             let members = fetch_members(cluster);
-            let has_leader = leader(&members).is_some();
+            let has_leader = leader(&members).is_some() && leaderless(&members).is_empty();
             (members, has_leader)
         };
         match cluster.format {
             OutputFormat::Text => {
                 print_table(&members);
+                print_partitions(&members);
                 print_sites(&members);
                 print_archives(&members);
                 print_warnings(&members);
@@ -112,6 +121,7 @@ fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
     let started = Instant::now();
     // The first commit index that a leader reports: under load, followers never reach the latest.
     let mut goal = None;
+    let mut partition_goals = BTreeMap::new();
     loop {
         let members = fetch_members(cluster);
         let mut have_caught_up = false;
@@ -119,6 +129,13 @@ fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
             let goal = *goal.get_or_insert(leader.commit);
             have_caught_up = members.iter().all(|member| member.follows_up_to(goal));
         }
+        for led in members.iter().filter_map(Member::status).flat_map(NodeStatus::led_partitions) {
+            partition_goals.entry(led.group).or_insert(led.commit);
+        }
+        have_caught_up &= partitions(&members).into_iter().all(|group| {
+            let follow = |goal: &u64| members.iter().all(|own| own.follows_in(group, *goal));
+            partition_goals.get(&group).is_some_and(follow)
+        });
         if have_caught_up || started.elapsed() >= cluster.timeout {
             return (members, have_caught_up);
         }
@@ -155,6 +172,22 @@ fn leader(members: &[Member]) -> Option<&RaftStatus> {
     members.iter().filter_map(Member::status).find(|status| status.is_leader())?.raft.as_ref()
 }
 
+/// Returns the partitions that the root's leader has or, without one, that any member has.
+fn partitions(members: &[Member]) -> BTreeSet<u8> {
+    let statuses = members.iter().filter_map(Member::status);
+    let best = statuses.max_by_key(|status| (status.is_leader(), status.partitions.len()));
+    best.iter().flat_map(|status| &status.partitions).map(|partition| partition.group).collect()
+}
+
+fn leaderless(members: &[Member]) -> BTreeSet<u8> {
+    let led = members.iter().filter_map(Member::status).flat_map(NodeStatus::led_partitions);
+    &partitions(members) - &BTreeSet::from_iter(led.map(|partition| partition.group))
+}
+
+fn list(groups: impl IntoIterator<Item = u8>) -> String {
+    Vec::from_iter(groups.into_iter().map(|group| group.to_string())).join(" ")
+}
+
 impl Member {
     fn status(&self) -> Option<&NodeStatus> {
         self.page.as_ref().ok().map(|page| &page.status)
@@ -167,6 +200,12 @@ impl Member {
     /// Returns whether the member knows a leader, and has applied the entry `index`.
     fn follows_up_to(&self, index: u64) -> bool {
         self.raft().is_some_and(|raft| raft.leader.is_some() && raft.applied >= index)
+    }
+
+    /// As [`Self::follows_up_to`], in a partition.
+    fn follows_in(&self, group: u8, index: u64) -> bool {
+        let partition = self.status().and_then(|status| status.partition(group));
+        partition.is_some_and(|own| own.leader.is_some() && own.applied >= index)
     }
 
     fn refuses_this_client(&self) -> bool {
@@ -204,6 +243,18 @@ fn print_table(members: &[Member]) {
     say!("{}", NODES.header());
     for member in members {
         say!("{}", member.to_row());
+    }
+}
+
+fn print_partitions(members: &[Member]) {
+    if partitions(members).is_empty() {
+        return;
+    }
+    say!("\n{}", LEADERS.header());
+    for status in members.iter().filter_map(Member::status) {
+        let led = Vec::from_iter(status.led_partitions().map(|partition| partition.group));
+        let (id, count) = (status.node_id, status.partitions.len());
+        say!("{}", LEADERS.row([&id, &count, &led.len(), &list(led.iter().copied())]));
     }
 }
 
@@ -260,6 +311,10 @@ fn print_warnings(members: &[Member]) {
     }
     if members.iter().filter_map(Member::status).any(|each| each.is_leader() && each.read_only) {
         eprintln!("kvctl: the cluster is read-only; `CONFIG SET read-only no` allows writes");
+    }
+    let leaderless = leaderless(members);
+    if !leaderless.is_empty() {
+        eprintln!("kvctl: partitions without a leader: {}", list(leaderless));
     }
     // A cluster that refuses this client may be well.
     if leader(members).is_none() && !members.iter().any(Member::refuses_this_client) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::{json, to_vec};
 use squall_health::certificates::Certificate;
-use squall_health::{InspectError, InspectRequest, Record, Report, Window};
+use squall_health::{InspectError, InspectRequest, PartitionsReport, Record, Report, Window};
 use squall_raft::core::types::NodeId;
 
 use super::history::resident_bytes;
@@ -33,7 +33,7 @@ pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>
             to_vec(&page.body)
         }
         InspectRequest::Traces(ids) => {
-            let reports: Vec<_> = ids.iter().map(|id| admin.shared.traces.report(*id)).collect();
+            let reports: Vec<_> = ids.iter().map(|id| admin.trace(*id)).collect();
             to_vec(&reports)
         }
     };
@@ -60,7 +60,17 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
         transitional_keys: admin.transition.keys.clone(),
         has_own_password: admin.transition.changes_password()
             && !admin.shared.front_state.access.default_user().inherits_password,
+        partitions: report_partitions(admin),
     }
+}
+
+fn report_partitions(admin: &Admin) -> Option<PartitionsReport> {
+    let is_split = !admin.shared.gauges.placement().map.splits.is_empty();
+    is_split.then(|| PartitionsReport {
+        node: admin.partitions.report(),
+        cores: std::thread::available_parallelism().map_or(1, usize::from),
+        split_stage_ms: admin.history.split_stage_ms(),
+    })
 }
 
 /// Returns the response of this node and of every member.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::collector::Collector;
@@ -13,17 +12,20 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
-use squall_api::partitions::GroupId;
+use squall_api::partitions::Crossings;
 use squall_api::status::{ArchiveState, ArchiveStatus};
-use squall_client::latency::{Counted, Latencies};
+use squall_client::latency::Counted;
 use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
 use squall_health::certificates::Certificate;
+use squall_raft::group::GroupStatus;
 use squall_rpc::RpcMetrics;
 
 use super::history::resident_bytes;
 use super::http::{MetricsFormat, Response, Status};
 use super::parts::Admin;
+use super::totals::{self, Groups};
 use crate::frontend::SharedState;
+use crate::node::routing::{Replica, Replicas};
 use crate::node::shared::Shared;
 
 const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -42,7 +44,11 @@ pub(super) fn page(admin: &Admin, format: MetricsFormat) -> Response {
 fn collect(admin: &Admin) -> Registry {
     let mut registry = Registry::with_prefix("squall");
     register_node_gauges(&mut registry, admin);
-    register_raft_gauges(&mut registry, &admin.shared);
+    let replicas = &*admin.partitions.replicas;
+    let groups = Groups::read(replicas);
+    register_raft_gauges(&mut registry, replicas, &groups);
+    register_partitions(&mut registry, replicas, &groups);
+    register_crossings(&mut registry, admin.shared.front_state.crossings.report());
     let fibers = squall_fiber::current_metrics();
     let process = squall_fiber::metrics();
     register_runtime_gauges(&mut registry, &fibers, &process);
@@ -57,7 +63,7 @@ fn collect(admin: &Admin) -> Registry {
     register_sites(&mut registry, &admin.shared);
     register_archives(&mut registry, &admin.history.archives(admin.shared.cluster_time_ms()));
 
-    let writes = admin.router.leader.latencies.clone();
+    let writes = totals::write_latencies(replicas);
     let requests = admin.shared.front_state.stats.latency();
     registry.register_collector(Box::new(Histograms { writes, requests }));
     registry
@@ -74,9 +80,10 @@ fn counters_of(registry: &mut Registry) -> impl FnMut(&str, &str, u64) {
 }
 
 fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
-    let Shared { gauges, origins, repair, .. } = &*admin.shared;
+    let Shared { gauges, origins, .. } = &*admin.shared;
+    let replicas = &*admin.partitions.replicas;
     let mut gauge = gauges_of(registry);
-    let machine = gauges.stats();
+    let machine = replicas.machine_stats();
     gauge("keys", "Keys in the store", machine.keys);
     gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
     gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
@@ -86,7 +93,7 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
         "1 while the setting read-only refuses writes",
         gauges.is_read_only().into(),
     );
-    gauge("feature_level", "The cluster's feature level", machine.level.into());
+    gauge("feature_level", "The cluster's feature level", gauges.level().into());
     let clients = admin.front_end.clients().connected() as u64;
     gauge("redis_connected_clients", "Redis clients connected", clients);
     gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
@@ -94,12 +101,10 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     gauge("resident_bytes", "Memory of the process", resident_bytes());
     gauge("memory_limit_bytes", "Store size from which writes fail", admin.memory_limit_bytes());
     gauge("refused_nodes", "Nodes that started from another state", origins.refused().len() as u64);
-    gauge(
-        "replicas_differ",
-        "1 if the last comparison failed",
-        admin.partitions.comparisons(GroupId::ROOT).differ().into(),
-    );
-    let repaired = repair.has_discarded.into();
+    let mut groups = replicas.root_and_partitions().map(|replica| replica.group_id());
+    let differ = groups.any(|group| admin.partitions.comparisons(group).differ());
+    gauge("replicas_differ", "1 if the last comparison failed", differ.into());
+    let repaired = totals::was_repaired(replicas).into();
     gauge("replica_repaired", "1 if the start discarded a wrong state", repaired);
     let [own, authority] = match Certificate::both(admin.config.settings.tls.as_ref()) {
         Some(both) => both.map(|certificate| certificate.expires_at_ms / 1000),
@@ -112,21 +117,67 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     }
 }
 
-fn register_raft_gauges(registry: &mut Registry, shared: &Shared) {
-    let Some(status) = shared.group.status() else { return };
+fn register_raft_gauges(registry: &mut Registry, replicas: &Replicas, groups: &Groups) {
+    let Some(status) = groups.status_of(replicas.root()) else { return };
     let raft = &status.raft;
     let mut gauge = gauges_of(registry);
     gauge("raft_term", "The current term", raft.term);
     gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
-    let has_leader = shared.unless_lost(raft.leader).is_some();
+    let has_leader = totals::has_leaders(replicas);
     gauge("raft_has_leader", "1 if the node knows a leader", has_leader.into());
     gauge("raft_commit_index", "The last committed entry", raft.committed);
     gauge("raft_applied_index", "The last applied entry", raft.applied);
     gauge("raft_last_index", "The last entry of the log", raft.last_index);
-    gauge("raft_log_bytes", "Size of the log on disk", status.log_disk_bytes);
-    gauge("snapshot_bytes", "Size of the snapshots on disk", shared.group.snapshot_disk_bytes());
-    gauge("disk_full", "Whether the disk lacks free space", status.disk_full.into());
-    gauge("raft_proposal_bytes", "Size of pending proposals", status.proposal_bytes as u64);
+    gauge("raft_log_bytes", "Size of the log on disk", groups.log_bytes());
+    gauge("snapshot_bytes", "Size of the snapshots on disk", groups.snapshot_bytes());
+    gauge("disk_full", "Whether the disk lacks free space", groups.is_disk_full().into());
+    gauge("raft_proposal_bytes", "Size of pending proposals", groups.proposal_bytes());
+}
+
+/// Has a sample for the root, too.
+fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Groups) {
+    let count = replicas.serving().count() as u64;
+    gauges_of(registry)("partitions", "Groups that have keys", count);
+    let is_splitting = replicas.root().shared.gauges.placement().map.current().is_some();
+    gauges_of(registry)("split_in_progress", "1 during a split", is_splitting.into());
+
+    let label = |replica: &Replica| vec![("group", replica.group_id().to_string())];
+    let mut gauge = |name, help, value: fn(&Shared, &GroupStatus) -> u64| {
+        let samples = replicas.root_and_partitions().filter_map(|replica| {
+            Some((label(replica), value(&replica.shared, groups.status_of(replica)?) as f64))
+        });
+        register_family(registry, name, help, samples);
+    };
+    gauge("partition_has_leader", "1 if the node knows the group's leader", |own, status| {
+        own.unless_lost(status.raft.leader).is_some().into()
+    });
+    gauge("partition_is_leader", "1 on the group's leader", |own, status| {
+        (status.raft.leader == Some(own.id)).into()
+    });
+    gauge("partition_keys", "Keys of the group", |own, _| own.gauges.stats().keys);
+    gauge("partition_bytes", "Memory of its keys and values", |own, _| own.gauges.store_bytes());
+    gauge("partition_commit_index", "Its last committed entry", |_, status| status.raft.committed);
+    gauge("partition_applied_index", "Its last applied entry", |_, status| status.raft.applied);
+
+    let writes = Family::<Labels, Counter>::default();
+    for replica in replicas.root_and_partitions() {
+        writes.get_or_create(&label(replica)).inc_by(totals::writes_of(replica));
+    }
+    registry.register("partition_writes", "Writes that this node led in the group", writes);
+}
+
+fn register_crossings(registry: &mut Registry, databases: Vec<Crossings>) {
+    let family = Family::<Labels, Counter>::default();
+    // Database 0 always has samples, so that `increase` sees its first command.
+    for Crossings { database, slots, databases, .. } in
+        databases.into_iter().chain([Crossings::default()])
+    {
+        for (across, count) in [("slots", slots), ("databases", databases)] {
+            let labels = vec![("database", database.to_string()), ("across", across.into())];
+            family.get_or_create(&labels).inc_by(count);
+        }
+    }
+    registry.register("cross_slot", "Commands that a split of their database refuses", family);
 }
 
 fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, process: &Metrics) {
@@ -145,7 +196,8 @@ fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, p
 }
 
 fn register_node_counters(registry: &mut Registry, admin: &Admin) {
-    let Shared { group, gauges, clock, .. } = &*admin.shared;
+    let clock = &admin.shared.clock;
+    let sum = |counter: &dyn Fn(&Shared) -> u64| totals::sum(&admin.partitions.replicas, counter);
     let totals = admin.history.totals();
     let unavailable = ConstCounter::new(totals.unavailable_ms as f64 / 1000.0);
     registry.register("unavailable_seconds", "Time in which it did not serve", unavailable);
@@ -155,14 +207,22 @@ fn register_node_counters(registry: &mut Registry, admin: &Admin) {
     let dropped = admin.spans.as_ref().map_or(0, |spans| spans.dropped());
     counter("dropped_traces", "Traces that were not exported", dropped);
     counter("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps());
-    counter("evicted_keys", "Keys that were evicted", gauges.store_stats().evicted_keys);
-    counter("command_panics", "Commands that panicked", gauges.panics());
-    counter("scrubs", "Passes that verified all files", group.scrubs());
-    counter("damaged_files", "Damaged files found while running", group.damaged_files());
+    counter(
+        "evicted_keys",
+        "Keys that were evicted",
+        sum(&|own| own.gauges.store_stats().evicted_keys),
+    );
+    counter("command_panics", "Commands that panicked", sum(&|own| own.gauges.panics()));
+    counter("scrubs", "Passes that verified all files", sum(&|own| own.group.scrubs()));
+    counter(
+        "damaged_files",
+        "Damaged files found while running",
+        sum(&|own| own.group.damaged_files()),
+    );
     counter(
         "replica_comparisons",
         "Comparisons with the other nodes",
-        admin.partitions.comparisons(GroupId::ROOT).count(),
+        sum(&|own| admin.partitions.comparisons(own.partition.group).count()),
     );
     counter("redis_commands", "Redis commands received", admin.front_end.commands_total());
     counter("redis_connections", "Redis connections ever made", admin.front_end.clients().total());
@@ -312,7 +372,7 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
 
 #[derive(Debug)]
 struct Histograms {
-    writes: Arc<Latencies>,
+    writes: Vec<(&'static str, Counted)>,
     requests: Counted,
 }
 
@@ -322,8 +382,8 @@ impl Collector for Histograms {
         let help = "Duration of each stage of the writes that this node led; wal and quorum begin \
             together";
         let mut family = encoder.encode_descriptor("write", help, unit, MetricType::Histogram)?;
-        for (stage, histogram) in self.writes.iter() {
-            encode_histogram(family.encode_family(&[("stage", stage)])?, &histogram.counted())?;
+        for (stage, counted) in &self.writes {
+            encode_histogram(family.encode_family(&[("stage", *stage)])?, counted)?;
         }
         let help = "Duration of the requests of this node's clients";
         let requests = encoder.encode_descriptor("request", help, unit, MetricType::Histogram)?;

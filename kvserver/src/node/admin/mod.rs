@@ -10,6 +10,7 @@
 //   status, metrics, probes, profile, console
 //   parts                        `Admin`: all that the files above report on
 //   history, slots, query, http
+//   totals                       the sums over the node's groups
 mod access;
 mod console;
 mod console_api;
@@ -26,6 +27,7 @@ mod query;
 mod server;
 mod slots;
 mod status;
+mod totals;
 
 pub(super) use self::history::History;
 pub(super) use self::inspect::inspect;

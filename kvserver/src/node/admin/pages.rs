@@ -4,13 +4,13 @@ use std::num::NonZeroU64;
 
 use serde_json::{Value, json};
 use squall_api::partitions::GroupId;
-use squall_client::latency::{Histogram, Latencies};
+use squall_client::latency::Counted;
 use squall_profile::flame::Subject;
 
 use super::http::{MetricsFormat, Response, Status};
 use super::parts::Admin;
 use super::query::Query;
-use super::{console, metrics, profile, status};
+use super::{console, metrics, profile, status, totals};
 
 const HELP: &str = "\
 /         the console, for a browser
@@ -37,7 +37,7 @@ pub(super) fn get(admin: &Admin, path: &str, metrics_format: MetricsFormat) -> R
         "/status" => Response::json(&status::collect(admin)),
         "/metrics" => metrics::page(admin, metrics_format),
         "/checks" => checks(admin, query),
-        "/latency" => Response::json(&stage_latencies(&admin.router.leader.latencies)),
+        "/latency" => Response::json(&stage_latencies(admin)),
         "/trace" => trace(admin, query),
         "/fibers" => profile::fibers(query),
         "/debug/profile" => profile::flame_graph(admin.node.id, Subject::OnCpu, query),
@@ -62,14 +62,13 @@ fn checks(admin: &Admin, query: Query) -> Response {
 fn trace(admin: &Admin, query: Query) -> Response {
     let id = query.value("id").and_then(|hex| u64::from_str_radix(hex, 16).ok());
     match id.and_then(NonZeroU64::new) {
-        Some(id) => Response::json(&admin.shared.traces.report(id)),
+        Some(id) => Response::json(&admin.trace(id)),
         None => Response::text(Status::BadRequest, "id is the hexadecimal number of a trace\n"),
     }
 }
 
-fn stage_latencies(latencies: &Latencies) -> Value {
-    let stage = |(name, histogram): (&str, &Histogram)| {
-        let counted = histogram.counted();
+fn stage_latencies(admin: &Admin) -> Value {
+    let stage = |(name, counted): (&str, Counted)| {
         let us = |share: f64| counted.quantile(share).as_nanos() as f64 / 1000.0;
         let mean_us = counted.sum.as_micros() as u64 / counted.count().max(1);
         json!({
@@ -83,5 +82,5 @@ fn stage_latencies(latencies: &Latencies) -> Value {
             "max_us": us(1.0),
         })
     };
-    latencies.iter().map(stage).collect()
+    totals::write_latencies(&admin.partitions.replicas).into_iter().map(stage).collect()
 }

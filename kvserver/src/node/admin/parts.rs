@@ -1,5 +1,6 @@
 //! The parts of a node that its pages and reports describe.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,6 +12,7 @@ use super::history::History;
 use crate::frontend::FrontEnd;
 use crate::node::directory::Directory;
 use crate::node::partitions::Partitions;
+use crate::node::replica::TraceReport;
 use crate::node::request::{Router, SpanQueue};
 use crate::node::routing::Dispatcher;
 use crate::node::shared::Shared;
@@ -40,6 +42,13 @@ impl Admin {
     /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
     pub(super) fn memory_limit_bytes(&self) -> u64 {
         self.router.leader.memory.refusal_bytes_min().unwrap_or(0)
+    }
+
+    /// Reports a trace from the first group that knows it. Partitions precede the root.
+    pub(super) fn trace(&self, id: NonZeroU64) -> TraceReport {
+        let partitions = self.partitions.replicas.all().skip(1);
+        let mut reports = partitions.map(|replica| replica.shared.traces.report(id));
+        reports.find(TraceReport::has_steps).unwrap_or_else(|| self.shared.traces.report(id))
     }
 
     /// Returns the space that the node may still use. Blocks for the file system.

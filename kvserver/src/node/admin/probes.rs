@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use super::http::{Response, Status};
 use super::query::Query;
 use crate::node::replica::Query as Read;
-use crate::node::request::{Router, Stale};
+use crate::node::request::Stale;
+use crate::node::routing::{Replica, Replicas, in_parallel};
 use crate::node::shared::Shared;
 
 /// The time for all checks of one request.
@@ -31,7 +32,7 @@ const READY: &[Check] =
     &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::Shutdown];
 
 /// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`].
-pub(super) fn get(shared: &Shared, router: &Router, path: &str) -> Option<Response> {
+pub(super) fn get(replicas: &Replicas, path: &str) -> Option<Response> {
     let (page, query) = Query::split(path);
     let page = page.strip_prefix('/')?;
     let (probe, name) = page.split_once('/').unwrap_or((page, ""));
@@ -55,7 +56,7 @@ pub(super) fn get(shared: &Shared, router: &Router, path: &str) -> Option<Respon
         // Writing to a string cannot fail.
         let _ = if query.list("exclude").any(|excluded| excluded == name) {
             writeln!(lines, "[+]{name} excluded: ok")
-        } else if let Err(reason) = check.run(shared, router, deadline) {
+        } else if let Err(reason) = check.run(replicas, deadline) {
             has_failed = true;
             writeln!(lines, "[-]{name} failed: {reason}")
         } else {
@@ -86,20 +87,25 @@ impl Check {
     }
 
     /// Fails with the reason.
-    fn run(self, shared: &Shared, router: &Router, deadline: Instant) -> Result<(), String> {
+    fn run(self, replicas: &Replicas, deadline: Instant) -> Result<(), String> {
+        let root = &replicas.root().shared;
+        let mut groups = replicas.root_and_partitions().map(|replica| &replica.shared);
         let (passes, reason) = match self {
             Self::RaftLoop => {
-                let time_left = deadline.saturating_duration_since(Instant::now());
-                (shared.group.responds_within(time_left), "Raft has stopped or does not respond")
+                let time_left = || deadline.saturating_duration_since(Instant::now());
+                let responds = groups.all(|own| own.group.responds_within(time_left()));
+                (responds, "Raft has stopped or does not respond")
             }
-            Self::SerializableRead => (reads_own_state(shared, deadline), "the store is busy"),
+            Self::SerializableRead => {
+                (groups.all(|own| reads_own_state(own, deadline)), "the store is busy")
+            }
             Self::LinearizableRead => {
-                return read_linearizably(shared, router, deadline).map_err(|why| why.to_string());
+                return read_partitions(replicas, deadline).map_err(|why| why.to_string());
             }
             Self::NonLearner => {
-                (shared.members.get().is_voter(shared.id), "the node does not vote")
+                (groups.all(|own| own.members.get().is_voter(own.id)), "the node does not vote")
             }
-            Self::Shutdown => (!shared.front_state.is_stopping(), "the node is stopping"),
+            Self::Shutdown => (!root.front_state.is_stopping(), "the node is stopping"),
         };
         if passes { Ok(()) } else { Err(reason.to_owned()) }
     }
@@ -111,8 +117,27 @@ fn reads_own_state(shared: &Shared, deadline: Instant) -> bool {
     result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(false)
 }
 
+/// Reads from each group that has keys. Clients do not need the root's leader.
+fn read_partitions(replicas: &Replicas, deadline: Instant) -> Result<(), Stale> {
+    loop {
+        let serving = Vec::from_iter(replicas.serving());
+        let results = in_parallel(serving.clone(), &|| true, |replica, _| {
+            read_linearizably(replica, deadline)
+        });
+        // A group that has split has no keys, and this node has yet to start its children.
+        if !serving.iter().any(|replica| replica.shared.gauges.placement().is_sealed()) {
+            return results.into_iter().collect();
+        }
+        if Instant::now() + 2 * RETRY_PAUSE >= deadline {
+            return Err(Stale::Lagging);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
 /// Waits for an ordinary election, as a client's read does.
-fn read_linearizably(shared: &Shared, router: &Router, deadline: Instant) -> Result<(), Stale> {
+fn read_linearizably(replica: &Replica, deadline: Instant) -> Result<(), Stale> {
+    let Replica { shared, router, .. } = replica;
     while shared.leader_loss().is_none() {
         let Err(stale) = router.follower.wait_until_current(deadline) else { return Ok(()) };
         // A quiesced group would not notice that its leader has failed.

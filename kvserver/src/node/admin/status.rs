@@ -1,21 +1,26 @@
 //! Collects the `/status` page.
 
 use squall_api::partitions::GroupId;
-use squall_api::status::{Addresses, MemberStatus, NodeStatus, PeerProgress, RaftStatus};
+use squall_api::status::{
+    Addresses, MemberStatus, NodeStatus, PartitionStatus, PeerProgress, RaftStatus,
+};
 use squall_client::config::NodeConfig;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Member, PeerRole, PeerStatus, ProgressState};
 use squall_raft::group::GroupStatus;
 
 use super::parts::Admin;
+use super::totals::{self, Groups};
 use crate::node::cluster::{is_clock_off, reported_peer_role};
+use crate::node::routing::Replica;
 use crate::node::shared::{Shared, reported_role};
 
 pub(super) fn collect(admin: &Admin) -> NodeStatus {
     let shared = &*admin.shared;
-    let Shared { id, group, gauges, peers, origins, clock, repair, .. } = shared;
+    let Shared { id, gauges, peers, origins, clock, .. } = shared;
+    let replicas = &*admin.partitions.replicas;
     let settings = &admin.config.settings;
-    let machine = gauges.stats();
+    let machine = replicas.machine_stats();
     let clock_offset_ms = shared.clock_offset_ms();
     // Its name may have another address by now than in the configuration.
     let own = peers.address(*id).map_or_else(|| admin.node.clone(), |own| own.node);
@@ -40,31 +45,54 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         store_bytes: machine.store_bytes,
         sessions: machine.sessions,
         read_only: gauges.is_read_only(),
-        feature_level: machine.level,
+        feature_level: gauges.level(),
         feature_level_max: settings.feature_level_max,
         clock_offset_ms,
         clock_is_off: is_clock_off(clock_offset_ms),
         clock_jumps: clock.jumps(),
-        scrubs: group.scrubs(),
-        damaged_files: group.damaged_files(),
+        scrubs: totals::sum(replicas, |own| own.group.scrubs()),
+        damaged_files: totals::sum(replicas, |own| own.group.damaged_files()),
         check: gauges.checks.requested(),
         comparison: admin.partitions.comparisons(GroupId::ROOT).latest(),
-        repaired: repair.has_discarded,
+        repaired: totals::was_repaired(replicas),
         origin: origins.own().map(|origin| origin.to_string()),
         refused_nodes: origins.refused(),
         archives: admin.history.archives(shared.cluster_time_ms()),
         ..NodeStatus::default()
     };
-    // This waits for the Raft loop.
-    let group_status = group.status();
+    // This waits for the Raft loops.
+    let groups = Groups::read(replicas);
+    let root = groups.status_of(replicas.root());
+    let partitions = replicas.root_and_partitions().skip(1);
+    let describe = |own: &Replica| Some(partition_status(admin, own, groups.status_of(own)?));
     NodeStatus {
-        role: reported_role(group_status.as_ref()),
-        raft: group_status.map(|status| raft_status(shared, &status)),
+        role: reported_role(root),
+        raft: root.map(|status| raft_status(shared, status, &groups)),
+        partitions: partitions.filter_map(|replica| describe(replica)).collect(),
         ..status
     }
 }
 
-fn raft_status(shared: &Shared, status: &GroupStatus) -> RaftStatus {
+fn partition_status(admin: &Admin, replica: &Replica, status: &GroupStatus) -> PartitionStatus {
+    let Shared { partition, group, gauges, .. } = &*replica.shared;
+    let machine = gauges.stats();
+    PartitionStatus {
+        group: partition.group.into(),
+        scope: partition.scope.to_string(),
+        term: status.raft.term,
+        leader: replica.shared.unless_lost(status.raft.leader),
+        commit: status.raft.committed,
+        applied: status.raft.applied,
+        keys: machine.keys,
+        store_bytes: machine.store_bytes,
+        log_bytes: status.log_disk_bytes,
+        snapshot_bytes: group.snapshot_disk_bytes(),
+        check: gauges.checks.requested(),
+        comparison: admin.partitions.comparisons(partition.group).latest(),
+    }
+}
+
+fn raft_status(shared: &Shared, status: &GroupStatus, groups: &Groups) -> RaftStatus {
     let raft = &status.raft;
     let member = |(id, member, role)| member_status(shared, id, member, role);
     RaftStatus {
@@ -76,11 +104,11 @@ fn raft_status(shared: &Shared, status: &GroupStatus) -> RaftStatus {
         first_index: raft.first_index,
         last_index: raft.last_index,
         snapshot_index: raft.snapshot.index,
-        snapshot_running: status.snapshot_running,
-        log_bytes: status.log_disk_bytes,
-        snapshot_bytes: shared.group.snapshot_disk_bytes(),
-        disk_full: status.disk_full,
-        proposal_bytes: status.proposal_bytes as u64,
+        snapshot_running: groups.is_snapshot_running(),
+        log_bytes: groups.log_bytes(),
+        snapshot_bytes: groups.snapshot_bytes(),
+        disk_full: groups.is_disk_full(),
+        proposal_bytes: groups.proposal_bytes(),
         peers: raft.peers.iter().map(peer_progress).collect(),
         members: raft.membership.iter().map(member).collect(),
         transfer_to: raft.transfer,

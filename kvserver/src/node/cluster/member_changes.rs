@@ -12,7 +12,7 @@ use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{Member, MembersError, MembersRequest, MembersResponse};
 
-use super::member_checks::{MemberChecks, Refusal};
+use super::member_checks::{MemberChecks, PartitionChecks, Refusal};
 use super::members::reported_peer_role;
 use super::peers::Peers;
 use crate::node::replica::RaftGroup;
@@ -39,6 +39,12 @@ impl MemberChanges {
         let group = checks.group.clone();
         let peers = checks.peers.clone();
         Self { group, peers, checks, changing: Mutex::default() }
+    }
+
+    /// Allows only changes that the partitions can follow.
+    pub fn with_partitions(mut self, partitions: Arc<dyn PartitionChecks>) -> Self {
+        self.checks.partitions = Some(partitions);
+        self
     }
 
     /// Serves a request. Blocks until a change is complete, rejected or in doubt.
@@ -155,9 +161,9 @@ fn error(kind: Kind, message: impl ToString) -> MembersError {
 fn from_refusal(refusal: Refusal) -> MembersError {
     match refusal {
         Refusal::Raft(cause) => from_raft(cause),
-        Refusal::NoMajority { may_pass: true, .. } | Refusal::NotCaughtUp { .. } => {
-            error(Kind::NotNow, refusal)
-        }
+        Refusal::NoMajority { may_pass: true, .. }
+        | Refusal::NotCaughtUp { .. }
+        | Refusal::Partitions { .. } => error(Kind::NotNow, refusal),
         _ => error(Kind::Refused, refusal),
     }
 }

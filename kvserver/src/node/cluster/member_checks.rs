@@ -71,6 +71,8 @@ pub(super) enum Refusal {
     OldMembers,
     #[error("{member} {state}, so the switch has not begun; wait for it, start it or remove it")]
     NotCaughtUp { member: String, state: String },
+    #[error("{reason}, so nothing was changed; wait, or see `kvctl doctor`")]
+    Partitions { reason: String },
     #[error(transparent)]
     Raft(#[from] MemberError),
 }
@@ -81,23 +83,46 @@ impl From<ChangeError> for Refusal {
     }
 }
 
+/// The other groups of the node, whose members follow those of the root.
+pub(crate) trait PartitionChecks: Send + Sync {
+    /// Fails with the reason if a partition could not follow now. Blocks for the members.
+    fn check(&self, before: &Membership, after: &Membership) -> Result<(), String>;
+}
+
 pub(crate) struct MemberChecks {
     pub group: RaftGroup,
     pub gauges: Arc<Gauges>,
     pub peers: Arc<Peers>,
     pub clock: Arc<Clock>,
     pub sites: Arc<Sites>,
+    /// `None` where the members are only listed.
+    pub partitions: Option<Arc<dyn PartitionChecks>>,
 }
 
 impl MemberChecks {
     pub(super) fn check_change(&self, change: &MemberChange) -> Result<(), Refusal> {
         if let MemberChange::Promote { id } = *change {
             self.refuse_standby(id)?;
-            self.check_majority(change)?;
+            self.check_groups(change)?;
             // The first report of a node that has just started may have come meanwhile.
             return self.refuse_standby(id);
         }
-        self.check_majority(change)
+        self.check_groups(change)
+    }
+
+    fn check_groups(&self, change: &MemberChange) -> Result<(), Refusal> {
+        self.check_majority(change)?;
+        let before = self.leader_status()?.membership;
+        match before.changed(std::slice::from_ref(change)) {
+            Ok(joint) => self.check_partitions(&before, &joint),
+            // Raft explains an invalid change.
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn check_partitions(&self, before: &Membership, joint: &Membership) -> Result<(), Refusal> {
+        let Some(partitions) = &self.partitions else { return Ok(()) };
+        partitions.check(before, &joint.left()).map_err(|reason| Refusal::Partitions { reason })
     }
 
     fn refuse_standby(&self, id: NodeId) -> Result<(), Refusal> {
@@ -142,6 +167,8 @@ impl MemberChecks {
         }
         new.iter().try_for_each(|id| self.check_lag(*id))?;
         let joint = members.with_voters(&new).map_err(ChangeError::from)?;
+        self.check_partitions(members, &joint)?;
+        let before = self.leader_status()?;
         // The last chance to see a full or hanging disk there, so `--force` does not skip it.
         self.wait_for_majority(&before, &joint, String::new).map_err(|refusal| match refusal {
             Refusal::NoMajority { missing, .. } => {

@@ -5,6 +5,7 @@
 //!
 //! Each learner with a site sends a [`Report`] to all voters (`upkeep/standby.rs`). So a voter
 //! knows a site that its own file lacks, and a new leader knows the lags. This file sends nothing.
+//! In a store with partitions, a node's lag is that of its worst group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use squall_api::partitions::{GroupId, Partition};
 use squall_client::config::ConfigFile;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
@@ -23,6 +25,17 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
     pub site: String,
+    /// Of the root, as is `log_time_ms`.
+    pub applied: Index,
+    pub log_time_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partitions: Vec<GroupProgress>,
+}
+
+/// How far a node has come in one group.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct GroupProgress {
+    pub partition: Partition,
     pub applied: Index,
     /// The log time of that entry; 0 before the first write.
     pub log_time_ms: u64,
@@ -49,9 +62,10 @@ struct State {
 struct Standby {
     /// When this node has learned that it is one.
     since: Instant,
-    /// When it last had all that this node had.
-    caught_up_at: Option<Instant>,
-    applied: Index,
+    /// When it last had all that this node had of each group.
+    caught_up_at: BTreeMap<GroupId, Option<Instant>>,
+    /// From its latest report.
+    groups: Vec<GroupProgress>,
     /// The latest lag, and when it was measured.
     measured: Option<(Duration, Instant)>,
 }
@@ -84,10 +98,12 @@ impl Sites {
         self.0.lock().standbys.contains_key(&id)
     }
 
-    /// Counts the standby nodes that have reported to have applied the entry at `index`.
-    pub fn standbys_with(&self, index: Index) -> usize {
-        let has_entry = |node: &&Standby| node.applied >= index && !node.is_silent();
-        self.0.lock().standbys.values().filter(has_entry).count()
+    /// Counts the standby nodes that have reported to have applied all of these entries.
+    pub fn standbys_with(&self, entries: &[(Partition, Index)]) -> usize {
+        let has_entries = |node: &&Standby| {
+            !node.is_silent() && entries.iter().all(|(group, index)| node.has(group, *index))
+        };
+        self.0.lock().standbys.values().filter(has_entries).count()
     }
 
     /// Whether a standby node has sent no report lately.
@@ -107,30 +123,43 @@ impl Sites {
         })
     }
 
-    /// Records a report at a voter that has applied the log up to `own_applied`. `age` is that of
-    /// the sender's last write, if it has any and lacks later ones.
+    /// Records a report at a voter with the groups `own`. `age_of` returns the time since a write.
     /// Returns the sender's lag if it is a standby node.
     pub fn record_report(
         &self,
         from: NodeId,
         report: Report,
-        own_applied: Index,
-        age: Option<Duration>,
+        own: &[GroupProgress],
+        age_of: impl Fn(u64) -> Option<Duration>,
     ) -> Option<Duration> {
+        let Report { site, applied, log_time_ms, partitions: mut groups } = report;
+        groups.push(GroupProgress { partition: Partition::UNSPLIT, applied, log_time_ms });
         let mut state = self.0.lock();
-        if state.names.get(&from) != Some(&report.site) {
-            state.names.insert(from, report.site);
+        if state.names.get(&from) != Some(&site) {
+            state.names.insert(from, site);
             state.find_standbys();
         }
         let node = state.standbys.get_mut(&from)?;
         let now = Instant::now();
-        if report.applied >= own_applied {
-            node.caught_up_at = Some(now);
+        node.groups = groups;
+        // A new partition begins with the data of its parent.
+        let earlier = std::mem::take(&mut node.caught_up_at);
+        let mut lag = Duration::ZERO;
+        for own in own {
+            let Partition { group, parent, .. } = own.partition;
+            let theirs = node.progress(group).copied();
+            let caught_up_at = match theirs {
+                Some(theirs) if theirs.applied >= own.applied => Some(now),
+                _ => earlier.get(&group).or(earlier.get(&parent)).copied().flatten(),
+            };
+            node.caught_up_at.insert(group, caught_up_at);
+            // Entries without a later time, as those of a switch, do not make its data any older.
+            let lacking = theirs.filter(|theirs| theirs.log_time_ms < own.log_time_ms);
+            let age = lacking.and_then(|theirs| age_of(theirs.log_time_ms));
+            // Both are upper bounds. The age is exact under load, and far too high after a pause.
+            let bounds = [age, caught_up_at.map(|at| now - at)];
+            lag = lag.max(bounds.into_iter().flatten().min().unwrap_or(now - node.since));
         }
-        // Both are upper bounds. The age is exact under load, and far too high after a pause.
-        let bounds = [age, node.caught_up_at.map(|at| now - at)];
-        let lag = bounds.into_iter().flatten().min().unwrap_or(now - node.since);
-        node.applied = report.applied;
         node.measured = Some((lag, now));
         Some(lag)
     }
@@ -160,13 +189,33 @@ impl State {
         self.standbys.retain(|id, _| ids.contains(id));
         let since = Instant::now();
         for id in ids {
-            let new = Standby { since, caught_up_at: None, applied: 0, measured: None };
+            let new = Standby {
+                since,
+                caught_up_at: BTreeMap::new(),
+                groups: Vec::new(),
+                measured: None,
+            };
             self.standbys.entry(id).or_insert(new);
         }
     }
 }
 
 impl Standby {
+    fn progress(&self, group: GroupId) -> Option<&GroupProgress> {
+        self.groups.iter().find(|progress| progress.partition.group == group)
+    }
+
+    /// Whether it has applied an entry of `group`. The logs of its descendants continue that log.
+    fn has(&self, group: &Partition, index: Index) -> bool {
+        if let Some(progress) = self.progress(group.group) {
+            return progress.applied >= index;
+        }
+        let descendants = self.groups.iter().filter(|GroupProgress { partition, .. }| {
+            partition.group > group.group && group.scope.includes(partition.scope)
+        });
+        descendants.map(|progress| progress.applied).min().is_some_and(|applied| applied >= index)
+    }
+
     fn is_silent(&self) -> bool {
         self.measured.is_none_or(|(_, at)| at.elapsed() > SILENCE_MAX)
     }
@@ -175,6 +224,7 @@ impl Standby {
 #[cfg(test)]
 pub(super) mod tests {
     use bytes::Bytes;
+    use squall_api::partitions::PartitionMap;
     use squall_raft::core::MemberChange;
 
     use super::*;
@@ -194,7 +244,39 @@ pub(super) mod tests {
     }
 
     fn report(applied: Index) -> Report {
-        Report { site: "b".into(), applied, log_time_ms: 0 }
+        Report { site: "b".into(), applied, log_time_ms: applied, partitions: Vec::new() }
+    }
+
+    fn at(partition: Partition, applied: Index) -> GroupProgress {
+        GroupProgress { partition, applied, log_time_ms: applied }
+    }
+
+    /// Records the report of node 2 at a node without partitions. Every write is an hour old.
+    fn record(sites: &Sites, applied: Index, own_applied: Index) -> Option<Duration> {
+        let own = [at(Partition::UNSPLIT, own_applied)];
+        sites.record_report(2, report(applied), &own, |_| Some(HOUR))
+    }
+
+    #[test]
+    fn worst_partition_decides_the_lag_and_the_copies() {
+        let (sites, _) = sites(1, "ab");
+        let map = PartitionMap::default().plan(0, 1).unwrap();
+        let [first, second] = map.planned_partitions()[..] else { panic!("{map:?}") };
+        let own = [at(Partition::UNSPLIT, 9), at(first, 20), at(second, 30)];
+        let record = |partitions| {
+            sites.record_report(2, Report { partitions, ..report(9) }, &own, |_| Some(HOUR))
+        };
+        let entries = [(first, 20), (second, 30)];
+        assert_eq!(record(vec![at(first, 20), at(second, 29)]), Some(HOUR));
+        assert_eq!((sites.standbys_with(&entries[..1]), sites.standbys_with(&entries)), (1, 0));
+        assert_eq!(record(own[1..].to_vec()), Some(Duration::ZERO));
+        assert_eq!(sites.standbys_with(&entries), 1);
+
+        let divided = map.plan(0, 2).unwrap().planned_partitions();
+        for (applied, copies) in [(0, 0), (31, 1)] {
+            record(divided.iter().map(|partition| at(*partition, applied)).collect());
+            assert_eq!(sites.standbys_with(&entries), copies);
+        }
     }
 
     #[test]
@@ -212,14 +294,14 @@ pub(super) mod tests {
     fn lag_is_the_age_of_missing_writes_and_grows_in_silence() {
         let (sites, _) = sites(1, "a-");
         assert_eq!(sites.lag(2, None), None);
-        assert_eq!(sites.record_report(2, report(5), 9, Some(HOUR)), Some(HOUR));
-        assert_eq!(sites.record_report(2, report(9), 9, Some(HOUR)), Some(Duration::ZERO));
-        let after_a_pause = sites.record_report(2, report(9), 10, Some(HOUR));
+        assert_eq!(record(&sites, 5, 9), Some(HOUR));
+        assert_eq!(record(&sites, 9, 9), Some(Duration::ZERO));
+        let after_a_pause = record(&sites, 9, 10);
         assert!(after_a_pause < Some(HOUR));
 
         let earlier = Instant::now() - 2 * SILENCE_MAX;
         sites.0.lock().standbys.get_mut(&2).unwrap().measured = Some((HOUR, earlier));
         assert!(sites.lag(2, None) >= Some(HOUR + 2 * SILENCE_MAX));
-        assert_eq!(sites.standbys_with(9), 0);
+        assert_eq!(sites.standbys_with(&[(Partition::UNSPLIT, 9)]), 0);
     }
 }

@@ -19,11 +19,13 @@
 //! | `keeper.rs` | On each node: prepares, starts and deletes replicas. |
 //! | `splitter.rs`, `plan.rs` | On the root's leader: advances a split; on any node: plans one. |
 //! | `steward.rs` | On a partition's leader: follows the root, and spreads the leaders. |
+//! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
 mod factory;
 pub(crate) mod files;
 mod keeper;
+mod member_checks;
 mod plan;
 mod report;
 mod splitter;

@@ -56,6 +56,8 @@ impl Partitions {
             applied: shared.group.applied(),
             voters,
             learners,
+            is_changing_members: members.is_joint()
+                || status.raft.membership_index > status.raft.committed,
             shared_version: placement.shared_version,
             revision: stats.revision,
             bytes: stats.bytes,

@@ -33,6 +33,10 @@ struct StepReport {
 }
 
 impl TraceReport {
+    pub fn has_steps(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
     /// Returns when the request completed `stage`.
     pub fn at_us(&self, stage: Stage) -> Option<u64> {
         self.steps.iter().find(|step| step.step == stage.step()).map(|step| step.at_us)

@@ -132,6 +132,7 @@ impl Dispatcher {
             |routes, partition| steps.concern(routes, partition),
             run,
         )?;
+        self.check_root(&request.commands, ALWAYS)?;
 
         let mut replies = Vec::new();
         for (at, (call, database)) in steps.0.iter().enumerate() {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use squall_api::partitions::{DatabaseSet, Partition};
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Merge};
+use squall_kvserver_core::command::{Batch, Merge, Reach};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
@@ -131,7 +131,28 @@ impl Dispatcher {
         let replies: Vec<Frame> =
             outcomes.into_iter().flat_map(|outcome| outcome.replies).collect();
         let reply = merge_replies(merge, &request.commands.calls[0], replies);
+        self.check_root(&request.commands, is_wanted)?;
         Ok(BatchOutcome::complete(vec![reply]))
+    }
+
+    /// Repeats each `CHECK` of a batch in the root, whose replicas must be equal, too.
+    pub(super) fn check_root(
+        &self,
+        batch: &Batch,
+        is_wanted: IsWanted,
+    ) -> Result<(), ExecuteFailure> {
+        let checks = batch.calls.iter().filter(|call| call.spec.action.reach == Reach::Group);
+        let calls = Vec::from_iter(checks.cloned());
+        if calls.is_empty() || !self.replicas.routes().is_split() {
+            return Ok(());
+        }
+        let request = Request::of(None, Batch { calls, ..Batch::default() });
+        match self.replicas.root().router.route(&request, is_wanted) {
+            Ok(_) => Ok(()),
+            Err(failure) => {
+                Err(ExecuteFailure::Indefinite(format!("the root has not run it: {failure}")))
+            }
+        }
     }
 
     /// Has `run` serve each partition that `is_needed`, in parallel. Where it returns `None`, the

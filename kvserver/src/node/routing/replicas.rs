@@ -16,6 +16,7 @@ use squall_kvserver_core::state_machine::MachineStats;
 
 use super::routes::Routes;
 use crate::frontend::{IsWanted, LeaderLoss, StoreStats};
+use crate::node::cluster::GroupProgress;
 use crate::node::request::{Router, SessionPool};
 use crate::node::shared::Shared;
 
@@ -111,6 +112,12 @@ impl Replicas {
         self.routes().groups().map(|group| self.of(group))
     }
 
+    /// Returns the root, and then the partitions if there are any.
+    pub fn root_and_partitions(&self) -> impl Iterator<Item = &Arc<Replica>> {
+        let partitions = self.serving().filter(|replica| !replica.group_id().is_root());
+        std::iter::once(self.root()).chain(partitions)
+    }
+
     /// Returns the one among [`Self::serving`] that is likely to serve a read soonest.
     pub fn nearest(&self) -> &Arc<Replica> {
         let distance = |Replica { shared, .. }: &Replica| {
@@ -148,6 +155,16 @@ impl Replicas {
         self.serving()
             .map(|replica| replica.shared.gauges.stats())
             .fold(MachineStats::default(), add)
+    }
+
+    /// Describes [`Self::root_and_partitions`] for the lag of a standby node.
+    pub fn progress(&self) -> Vec<GroupProgress> {
+        let describe = |Replica { shared, .. }: &Replica| GroupProgress {
+            partition: shared.partition,
+            log_time_ms: shared.gauges.log_time_ms(),
+            applied: shared.group.applied(),
+        };
+        self.root_and_partitions().map(|replica| describe(replica)).collect()
     }
 
     /// Returns the worst loss among the partitions. Clients do not need the root's leader.

@@ -115,6 +115,8 @@ impl Routes {
         match call.spec.action.reach {
             Reach::Shared => Target::Shared,
             Reach::Cluster(merge) => Target::Each(DatabaseSet::ALL, merge),
+            // Of these, clients can send only `CHECK`.
+            Reach::Group if self.is_split() => Target::Each(DatabaseSet::ALL, Merge::Same),
             Reach::Database(Merge::Scan) => {
                 Target::One(self.partition(database, scanned_slot(&call.args)).group)
             }

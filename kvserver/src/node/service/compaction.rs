@@ -1,5 +1,6 @@
-//! Serves the admin client's request to compact the log.
+//! Serves the admin client's request to compact the logs.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_rpc::Status;
@@ -7,28 +8,46 @@ use squall_rpc::proto::kv::CompactResponse;
 
 use super::failure::failed;
 use crate::node::replica::RaftGroup;
+use crate::node::routing::Replicas;
 
-/// How long the log may take to shrink after the snapshot.
+/// How long the logs may take to shrink after the snapshots.
 const SHRINK_TIMEOUT: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Takes a snapshot, and waits for the log to be compacted.
+/// Takes a snapshot of each group in turn, and waits for the logs to be compacted. The response has
+/// the sums of the sizes, and the root's index.
 ///
-/// The log may keep its size: compaction removes only whole segments, and a group that has become
+/// A log may keep its size: compaction removes only whole segments, and a group that has become
 /// idle may have compacted by itself just before.
-pub(super) fn compact(group: &RaftGroup) -> Result<CompactResponse, Status> {
-    let log_size = || match group.status() {
+pub(super) fn compact(replicas: &Replicas) -> Result<CompactResponse, Status> {
+    if replicas.all().any(|replica| replica.shared.gauges.has_unsaved_children.load(Relaxed)) {
+        return Err(failed("a split in progress needs the log; repeat this when it has ended"));
+    }
+    let groups = Vec::from_iter(replicas.root_and_partitions().map(|own| &own.shared.group));
+    let log_size = |group: &&RaftGroup| match group.status() {
         Some(status) => Ok(status.log_disk_bytes),
         None => Err(failed("the node is stopping")),
     };
-    let log_bytes_before = log_size()?;
-    let snapshot_index = group.take_snapshot().map_err(failed)?.index;
-    let (_, _, snapshot_bytes) = group.open_snapshot().map_err(failed)?;
-    let started = Instant::now();
-    let mut log_bytes = log_size()?;
-    while log_bytes >= log_bytes_before && started.elapsed() < SHRINK_TIMEOUT {
-        std::thread::sleep(POLL_INTERVAL);
-        log_bytes = log_size()?;
+    let log_sizes = || groups.iter().map(log_size).collect::<Result<Vec<u64>, Status>>();
+    let before = log_sizes()?;
+    let (mut snapshot_index, mut snapshot_bytes) = (None, 0);
+    for group in &groups {
+        snapshot_index.get_or_insert(group.take_snapshot().map_err(failed)?.index);
+        let (_, _, bytes) = group.open_snapshot().map_err(failed)?;
+        snapshot_bytes += bytes;
     }
-    Ok(CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
+    let started = Instant::now();
+    let mut now = log_sizes()?;
+    while now.iter().zip(&before).any(|(now, before)| now >= before)
+        && started.elapsed() < SHRINK_TIMEOUT
+    {
+        std::thread::sleep(POLL_INTERVAL);
+        now = log_sizes()?;
+    }
+    Ok(CompactResponse {
+        snapshot_index: snapshot_index.unwrap_or(0),
+        snapshot_bytes,
+        log_bytes_before: before.iter().sum(),
+        log_bytes: now.iter().sum(),
+    })
 }

@@ -51,7 +51,7 @@ impl Service {
         Self {
             execute: ExecuteService::new(&admin),
             backups: Backups::default(),
-            members: shared.new_member_changes(),
+            members: shared.new_member_changes().with_partitions(admin.partitions.clone()),
             inbox: Inbox::default(),
             handshake_ids: admin.transition.handshake_ids(&admin.config.settings),
             shared,
@@ -147,7 +147,8 @@ impl Handler for Service {
             (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
             (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
             (Method::KV_SITE_REPORT, Some(from)) => {
-                serve_report(&self.shared, from, &body).map_err(failed)
+                let own = self.admin.partitions.replicas.progress();
+                serve_report(&self.shared, &own, from, &body).map_err(failed)
             }
             (Method::KV_SITES, _) => {
                 serde_json::to_vec(&self.shared.site_status()).map(Bytes::from).map_err(failed)
@@ -157,7 +158,9 @@ impl Handler for Service {
                 Ok(proto::encode(&self.members.serve_switch(&request)))
             }
             (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(shared))),
-            (Method::KV_COMPACT, _) => Ok(proto::encode(&compaction::compact(group)?)),
+            (Method::KV_COMPACT, _) => {
+                Ok(proto::encode(&compaction::compact(&self.admin.partitions.replicas)?))
+            }
             (Method::KV_BACKUP, _) => {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
             }

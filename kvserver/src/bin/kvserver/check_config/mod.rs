@@ -53,7 +53,7 @@ impl CheckConfig {
         let named = file.or(self.bare_file.as_deref()).map(Path::to_owned);
         let in_data_dir = data_dir.map(|dir| dir.join("cluster.conf"));
         let path = named.or(in_data_dir).unwrap_or_else(config::default_file);
-        let outcome = self.check(&path);
+        let outcome = self.check(&path, data_dir);
         let mut out = io::stdout().lock();
         let printed = if self.json {
             writeln!(out, "{:#}", serde_json::json!(outcome))
@@ -71,7 +71,7 @@ impl CheckConfig {
         }
     }
 
-    fn check(&self, path: &Path) -> Outcome {
+    fn check(&self, path: &Path, data_dir: Option<&Path>) -> Outcome {
         let file = path.display().to_string();
         let report = match ConfigReport::load(path) {
             Ok(report) => report,
@@ -87,7 +87,7 @@ impl CheckConfig {
                 };
             }
         };
-        let warnings = warnings::find(&report, path, self.id);
+        let warnings = warnings::find(&report, path, data_dir, self.id);
         let ConfigReport { file: config, settings, mut errors, .. } = report;
         if let (Some(Err(error)), []) = (self.id.map(|id| config.cluster.node(id)), &errors[..]) {
             errors.push(Problem::of_file(error.to_string()));

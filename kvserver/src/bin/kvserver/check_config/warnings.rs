@@ -5,7 +5,8 @@ use std::path::Path;
 
 use squall_health::certificates::{Certificate, days, wall_ms};
 use squall_kvserver::config::{ClusterConfig, ConfigFile, ConfigReport, NodeConfig, Problem};
-use squall_kvserver::features::LEVEL;
+use squall_kvserver::features::{LEVEL, PARTITIONS};
+use squall_kvserver::node::data_dir;
 use squall_rpc::tls::Tls;
 
 /// A smaller limit on the store probably lacks its unit.
@@ -15,7 +16,13 @@ const OTHERS_READ: u32 = 0o004;
 const OTHERS_SEARCH: u32 = 0o001;
 
 /// Returns the report's warnings and further ones. `id` is the node of this host, if it is known.
-pub fn find(report: &ConfigReport, path: &Path, id: Option<u64>) -> Vec<Problem> {
+/// Without `data`, the nodes' directories are sought beside the file.
+pub fn find(
+    report: &ConfigReport,
+    path: &Path,
+    data: Option<&Path>,
+    id: Option<u64>,
+) -> Vec<Problem> {
     let mut search = Search { report, warnings: report.warnings.clone() };
     // An error may have removed a node or the password.
     if report.errors.is_empty() {
@@ -24,6 +31,7 @@ pub fn find(report: &ConfigReport, path: &Path, id: Option<u64>) -> Vec<Problem>
         search.check_exposure(&report.file);
     }
     search.check_values(&report.file);
+    search.check_partitions(&report.file, data.or(path.parent()).unwrap_or(Path::new("")));
     search.check_secrets(path);
     search.warnings.extend(super::sockets::warnings(&report.file, id));
     if let Some(tls) = &report.file.cluster.settings.tls {
@@ -117,6 +125,31 @@ impl Search<'_> {
         }
     }
 
+    fn check_partitions(&mut self, ConfigFile { cluster, server, .. }: &ConfigFile, data: &Path) {
+        let count = server.partitions;
+        if count <= 1 {
+            return;
+        }
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let is_unsplit = |node: &NodeConfig| is_unsplit(&data_dir(data, node.id));
+        let message = if cluster.settings.feature_level_max < PARTITIONS.into() {
+            format!("has no effect below feature level {PARTITIONS}; raise feature_level_max")
+        } else if cluster.nodes.iter().any(is_unsplit) {
+            format!(
+                "has no effect on a cluster that has had a write; run `kvctl database split 0 \
+                 --into {count}`"
+            )
+        } else if count > cores as u64 {
+            format!(
+                "more partitions than cores make writes slower, and cannot be merged; this host \
+                 has {cores}"
+            )
+        } else {
+            return;
+        };
+        self.warn_of("partitions", message);
+    }
+
     fn check_secrets(&mut self, path: &Path) {
         let folder = path.parent().unwrap_or(Path::new(""));
         let report = self.report;
@@ -179,6 +212,13 @@ impl Search<'_> {
             }
         }
     }
+}
+
+/// Whether a node's directory has a log, but no partition.
+fn is_unsplit(dir: &Path) -> bool {
+    let is_partition =
+        |entry: std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"group-");
+    dir.join("wal").is_dir() && dir.read_dir().is_ok_and(|all| !all.flatten().any(is_partition))
 }
 
 fn is_loopback(node: &NodeConfig) -> bool {

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::ArchiveRequest;
+use squall_api::partitions::Split;
 use squall_api::status::ArchiveStatus;
 use squall_client::config::Settings;
-use squall_client::latency::Latencies;
 use squall_health::certificates::Certificate;
 use squall_health::{Sample, Service, Span, Totals, Window, Workload};
 use squall_raft::core::types::NodeId;
@@ -30,7 +30,9 @@ use self::reminder::Reminder;
 pub(super) use self::samples::resident_bytes;
 use self::samples::{Sampler, Samples};
 pub(super) use self::week::{Week, step_ms};
+use super::totals::{self, Groups};
 use crate::frontend::FrontEnd;
+use crate::node::routing::Replicas;
 use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 
@@ -47,6 +49,8 @@ pub(crate) struct History {
     journal: Mutex<Journal>,
     week: Mutex<Week>,
     archives: Mutex<Archives>,
+    /// The split in progress, and since when this node has known its stage.
+    split: Mutex<Option<(Split, Instant)>>,
     /// Locked while they are written.
     files: StdMutex<Files>,
 }
@@ -67,19 +71,15 @@ impl History {
             journal: Mutex::new(Journal::load(&dir.join(JOURNAL_FILE))),
             week: Mutex::new(load_week(&dir.join(WEEK_FILE))),
             archives: Mutex::new(archives.clone()),
+            split: Mutex::default(),
             files: StdMutex::new(Files { dir: dir.to_owned(), saved_archives: archives }),
         }
     }
 
     /// Runs until the group stops.
-    pub fn record(
-        &self,
-        shared: &Shared,
-        latencies: &Latencies,
-        front_end: &FrontEnd,
-        settings: &Settings,
-    ) {
-        let mut sampler = Sampler::new(shared, latencies, front_end);
+    pub fn record(&self, replicas: &Replicas, front_end: &FrontEnd, settings: &Settings) {
+        let shared = &*replicas.root().shared;
+        let mut sampler = Sampler::new(replicas, front_end);
         let mut ticked_at = Instant::now();
         let mut last_leader: Option<NodeId> = None;
         let certificates = || Certificate::both(settings.tls.as_ref()).into_iter().flatten();
@@ -100,15 +100,31 @@ impl History {
 
             let outcomes = shared.front_state.stats.take_outcomes();
             let length = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
-            let service = if leader.is_some() { Service::Serving } else { Service::Leaderless };
+            let service =
+                if totals::has_leaders(replicas) { Service::Serving } else { Service::Leaderless };
             self.journal.lock().tick(now_ms, length, service, &outcomes);
+            self.note_split(shared.gauges.placement().map.current());
 
             if sampler.is_due(now_ms) {
-                let sample = sampler.add_to(&self.samples, status.log_disk_bytes);
+                let groups = Groups::read(replicas);
+                let disk_bytes = groups.log_bytes() + groups.snapshot_bytes();
+                let sample = sampler.add_to(&self.samples, disk_bytes);
                 self.week.lock().add(&sample);
             }
             std::thread::sleep(TICK);
         }
+    }
+
+    fn note_split(&self, current: Option<&Split>) {
+        let mut known = self.split.lock();
+        if known.as_ref().map(|(split, _)| split) != current {
+            *known = current.map(|split| (split.clone(), Instant::now()));
+        }
+    }
+
+    /// Returns for how long the split in progress has been at its stage.
+    pub(super) fn split_stage_ms(&self) -> Option<u64> {
+        self.split.lock().as_ref().map(|(_, since)| since.elapsed().as_millis() as u64)
     }
 
     /// Returns the workload of a window, and the samples that it requests.

@@ -1,12 +1,14 @@
 //! The last hour of a node's load, in samples of five seconds.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use squall_client::latency::{Counted, Latencies, Stage};
+use squall_client::latency::{Counted, Stage};
 use squall_health::{HISTORY_MS, Sample, Window, Workload};
 
 use crate::frontend::FrontEnd;
+use crate::node::admin::totals;
+use crate::node::routing::Replicas;
 use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 
@@ -51,8 +53,7 @@ impl Samples {
 
 /// Turns the node's counters, which only grow, into samples.
 pub(super) struct Sampler<'a> {
-    shared: &'a Shared,
-    latencies: &'a Latencies,
+    replicas: &'a Replicas,
     front_end: &'a FrontEnd,
     /// Where the next sample starts.
     last: Counters,
@@ -65,23 +66,28 @@ struct Counters {
     requests: Counted,
     /// For each [`Stage`] of writes.
     stages: Vec<Counted>,
+    /// By partition: the writes that this node has led.
+    writes: BTreeMap<u8, u64>,
 }
 
 impl Counters {
-    fn read(shared: &Shared, latencies: &Latencies) -> Self {
-        let stages = latencies.iter().take(Stage::ALL.len());
+    fn read(replicas: &Replicas) -> Self {
+        let shared = &replicas.root().shared;
+        let stages = totals::write_latencies(replicas).into_iter().take(Stage::ALL.len());
+        let partitions = replicas.root_and_partitions().skip(1);
         Self {
             at: Instant::now(),
             end_ms: shared.cluster_time_ms() / SAMPLE_MS * SAMPLE_MS,
             requests: shared.front_state.stats.latency(),
-            stages: stages.map(|(_, histogram)| histogram.counted()).collect(),
+            stages: stages.map(|(_, counted)| counted).collect(),
+            writes: partitions.map(|own| (own.group_id().into(), totals::writes_of(own))).collect(),
         }
     }
 }
 
 impl<'a> Sampler<'a> {
-    pub fn new(shared: &'a Shared, latencies: &'a Latencies, front_end: &'a FrontEnd) -> Self {
-        Self { shared, latencies, front_end, last: Counters::read(shared, latencies) }
+    pub fn new(replicas: &'a Replicas, front_end: &'a FrontEnd) -> Self {
+        Self { replicas, front_end, last: Counters::read(replicas) }
     }
 
     /// A sample is also due if the cluster's time has moved back.
@@ -90,13 +96,17 @@ impl<'a> Sampler<'a> {
     }
 
     /// Adds and returns the sample that ends now, and drops those that are not of the last hour.
-    pub fn add_to(&mut self, samples: &Samples, log_bytes: u64) -> Sample {
-        let now = Counters::read(self.shared, self.latencies);
+    pub fn add_to(&mut self, samples: &Samples, disk_bytes: u64) -> Sample {
+        let now = Counters::read(self.replicas);
         let resident_bytes = resident_bytes();
         // Locked first, so that a report finds each request in exactly one place.
         let mut samples = samples.0.lock();
-        let mut workload = self.shared.front_state.stats.take_workload();
+        let mut workload = self.replicas.root().shared.front_state.stats.take_workload();
         workload.keep_largest(NAMES_MAX);
+        for (group, writes) in &now.writes {
+            let new = writes - self.last.writes.get(group).unwrap_or(&0);
+            workload.writes_by_partition.extend((new > 0).then_some((*group, new)));
+        }
 
         let seconds = (now.at - self.last.at).max(RATE_INTERVAL_MIN).as_secs_f64();
         let requests = now.requests.since(&self.last.requests);
@@ -109,7 +119,7 @@ impl<'a> Sampler<'a> {
             stages_us: stages.map(mean_us).collect(),
             connections: self.front_end.clients().connected() as u64,
             resident_bytes,
-            disk_bytes: log_bytes + self.shared.group.snapshot_disk_bytes(),
+            disk_bytes,
         };
         let last_hour = now.end_ms.saturating_sub(HISTORY_MS)..now.end_ms;
         samples.retain(|(sample, _)| last_hour.contains(&sample.end_ms));

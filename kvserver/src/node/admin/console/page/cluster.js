@@ -152,6 +152,61 @@ function nodeTable(report) {
   );
 }
 
+/** Returns the figures of each database that has keys or is divided. @param {any[]} replicas */
+function databaseTable(replicas) {
+  const rows = [...Array(DATABASES).keys()].flatMap((number) => {
+    const sizes = replicas
+      .flatMap(({ databases }) => databases)
+      .filter(({ database }) => database === number);
+    const parts = replicas.filter(({ partition }) => partition.scope.slots?.database === number);
+    if (sizes.length === 0 && parts.length === 0) return [];
+    /** @type {(name: string) => number} */
+    const total = (name) => sum(0, ...sizes.map((part) => part[name]));
+    return [[number, parts.length || t("whole"), count(total("keys")), size(total("bytes"))]];
+  });
+  return table([t("Database"), t("Partitions"), t("Keys"), t("Data")], rows);
+}
+
+/** Returns nothing for a cluster that was never split. @param {any} report */
+function partitionCards(report) {
+  const best = bestStatus(report);
+  if (!best.partitions) return [];
+  const statuses = Object.values(report.nodes).flatMap((node) => node.Ok?.status ?? []);
+  const rows = [...best.partitions].map(({ group, scope, keys, store_bytes }) => {
+    const replicas = statuses.flatMap(({ node_id, partitions = [] }) =>
+      [...partitions].filter((own) => own.group === group).map((own) => ({ node_id, ...own })),
+    );
+    const leaders = replicas.filter((own) => own.leader === own.node_id);
+    const [leader] = leaders.sort((a, b) => b.term - a.term);
+    const behind = replicas.map(({ applied }) => (leader?.commit ?? 0) - applied);
+    return [
+      group,
+      isolated(scope),
+      leader ? t("Node {0}", leader.node_id) : h("b", { class: "critical" }, t("no leader")),
+      replicas.filter((own) => own.leader !== null).length,
+      count(Math.max(0, ...behind)),
+      count(keys),
+      size(store_bytes),
+      count(report.workload.writes_by_partition?.[group] ?? 0),
+    ];
+  });
+  const heads = [
+    t("Partition"),
+    t("Scope"),
+    t("Leader"),
+    t("Replicas"),
+    t("Entries behind"),
+    t("Keys"),
+    t("Data"),
+    t("Writes"),
+  ];
+  const replicas = [...(report.nodes[best.node_id].Ok.partitions?.node.replicas ?? [])];
+  return [
+    card(t("Databases"), databaseTable(replicas.filter(({ is_sealed }) => !is_sealed))),
+    card(t("Partitions"), table(heads, rows)),
+  ];
+}
+
 /** @param {any} report */
 function archiveCard({ archives }) {
   if (archives.length === 0) return [];
@@ -176,15 +231,26 @@ function archiveCard({ archives }) {
 function overviewView() {
   const top = h("section");
   const nodes = h("div");
+  const partitions = h("div", { class: "stack" });
   const archives = h("div");
   const charts = h("div", { class: "grid" });
   timeline.momentMs = null;
   return {
-    element: h("div", {}, top, card(t("Nodes"), nodes), archives, periodControls(false), charts),
+    element: h(
+      "div",
+      {},
+      top,
+      card(t("Nodes"), nodes),
+      partitions,
+      archives,
+      periodControls(false),
+      charts,
+    ),
     prepare: keepStored,
     update(report) {
       patch(top, summary(report));
       patch(nodes, nodeTable(report));
+      patch(partitions, partitionCards(report));
       patch(archives, archiveCard(report));
       patch(
         charts,

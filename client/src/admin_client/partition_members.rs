@@ -1,0 +1,71 @@
+//! Waits until the partitions have followed a change of the root's members.
+
+use std::time::Instant;
+
+use squall_api::partitions::{NodeReport, PartitionsRequest, Survey};
+
+use super::partitions::{REPORT_TIMEOUT, call};
+use super::{AdminClient, AdminError, RETRY_PAUSE};
+
+impl AdminClient {
+    /// Has `report` receive each new state of a wait for the partitions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_progress(mut self, report: fn(&str)) -> Self {
+        self.report_progress = report;
+        self
+    }
+
+    /// Whether the cluster has partitions, according to `leader` or else to the first other node
+    /// that responds.
+    pub(crate) fn is_split(&mut self, leader: Option<u64>) -> Result<bool, AdminError> {
+        let mut failure = None;
+        for id in leader.into_iter().chain(self.nodes.ids()) {
+            let Ok(client) = self.nodes.client(id) else { continue };
+            match call::<NodeReport>(client, id, &PartitionsRequest::Report, REPORT_TIMEOUT) {
+                Ok(report) => return Ok(!report.map.splits.is_empty()),
+                // Its release has no partitions.
+                Err(AdminError::Refused(_)) => return Ok(false),
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(false), Err)
+    }
+
+    /// Returns once each partition has the members that the root has just got.
+    pub(super) fn wait_for_partitions(&mut self, leader: Option<u64>) -> Result<(), AdminError> {
+        let started = Instant::now();
+        let mut shown = String::new();
+        loop {
+            let state = match self.describe_partitions_behind(leader) {
+                Ok(None) => return Ok(()),
+                Ok(Some(state)) => state,
+                Err(error) => error.to_string(),
+            };
+            if started.elapsed() >= self.timeout {
+                return Err(AdminError::Uncertain(format!(
+                    "the root has the change, and the partitions follow by themselves: {state}; \
+                     see `kvctl doctor`"
+                )));
+            }
+            if state != shown {
+                (self.report_progress)(&state);
+                shown = state;
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn describe_partitions_behind(
+        &mut self,
+        leader: Option<u64>,
+    ) -> Result<Option<String>, AdminError> {
+        if !self.is_split(leader)? {
+            return Ok(None);
+        }
+        let reports = self.partition_reports()?;
+        let survey = Survey::of(reports.values());
+        let (behind, all) = (survey.behind_root().len(), survey.partitions().len());
+        Ok((behind > 0).then(|| format!("{} of {all} partitions have the change", all - behind)))
+    }
+}
