@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use squall_client::{CacheOptions, CachingClient, IdSupply, KvClient};
 
 use crate::harness::{Cluster, KVCTL, Redis, Reply, eventually, free_ports};
 
@@ -163,8 +164,33 @@ fn commands_about_nodes_cover_every_partition() {
     assert_eq!(redis.run("CLIENT TRACKING ON"), "OK");
     redis.call(&["REVISION"]).integer();
 
+    assert_eq!(nodes.cluster.redis(3).run("SAVE"), "OK");
     nodes.cluster.kill_node(3);
     assert_eq!(redis.run("SET a 2;WAIT 1 0;WAITAOF 1 1 0"), "OK, 1, [1 1]");
+    // Most of its partitions have had no request since their snapshots.
+    nodes.cluster.start_node(3);
+    assert_eq!(redis.run("WAIT 2 0;WAITAOF 1 2 0"), "2, [1 2]");
+}
+
+#[test]
+fn caches_and_subscribers_see_every_partition() {
+    let nodes = Nodes::start();
+    let mut subscriber = nodes.cluster.redis(2);
+    assert_eq!(subscriber.run("CONFIG SET notify-keyspace-events E$"), "OK");
+    subscriber.run("SUBSCRIBE __keyevent@0__:append");
+    let cache = CachingClient::new(&nodes.cluster.config(), CacheOptions::default());
+    let client = KvClient::new(&nodes.cluster.config()).unwrap();
+    // One in each partition.
+    for number in [2, 3, 0, 1] {
+        let key = format!("k{number}");
+        assert_eq!(cache.get(&key).unwrap().unwrap(), number.to_string());
+        client.append(&key, "!").unwrap();
+        cache.sync().unwrap();
+        assert_eq!(cache.get(&key).unwrap().unwrap(), format!("{number}!"));
+        assert_eq!(subscriber.next(), format!("[message __keyevent@0__:append {key}]"));
+    }
+    let ids = IdSupply::new(client);
+    assert!(ids.next_id().unwrap() < ids.next_id().unwrap());
 }
 
 #[test]

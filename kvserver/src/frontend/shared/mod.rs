@@ -138,6 +138,11 @@ impl SharedState {
         self.applied_indexes[group.index()].0.load(Relaxed)
     }
 
+    /// Counts what a group has applied without a request: a snapshot, or a new leader's entry.
+    pub fn raise_applied_index(&self, group: GroupId, index: u64) {
+        self.applied_indexes[group.index()].0.fetch_max(index, Relaxed);
+    }
+
     /// Returns the subscribers that the clients of `port` join.
     pub fn subscribers_at(&self, port: Port) -> &StdMutex<Subscribers> {
         match port {

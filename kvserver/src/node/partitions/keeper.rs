@@ -112,6 +112,8 @@ impl Keeper {
         for replica in self.partitions.replicas.all() {
             if replica.shared.has_children.load(Relaxed) {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
+            } else if !replica.group_id().is_root() {
+                publish_progress(replica);
             }
         }
         let split = map.current();
@@ -314,6 +316,7 @@ fn start(
             return None;
         }
     };
+    publish_progress(&replica);
     partitions.replicas.add(replica.clone());
     partitions.start_tasks_of(&replica);
     // Watchers continue at the children.
@@ -324,6 +327,12 @@ fn start(
         .filter(has_split)
         .for_each(|parent| parent.shared.change_feed.close());
     Some(replica)
+}
+
+/// `WAIT` compares all partitions, also those that have had no request since their snapshot.
+fn publish_progress(replica: &Replica) {
+    let shared = &replica.shared;
+    shared.front_state.raise_applied_index(replica.group_id(), shared.group.applied());
 }
 
 fn campaign(replica: &Replica) {
