@@ -6,6 +6,7 @@
 mod map;
 mod report;
 mod scope;
+mod seal;
 mod slot;
 mod survey;
 
@@ -15,6 +16,7 @@ pub use self::report::{
     SplitResponse,
 };
 pub use self::scope::{DatabaseSet, GroupId, Partition, Scope};
+pub use self::seal::SealPoint;
 pub use self::slot::{hash_tag, key_slot};
 pub use self::survey::Survey;
 

@@ -19,7 +19,7 @@ use super::cluster::{
     Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
     Peers, RaftTransport, Sites, reported_peer_role,
 };
-use super::replica::{Gauges, NodeGauges, Query, RaftGroup, Repair, Traces};
+use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
 use crate::frontend::{LeaderLoss, SharedState};
 
@@ -35,6 +35,7 @@ pub(super) struct Shared {
     pub timeline: Arc<Timeline>,
     pub traces: Arc<Traces>,
     pub repair: Repair,
+    pub last_entries: LastEntries,
     /// This node runs one of its descendants, so it has split.
     pub has_children: AtomicBool,
 

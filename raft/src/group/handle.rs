@@ -200,6 +200,8 @@ pub struct CommittedEntries {
     pub previous: Option<Entry>,
     /// `None` if the first of them is compacted.
     pub entries: Option<Vec<Entry>>,
+    /// The first entry that any reader needs; see [`GroupHandle::hold_entries`].
+    pub first_held: Option<Index>,
 }
 
 /// Starts groups.

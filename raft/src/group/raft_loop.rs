@@ -696,7 +696,8 @@ impl<M: StateMachine> RaftLoop<M> {
         };
         let previous = read(after, 0).and_then(|entries| entries.into_iter().next());
         let entries = read(after.saturating_add(1), bytes_max);
-        CommittedEntries { committed, after, previous, entries }
+        let first_held = self.held.first_needed();
+        CommittedEntries { committed, after, previous, entries, first_held }
     }
 
     fn status(&self) -> GroupStatus {

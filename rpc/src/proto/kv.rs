@@ -226,6 +226,8 @@ pub struct CommittedResponse {
     pub total_bytes: u64,
     #[prost(uint64, repeated, tag = 13)]
     pub incarnations: Vec<u64>,
+    #[prost(bytes = "bytes", tag = 14)]
+    pub seals: Bytes,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

@@ -3,9 +3,10 @@
 //! Each child inherits the revision, the log time and all sessions, so a request that is in doubt
 //! can be repeated at any of them. A blocked client moves to the child that has its keys.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::partitions::Split;
+use squall_api::partitions::{SealPoint, Split};
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::Engine;
 
@@ -44,6 +45,7 @@ impl KvStateMachine {
         let partitions = &seal.split.children;
         // First, because the sessions get the replies of the waits that end here.
         let waiters = self.waiters.divide(partitions, &mut self.sessions, self.log_time_ms);
+        self.record_seal(&seal.split, position);
         let stores = self.store.split(&seal.split);
         if planted(Bug::SessionsLostInSplit) {
             self.sessions = Sessions::new(self.options.sessions);
@@ -59,5 +61,11 @@ impl KvStateMachine {
         };
         let children = stores.into_iter().zip(waiters).map(child).collect();
         self.offspring = Some(Offspring { seal, position, children }.into());
+    }
+
+    fn record_seal(&mut self, split: &Split, position: LogPosition) {
+        let unix_ms = self.log_time_ms.saturating_add_signed(self.skew_ms().saturating_neg());
+        let seals = Arc::make_mut(&mut self.store.placement.seals);
+        seals.extend(SealPoint::of(split, position.index, unix_ms));
     }
 }

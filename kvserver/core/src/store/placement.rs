@@ -4,14 +4,15 @@
 //! the skew of log time. The root has the original, and each partition a copy.
 //!
 //! ```text
-//! placement      the partition, the version of the shared state, and the map after its length
+//! placement      the partition, the version of the shared state, then map and seals after their
+//!                lengths
 //! shared state   skew (i64, little-endian), settings, then users and libraries after their lengths
 //! ```
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::partitions::{Partition, PartitionMap, Scope};
+use squall_api::partitions::{Partition, PartitionMap, Scope, SealPoint};
 use squall_script::Catalog;
 
 use super::users::{FindCommands, Users};
@@ -29,11 +30,14 @@ pub struct Placement {
     pub shared_version: u64,
     /// Empty except in the root.
     pub map: Arc<PartitionMap>,
+    /// Those of its ancestors, and then its own if it has split.
+    pub seals: Arc<Vec<SealPoint>>,
 }
 
 impl Default for Placement {
     fn default() -> Self {
-        Self { partition: Partition::UNSPLIT, shared_version: 0, map: Arc::default() }
+        let (map, seals) = (Arc::default(), Arc::default());
+        Self { partition: Partition::UNSPLIT, shared_version: 0, map, seals }
     }
 }
 
@@ -60,6 +64,7 @@ impl Placement {
         let mut out = self.partition.encode().to_vec();
         codec::put_varint(&mut out, self.shared_version);
         codec::put_bytes(&mut out, &self.map.encode());
+        codec::put_bytes(&mut out, &SealPoint::encode_all(&self.seals));
         out
     }
 
@@ -68,7 +73,8 @@ impl Placement {
         let partition = Partition::decode(codec::read_array(input)?).ok_or(DAMAGED)?;
         let shared_version = codec::read_varint(input)?;
         let map = PartitionMap::decode(&codec::read_bytes(input, u64::MAX)?).ok_or(DAMAGED)?;
-        Ok(Self { partition, shared_version, map: Arc::new(map) })
+        let seals = SealPoint::decode_all(&codec::read_bytes(input, u64::MAX)?).ok_or(DAMAGED)?;
+        Ok(Self { partition, shared_version, map: Arc::new(map), seals: Arc::new(seals) })
     }
 }
 

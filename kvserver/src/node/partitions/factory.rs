@@ -24,7 +24,7 @@ use crate::node::cluster::{
 };
 use crate::node::error::NodeError;
 use crate::node::options::{self, NodeOptions};
-use crate::node::replica::{NodeGauges, Outlets, Repair, ReplicatedMachine, Traces};
+use crate::node::replica::{LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Traces};
 use crate::node::request::{Router, SessionPool};
 use crate::node::routing::Replica;
 use crate::node::shared::Shared;
@@ -221,6 +221,7 @@ impl Factory {
             timeline,
             traces,
             repair,
+            last_entries: LastEntries::default(),
             has_children: AtomicBool::new(false),
             peers: transport.peers.clone(),
             members: transport.members.clone(),

@@ -110,6 +110,7 @@ impl Keeper {
         self.start_orphans(map)?;
         self.delete_retired(map)?;
         for replica in self.partitions.replicas.all() {
+            replica.shared.last_entries.expire();
             if replica.shared.has_children.load(Relaxed) {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
             } else if !replica.group_id().is_root() {
@@ -285,6 +286,7 @@ impl Keeper {
                 continue;
             }
             if let Some(replica) = replica {
+                replica.last_entries.save(&replica.group);
                 stop_group(&replica.group);
                 replica.peers.close();
                 replica.gauges.clear();

@@ -4,12 +4,14 @@
 
 mod checks;
 mod gauges;
+mod last_entries;
 mod raft_adapter;
 mod repair;
 mod traces;
 
 pub(super) use self::checks::PERIODIC_CHECK;
 pub(super) use self::gauges::{Gauges, NodeGauges};
+pub(super) use self::last_entries::{Excerpt, LastEntries};
 pub(super) use self::raft_adapter::{
     Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
     visit,

@@ -2,7 +2,10 @@
 //!
 //! No compaction waits for that process. If it is too far behind, its archive gets a gap.
 
+use std::collections::BTreeSet;
+
 use bytes::BytesMut;
+use squall_api::partitions::SealPoint;
 use squall_archive::{fingerprint, record_head};
 use squall_kvserver_core::state_machine::Proposal;
 use squall_raft::bugs::{Bug, planted};
@@ -12,6 +15,7 @@ use squall_rpc::Status;
 use squall_rpc::proto::kv::{CommittedRequest, CommittedResponse};
 
 use super::failure::failed;
+use crate::node::replica::Excerpt;
 use crate::node::shared::Shared;
 
 /// The data of the entries that share a response.
@@ -38,9 +42,8 @@ pub(super) fn serve(
         shared.group.hold_entries(request.archive, stored);
     }
     let confirmed = request.confirm.then(|| confirm(shared)).transpose().map_err(failed)?;
-    let CommittedEntries { committed, after, previous, entries, .. } = (shared.group)
-        .committed_entries(request.after, ENTRIES_BYTES_MAX)
-        .ok_or_else(|| failed(ReadError::Stopped))?;
+    let Excerpt { committed, after, previous, entries } =
+        read(shared, request.after).ok_or_else(|| failed(ReadError::Stopped))?;
     let is_compacted = entries.is_none();
     let entries = entries.unwrap_or_default();
     let last = entries.last().map_or(after, |entry| entry.index);
@@ -65,7 +68,27 @@ pub(super) fn serve(
         records: records.freeze(),
         total_bytes,
         incarnations: incarnations.filter(|bound| *bound != 0).collect(),
+        seals: SealPoint::encode_all(&seals(shared)).into(),
     })
+}
+
+fn read(shared: &Shared, after: Option<Index>) -> Option<Excerpt> {
+    match shared.group.committed_entries(after, ENTRIES_BYTES_MAX) {
+        Some(CommittedEntries { committed, after, previous, entries, .. }) => {
+            Some(Excerpt { committed, after, previous, entries })
+        }
+        None => shared.last_entries.read(after, ENTRIES_BYTES_MAX),
+    }
+}
+
+/// Returns the seals of all groups. A deleted group's is in the state of its descendants.
+fn seals(shared: &Shared) -> Vec<SealPoint> {
+    let mut all = BTreeSet::new();
+    shared
+        .node_gauges
+        .iter()
+        .for_each(|gauges| all.extend(gauges.placement().seals.iter().copied()));
+    all.into_iter().collect()
 }
 
 fn confirm(shared: &Shared) -> Result<Confirmed, ReadError> {
