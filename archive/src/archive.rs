@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 
+use squall_api::partitions::{GroupId, SealPoint};
 use squall_raft_core::types::Index;
 
 use crate::bucket::Bucket;
 use crate::envelope::{self, Key};
 use crate::log_object::{HEADER_BYTES, Header};
-use crate::name::{self, LogName, SnapshotName};
-use crate::{ArchiveError, Catalog, LogObject};
+use crate::name::{self, LogName, SnapshotName, SplitName};
+use crate::{ArchiveError, Catalog, Lineage, LogObject};
 
 /// Log objects that are read at once. Most are small, so their time is the bucket's latency.
 const READERS: usize = 4;
 
-/// An archive. It displays as its URL.
+/// An archive. It displays as its URL, and lists the objects of one group: at first the root.
 ///
 /// # Errors
 /// Each method fails with an [`ArchiveError`] that names the object.
@@ -26,8 +27,9 @@ const READERS: usize = 4;
 /// # Blocking
 /// Each method waits for the bucket.
 pub struct Archive {
-    pub(crate) bucket: Box<dyn Bucket>,
+    pub(crate) bucket: Arc<dyn Bucket>,
     pub(crate) key: Option<Key>,
+    pub(crate) group: GroupId,
 }
 
 impl fmt::Display for Archive {
@@ -39,16 +41,52 @@ impl fmt::Display for Archive {
 impl Archive {
     /// Creates an archive. With a key, all of its objects must be encrypted.
     pub fn new(bucket: Box<dyn Bucket>, key: Option<Key>) -> Self {
-        Self { bucket, key }
+        Self { bucket: bucket.into(), key, group: GroupId::ROOT }
+    }
+
+    /// Returns the same archive, which lists the objects of `group`.
+    #[must_use]
+    pub fn of_group(&self, group: GroupId) -> Self {
+        Self { bucket: Arc::clone(&self.bucket), key: self.key.clone(), group }
+    }
+
+    /// Lists the objects of all groups of a cluster, by default of the only one.
+    pub fn lineage(&self, cluster_id: Option<u128>) -> Result<Lineage, ArchiveError> {
+        let root = self.of_group(GroupId::ROOT).catalog(cluster_id)?;
+        let cluster_id = root.cluster_id().unwrap_or_default();
+        let mut catalogs = BTreeMap::from([(GroupId::ROOT, root)]);
+        loop {
+            // Last, because a split is stored before the log that follows it.
+            let seals = self.seals(cluster_id)?;
+            let children = seals.iter().flat_map(|seal| seal.children());
+            let unlisted = Vec::from_iter(children.filter(|child| !catalogs.contains_key(child)));
+            if unlisted.is_empty() {
+                return Ok(Lineage::new(catalogs, &seals));
+            }
+            for group in unlisted {
+                let mut of_clusters = self.of_group(group).settled_catalogs()?;
+                catalogs.insert(group, of_clusters.remove(&cluster_id).unwrap_or_default());
+            }
+        }
+    }
+
+    pub(crate) fn seals(&self, cluster_id: u128) -> Result<Vec<SealPoint>, ArchiveError> {
+        let mut seals = Vec::new();
+        self.bucket.list(name::SPLITS, &mut |name, _| {
+            let own = SplitName::parse(name).filter(|name| name.cluster_id == cluster_id);
+            seals.extend(own.map(|name| name.seal));
+        })?;
+        Ok(seals)
+    }
+
+    /// Returns the folders of the group's snapshots and log.
+    pub(crate) fn folders(&self) -> [String; 2] {
+        [name::SNAPSHOTS, name::LOG].map(|kind| name::folder(kind, self.group))
     }
 
     /// Lists the objects of a cluster, by default of the only one. They include a snapshot.
     pub fn catalog(&self, cluster_id: Option<u128>) -> Result<Catalog, ArchiveError> {
-        let mut catalogs = self.catalogs()?;
-        // A listing that runs during uploads may skip an object.
-        if catalogs.values().any(|catalog| !catalog.missing().is_empty()) {
-            catalogs = self.catalogs()?;
-        }
+        let mut catalogs = self.settled_catalogs()?;
         let url = self.to_string();
         let found = match (cluster_id, catalogs.first_key_value()) {
             (Some(own), Some((&found, _))) if !catalogs.contains_key(&own) => {
@@ -74,9 +112,16 @@ impl Archive {
         }
     }
 
+    /// A listing that runs during uploads may skip an object, so it is repeated if one is missing.
+    fn settled_catalogs(&self) -> Result<BTreeMap<u128, Catalog>, ArchiveError> {
+        let catalogs = self.catalogs()?;
+        let is_whole = catalogs.values().all(|catalog| catalog.missing().is_empty());
+        if is_whole { Ok(catalogs) } else { self.catalogs() }
+    }
+
     fn catalogs(&self) -> Result<BTreeMap<u128, Catalog>, ArchiveError> {
         let mut catalogs = BTreeMap::<u128, Catalog>::new();
-        self.bucket.list(name::SNAPSHOTS, &mut |name, bytes| {
+        self.bucket.list(&name::folder(name::SNAPSHOTS, self.group), &mut |name, bytes| {
             if let Some(name) = SnapshotName::parse(name) {
                 catalogs.entry(name.cluster_id).or_default().add_snapshot(name, bytes);
             }
@@ -88,7 +133,7 @@ impl Archive {
     }
 
     pub(crate) fn list_log(&self, mut visit: impl FnMut(LogName, u64)) -> Result<(), ArchiveError> {
-        Ok(self.bucket.list(name::LOG, &mut |name, bytes| {
+        Ok(self.bucket.list(&name::folder(name::LOG, self.group), &mut |name, bytes| {
             if let Some(name) = LogName::parse(name) {
                 visit(name, bytes);
             }

@@ -6,12 +6,13 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
+use squall_api::partitions::SealPoint;
 use squall_raft_core::types::Index;
 
 use crate::name::{LogName, SnapshotName};
 use crate::{ArchiveError, Utc};
 
-/// The objects of one cluster.
+/// The objects of one group of one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// Sorted.
@@ -35,6 +36,9 @@ pub struct StoredSnapshot {
     pub name: SnapshotName,
     /// Its size, after compression.
     pub bytes: u64,
+    /// It is no object, but the state that the group has received from its parent. A replay of the
+    /// parent's log up to this index yields it.
+    pub is_inherited: bool,
 }
 
 /// Log objects without a hole. The fields are as in [`LogName`].
@@ -105,11 +109,27 @@ impl fmt::Display for Point {
 
 impl Catalog {
     pub(crate) fn add_snapshot(&mut self, name: SnapshotName, bytes: u64) {
-        let snapshot = StoredSnapshot { name, bytes };
+        let snapshot = StoredSnapshot { name, bytes, is_inherited: false };
         if let Err(at) = self.snapshots.binary_search(&snapshot) {
             self.snapshots.insert(at, snapshot);
             self.log_bytes_after_snapshot = 0;
         }
+    }
+
+    /// Adds the state after the parent's seal as the oldest snapshot, if the log begins there.
+    pub(crate) fn inherit(&mut self, seal: SealPoint) {
+        let begins_there = |log: &Stretch| log.is_first && log.after == seal.index;
+        if let Some(LogName { cluster_id, group, .. }) = self.tip
+            && self.stretches.first().is_some_and(begins_there)
+        {
+            let name = SnapshotName { cluster_id, group, index: seal.index, time_ms: seal.unix_ms };
+            self.snapshots.insert(0, StoredSnapshot { name, bytes: 0, is_inherited: true });
+        }
+    }
+
+    /// Forgets the snapshots that include entry `index`.
+    pub(crate) fn truncate_snapshots(&mut self, index: Index) {
+        self.snapshots.retain(|snapshot| snapshot.name.index < index);
     }
 
     pub(crate) fn add_log(&mut self, name: LogName, bytes: u64) {
@@ -269,17 +289,17 @@ fn precedes(snapshot: &SnapshotName, point: Point) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Takes `(index, time)` of snapshots, and `(after, last, until, is_first)` of log objects.
-    fn catalog(snapshots: &[(Index, u64)], log: &[(Index, Index, u64, bool)]) -> Catalog {
-        let mut catalog = Catalog::default();
+    pub fn catalog(snapshots: &[(Index, u64)], log: &[(Index, Index, u64, bool)]) -> Catalog {
+        let (mut catalog, group) = (Catalog::default(), Default::default());
         for &(index, time_ms) in snapshots {
-            catalog.add_snapshot(SnapshotName { cluster_id: 1, index, time_ms }, 1);
+            catalog.add_snapshot(SnapshotName { cluster_id: 1, group, index, time_ms }, 1);
         }
         for &(after, last, until_ms, is_first) in log {
-            catalog.add_log(LogName { cluster_id: 1, after, last, until_ms, is_first }, 1);
+            catalog.add_log(LogName { cluster_id: 1, group, after, last, until_ms, is_first }, 1);
         }
         catalog
     }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::ops::RangeInclusive;
 
+use squall_api::partitions::GroupId;
 use squall_raft_core::types::Index;
 
 use crate::bucket::BucketError;
@@ -27,6 +28,8 @@ pub enum ArchiveError {
     Incomplete { point: String, reason: String },
     #[error("the archive has snapshots, but its folder log/ is missing")]
     NoLog,
+    #[error("group {0} has split, but the folder splits/ lacks that; only earlier states restore")]
+    SplitMissing(GroupId),
     #[error(
         "{0} is intact, but differs from the result of the log before it; keep both, and compare \
          the nodes with `kvctl check`"
@@ -62,6 +65,12 @@ pub enum ArchiveError {
     // The cluster.
     #[error("cannot read from the cluster: {0}")]
     Source(String),
+    #[error("the group has split, and no node has more of its log")]
+    Retired,
+
+    // Any of them, in a partition.
+    #[error("group {group}: {error}")]
+    InGroup { group: GroupId, error: Box<ArchiveError> },
 }
 
 impl ArchiveError {
@@ -70,23 +79,40 @@ impl ArchiveError {
         Self::Damaged { object: object.to_string(), reason: reason.to_string() }
     }
 
+    /// Names the partition that has failed. An error of the root stays as it is.
+    #[must_use]
+    pub fn in_group(self, group: GroupId) -> Self {
+        if group.is_root() || matches!(self, Self::InGroup { .. }) {
+            return self;
+        }
+        Self::InGroup { group, error: Box::new(self) }
+    }
+
+    fn cause(&self) -> &Self {
+        if let Self::InGroup { error, .. } = self { error } else { self }
+    }
+
     /// Returns whether an object is missing, cut or damaged.
     pub fn is_damage(&self) -> bool {
         matches!(
-            self,
+            self.cause(),
             Self::Bucket(BucketError::Missing { .. })
                 | Self::Envelope(EnvelopeError::Damaged { .. } | EnvelopeError::Cut { .. })
                 | Self::Damaged { .. }
                 | Self::LogMissing(_)
                 | Self::Incomplete { .. }
                 | Self::NoLog
+                | Self::SplitMissing(_)
                 | Self::Differs(_)
         )
     }
 
     /// Returns whether the same request may succeed later, without an operator.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Bucket(BucketError::Unavailable { .. }) | Self::Source(_))
+        matches!(
+            self.cause(),
+            Self::Bucket(BucketError::Unavailable { .. }) | Self::Source(_) | Self::Retired
+        )
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `archiver/` | The backup process. |
 //! | `archive.rs` | Lists, reads and writes objects. |
 //! | `catalog.rs` | Derives the periods that can be restored. |
+//! | `lineage.rs` | Joins the periods of a cluster's partitions. |
 //! | `name.rs`, `log_object.rs` | The formats of names and of the log. |
 //! | `envelope/` | Compresses and encrypts an object. |
 //! | `bucket/` | Stores objects. |
@@ -20,6 +21,7 @@ pub mod bucket;
 mod catalog;
 pub mod envelope;
 mod error;
+mod lineage;
 mod log_object;
 mod name;
 mod text;
@@ -31,6 +33,7 @@ pub use archiver::{
 };
 pub use catalog::{Catalog, Period, Point, StoredSnapshot};
 pub use error::ArchiveError;
+pub use lineage::Lineage;
 pub use log_object::{Fingerprint, LogObject, fingerprint, record_head};
 pub use name::{LogName, SnapshotName};
 pub use time::Utc;

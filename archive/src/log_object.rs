@@ -3,7 +3,8 @@
 //! ```text
 //! magic        "SQUALLOG"
 //! version      u32    1
-//! cluster id   u128   this and the next three repeat the name, which reveals a renamed object
+//! cluster id   u128   this and the next three repeat the name, which reveals a renamed object;
+//!                     a partition has the id XOR its number
 //! after        u64
 //! last         u64
 //! until        u64
@@ -112,7 +113,7 @@ impl Header {
     fn fixed_part(name: &LogName) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.put_u32_le(VERSION);
-        out.put_u128_le(name.cluster_id);
+        out.put_u128_le(name.cluster_id ^ u128::from(u8::from(name.group)));
         for number in [name.after, name.last, name.until_ms] {
             out.put_u64_le(number);
         }
@@ -161,10 +162,18 @@ impl LogObject {
 
 #[cfg(test)]
 mod tests {
+    use squall_api::partitions::GroupId;
+
     use super::*;
 
-    const NAME: LogName =
-        LogName { cluster_id: 1, after: 4, last: 6, until_ms: 9, is_first: false };
+    const NAME: LogName = LogName {
+        cluster_id: 1,
+        group: GroupId::ROOT,
+        after: 4,
+        last: 6,
+        until_ms: 9,
+        is_first: false,
+    };
 
     #[test]
     fn object_round_trips_and_no_cut_addition_or_other_name_passes() {
@@ -192,6 +201,7 @@ mod tests {
         }
         assert!(decode(NAME, &[&content[..], b"\0"].concat()).is_err());
         assert!(decode(LogName { after: 6, last: 8, ..NAME }, &content).is_err());
+        assert!(decode(LogName { group: GroupId::new(1).unwrap(), ..NAME }, &content).is_err());
         content[MAGIC.len()] = 2;
         assert!(matches!(decode(NAME, &content), Err(ArchiveError::NewerFormat { .. })));
     }

@@ -29,7 +29,7 @@ impl Archiver {
     /// Another cluster has replaced the one of the archive. The other tasks then end, too.
     ///
     /// # Blocking
-    /// Until [`Archiver::stop`].
+    /// Until [`Archiver::stop`], or until the log of a partition has reached its split.
     pub fn follow_log(&self, source: &mut dyn Source) -> Result<(), ArchiveError> {
         let next = self.resumed.map(successor);
         let mut follower = Follower { archiver: self, source, next, records: Vec::new() };
@@ -64,6 +64,9 @@ impl Follower<'_> {
         let archiver = self.archiver;
         let mut due_at = Instant::now();
         loop {
+            if self.has_reached_split() {
+                return self.finish();
+            }
             let is_last = !archiver.is_running();
             if mem::take(&mut archiver.state().wants_log) {
                 due_at = Instant::now();
@@ -71,6 +74,9 @@ impl Follower<'_> {
             let started = Instant::now();
             let is_due = is_last || started >= due_at;
             let result = self.fetch(is_due);
+            if matches!(result, Err(ArchiveError::Retired)) && archiver.end().is_some() {
+                return self.finish();
+            }
             archiver.record(Work::Follow, &result);
             let pause = match result {
                 Ok(Reached::Middle) => {
@@ -109,23 +115,54 @@ impl Follower<'_> {
         }
     }
 
+    fn has_reached_split(&self) -> bool {
+        self.next.zip(self.archiver.end()).is_some_and(|(next, end)| next.name.last >= end.index)
+    }
+
+    /// Queues the last object of a partition that has split.
+    fn finish(&mut self) -> Result<(), ArchiveError> {
+        self.archiver.record(Work::Follow, &Ok(()));
+        let (Some(next), Some(end)) = (&mut self.next, self.archiver.end()) else { return Ok(()) };
+        let name = &mut next.name;
+        if name.last < end.index {
+            log::warn!(
+                "the nodes have deleted group {} before entry {} was archived: there is a gap from \
+                 {} to the first snapshots of its children",
+                name.group,
+                name.last + 1,
+                Utc(name.until_ms)
+            );
+        } else if name.until_ms < end.unix_ms {
+            // The group has acknowledged no later write.
+            name.until_ms = end.unix_ms;
+            return self.seal();
+        }
+        if self.records.is_empty() { Ok(()) } else { self.seal() }
+    }
+
+    fn read_log(&mut self, request: LogRequest) -> Result<LogPiece, ArchiveError> {
+        let piece = self.source.read_log(request)?;
+        self.check_cluster(&piece)?;
+        Ok(piece)
+    }
+
     fn fetch(&mut self, confirm: bool) -> Result<Reached, ArchiveError> {
         let Some(mut next) = self.next else { return self.begin().map(|()| Reached::Middle) };
         let after = next.name.last;
         let stored = Some(self.stored());
-        let piece =
-            self.source.read_log(LogRequest { after: Some(after), offset: 0, confirm, stored })?;
-        self.check_cluster(&piece)?;
+        let piece = self.read_log(LogRequest { after: Some(after), offset: 0, confirm, stored })?;
         if !continues(&next, &piece) {
             return Err(ArchiveError::OtherHistory(self.archiver.archive.to_string()));
         }
+        self.archiver.splits.learn(&piece.seals);
         if piece.committed < after {
             return Ok(Reached::SameEnd);
         }
         if piece.is_compacted {
             log::warn!(
-                "the nodes have compacted entry {} before it was archived: there is a gap from {} \
-                 to the next snapshot",
+                "{}the nodes have compacted entry {} before it was archived: there is a gap from \
+                 {} to the next snapshot",
+                self.archiver.prefix(),
                 after + 1,
                 Utc(next.name.until_ms)
             );
@@ -155,15 +192,34 @@ impl Follower<'_> {
         Ok(reached)
     }
 
-    /// Begins at the current end of the log, with a mark. Once that is stored, a snapshot is due.
+    /// Begins with a mark. Once that is stored, a snapshot is due.
     fn begin(&mut self) -> Result<(), ArchiveError> {
-        let end = self.source.read_log(LogRequest::END)?;
-        self.check_cluster(&end)?;
-        let LogPiece { cluster_id, last, until_ms, skew_ms, fingerprint, .. } = end;
-        let name = LogName { cluster_id, after: last, last, until_ms, is_first: true };
+        let start = match self.read_origin()? {
+            Some(origin) => origin,
+            // No snapshot could follow.
+            None if self.archiver.end().is_some() => return Err(ArchiveError::Retired),
+            None => self.read_log(LogRequest::END)?,
+        };
+        self.archiver.splits.learn(&start.seals);
+        let LogPiece { cluster_id, last, until_ms, skew_ms, fingerprint, .. } = start;
+        let group = self.archiver.archive.group;
+        let name = LogName { cluster_id, group, after: last, last, until_ms, is_first: true };
         self.next =
-            Some(Header { name, skew_ms, fingerprint, disks: Disks::of(&end.incarnations) });
+            Some(Header { name, skew_ms, fingerprint, disks: Disks::of(&start.incarnations) });
         self.seal()
+    }
+
+    /// Returns the position of the parent's seal, if the archive lacks this partition, and the
+    /// nodes still have its first entry. Its log then continues the parent's without a gap.
+    fn read_origin(&mut self) -> Result<Option<LogPiece>, ArchiveError> {
+        let origin = self.archiver.splits.origin_of(self.archiver.archive.group);
+        let is_new = self.archiver.state().catalog.cluster_id().is_none();
+        let Some(seal) = origin.filter(|_| is_new) else { return Ok(None) };
+        let request = LogRequest { after: Some(seal.index), confirm: false, ..LogRequest::END };
+        let first = self.read_log(request)?;
+        let (last, until_ms) = (seal.index, seal.unix_ms.saturating_sub(1));
+        let has_start = !first.is_compacted && first.committed >= last;
+        Ok(has_start.then_some(LogPiece { last, until_ms, fingerprint: None, ..first }))
     }
 
     fn check_cluster(&self, piece: &LogPiece) -> Result<(), ArchiveError> {
@@ -182,7 +238,7 @@ impl Follower<'_> {
         out.write_all(&header.encode())?;
         out.write_all(&self.records)?;
         let content = out.finish()?.into_boxed_slice();
-        self.wait_for_uploads(|state| state.has_room_for(content.len()));
+        self.wait_for_uploads(|state| state.has_room_for(header.name.group, content.len()));
         self.archiver.update(|state| state.enqueue(header.name, content));
         self.records.clear();
         self.next = Some(successor(header));
@@ -211,6 +267,7 @@ impl Follower<'_> {
         let archiver = self.archiver;
         // Objects are stored in order, so that a kill leaves no hole.
         self.wait_for_uploads(|state| state.queued_bytes == 0);
+        archiver.splits.store(&archiver.archive, archiver.cluster_id)?;
         let header = extended(next, &first);
         let LogPiece { records: part, total_bytes, .. } = first;
         let after = header.name.after;

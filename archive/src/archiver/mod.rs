@@ -9,22 +9,30 @@
 //! | `uploader.rs` | Stores the queued objects, in order. |
 //! | `snapshots.rs`, `retention.rs` | Stores snapshots that are due, and deletes old objects. |
 //!
+//! Each group has an archiver. The root's runs those of the partitions, in `partitions.rs`.
+//!
 //! It has no state outside the archive, and takes no lock. So it may be killed at any time, and two
 //! may run at once.
 
 mod follower;
+mod partitions;
 mod retention;
 mod snapshots;
 mod source;
+mod splits;
 mod uploader;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use squall_api::partitions::{GroupId, SealPoint};
 
 pub use retention::Retention;
 pub use source::{LogPiece, LogRequest, Snapshot, Source, Stored};
 
+use self::partitions::Child;
+use self::splits::Splits;
 use self::uploader::Queued;
 use crate::log_object::Header;
 use crate::name::LogName;
@@ -55,7 +63,8 @@ pub struct Status {
 }
 
 /// The state of the backup process. The caller runs [`Archiver::follow_log`],
-/// [`Archiver::upload_log`] and [`Archiver::keep_snapshots`], each in a thread or fiber.
+/// [`Archiver::upload_log`], [`Archiver::keep_snapshots`] and [`Archiver::follow_partitions`], each
+/// in a thread or fiber.
 pub struct Archiver {
     archive: Archive,
     schedule: Schedule,
@@ -65,6 +74,11 @@ pub struct Archiver {
     /// std's lock: a wait in parking_lot's is not deterministic.
     state: Mutex<State>,
     changed: Condvar,
+    splits: Arc<Splits>,
+    /// Held for a snapshot of any group. A node serves only a few at once, and each takes memory.
+    snapshot_turn: Arc<Mutex<()>>,
+    /// Empty except in the root's archiver.
+    children: Mutex<BTreeMap<GroupId, Child>>,
 }
 
 #[derive(Default)]
@@ -124,20 +138,36 @@ impl Archiver {
         schedule: Schedule,
         source: &mut dyn Source,
     ) -> Result<Self, ArchiveError> {
-        let cluster_id = source.read_log(LogRequest::END)?.cluster_id;
+        let LogPiece { cluster_id, seals, .. } = source.read_log(LogRequest::END)?;
         let catalog = archive.catalog_of(cluster_id)?;
         let resumed = read_tip(&archive, &catalog)?;
-        // After the listing, because another process may be adding to the archive.
-        let after = resumed.map(|header| header.name.last);
-        let piece = source.read_log(LogRequest { after, ..LogRequest::END })?;
-        if piece.committed < catalog.last_index()
-            || resumed.is_some_and(|tip| !continues(&tip, &piece))
-        {
-            return Err(ArchiveError::OtherHistory(archive.to_string()));
+        check_history(&archive, &catalog, resumed, source)?;
+        let mut archiver = Self::new(archive, schedule, cluster_id, catalog, resumed);
+        if !seals.is_empty() {
+            archiver.splits = Arc::new(Splits::new(&archiver.archive.seals(cluster_id)?));
+            archiver.splits.learn(&seals);
         }
-        let state = State { catalog, ..State::default() };
-        let (state, changed) = (Mutex::new(state), Condvar::new());
-        Ok(Self { archive, schedule, cluster_id, resumed, state, changed })
+        Ok(archiver)
+    }
+
+    fn new(
+        archive: Archive,
+        schedule: Schedule,
+        cluster_id: u128,
+        catalog: Catalog,
+        resumed: Option<Header>,
+    ) -> Self {
+        Self {
+            archive,
+            schedule,
+            cluster_id,
+            resumed,
+            state: Mutex::new(State { catalog, ..State::default() }),
+            changed: Condvar::new(),
+            splits: Arc::default(),
+            snapshot_turn: Arc::default(),
+            children: Mutex::default(),
+        }
     }
 
     /// Makes the tasks store the remaining entries, and end. Does not block.
@@ -149,16 +179,19 @@ impl Archiver {
         });
     }
 
-    /// Returns the current status. Does not block.
-    pub fn status(&self) -> Status {
-        let state = self.state();
-        let failure = state.failures.values().next().cloned();
-        Status { newest_ms: state.catalog.newest_ms(), failure }
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // A panic ends the process.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the last entry that matters, of a partition that has split. The root continues.
+    fn end(&self) -> Option<SealPoint> {
+        self.splits.seal_of(self.archive.group).filter(|seal| !seal.parent.is_root())
+    }
+
+    /// Names a partition in a message.
+    fn prefix(&self) -> String {
+        let group = self.archive.group;
+        if group.is_root() { String::new() } else { format!("group {group}: ") }
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -190,12 +223,35 @@ impl Archiver {
             Err(ArchiveError::Stopped) => return,
             Err(error) => self.state().failures.insert(work, error.to_string()),
         };
+        let name = || format!("{}{}", self.prefix(), work.name());
         match (result, earlier) {
-            (Ok(_), Some(_)) => log::info!("{} works again", work.name()),
-            (Err(error), None) => log::warn!("{} failed, and is repeated: {error}", work.name()),
+            (Ok(_), Some(_)) => log::info!("{} works again", name()),
+            (Err(error), None) => log::warn!("{} failed, and is repeated: {error}", name()),
             _ => {}
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic ends the process.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Fails unless the group's log continues the archive. It follows the listing, because another
+/// process may be adding to the archive.
+fn check_history(
+    archive: &Archive,
+    catalog: &Catalog,
+    resumed: Option<Header>,
+    source: &mut dyn Source,
+) -> Result<(), ArchiveError> {
+    let after = resumed.map(|header| header.name.last);
+    let piece = source.read_log(LogRequest { after, ..LogRequest::END })?;
+    if piece.committed < catalog.last_index() || resumed.is_some_and(|tip| !continues(&tip, &piece))
+    {
+        return Err(ArchiveError::OtherHistory(archive.to_string()));
+    }
+    Ok(())
 }
 
 /// Whether `piece`, which was requested after the last entry of `header`, is of the same log. A

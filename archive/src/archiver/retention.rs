@@ -1,14 +1,17 @@
 //! Deletes the snapshots that are not kept, and the log before the oldest one that is.
+//!
+//! The state that a partition has inherited counts as its first snapshot. As long as that is kept,
+//! so is what the parent needs to reach its seal. The root's archiver deletes the retired groups.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_api::partitions::GroupId;
 use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::Index;
 
 use super::{Archiver, Work};
-use crate::name;
-use crate::{ArchiveError, Catalog, StoredSnapshot};
+use crate::{ArchiveError, Catalog, Lineage, SnapshotName, StoredSnapshot};
 
 /// An unfinished upload of this age belongs to no running process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(12 * 3600);
@@ -38,37 +41,117 @@ impl Retention {
         };
         by_age.min(snapshots.len().saturating_sub(self.snapshots.max(1)))
     }
+
+    /// Returns the oldest snapshots that the descendants of `parent` keep, once none of them needs
+    /// it any more.
+    fn successors(
+        &self,
+        lineage: &Lineage,
+        parent: GroupId,
+        now_ms: u64,
+    ) -> Option<Vec<SnapshotName>> {
+        let seal = lineage.seal_of(parent)?;
+        let of_child = |child| {
+            self.successors(lineage, child, now_ms).or_else(|| {
+                let stored = lineage.catalog(child)?.snapshots().iter();
+                let mut snapshots = Vec::from_iter(stored.filter(|it| !it.is_inherited).copied());
+                // Also after a gap: the parent's times stay for as long as they would without it.
+                let first = *snapshots.first()?;
+                let name = SnapshotName { index: seal.index, time_ms: seal.unix_ms, ..first.name };
+                snapshots.insert(0, StoredSnapshot { name, ..first });
+                let expired = self.expired(&snapshots, now_ms);
+                (expired > 0).then(|| vec![snapshots[expired].name])
+            })
+        };
+        Some(seal.children().map(of_child).collect::<Option<Vec<_>>>()?.concat())
+    }
+}
+
+/// One wrong clock, the cluster's or this host's, deletes nothing early.
+fn now_ms(newest_ms: Option<u64>) -> u64 {
+    let own_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+    newest_ms.unwrap_or(0).min(own_ms)
 }
 
 impl Archiver {
     pub(super) fn apply_retention(&self) -> Result<(), ArchiveError> {
         let bucket = &self.archive.bucket;
-        let catalog = self.reload_catalog()?;
+        let mut catalog = self.reload_catalog()?;
+        if self.end().is_some() {
+            return Ok(());
+        }
+        if let Some(origin) = self.splits.origin_of(self.archive.group) {
+            catalog.inherit(origin);
+        }
         let snapshots = catalog.snapshots();
-        // One wrong clock, the cluster's or this host's, deletes nothing early.
-        let own_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
-        let now_ms = catalog.newest_ms().unwrap_or(0).min(own_ms);
-        let expired = self.schedule.retention.expired(snapshots, now_ms);
+        let mut expired = self.schedule.retention.expired(snapshots, now_ms(catalog.newest_ms()));
+        if let Some(seal) = self.splits.seal_of(self.archive.group)
+            && !snapshots.is_empty()
+        {
+            let lineage = self.archive.lineage(Some(self.cluster_id))?;
+            self.delete_retired(&lineage)?;
+            // The last snapshot that has the keys.
+            if let Some(last) = snapshots.iter().rposition(|it| it.name.index < seal.index)
+                && expired > last
+                && !self.is_replaced(&lineage, seal.parent)?
+            {
+                expired = last;
+            }
+        }
         let Some(oldest) = snapshots.get(expired) else { return Ok(()) };
         if expired > 0 {
-            let verified =
-                self.archive.download(oldest.name, &mut io::sink(), &mut |_| self.check_running());
-            // The older snapshots may be the only ones that restore.
-            verified?;
+            self.read_back(oldest.name)?;
         }
         // Snapshots first, and then the log in order: a kill leaves no snapshot without its log.
-        for snapshot in &snapshots[..expired] {
+        for snapshot in snapshots[..expired].iter().filter(|it| !it.is_inherited) {
             bucket.delete(&snapshot.name.to_string())?;
         }
         if expired > 0 {
-            log::info!("deleted {expired} snapshots before entry {}", oldest.name.index);
+            let (prefix, index) = (self.prefix(), oldest.name.index);
+            log::info!("{prefix}deleted {expired} snapshots before entry {index}");
             self.reload_catalog()?;
         }
         // A snapshot may be ahead of the log, whose last object shows where and what to continue.
         let log_end = catalog.tip.map_or(0, |tip| tip.last);
         self.delete_log_before(oldest.name.index.min(log_end))?;
-        for folder in [name::SNAPSHOTS, name::LOG] {
-            bucket.remove_abandoned(folder, ABANDONED_AFTER)?;
+        for folder in self.archive.folders() {
+            bucket.remove_abandoned(&folder, ABANDONED_AFTER)?;
+        }
+        Ok(())
+    }
+
+    /// Precedes the deletion of older snapshots, which may be the only ones that restore.
+    fn read_back(&self, snapshot: SnapshotName) -> Result<(), ArchiveError> {
+        self.archive.download(snapshot, &mut io::sink(), &mut |_| self.check_running())
+    }
+
+    /// Returns whether intact snapshots of its descendants make the keys of `parent` needless.
+    fn is_replaced(&self, lineage: &Lineage, parent: GroupId) -> Result<bool, ArchiveError> {
+        let now_ms = now_ms(lineage.newest_ms());
+        let Some(successors) = self.schedule.retention.successors(lineage, parent, now_ms) else {
+            return Ok(false);
+        };
+        successors.into_iter().try_for_each(|snapshot| self.read_back(snapshot)).map(|()| true)
+    }
+
+    /// Deletes all objects of the partitions that have split, and are replaced.
+    fn delete_retired(&self, lineage: &Lineage) -> Result<(), ArchiveError> {
+        for (group, catalog) in lineage.catalogs() {
+            if group.is_root() || !catalog.has_log() || !self.is_replaced(lineage, group)? {
+                continue;
+            }
+            let archive = self.archive.of_group(group);
+            let stored = archive.catalog_of(self.cluster_id)?;
+            let mut names = Vec::from_iter(stored.snapshots().iter().map(|it| it.name.to_string()));
+            archive.list_log(|name, _| names.push(name.to_string()))?;
+            for name in names {
+                self.check_running()?;
+                archive.bucket.delete(&name)?;
+            }
+            for folder in archive.folders() {
+                archive.bucket.remove_abandoned(&folder, ABANDONED_AFTER)?;
+            }
+            log::info!("deleted the objects of group {group}, which has split");
         }
         Ok(())
     }
@@ -122,13 +205,14 @@ impl Archiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::name::SnapshotName;
+    use crate::lineage::tests::{catalog, lineage};
 
     #[test]
     fn snapshot_stays_if_either_rule_needs_it() {
         let at = |time_ms| StoredSnapshot {
-            name: SnapshotName { cluster_id: 1, index: time_ms, time_ms },
+            name: SnapshotName { cluster_id: 1, group: GroupId::ROOT, index: time_ms, time_ms },
             bytes: 1,
+            is_inherited: false,
         };
         let snapshots = [100, 200, 300, 400].map(at);
         let expired = |age_ms, count| {
@@ -140,5 +224,27 @@ mod tests {
         assert_eq!([0, 1, 3, 4, 9].map(|count| expired(0, count)), [3, 3, 1, 0, 0]);
         assert_eq!([50, 51, 250, 251, 999].map(|age_ms| expired(age_ms, 1)), [3, 2, 1, 0, 0]);
         assert_eq!(expired(50, 2), 2);
+    }
+
+    #[test]
+    fn parent_stays_while_any_descendant_keeps_what_it_has_inherited() {
+        let lineage = lineage([
+            catalog(&[(5, 100)], &[(5, 15, 900, true)]),
+            catalog(&[(12, 250), (25, 600)], &[(10, 30, 900, true)]),
+            catalog(&[], &[(10, 20, 400, true)]),
+            catalog(&[(22, 450), (28, 700)], &[(20, 30, 900, true)]),
+            catalog(&[(23, 500)], &[(20, 30, 900, true)]),
+        ]);
+        let successors = |parent, age_ms, snapshots| {
+            let retention = Retention { age: Duration::from_millis(age_ms), snapshots };
+            let names = retention.successors(&lineage, GroupId::new(parent)?, 900)?;
+            Some(Vec::from_iter(names.iter().map(|name| name.index)))
+        };
+        assert_eq!(successors(2, 400, 1), Some(vec![22, 23]));
+        assert_eq!(successors(0, 400, 1), Some(vec![12, 22, 23]));
+        assert_eq!(successors(0, 0, 1), Some(vec![25, 28, 23]));
+        // Group 4 needs group 2, which has no snapshot.
+        assert_eq!([successors(2, 401, 1), successors(0, 401, 1)], [None, None]);
+        assert_eq!([successors(2, 0, 2), successors(1, 0, 1)], [None, None]);
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use squall_raft_core::types::Index;
 
-use super::{Archiver, RETRY_PAUSE, Snapshot, Source, State, Work};
+use super::{Archiver, RETRY_PAUSE, Snapshot, Source, State, Work, lock};
 use crate::ArchiveError;
 use crate::name::SnapshotName;
 
@@ -69,7 +69,7 @@ impl Archiver {
         });
         // While the bucket fails, a node would take the snapshot in vain.
         let can_store = !state.failures.contains_key(&Work::Upload);
-        (is_due && can_store).then_some(index_min)
+        (is_due && can_store && self.end().is_none()).then_some(index_min)
     }
 
     fn store_snapshot(
@@ -77,13 +77,21 @@ impl Archiver {
         source: &mut dyn Source,
         index_min: Index,
     ) -> Result<(), ArchiveError> {
+        let _turn = lock(&self.snapshot_turn);
+        if !self.is_running() || self.end().is_some() {
+            return Err(ArchiveError::Stopped);
+        }
         let Snapshot { index, time_ms, bytes, content } = source.snapshot(index_min)?;
         // The log then reaches the snapshot's time before the snapshot appears.
         self.update(|state| state.wants_log = true);
-        let name = SnapshotName { cluster_id: self.cluster_id, index, time_ms };
+        let (cluster_id, group) = (self.cluster_id, self.archive.group);
+        let name = SnapshotName { cluster_id, group, index, time_ms };
         let mut content = UntilStop { archiver: self, content };
         let stored_bytes = self.archive.upload(&name, bytes, &mut content)?;
-        log::info!("stored the snapshot at entry {index}: {stored_bytes} bytes, from {bytes}");
+        let prefix = self.prefix();
+        log::info!(
+            "{prefix}stored the snapshot at entry {index}: {stored_bytes} bytes, from {bytes}"
+        );
         self.update(|state| state.catalog.add_snapshot(name, stored_bytes));
         Ok(())
     }

@@ -3,14 +3,16 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use squall_api::partitions::SealPoint;
 use squall_raft_core::types::Index;
 
 use crate::{ArchiveError, Fingerprint};
 
-/// A cluster.
+/// One group of a cluster.
 ///
 /// # Errors
 /// [`ArchiveError::Source`]. The archiver repeats the request, so a source need not.
+/// [`ArchiveError::Retired`] if the group has split, and no node has further entries of it.
 ///
 /// # Blocking
 /// Each method waits for the nodes, for a bounded time.
@@ -76,6 +78,8 @@ pub struct LogPiece {
     pub total_bytes: u64,
     /// The random numbers that identify the members' disks.
     pub incarnations: Vec<u64>,
+    /// The splits that the node knows, of any group.
+    pub seals: Vec<SealPoint>,
 }
 
 /// A snapshot file on a node.

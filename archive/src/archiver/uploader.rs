@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::sync::PoisonError;
 
+use squall_api::partitions::GroupId;
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::{Archiver, Phase, RETRY_PAUSE, State, Work};
@@ -12,6 +13,8 @@ use crate::name::LogName;
 
 /// The size of the queue, after compression.
 const QUEUED_BYTES_MAX: usize = 24 << 20;
+/// That of a partition, of which there may be many.
+const PARTITION_QUEUED_BYTES_MAX: usize = 4 << 20;
 
 /// A log object in its envelope.
 pub(super) struct Queued {
@@ -27,8 +30,9 @@ impl State {
         }
     }
 
-    pub(super) fn has_room_for(&self, bytes: usize) -> bool {
-        self.queued_bytes == 0 || self.queued_bytes + bytes <= QUEUED_BYTES_MAX
+    pub(super) fn has_room_for(&self, group: GroupId, bytes: usize) -> bool {
+        let bytes_max = if group.is_root() { QUEUED_BYTES_MAX } else { PARTITION_QUEUED_BYTES_MAX };
+        self.queued_bytes == 0 || self.queued_bytes + bytes <= bytes_max
     }
 
     pub(super) fn enqueue(&mut self, name: LogName, content: Box<[u8]>) {
@@ -79,6 +83,7 @@ impl Archiver {
     }
 
     fn put(&self, Queued { name, content }: &Queued) -> Result<(), ArchiveError> {
+        self.splits.store(&self.archive, self.cluster_id)?;
         let mut upload = self.archive.bucket.create(&name.to_string(), content.len() as u64)?;
         upload.write_all(content)?;
         Ok(upload.finish()?)

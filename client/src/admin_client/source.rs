@@ -1,13 +1,15 @@
-//! Gives the backup process the cluster's committed entries and snapshots.
+//! Gives the backup process one group's committed entries and snapshots.
 //!
 //! Entries come from the leader, which has them first. Snapshots come from a follower, because
-//! writing one takes CPU time.
+//! writing one takes CPU time. A partition that has split may have no leader, because the nodes
+//! delete it; any node that still has its last entries serves them.
 
 use std::io::{self, Read};
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use squall_api::partitions::{GroupId, SealPoint};
 use squall_archive::{ArchiveError, LogPiece, LogRequest, Snapshot, Source};
 use squall_raft::snapshot::FileChecksum;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CommittedRequest, CommittedResponse};
@@ -19,10 +21,17 @@ use crate::{ClusterConfig, explain};
 
 /// Short, because the next leader may compact the entries while a frozen one is being called.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for a node that does not respond, and may have the last entries of a partition.
+const LAST_ENTRIES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster as the [`Source`] of an archive.
+/// A group of a cluster as the [`Source`] of an archive.
 pub struct ClusterSource {
     admin: AdminClient,
+    group: GroupId,
+    /// The group is a partition, and a node has reported its split.
+    has_split: bool,
+    /// Since when no node that responds has had further entries of that partition.
+    stalled_since: Option<Instant>,
     /// The leader, as of the last response.
     leader: Option<u64>,
     /// The snapshots that have failed in a row. Each attempt uses the next node.
@@ -30,24 +39,105 @@ pub struct ClusterSource {
 }
 
 impl ClusterSource {
-    /// Creates a source, which connects on first use.
+    /// Creates the root's source, which connects on first use.
     #[must_use]
     pub fn new(config: &ClusterConfig, timeout: Duration) -> Self {
-        Self { admin: AdminClient::new(config, timeout), leader: None, attempts: 0 }
+        Self::of_group(config, timeout, GroupId::ROOT)
     }
 
-    fn call(&mut self, id: u64, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
+    /// Creates the source of any group.
+    #[must_use]
+    pub fn of_group(config: &ClusterConfig, timeout: Duration, group: GroupId) -> Self {
+        let admin = AdminClient::new(config, timeout);
+        Self { admin, group, has_split: false, stalled_since: None, leader: None, attempts: 0 }
+    }
+
+    fn call_group(
+        &mut self,
+        id: u64,
+        group: GroupId,
+        request: LogRequest,
+    ) -> Result<CommittedResponse, RpcError> {
         let LogRequest { after, offset, confirm, stored } = request;
         let (archive, stored) = stored.map(|it| (it.archive, it.index)).unzip();
         let archive = archive.unwrap_or_default();
         let request = CommittedRequest { after, offset, confirm, stored, archive };
-        let response = self.admin.nodes.call(id, Method::KV_COMMITTED, &request, LOG_TIMEOUT);
-        response.map_err(|error| match error {
+        self.admin.nodes.call(
+            id,
+            Method::KV_COMMITTED.of_group(group.into()),
+            &request,
+            LOG_TIMEOUT,
+        )
+    }
+
+    fn call(&mut self, id: u64, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
+        self.call_group(id, self.group, request).map_err(|error| match error {
             RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
                 ArchiveError::Source(format!("node {id} leads, and needs an upgrade for backups"))
             }
             error => node_failed(id, error),
         })
+    }
+
+    /// Returns `None` for a partition that has split.
+    fn find_leader(&mut self) -> Result<Option<u64>, ArchiveError> {
+        if self.has_split {
+            return Ok(None);
+        }
+        // A partition needs this too, for the addresses of new members.
+        let of_root = self.admin.nodes.find_leader().map_err(|it| ArchiveError::Source(it.message));
+        if self.group.is_root() {
+            return of_root.map(Some);
+        }
+        let probe = LogRequest { confirm: false, ..LogRequest::END };
+        for id in self.admin.nodes.ids() {
+            let Ok(root) = self.call_group(id, GroupId::ROOT, probe) else { continue };
+            self.has_split = seals(&root)?.iter().any(|seal| seal.parent == self.group);
+            if self.has_split {
+                return Ok(None);
+            }
+            if self.call(id, probe).is_ok_and(|response| response.leads) {
+                return Ok(Some(id));
+            }
+        }
+        of_root.and(Err(no_leader()))
+    }
+
+    fn read_anywhere(&mut self, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
+        let leader = match self.leader.take() {
+            Some(leader) => Some(leader),
+            None => self.find_leader()?,
+        };
+        let Some(leader) = leader else { return self.read_last_entries(request) };
+        let mut response = self.call(leader, request)?;
+        self.leader = response.leads.then_some(leader);
+        if response.is_compacted
+            && let Some(other) = self.read_elsewhere(leader, request)
+        {
+            response = CommittedResponse { committed: response.committed, ..other };
+        }
+        Ok(response)
+    }
+
+    /// Reads from any node that has further entries of a partition that has split.
+    fn read_last_entries(
+        &mut self,
+        request: LogRequest,
+    ) -> Result<CommittedResponse, ArchiveError> {
+        let mut failure = None;
+        for id in self.admin.nodes.ids() {
+            match self.call_group(id, self.group, LogRequest { confirm: false, ..request }) {
+                Ok(response) if Some(response.last) > request.after => {
+                    self.stalled_since = None;
+                    return Ok(response);
+                }
+                Ok(_) | Err(RpcError::Remote(_)) => {}
+                Err(error) => failure = Some(node_failed(id, error)),
+            }
+        }
+        let stalled_since = self.stalled_since.get_or_insert_with(Instant::now);
+        let failure = failure.filter(|_| stalled_since.elapsed() < LAST_ENTRIES_TIMEOUT);
+        Err(failure.unwrap_or(ArchiveError::Retired))
     }
 
     /// The nodes compact their logs at different times.
@@ -61,33 +151,27 @@ impl ClusterSource {
     /// Prefers an active voter that does not lead. A learner may be at another site.
     fn choose_node(&mut self, index_min: u64) -> Result<u64, ArchiveError> {
         let members = self.admin.members().map_err(source_failed)?;
-        let (leaders, mut followers): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.leads);
-        followers.retain(|it| it.part == "voter" && it.recently_active && it.matched >= index_min);
+        // A partition has the root's members, but its own leader and log.
+        let (leader, matched_min) = match self.group.is_root() {
+            true => (members.iter().find(|it| it.leads).map(|it| it.id), index_min),
+            false => (self.find_leader()?, 0),
+        };
+        let mut followers = Vec::from_iter(members.iter().filter(|it| Some(it.id) != leader));
+        followers.retain(|it| it.part == "voter" && (it.recently_active || it.leads));
+        followers.retain(|it| it.matched >= matched_min);
         let turn = self.attempts % (followers.len() + 1);
-        let chosen = followers.get(turn).or(leaders.first());
-        chosen.map(|member| member.id).ok_or(ArchiveError::Source("there is no leader".into()))
+        followers.get(turn).map(|member| member.id).or(leader).ok_or_else(no_leader)
     }
 }
 
 impl Source for ClusterSource {
     fn read_log(&mut self, request: LogRequest) -> Result<LogPiece, ArchiveError> {
-        let leader = match self.leader.take() {
-            Some(leader) => leader,
-            None => {
-                self.admin.nodes.find_leader().map_err(|it| ArchiveError::Source(it.message))?
-            }
-        };
-        let mut response = self.call(leader, request)?;
-        self.leader = response.leads.then_some(leader);
-        if response.is_compacted
-            && let Some(other) = self.read_elsewhere(leader, request)
-        {
-            response = CommittedResponse { committed: response.committed, ..other };
-        }
+        let response = self.read_anywhere(request)?;
         let cluster_id = <[u8; 16]>::try_from(&response.cluster_id[..]);
         let malformed = |_| ArchiveError::Source("a response has no cluster id".into());
         Ok(LogPiece {
             cluster_id: u128::from_be_bytes(cluster_id.map_err(malformed)?),
+            seals: seals(&response)?,
             committed: response.committed,
             confirmed: response.confirmed,
             is_compacted: response.is_compacted,
@@ -107,7 +191,7 @@ impl Source for ClusterSource {
         self.attempts += 1;
         let begin = BackupRequest { any_node: true, ..BackupRequest::default() };
         let BackupResponse { backup_id, index, total_bytes, .. } = (self.admin.nodes)
-            .call(id, Method::KV_BACKUP, &begin, SNAPSHOT_TIMEOUT)
+            .call(id, Method::KV_BACKUP.of_group(self.group.into()), &begin, SNAPSHOT_TIMEOUT)
             .map_err(|error| node_failed(id, error))?;
         if index < index_min {
             return Err(ArchiveError::Source(format!("node {id} lacks entry {index_min}")));
@@ -168,6 +252,15 @@ impl Read for Chunks<'_> {
         }
         (&mut self.chunk).reader().read(out)
     }
+}
+
+fn seals(response: &CommittedResponse) -> Result<Vec<SealPoint>, ArchiveError> {
+    let malformed = || ArchiveError::Source("a response has malformed splits".into());
+    SealPoint::decode_all(&response.seals).ok_or_else(malformed)
+}
+
+fn no_leader() -> ArchiveError {
+    ArchiveError::Source("there is no leader".into())
 }
 
 fn node_failed(id: u64, source: RpcError) -> ArchiveError {

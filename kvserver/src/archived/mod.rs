@@ -1,16 +1,21 @@
 //! Replays an archive's log in a state machine outside any cluster, for `kvctl backup`.
 //!
 //! `state.rs` loads a snapshot and applies entries. `restore.rs` and `verify.rs` decide which.
+//! `groups.rs` passes a parent's state to its children.
 
 mod commands;
+mod groups;
 mod restore;
 mod state;
 mod verify;
 
 use bytes::Bytes;
-use squall_archive::{ArchiveError, Point};
+use squall_api::partitions::GroupId;
+use squall_archive::{ArchiveError, Lineage, Point};
 use squall_client::kvctl::replayer::{Job, LoggedCommand, Rehearsal, Replayer, Restored};
 use squall_kvserver_core::command::Spec;
+
+use self::groups::Groups;
 
 /// Replays with the server's state machine.
 pub struct StoreReplayer;
@@ -21,11 +26,29 @@ impl Replayer for StoreReplayer {
     }
 
     fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError> {
-        restore::restore(&job, point)
+        restore::restore(&mut Groups::new(&job, None), GroupId::ROOT, point)
+    }
+
+    fn restore_groups(
+        &self,
+        job: Job,
+        lineage: &Lineage,
+        stops: &[(GroupId, Point)],
+    ) -> Result<Vec<Restored>, ArchiveError> {
+        restore::restore_all(Groups::new(&job, Some(lineage)), stops)
     }
 
     fn verify(&self, job: Job, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
-        verify::verify(&job, since_ms)
+        verify::verify(Groups::new(&job, None), since_ms)
+    }
+
+    fn verify_groups(
+        &self,
+        job: Job,
+        lineage: &Lineage,
+        since_ms: u64,
+    ) -> Result<Rehearsal, ArchiveError> {
+        verify::verify(Groups::new(&job, Some(lineage)), since_ms)
     }
 
     fn has_command(&self, name: &str) -> bool {

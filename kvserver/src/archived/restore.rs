@@ -1,51 +1,57 @@
 //! Restores one point: loads the last intact snapshot before it, and replays the log up to it.
 
-use squall_archive::{ArchiveError, LogName, Period, Point, Utc};
-use squall_client::kvctl::replayer::{Job, Restored, Step};
+use squall_api::partitions::GroupId;
+use squall_archive::{ArchiveError, LogName, Point, Utc};
+use squall_client::kvctl::replayer::{Restored, Step};
 
-use super::state::{Downloaded, State};
+use super::groups::Groups;
 
 /// The times of log objects differ from their order by less than this, unless a clock was set.
 const CLOCK_TOLERANCE_MS: u64 = 2000;
 
-pub(super) fn restore(job: &Job, point: Point) -> Result<Restored, ArchiveError> {
-    let period = job.catalog.locate(point)?;
+pub(super) fn restore_all(
+    mut groups: Groups,
+    stops: &[(GroupId, Point)],
+) -> Result<Vec<Restored>, ArchiveError> {
+    // First, because the replays take long.
+    for &(group, point) in stops {
+        groups.locate(group, point).map_err(|error| error.in_group(group))?;
+    }
+    let restore_one = |&(group, point): &(GroupId, Point)| {
+        restore(&mut groups, group, point).map_err(|error| error.in_group(group))
+    };
+    stops.iter().map(restore_one).collect()
+}
+
+pub(super) fn restore(
+    groups: &mut Groups,
+    group: GroupId,
+    point: Point,
+) -> Result<Restored, ArchiveError> {
+    let period = groups.locate(group, point)?;
     let last = match point {
         Point::Latest | Point::At(_) => *period.entries.end(),
         Point::Before { index, request: None } => index - 1,
         Point::Before { index, request: Some(_) } => index,
     };
-    let oldest = period.snapshots[0].name;
-    let mut log = job.archive.log_names(oldest.cluster_id, oldest.index)?;
+    let mut log = groups.log_of(&period)?;
     log.retain(|name| name.after < last);
     check_unambiguous(&log, point)?;
     if period.times_ms.is_none() {
         log::warn!(
             "no log continues the snapshot of {}; later writes are not in it",
-            Utc(oldest.time_ms)
+            Utc(period.snapshots[0].name.time_ms)
         );
     }
-    let mut state = load_newest(job, &period)?;
-    let first = state.last.index;
-    state.replay(job, &log, point, last)?;
+    let replayed_before = groups.replayed;
+    let mut state = groups.load_newest(&period)?;
+    groups.replay(&mut state, &log, point, last)?;
 
-    (job.progress)(Step::Writing);
+    (groups.job.progress)(Step::Writing);
     let (index, time_ms, keys) = (state.last.index, state.time_ms(), state.machine.stats(0).keys);
-    let file = state.write(&job.dir.join("restored"))?;
-    Ok(Restored { file, index, time_ms, keys, replayed: index - first })
-}
-
-/// An older snapshot of the period gives the same result, after a longer replay.
-fn load_newest(job: &Job, period: &Period) -> Result<State, ArchiveError> {
-    let load = |snapshot| State::load(job, &Downloaded::fetch(job, snapshot)?);
-    let (oldest, later) = period.snapshots.split_first().expect("a period has a snapshot");
-    for snapshot in later.iter().rev() {
-        match load(snapshot) {
-            Err(error) if error.is_damage() => log::warn!("{error}; an older snapshot is used"),
-            loaded => return loaded,
-        }
-    }
-    load(oldest)
+    let (replayed, has_split) = (groups.replayed - replayed_before, state.has_split());
+    let file = state.write(&groups.job.dir.join(format!("restored-{group}")))?;
+    Ok(Restored { file, index, time_ms, keys, replayed, has_split })
 }
 
 /// Refuses a time that the cluster's clock has passed twice, because it was set back.

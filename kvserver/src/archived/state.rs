@@ -6,10 +6,12 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
+use squall_api::partitions::GroupId;
 use squall_archive::{ArchiveError, LogName, Point, SnapshotName, StoredSnapshot};
 use squall_client::kvctl::replayer::{Job, Step};
 use squall_kvserver_core::state_machine::{
-    EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Proposal, ProposalError,
+    EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Offspring, Proposal,
+    ProposalError,
 };
 use squall_kvserver_core::store;
 use squall_raft::bugs::{Bug, planted};
@@ -43,8 +45,8 @@ impl Downloaded {
 
     pub fn open(&self) -> Result<SnapshotReader, ArchiveError> {
         let reader = SnapshotReader::open(&self.file).map_err(|error| self.failure(error))?;
-        let found = (u128::from_be_bytes(reader.writer().cluster_id), reader.meta().index);
-        if found != (self.name.cluster_id, self.name.index) {
+        let SnapshotName { cluster_id, group, index, .. } = self.name;
+        if (reader.writer().cluster_id, reader.meta().index) != (owner(cluster_id, group), index) {
             return Err(ArchiveError::damaged(self.name, "it has the content of another object"));
         }
         Ok(reader)
@@ -64,6 +66,11 @@ impl Drop for Downloaded {
     }
 }
 
+/// Returns what a group's files have in the place of the cluster id.
+fn owner(cluster_id: u128, group: GroupId) -> [u8; 16] {
+    (cluster_id ^ u128::from(u8::from(group))).to_be_bytes()
+}
+
 fn is_wrong_content(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
@@ -72,6 +79,7 @@ pub(super) struct State {
     pub machine: KvStateMachine,
     /// The last entry that it includes.
     pub last: SnapshotMeta,
+    cluster_id: u128,
     identity: Identity,
     members: Membership,
 }
@@ -97,8 +105,33 @@ impl State {
                 error => ArchiveError::damaged(snapshot.name, error),
             })?;
         reader.finish().map_err(|error| snapshot.failure(error))?;
-        let state = Self { machine, last, identity, members };
+        let state = Self { machine, last, cluster_id: snapshot.name.cluster_id, identity, members };
         state.check_level().map(|()| state)
+    }
+
+    /// Returns whether the group has passed its keys to its children.
+    pub fn has_split(&self) -> bool {
+        self.machine.store().placement().is_sealed()
+    }
+
+    /// Takes the states of the children, if a replay has applied the seal.
+    pub fn take_children(&mut self) -> Vec<(GroupId, State)> {
+        let Some(Offspring { seal, position, children, .. }) = self.machine.take_offspring() else {
+            return Vec::new();
+        };
+        let last = SnapshotMeta { index: position.index, term: position.term };
+        let cluster_id = self.cluster_id;
+        let child = |(group, machine)| {
+            let identity = Identity { cluster_id: owner(cluster_id, group), ..self.identity };
+            (group, State { machine, last, cluster_id, identity, members: seal.members.clone() })
+        };
+        seal.split
+            .children
+            .iter()
+            .map(|partition| partition.group)
+            .zip(children)
+            .map(child)
+            .collect()
     }
 
     /// Returns the Unix time of the last write, in milliseconds.

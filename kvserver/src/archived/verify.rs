@@ -1,46 +1,68 @@
 //! Rehearses restores. Equal states are equal bytes, so a replay from one snapshot must arrive at
-//! the next, which a node has computed.
+//! the next, which a node has computed. A partition's replay begins with what it has inherited.
 
 use std::io::{self, Read, Write};
 
-use squall_archive::{ArchiveError, LogName, Period, Point, StoredSnapshot};
-use squall_client::kvctl::replayer::{Job, Rehearsal};
+use squall_api::partitions::GroupId;
+use squall_archive::{ArchiveError, Catalog, LogName, Period, Point, StoredSnapshot};
+use squall_client::kvctl::replayer::Rehearsal;
 
+use super::groups::Groups;
 use super::state::{Downloaded, State};
 
-pub(super) fn verify(job: &Job, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
-    let mut verifier = Verifier { job, result: Rehearsal::default() };
-    verifier
-        .result
-        .problems
-        .extend(job.catalog.missing().into_iter().map(ArchiveError::LogMissing));
-    if !job.catalog.has_log() {
-        verifier.result.problems.push(ArchiveError::NoLog);
+pub(super) fn verify(groups: Groups, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
+    let mut verifier = Verifier { groups, group: GroupId::ROOT, result: Rehearsal::default() };
+    for (group, catalog) in verifier.groups.catalogs() {
+        verifier.group = group;
+        verifier.check_group(catalog, since_ms).map_err(|error| error.in_group(group))?;
     }
-    let mut periods = job.catalog.periods();
-    let is_earlier = |snapshot: &StoredSnapshot| snapshot.name.time_ms <= since_ms;
-    let first = periods.iter().rposition(|period| is_earlier(&period.snapshots[0])).unwrap_or(0);
-    for period in &mut periods[first..] {
-        period.snapshots.drain(..period.snapshots.iter().rposition(is_earlier).unwrap_or(0));
-        verifier.check_period(period)?;
-    }
-    Ok(verifier.result)
+    Ok(Rehearsal { replayed: verifier.groups.replayed, ..verifier.result })
 }
 
 struct Verifier<'a> {
-    job: &'a Job<'a>,
+    groups: Groups<'a>,
+    /// The one that is being checked.
+    group: GroupId,
     result: Rehearsal,
 }
 
 impl Verifier<'_> {
-    fn check_period(&mut self, period: &Period) -> Result<(), ArchiveError> {
-        let first = period.snapshots[0].name;
-        let log = self.job.archive.log_names(first.cluster_id, first.index)?;
+    fn check_group(&mut self, catalog: &Catalog, since_ms: u64) -> Result<(), ArchiveError> {
+        let seal = self.groups.lineage.and_then(|lineage| lineage.seal_of(self.group));
+        if !self.group.is_root() && seal.is_some_and(|seal| seal.unix_ms <= since_ms) {
+            return Ok(());
+        }
+        catalog.missing().into_iter().for_each(|lost| self.report(ArchiveError::LogMissing(lost)));
+        if !catalog.has_log() && !catalog.snapshots().is_empty() {
+            self.report(ArchiveError::NoLog);
+        }
+        let mut periods = catalog.periods();
+        let is_earlier = |snapshot: &StoredSnapshot| snapshot.name.time_ms <= since_ms;
+        let first = periods.iter().rposition(|period| is_earlier(&period.snapshots[0]));
+        let mut has_split = false;
+        for period in &mut periods[first.unwrap_or(0)..] {
+            period.snapshots.drain(..period.snapshots.iter().rposition(is_earlier).unwrap_or(0));
+            has_split |= self.check_period(period)?.is_some_and(|end| end.has_split());
+        }
+        if has_split && seal.is_none() && self.groups.lineage.is_some() {
+            self.report(ArchiveError::SplitMissing(self.group));
+        }
+        Ok(())
+    }
+
+    /// Returns the state at its end, unless there is damage.
+    fn check_period(&mut self, period: &Period) -> Result<Option<State>, ArchiveError> {
+        let (job, log) = (self.groups.job, self.groups.log_of(period)?);
         // `None` after damage, until the next snapshot has loaded.
         let mut state = None;
         for snapshot in &period.snapshots {
+            if snapshot.is_inherited {
+                let inherited = self.groups.load(snapshot);
+                state = self.unless_damaged(inherited)?;
+                continue;
+            }
             state = self.advance(state, &log, snapshot.name.index)?;
-            let Some(file) = self.unless_damaged(Downloaded::fetch(self.job, snapshot))? else {
+            let Some(file) = self.unless_damaged(Downloaded::fetch(job, snapshot))? else {
                 continue;
             };
             // It is freed before the next one loads.
@@ -49,10 +71,10 @@ impl Verifier<'_> {
             {
                 self.result.compared += 1;
             }
-            state = self.unless_damaged(State::load(self.job, &file))?;
+            state = self.unless_damaged(State::load(job, &file))?;
             self.result.snapshots += u64::from(state.is_some());
         }
-        self.advance(state, &log, *period.entries.end()).map(drop)
+        self.advance(state, &log, *period.entries.end())
     }
 
     fn advance(
@@ -62,9 +84,7 @@ impl Verifier<'_> {
         last: u64,
     ) -> Result<Option<State>, ArchiveError> {
         let Some(mut state) = state else { return Ok(None) };
-        let first = state.last.index;
-        let replayed = state.replay(self.job, log, Point::Latest, last);
-        self.result.replayed += state.last.index - first;
+        let replayed = self.groups.replay(&mut state, log, Point::Latest, last);
         Ok(self.unless_damaged(replayed)?.map(|()| state))
     }
 
@@ -75,11 +95,15 @@ impl Verifier<'_> {
     ) -> Result<Option<T>, ArchiveError> {
         match result {
             Err(error) if error.is_damage() => {
-                self.result.problems.push(error);
+                self.report(error);
                 Ok(None)
             }
             result => result.map(Some),
         }
+    }
+
+    fn report(&mut self, problem: ArchiveError) {
+        self.result.problems.push(problem.in_group(self.group));
     }
 }
 

@@ -4,6 +4,7 @@ mod damage;
 mod mixed_load;
 mod restores;
 mod running;
+mod split;
 mod stored;
 
 use std::fs::{self, File};

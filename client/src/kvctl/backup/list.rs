@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use serde_json::{Value, json};
 use squall_archive::envelope::EnvelopeError::{NotEncrypted, WrongKey};
-use squall_archive::{ArchiveError, Catalog, Period, Utc};
+use squall_archive::{ArchiveError, Catalog, Lineage, Period, StoredSnapshot, Utc};
 
 use super::location::Location;
 use crate::kvctl::output::{Column, OutputFormat, Table, mib, or_dash, say};
@@ -18,6 +18,10 @@ const ROWS: Table<5> = Table([
     Column::left("entries", 21),
     Column::last("snapshots"),
 ]);
+
+/// With partitions: the times of the whole cluster, and then the periods of each group.
+const TIMES: Table<3> =
+    Table([Column::left("", 10), Column::left("from", 24), Column::last("until")]);
 
 #[derive(clap::Args)]
 pub struct List {
@@ -37,41 +41,109 @@ struct Gap {
 
 impl List {
     pub fn run(self, format: OutputFormat) -> Result<ExitCode> {
-        let (archive, catalog) = self.location.open()?;
+        let (archive, lineage) = self.location.open()?;
+        let catalog = lineage.root();
         // The names need neither a key nor intact objects.
-        match archive.check_key(&catalog) {
+        match archive.check_key(catalog) {
             Err(error @ ArchiveError::Envelope(WrongKey { .. } | NotEncrypted { .. })) => {
                 return Err(error.into());
             }
             Err(error) => eprintln!("kvctl: {error}"),
             Ok(()) => {}
         }
-        let periods = catalog.periods();
-        let gap_after = |at: usize| gap(&catalog, &periods[at], periods.get(at + 1));
         let cluster_id = format!("{:032x}", catalog.cluster_id().unwrap_or_default());
+        let bytes: u64 = lineage.catalogs().map(|(_, catalog)| catalog.bytes()).sum();
         if format == OutputFormat::Json {
-            let gaps = (0..periods.len()).filter_map(gap_after);
-            let archive = json!({
-                "cluster_id": cluster_id,
-                "bytes": catalog.bytes(),
-                "periods": periods.iter().map(period_json).collect::<Value>(),
-                "gaps": gaps.map(gap_json).collect::<Value>(),
-            });
+            let mut archive = json!({ "cluster_id": cluster_id, "bytes": bytes });
+            if lineage.is_split() {
+                add_groups(&mut archive, &lineage);
+            } else {
+                add_periods(&mut archive, catalog);
+            }
             say!("{archive:#}");
             return Ok(ExitCode::SUCCESS);
         }
-        say!("cluster {cluster_id}, {} MiB\n{}", mib(catalog.bytes()), ROWS.header());
-        for (at, period) in periods.iter().enumerate() {
-            let (from_ms, until_ms) = times(period);
-            let snapshots = period.snapshots.len().to_string();
-            print_row("restorable", from_ms, until_ms, &period.entries, &snapshots);
-            if let Some(Gap { entries, from_ms, until_ms, is_missing }) = gap_after(at) {
-                let note = if is_missing { "objects are missing" } else { "" };
-                print_row("gap", from_ms, until_ms, &entries, note);
-            }
+        say!("cluster {cluster_id}, {} MiB", mib(bytes));
+        if lineage.is_split() {
+            print_groups(&lineage);
+        } else {
+            say!("{}", ROWS.header());
+            print_periods(catalog, "restorable");
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn print_periods(catalog: &Catalog, label: &str) {
+    let periods = catalog.periods();
+    for (at, period) in periods.iter().enumerate() {
+        let (from_ms, until_ms) = times(period);
+        let snapshots = stored_snapshots(period).count().to_string();
+        print_row(label, from_ms, until_ms, &period.entries, &snapshots);
+        if let Some(gap) = gap(catalog, period, periods.get(at + 1)) {
+            let note = if gap.is_missing { "objects are missing" } else { "" };
+            print_row("gap", gap.from_ms, gap.until_ms, &gap.entries, note);
+        }
+    }
+}
+
+fn print_groups(lineage: &Lineage) {
+    let times_ms = lineage.times_ms();
+    if times_ms.is_empty() {
+        say!("there is no time that all groups can restore");
+    } else {
+        say!("{}", TIMES.header());
+    }
+    for (at, times) in times_ms.iter().enumerate() {
+        say!("{}", TIMES.row([&"restorable", &Utc(*times.start()), &Utc(*times.end())]));
+        if let Some(next) = times_ms.get(at + 1) {
+            say!("{}", TIMES.row([&"gap", &Utc(*times.end()), &Utc(*next.start())]));
+        }
+    }
+    say!("\n{}", ROWS.header());
+    for (group, catalog) in lineage.catalogs() {
+        let (label, seal) = (format!("group {group}"), lineage.seal_of(group));
+        let has_period = !catalog.snapshots().is_empty();
+        print_periods(catalog, &label);
+        match seal {
+            Some(seal) if has_period => {
+                let children = format!("into groups {} to {}", seal.first_child, seal.last_child);
+                let time = or_dash(Some(Utc(seal.unix_ms)).filter(|_| seal.unix_ms > 0));
+                say!("{}", TIMES.row([&"split", &time, &children]));
+            }
+            None if !has_period => say!("{}", TIMES.row([&label, &"-", &"no snapshot yet"])),
+            _ => {}
+        }
+    }
+}
+
+fn add_periods(object: &mut Value, catalog: &Catalog) {
+    let periods = catalog.periods();
+    let gaps = (0..periods.len()).filter_map(|at| gap(catalog, &periods[at], periods.get(at + 1)));
+    object["periods"] = periods.iter().map(period_json).collect();
+    object["gaps"] = gaps.map(gap_json).collect();
+}
+
+/// The cluster's periods and gaps have only times, because each group has its own entries.
+fn add_groups(archive: &mut Value, lineage: &Lineage) {
+    let times_ms = lineage.times_ms();
+    let span = |from_ms: &u64, until_ms: &u64| times_json(Some(*from_ms), Some(*until_ms));
+    archive["periods"] = times_ms.iter().map(|times| span(times.start(), times.end())).collect();
+    archive["gaps"] = times_ms.windows(2).map(|two| span(two[0].end(), two[1].start())).collect();
+    let describe = |(group, catalog): (_, &Catalog)| {
+        let split = lineage.seal_of(group).map(|seal| {
+            let children = Vec::from_iter(seal.children());
+            json!({ "index": seal.index, "unix_ms": seal.unix_ms, "children": children })
+        });
+        let mut object = json!({ "group": group, "bytes": catalog.bytes(), "split": split });
+        add_periods(&mut object, catalog);
+        object
+    };
+    archive["groups"] = lineage.catalogs().map(describe).collect();
+}
+
+fn stored_snapshots(period: &Period) -> impl Iterator<Item = &StoredSnapshot> {
+    period.snapshots.iter().filter(|snapshot| !snapshot.is_inherited)
 }
 
 fn gap(catalog: &Catalog, period: &Period, next: Option<&Period>) -> Option<Gap> {
@@ -101,22 +173,27 @@ fn print_row(
     say!("{}", ROWS.row([&kind, &from, &until, &entries, &note]).trim_end());
 }
 
-fn span_json(from_ms: Option<u64>, until_ms: Option<u64>, entries: &RangeInclusive<u64>) -> Value {
+fn times_json(from_ms: Option<u64>, until_ms: Option<u64>) -> Value {
     let text = |time_ms: Option<u64>| time_ms.map(|ms| Utc(ms).to_string());
     json!({
         "from": text(from_ms),
         "until": text(until_ms),
         "from_unix_ms": from_ms,
         "until_unix_ms": until_ms,
-        "first_index": entries.start(),
-        "last_index": entries.end(),
     })
+}
+
+fn span_json(from_ms: Option<u64>, until_ms: Option<u64>, entries: &RangeInclusive<u64>) -> Value {
+    let mut value = times_json(from_ms, until_ms);
+    value["first_index"] = (*entries.start()).into();
+    value["last_index"] = (*entries.end()).into();
+    value
 }
 
 fn period_json(period: &Period) -> Value {
     let (from_ms, until_ms) = times(period);
     let mut value = span_json(from_ms, until_ms, &period.entries);
-    let snapshots = period.snapshots.iter().map(|snapshot| {
+    let snapshots = stored_snapshots(period).map(|snapshot| {
         let name = snapshot.name;
         let object = name.to_string();
         let (index, unix_ms, bytes) = (name.index, name.time_ms, snapshot.bytes);

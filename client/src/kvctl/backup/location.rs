@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use anyhow::Result;
 use squall_archive::envelope::Key;
-use squall_archive::{Archive, Catalog, bucket};
+use squall_archive::{Archive, Lineage, bucket};
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Keys")]
@@ -53,9 +53,9 @@ pub struct Location {
 
 impl Location {
     /// Lists the archive.
-    pub fn open(&self) -> Result<(Archive, Catalog)> {
+    pub fn open(&self) -> Result<(Archive, Lineage)> {
         let archive = self.keys.open(&self.from)?;
-        let catalog = archive.catalog(self.cluster)?;
-        Ok((archive, catalog))
+        let lineage = archive.lineage(self.cluster)?;
+        Ok((archive, lineage))
     }
 }

@@ -1,5 +1,8 @@
 //! `kvctl backup log`: finds writes in an archive. It shows commands and keys, and no values.
+//!
+//! The logs of several groups are merged by time.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::ControlFlow::{Break, Continue};
 use std::ops::RangeInclusive;
@@ -8,11 +11,13 @@ use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use squall_archive::{ArchiveError, LogName, LogObject, Utc};
+use squall_api::partitions::GroupId;
+use squall_archive::{Archive, ArchiveError, Catalog, Lineage, LogName, LogObject, Utc};
 use squall_raft_core::types::EntryKind;
 
 use super::location::Location;
 use super::replayer::{LoggedCommand, Replayer};
+use super::stops::EntryName;
 use super::time;
 use crate::kvctl::NOT_DONE;
 use crate::kvctl::output::{
@@ -24,6 +29,8 @@ use crate::kvctl::session::TargetOptions;
 const CHANGE_ALL_KEYS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 /// An object's entries may be this much later than its time: those of a leader with a fast clock.
 const SLACK_MS: u64 = 60_000;
+/// An entry that commits later than this after its time may be listed out of order.
+const COMMIT_MS_MAX: u64 = 5000;
 const USERS_HINT: &str = "the log names users only while the cluster restricts one";
 const SHOWN_KEYS_MAX: usize = 3;
 const SHOWN_KEY_BYTES_MAX: usize = 64;
@@ -71,13 +78,34 @@ struct Search<'a> {
     options: &'a Log,
     target: &'a TargetOptions,
     replayer: &'a dyn Replayer,
+    lineage: &'a Lineage,
     format: OutputFormat,
     progress: Progress,
+    groups: BTreeMap<GroupId, Searched>,
+    /// The matches that an object of another group may precede, in their order.
+    waiting: BTreeMap<(u64, u64), Match>,
+    /// The matches, and those of them that are printed.
+    found: u64,
+    shown: u64,
+    is_complete: bool,
+}
+
+/// How far the search is in one group.
+#[derive(Default)]
+struct Searched {
     /// The entries of lost objects, which are reported before the search.
     missing: Vec<RangeInclusive<u64>>,
     /// The last entry that was searched.
     reached: Option<u64>,
-    found: u64,
+    /// The latest time of a match. It orders the next one, whose own time may be earlier.
+    latest_ms: u64,
+}
+
+struct Match {
+    entry: EntryName,
+    earlier_writes: u64,
+    changes_all_keys: bool,
+    line: String,
 }
 
 impl Log {
@@ -91,76 +119,110 @@ impl Log {
             *name = name.trim().to_lowercase().replace(' ', "|");
             ensure!(replayer.has_command(name), "--command: there is no command {name}");
         }
-        let (archive, catalog) = self.location.open()?;
-        let mut names = archive.log_names(catalog.cluster_id().unwrap_or_default(), 0)?;
-        let since_ms = self.since.unwrap_or(0).saturating_sub(SLACK_MS);
-        names.drain(..names.iter().take_while(|name| name.until_ms < since_ms).count());
-        let until_ms = self.until.unwrap_or(u64::MAX).saturating_add(SLACK_MS);
-        names.truncate(
-            names.iter().rposition(|name| name.until_ms <= until_ms).map_or(1, |at| at + 2),
-        );
-
-        let progress = Progress::new(format);
+        let (archive, lineage) = self.location.open()?;
         let mut search = Search {
             options: &self,
             target,
             replayer,
+            lineage: &lineage,
             format,
-            progress,
-            missing: catalog.missing(),
-            reached: None,
+            progress: Progress::new(format),
+            groups: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             found: 0,
+            shown: 0,
+            is_complete: true,
         };
-        let mut is_complete = true;
-        let first = names.first().map_or(u64::MAX, |name| name.after);
-        let last = names.last().map_or(0, |name| name.last);
-        for entries in catalog.missing() {
-            if *entries.end() >= first && *entries.start() <= last {
-                search.progress.warn(format_args!("{}", ArchiveError::LogMissing(entries)));
-                is_complete = false;
-            }
+        let mut objects = Vec::new();
+        for (group, catalog) in lineage.catalogs() {
+            objects.extend(search.select_objects(&archive, group, catalog)?);
         }
+        objects.sort_by_key(|(start_ms, _)| *start_ms);
+        let (starts_ms, names): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
+        let mut next_starts_ms = starts_ms.into_iter().skip(1);
         let ended = archive.read_log(&names, |name, object| {
             match object.and_then(|object| search.scan(name, &object)) {
                 Ok(()) => {}
                 Err(error) if error.is_damage() => {
                     search.progress.warn(format_args!("{error}; it is not searched"));
-                    (is_complete, search.reached) = (false, Some(name.last));
+                    search.is_complete = false;
+                    search.groups.entry(name.group).or_default().reached = Some(name.last);
                 }
                 Err(error) => return Break(Err(error)),
             }
-            if search.found < self.limit { Continue(()) } else { Break(Ok(())) }
+            let next_start_ms = next_starts_ms.next().filter(|_| lineage.is_split());
+            search.print_until(next_start_ms.unwrap_or(u64::MAX));
+            if search.shown < self.limit { Continue(()) } else { Break(Ok(())) }
         });
         ended.break_value().transpose()?;
-        if search.found == 0 {
-            let end = or_dash(catalog.newest_ms().map(Utc));
+        if search.shown == 0 {
+            let end = or_dash(lineage.newest_ms().map(Utc));
             search.progress.warn(format_args!("no write matches; the archive reaches {end}"));
             if target.user.is_some() {
                 search.progress.warn(format_args!("{USERS_HINT}"));
             }
         }
-        Ok(if search.found > 0 && is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
+        Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
 }
 
 impl Search<'_> {
+    /// Returns a group's objects within the times, each with a time that precedes its entries.
+    fn select_objects(
+        &mut self,
+        archive: &Archive,
+        group: GroupId,
+        catalog: &Catalog,
+    ) -> Result<Vec<(u64, LogName)>, ArchiveError> {
+        let cluster_id = catalog.cluster_id().unwrap_or_default();
+        let mut names = archive.of_group(group).log_names(cluster_id, 0)?;
+        let since_ms = self.options.since.unwrap_or(0).saturating_sub(SLACK_MS);
+        names.drain(..names.iter().take_while(|name| name.until_ms < since_ms).count());
+        let until_ms = self.options.until.unwrap_or(u64::MAX).saturating_add(SLACK_MS);
+        names.truncate(
+            names.iter().rposition(|name| name.until_ms <= until_ms).map_or(1, |at| at + 2),
+        );
+
+        let missing = catalog.missing();
+        let first = names.first().map_or(u64::MAX, |name| name.after);
+        let last = names.last().map_or(0, |name| name.last);
+        for entries in missing.iter().filter(|it| *it.end() >= first && *it.start() <= last) {
+            let error = ArchiveError::LogMissing(entries.clone()).in_group(group);
+            self.progress.warn(format_args!("{error}"));
+            self.is_complete = false;
+        }
+        self.groups.insert(group, Searched { missing, ..Searched::default() });
+        let mut reached_ms = 0_u64;
+        let with_start = |name: LogName| {
+            let start_ms = reached_ms.saturating_sub(COMMIT_MS_MAX);
+            reached_ms = reached_ms.max(name.until_ms);
+            (start_ms, name)
+        };
+        Ok(names.into_iter().map(with_start).collect())
+    }
+
     fn scan(&mut self, name: &LogName, object: &LogObject) -> Result<(), ArchiveError> {
-        let reached = self.reached.replace(name.last).unwrap_or(name.after);
-        if reached < name.after && !self.missing.iter().any(|lost| lost.contains(&name.after)) {
-            let first = reached + 1;
-            self.progress.warn(format_args!("the archive lacks entries {first} to {}", name.after));
+        let group = name.group;
+        let searched = self.groups.entry(group).or_default();
+        let reached = searched.reached.replace(name.last).unwrap_or(name.after);
+        if reached < name.after && !searched.missing.iter().any(|lost| lost.contains(&name.after)) {
+            let first = EntryName { group, index: reached + 1, request: None };
+            let last = EntryName { index: name.after, ..first };
+            self.progress.warn(format_args!("the archive lacks entries {first} to {last}"));
         }
         let _ = self.progress.show(format_args!("searching {}", Utc(name.until_ms)));
+        // A partition refuses all that follows its seal, and its children run that.
+        let end = self.lineage.seal_of(group).filter(|_| !group.is_root());
+        let indexes = reached + 1..=end.map_or(u64::MAX, |seal| seal.index);
         let replayer = self.replayer;
-        let new = object.entries.iter().filter(|entry| entry.index > reached);
+        let new = object.entries.iter().filter(|entry| indexes.contains(&entry.index));
         for entry in new.filter(|entry| entry.kind == EntryKind::Command) {
             let listed = replayer.commands(&entry.data, &mut |command| {
                 let skew_ms = object.skew_ms.saturating_neg();
                 let time_ms = command.log_time_ms.saturating_add_signed(skew_ms);
-                if self.found < self.options.limit && self.matches(&command, time_ms) {
-                    self.print(entry.index, time_ms, &command);
-                    self.warn_of_earlier_writes(entry.index, &command);
-                    self.found += 1;
+                if self.matches(&command, time_ms) {
+                    let entry = EntryName { group, index: entry.index, request: command.request };
+                    self.add(entry, time_ms, &command);
                 }
             });
             listed.map_err(|reason| ArchiveError::damaged(name, reason))?;
@@ -188,26 +250,57 @@ impl Search<'_> {
             && self.target.user.as_ref().is_none_or(|user| Some(user.as_bytes()) == command.user)
     }
 
+    fn add(&mut self, entry: EntryName, time_ms: u64, command: &LoggedCommand) {
+        let line = self.describe(entry, time_ms, command);
+        let changes_all_keys = CHANGE_ALL_KEYS.contains(&command.name);
+        let found = Match { entry, earlier_writes: command.earlier_writes, changes_all_keys, line };
+        let latest_ms = &mut self.groups.entry(entry.group).or_default().latest_ms;
+        *latest_ms = time_ms.max(*latest_ms);
+        self.waiting.insert((*latest_ms, self.found), found);
+        self.found += 1;
+    }
+
+    fn print_until(&mut self, time_ms: u64) {
+        while self.shown < self.options.limit
+            && let Some(first) = self.waiting.first_entry().filter(|it| it.key().0 <= time_ms)
+        {
+            let found = first.remove();
+            self.progress.clear();
+            if self.shown == 0 && self.format != OutputFormat::Json {
+                say!("{}", ROWS.header());
+            }
+            say!("{}", found.line);
+            if self.shown == 0 {
+                self.warn_of_restore(&found);
+            }
+            self.shown += 1;
+        }
+    }
+
     /// The first match is the usual point of a restore, which cannot split a request.
-    fn warn_of_earlier_writes(&self, index: u64, command: &LoggedCommand) {
-        if let (0, count @ 1..) = (self.found, command.earlier_writes) {
-            let entry = entry_name(index, command);
+    fn warn_of_restore(&self, first: &Match) {
+        let Match { entry, earlier_writes, changes_all_keys, .. } = *first;
+        if earlier_writes > 0 {
             self.progress.warn(format_args!(
                 "`restore --before {entry}` also omits the earlier writes of the same pipeline or \
-                 transaction: {count}"
+                 transaction: {earlier_writes}"
+            ));
+        }
+        if changes_all_keys && !entry.group.is_root() {
+            self.progress.warn(format_args!(
+                "such a command has an entry in each partition that it changes; restore before \
+                 the first of them"
             ));
         }
     }
 
-    fn print(&self, index: u64, time_ms: u64, command: &LoggedCommand) {
+    fn describe(&self, entry: EntryName, time_ms: u64, command: &LoggedCommand) -> String {
         let LoggedCommand { database, user, keys, .. } = *command;
-        let entry = entry_name(index, command);
         let name = command.name.to_uppercase().replace('|', " ");
-        self.progress.clear();
         if self.format == OutputFormat::Json {
-            let line = json!({
-                "entry": entry,
-                "index": index,
+            let mut line = json!({
+                "entry": entry.to_string(),
+                "index": entry.index,
                 "time": Utc(time_ms).to_string(),
                 "unix_ms": time_ms,
                 "db": database,
@@ -215,10 +308,10 @@ impl Search<'_> {
                 "command": name,
                 "keys": keys.iter().map(|key| bytes_json(key)).collect::<Value>(),
             });
-            return say!("{line}");
-        }
-        if self.found == 0 {
-            say!("{}", ROWS.header());
+            if self.lineage.is_split() {
+                line["group"] = json!(entry.group);
+            }
+            return line.to_string();
         }
         let mut text = name;
         for key in keys.iter().take(SHOWN_KEYS_MAX) {
@@ -228,11 +321,6 @@ impl Search<'_> {
         if keys.len() > SHOWN_KEYS_MAX {
             text += &format!(" and {} more", keys.len() - SHOWN_KEYS_MAX);
         }
-        say!("{}", ROWS.row([&entry, &Utc(time_ms), &database, &or_dash(user.map(plain)), &text]));
+        ROWS.row([&entry.to_string(), &Utc(time_ms), &database, &or_dash(user.map(plain)), &text])
     }
-}
-
-/// Names a command's request as `restore --before` accepts it.
-fn entry_name(index: u64, command: &LoggedCommand) -> String {
-    command.request.map_or(index.to_string(), |request| format!("{index}.{request}"))
 }

@@ -11,6 +11,7 @@ mod log;
 pub mod replayer;
 mod restore;
 mod run;
+mod stops;
 mod time;
 mod verify;
 

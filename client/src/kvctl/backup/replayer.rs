@@ -6,17 +6,32 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use squall_archive::{Archive, ArchiveError, Catalog, Point};
+use squall_api::partitions::GroupId;
+use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Point};
 
 /// Runs the log of an archive. Scripts in it need a stack of [`Replayer::stack_bytes`].
 pub trait Replayer: Sync {
     /// Returns the size of the stack that the other methods need.
     fn stack_bytes(&self) -> usize;
-    /// Writes the state at `point` as an ordinary backup, somewhere in `job.dir`.
+    /// Writes the root's state at `point` as an ordinary backup, somewhere in `job.dir`.
     fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError>;
-    /// Replays each period from the last snapshot before `since_ms` on, and compares the result
-    /// with each later snapshot.
+    /// As [`Self::restore`], for each of these groups.
+    fn restore_groups(
+        &self,
+        job: Job,
+        lineage: &Lineage,
+        stops: &[(GroupId, Point)],
+    ) -> Result<Vec<Restored>, ArchiveError>;
+    /// Replays each of the root's periods from the last snapshot before `since_ms` on, and
+    /// compares the result with each later snapshot.
     fn verify(&self, job: Job, since_ms: u64) -> Result<Rehearsal, ArchiveError>;
+    /// As [`Self::verify`], for all groups.
+    fn verify_groups(
+        &self,
+        job: Job,
+        lineage: &Lineage,
+        since_ms: u64,
+    ) -> Result<Rehearsal, ArchiveError>;
     /// Whether there is a command with this name, in the form of [`LoggedCommand::name`].
     fn has_command(&self, name: &str) -> bool;
     /// Passes the commands of one entry to `visit`, except those that only read. Fails with the
@@ -27,6 +42,7 @@ pub trait Replayer: Sync {
 /// What a replay works with.
 pub struct Job<'a> {
     pub archive: &'a Archive,
+    /// The root's.
     pub catalog: &'a Catalog,
     /// A directory for temporary files, which the caller removes.
     pub dir: &'a Path,
@@ -52,6 +68,8 @@ pub struct Restored {
     pub keys: u64,
     /// The entries that were applied to the snapshot.
     pub replayed: u64,
+    /// The group has passed its keys to its children.
+    pub has_split: bool,
 }
 
 /// The result of a verification.

@@ -149,6 +149,7 @@ struct Tasks {
     follower: JoinHandle<Result<()>>,
     uploader: JoinHandle<()>,
     snapshots: JoinHandle<()>,
+    partitions: JoinHandle<Result<()>>,
 }
 
 impl Tasks {
@@ -162,35 +163,50 @@ impl Tasks {
         let snapshots = named("snapshots").spawn(move || own.keep_snapshots(&mut source))?;
         let own = Arc::clone(&archiver);
         let uploader = named("uploader").spawn(move || own.upload_log())?;
-        Ok(Self { archiver, follower, uploader, snapshots })
+        let (own, config, timeout) =
+            (Arc::clone(&archiver), cluster.config.clone(), cluster.timeout);
+        let source_of = move |group| ClusterSource::of_group(&config, timeout, group);
+        let partitions =
+            named("partitions").spawn(move || Ok(own.follow_partitions(&source_of)?))?;
+        Ok(Self { archiver, follower, uploader, snapshots, partitions })
     }
 
     /// Whether any task has. Before a stop that is an error or a panic.
     fn have_ended(&self) -> bool {
-        self.follower.is_finished() || self.uploader.is_finished() || self.snapshots.is_finished()
+        self.follower.is_finished()
+            || self.uploader.is_finished()
+            || self.snapshots.is_finished()
+            || self.partitions.is_finished()
     }
 
     /// Fails unless the archive then has all writes that preceded this call.
     fn stop(self, timeout: Duration) -> Result<()> {
         self.archiver.stop();
-        let is_stored = ends_within(&self.uploader, timeout);
-        let has_panicked =
-            ends_within(&self.snapshots, DISCARD_GRACE) && self.snapshots.join().is_err();
+        let has_partitions =
+            || self.partitions.is_finished() || self.archiver.has_stored_partitions();
+        let is_stored = holds_within(timeout, || self.uploader.is_finished() && has_partitions());
+        holds_within(DISCARD_GRACE, || {
+            self.snapshots.is_finished() && self.partitions.is_finished()
+        });
+        let has_panicked = self.snapshots.is_finished() && self.snapshots.join().is_err();
         if !is_stored {
             let reason = self.archiver.status().failure.unwrap_or("the time is up".into());
             bail!("the latest writes are not in the archive: {reason}");
         }
         ensure!(!has_panicked && self.uploader.join().is_ok(), "a task has panicked");
-        self.follower.join().unwrap_or_else(|_| bail!("a task has panicked"))
+        let join =
+            |task: JoinHandle<_>| task.join().unwrap_or_else(|_| bail!("a task has panicked"));
+        join(self.follower)?;
+        if self.partitions.is_finished() { join(self.partitions) } else { Ok(()) }
     }
 }
 
-fn ends_within(task: &JoinHandle<()>, timeout: Duration) -> bool {
+fn holds_within(timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let started = Instant::now();
-    while !task.is_finished() && started.elapsed() < timeout {
+    while !condition() && started.elapsed() < timeout {
         thread::sleep(TICK / 10);
     }
-    task.is_finished()
+    condition()
 }
 
 /// Sends the status to the nodes when it changes, and in between as a sign of life.

@@ -34,21 +34,27 @@ impl Verify {
     pub fn run(self, replayer: &dyn Replayer, format: OutputFormat) -> Result<ExitCode> {
         let staging = StagingDir::beside(&std::env::temp_dir().join("kvctl-verify"))
             .context("cannot create a temporary directory; set TMPDIR")?;
-        let (archive, catalog) = self.location.open()?;
+        let (archive, lineage) = self.location.open()?;
         let line = Progress::new(format);
         let progress = &|step| show_step(&line, step);
-        let job = Job { archive: &archive, catalog: &catalog, dir: staging.dir(), progress };
+        let job = Job { archive: &archive, catalog: lineage.root(), dir: staging.dir(), progress };
         let Rehearsal { snapshots, compared, replayed, mut problems } =
-            replayer.verify(job, self.since.unwrap_or(0))?;
+            replayer.verify_groups(job, &lineage, self.since.unwrap_or(0))?;
         if problems.is_empty() {
-            problems.extend(catalog.locate(Point::Latest).err());
+            let problem_of =
+                |group| Some(lineage.catalog(group)?.locate(Point::Latest).err()?.in_group(group));
+            problems.extend(lineage.groups_at(u64::MAX).into_iter().filter_map(problem_of));
         }
 
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         for problem in &problems {
             line.warn(format_args!("{problem}"));
         }
-        let (periods, newest_ms) = (catalog.periods().len(), catalog.newest_ms());
+        let newest_ms = lineage.newest_ms();
+        let periods = match lineage.is_split() {
+            true => lineage.times_ms().len(),
+            false => lineage.root().periods().len(),
+        };
         let verdict = match (problems.len(), periods) {
             (0, 1) => format!("the archive is intact up to {}", or_dash(newest_ms.map(Utc))),
             (0, _) => "the archive is intact, with gaps that `kvctl backup list` shows".into(),
