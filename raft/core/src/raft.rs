@@ -15,7 +15,7 @@ use crate::config::{Config, ConfigError};
 use crate::deque::TakeFront;
 use crate::invariants::Checkpoint;
 use crate::log::{Log, LogError};
-use crate::membership::{MemberChange, Membership, MembershipError};
+use crate::membership::{Member, MemberChange, Membership, MembershipError};
 use crate::message::{Body, Message, POSITION_MAX};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::{Quorum, VoteResult};
@@ -220,6 +220,8 @@ pub struct Raft {
     lease_start: Option<u64>,
     /// See [`Raft::set_vote_floor`]. Zero if the log never lost entries.
     pub(crate) vote_floor: SnapshotMeta,
+    /// See [`Raft::vote_by_incarnation`].
+    votes_by_incarnation: bool,
     /// Term and vote as they are on disk.
     pub(crate) durable: (Term, Option<NodeId>),
     /// The hard state of the last write.
@@ -295,6 +297,7 @@ impl Raft {
             rounds: VecDeque::new(),
             lease_start: None,
             vote_floor: SnapshotMeta::default(),
+            votes_by_incarnation: false,
             durable: (hard_state.term, hard_state.vote),
             written: hard_state,
             reported,
@@ -312,6 +315,13 @@ impl Raft {
     /// `wal/repair.rs` in `squall-raft` has the safety argument.
     pub fn set_vote_floor(&mut self, last: SnapshotMeta) {
         self.vote_floor = last;
+    }
+
+    /// Lets this node vote before it has a configuration, in a group whose first one may have been
+    /// written without it. In return a candidate counts only the votes of the disks that its
+    /// configuration names: such a disk is a member that lags. All members must call this first.
+    pub fn vote_by_incarnation(&mut self) {
+        self.votes_by_incarnation = true;
     }
 
     /// Returns whether the log still lacks entries that the disk lost.
@@ -1135,7 +1145,13 @@ impl Raft {
     /// a newer configuration, which only the leader can rule out.
     fn is_non_member(&mut self, message: &Message) -> bool {
         let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
-        if asks && self.is_joining() {
+        let is_vote = matches!(message.body, Body::PreVoteReply { .. } | Body::VoteReply { .. });
+        let is_unbound = |member: &Member| member.incarnation == 0;
+        let is_void = match self.votes_by_incarnation {
+            true => is_vote && self.membership.get(message.from).is_some_and(is_unbound),
+            false => asks && self.is_joining(),
+        };
+        if is_void {
             return true;
         }
         if self.membership.admits(message.from, message.incarnation) {

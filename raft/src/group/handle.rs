@@ -245,7 +245,7 @@ impl Group {
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let initial = &config.initial_members;
-        let StartOptions { group, worker, seed } = options;
+        let StartOptions { group, worker, seed, votes_by_incarnation } = options;
         let name = MemberName { id, group, worker };
         let restart =
             recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, seed, id)?;
@@ -262,6 +262,9 @@ impl Group {
         let mut core =
             Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
         core.set_vote_floor(vote_floor);
+        if votes_by_incarnation {
+            core.vote_by_incarnation();
+        }
         let last_index = core.status().last_index;
         if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
             return Err(RaftError::EntriesLost { last_index, vote_floor: vote_floor.index });

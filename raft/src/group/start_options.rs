@@ -17,6 +17,8 @@ pub struct StartOptions {
     pub worker: Option<usize>,
     /// The state machine has this state already.
     pub seed: Option<Seed>,
+    /// See [`Raft::vote_by_incarnation`](crate::core::Raft::vote_by_incarnation).
+    pub votes_by_incarnation: bool,
 }
 
 /// A state in memory that takes the place of a group's first snapshot. All members must have the

@@ -210,6 +210,8 @@ impl Factory {
         start_options.group = group_id.into();
         start_options.worker = options::worker_of(group_id);
         start_options.seed = seed;
+        // A majority may need a member that has missed the seal.
+        start_options.votes_by_incarnation = !group_id.is_root();
         let group = Group::start_with(config, storage, transport.clone(), machine, start_options)
             .map_err(|source| self.startup.data_error(group_id, source))?;
         let shared = Arc::new(Shared {

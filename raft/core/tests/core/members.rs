@@ -2,10 +2,10 @@
 //! implementations.
 
 use bytes::Bytes;
-use squall_raft_core::types::{Entry, EntryKind, NodeId};
+use squall_raft_core::types::{Entry, EntryKind, HardState, NodeId, SnapshotMeta};
 use squall_raft_core::{
-    Body, ChangeError, MemberChange, Membership, MembershipError, Message, ProgressState, Role,
-    TransferError,
+    Body, ChangeError, Config, MemberChange, Membership, MembershipError, Message, ProgressState,
+    Raft, Role, TransferError,
 };
 
 use crate::network::Network;
@@ -489,6 +489,43 @@ fn a_joining_node_does_not_vote() {
         network.sync(4, usize::MAX);
     }
     assert!(network.messages.is_empty(), "{:?}", network.messages);
+}
+
+/// Node 3 has missed the start of the group, and node 2 is down. Its vote counts only if the first
+/// configuration names its disk.
+#[test]
+fn empty_member_elects_a_leader_by_its_incarnation() {
+    for (named, role) in [(33, Role::Leader), (0, Role::PreCandidate), (99, Role::PreCandidate)] {
+        let start = |id, snapshot: SnapshotMeta, members| {
+            let mut config = Config::new(id);
+            (config.incarnation, config.joining, config.cautious_start) = (11 * id, true, false);
+            let hard_state = HardState { term: snapshot.term, vote: None, commit: snapshot.index };
+            let mut raft = Raft::new(config, hard_state, snapshot, members, Vec::new()).unwrap();
+            raft.vote_by_incarnation();
+            raft
+        };
+        let members = Membership::of_voters(1..=3).bound(&[(1, 11), (2, 22), (3, named)]);
+        let mut candidate = start(1, SnapshotMeta { index: 9, term: 1 }, members);
+        let mut empty = start(3, SnapshotMeta::default(), Membership::default());
+        let pass = |from: &mut Raft, to: &mut Raft| {
+            let id = to.id();
+            while let Some(ready) = from.ready(0) {
+                if ready.seq != 0 {
+                    from.persisted(ready.seq);
+                }
+                let messages = ready.messages.into_iter().chain(ready.messages_after_persist);
+                for message in messages.filter(|message| message.to == id) {
+                    to.step(message).unwrap();
+                }
+            }
+        };
+        candidate.campaign_now();
+        for _ in 0..2 {
+            pass(&mut candidate, &mut empty);
+            pass(&mut empty, &mut candidate);
+        }
+        assert_eq!(candidate.soft_state().role, role, "{named}");
+    }
 }
 
 /// The initial configuration lists its id for another disk. Two such nodes would restart the log.
