@@ -26,22 +26,13 @@ fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'stati
     let cluster = Arc::clone(cluster);
     squall_hook::spawn(move || {
         let mut in_doubt = lock(&cluster.operator);
-        if !cluster.faults_ended() && wait_for_partitions(&cluster) {
+        if !cluster.faults_ended() {
             // Only forced changes reach the log of a leader that is cut off, and test Raft there.
             let is_forced = cluster.world.random("operator").chance(0.75);
             let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT).with_force(is_forced);
             act(&mut Work { cluster: &cluster, operator, in_doubt: &mut in_doubt });
         }
     });
-}
-
-/// Waits until the partitions have followed the last change, and returns whether they have.
-fn wait_for_partitions(cluster: &Cluster) -> bool {
-    let until = cluster.world.now() + TIMEOUT;
-    while !cluster.checker.has_common_members() && cluster.world.now() < until {
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    cluster.checker.has_common_members()
 }
 
 impl Work<'_> {

@@ -175,7 +175,8 @@ impl Checker {
         self.seen().diverged.first().copied()
     }
 
-    /// Returns whether a node has yet to recover from disk damage.
+    /// Returns whether a node has yet to recover from disk damage, or to reach a partition for the
+    /// first time. A majority cannot rely on it.
     pub fn is_recovering(&self, node: NodeId) -> bool {
         let is_recovering = |group: &Checker| {
             let seen = group.seen();
@@ -186,7 +187,11 @@ impl Checker {
                 || seen.diverged.contains(&node)
                 || seen.members.get(&node).is_some_and(lacks)
         };
-        is_recovering(self) || self.partitions().iter().any(|group| is_recovering(group))
+        let is_unbound = |group: &Checker| {
+            group.membership().is_some_and(|known| incarnation_in(&known, node) == Some(0))
+        };
+        is_recovering(self)
+            || self.partitions().iter().any(|group| is_recovering(group) || is_unbound(group))
     }
 
     /// Forgets the log and votes of a node whose disk is gone.
@@ -289,6 +294,10 @@ fn position(log: &Log) -> (Term, Index) {
     log.last_key_value().map_or((0, 0), |(index, term)| (*term, *index))
 }
 
+fn incarnation_in(membership: &Membership, id: NodeId) -> Option<u64> {
+    membership.get(id).map(|member| member.incarnation)
+}
+
 /// Appends entries, truncating any conflicting suffix. A snapshot replaces the whole log.
 fn write(log: &mut Log, snapshot: Option<SnapshotMeta>, entries: &[(Index, Term)]) {
     if let Some(snapshot) = snapshot {
@@ -325,6 +334,16 @@ impl Seen {
         };
         member.votes_as() != (0, 0)
             && (!member.found.is_some_and(|found| found.joining) || is_named())
+    }
+
+    /// Whether a candidate with this configuration gets a node's vote. In a partition an empty
+    /// node votes, too, and counts if the configuration names its disk.
+    fn is_counted(&self, id: NodeId, member: &Member, membership: &Membership) -> bool {
+        let incarnation = member.incarnation();
+        match self.birth {
+            Some(_) => incarnation != 0 && incarnation_in(membership, id) == Some(incarnation),
+            None => membership.admits(id, incarnation) && self.has_a_vote(id, member),
+        }
     }
 
     /// Returns the latest configuration in a log.
@@ -387,9 +406,7 @@ impl Seen {
                 let votes = |voter: NodeId| {
                     voter == *id
                         || self.members.get(&voter).is_some_and(|member| {
-                            membership.admits(voter, member.incarnation())
-                                && self.has_a_vote(voter, member)
-                                && member.votes_as() <= last
+                            self.is_counted(voter, member, membership) && member.votes_as() <= last
                         })
                 };
                 if last >= candidate.vote_floor()
