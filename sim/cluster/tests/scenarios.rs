@@ -131,6 +131,7 @@ scenarios! {
     deposed_leaders;
     diverged_replica;
     divided_members;
+    divided_site_switches;
     failing_reads;
     failing_syncs;
     full_disk_behind_the_log;
