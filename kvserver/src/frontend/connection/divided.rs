@@ -25,6 +25,14 @@ struct Unanswered {
 }
 
 impl Connection<'_> {
+    /// Whether `calls` can run as one batch, which is cheaper than dividing them.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    pub(super) fn has_one_partition(&self, calls: &[Call]) -> bool {
+        let partition_of = self.front.cluster.partitioner();
+        let mut groups = calls.iter().map(|call| partition_of(self.database, call));
+        groups.next().flatten().is_some_and(|first| groups.all(|group| group == Some(first)))
+    }
+
     /// Executes calls whose access is confirmed, and writes their replies.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn drain_divided(&mut self, calls: Vec<Call>) {

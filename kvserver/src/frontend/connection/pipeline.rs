@@ -98,7 +98,11 @@ impl Connection<'_> {
             {
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
-            if calls.len() > 1 && self.front.cluster.is_split() && !publishes(&calls[0]) {
+            if calls.len() > 1
+                && self.front.cluster.is_split()
+                && !publishes(&calls[0])
+                && !self.has_one_partition(&calls)
+            {
                 return self.drain_divided(calls);
             }
             let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
