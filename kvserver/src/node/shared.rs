@@ -91,7 +91,7 @@ impl Shared {
 
     /// Returns the leader that this node knows, which may have been replaced.
     pub fn leader(&self) -> Option<NodeId> {
-        self.group.soft_state().leader
+        self.group.leader()
     }
 
     pub fn is_leader(&self) -> bool {

@@ -124,6 +124,8 @@ pub(super) struct Shared {
     pub stopping: AtomicBool,
     /// std's lock: a wait in parking_lot's is not deterministic.
     published: Mutex<Published>,
+    /// A copy of the published leader, or 0, so that requests take no lock. Set under that lock.
+    leader: AtomicU64,
     changed: Condvar,
 }
 
@@ -157,7 +159,10 @@ impl Shared {
     }
 
     pub fn publish(&self, soft_state: SoftState) {
-        self.published().soft_state = soft_state;
+        let mut published = self.published();
+        published.soft_state = soft_state;
+        self.leader.store(soft_state.leader.unwrap_or(0), Ordering::Release);
+        drop(published);
         self.changed.notify_all();
     }
 
@@ -165,6 +170,7 @@ impl Shared {
         let mut published = self.published();
         let SoftState { term, .. } = published.soft_state;
         published.soft_state = SoftState { role: Role::Follower, leader: None, term };
+        self.leader.store(0, Ordering::Release);
         published.ended.get_or_insert(cause.map(Arc::new));
         drop(published);
         self.changed.notify_all();
@@ -295,6 +301,7 @@ impl Group {
             name,
             stopping: AtomicBool::new(false),
             published: Mutex::new(Published { soft_state: core.soft_state(), ended: None }),
+            leader: AtomicU64::new(core.soft_state().leader.unwrap_or(0)),
             changed: Condvar::new(),
         });
         let incoming = Arc::new(Incoming::new(id, Arc::clone(&snapshots)));
@@ -602,6 +609,13 @@ impl<M: StateMachine> GroupHandle<M> {
     #[must_use]
     pub fn soft_state(&self) -> SoftState {
         self.shared.published().soft_state
+    }
+
+    /// Returns the leader of [`Self::soft_state`], without a lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        Some(self.shared.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
 
     /// Returns the applied index, without waiting for the Raft loop.

@@ -40,6 +40,8 @@ pub(crate) struct Gauges {
     /// Commands that have panicked since the start.
     panics: AtomicU64,
     details: Mutex<Details>,
+    /// Whether `details` has any `user_bytes`. Otherwise other partitions need not take that lock.
+    has_user_bytes: AtomicBool,
     pub checks: Arc<Checks>,
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
@@ -118,6 +120,9 @@ impl Gauges {
 
     /// Returns what counts against a user's limit in this partition.
     pub fn user_bytes(&self, user: &[u8]) -> u64 {
+        if !self.has_user_bytes.load(Relaxed) {
+            return 0;
+        }
         let all = &self.details.lock().user_bytes;
         all.iter().find(|(name, _)| name == user).map_or(0, |(_, bytes)| *bytes)
     }
@@ -226,6 +231,7 @@ impl Gauges {
         }
         if !store.placement().is_default() {
             details.update_placement(store);
+            self.has_user_bytes.store(!details.user_bytes.is_empty(), Relaxed);
         }
 
         let stats = machine.stored_stats();
