@@ -19,6 +19,8 @@ const ROUND_ATTEMPTS: usize = 3;
 /// One load generator keeps about this many cores of servers busy.
 const CORES_PER_GENERATOR: usize = 4;
 const GENERATORS_MAX: usize = 8;
+/// Each poll wakes all groups, and probes their leaders.
+const LEADERS_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Setup {
@@ -168,7 +170,12 @@ impl Cluster {
             })
         };
         let what = format!("the leaders of `{}` to spread", self.setup);
-        session.wait_until(&what, || self.shards().is_ok_and(is_even)).map(drop)
+        let is_spread = || {
+            thread::sleep(LEADERS_POLL);
+            self.shards().is_ok_and(is_even)
+        };
+        let waited = session.wait_until(&what, is_spread).map(drop);
+        waited.with_context(|| format!("the partitions are {:?}", self.shards()))
     }
 
     /// Has Squall take its snapshots now. It would otherwise do so during another cluster's round.
