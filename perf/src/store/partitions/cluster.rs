@@ -119,6 +119,8 @@ impl Cluster {
     }
 
     fn join_primaries(&self, session: &Session) -> Result<()> {
+        let responds = |node| self.store.call(node, &["PING"]).is_ok();
+        session.wait_until("the Redis servers", || self.nodes().all(responds))?;
         let first = self.store.address(0);
         let bus = self.store.call(0, &["CLUSTER", "NODES"])?;
         let bus = bus.split(['@', ',', ' ']).nth(2).context("the port of the cluster bus")?;
