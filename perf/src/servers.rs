@@ -58,7 +58,7 @@ pub struct Options {
     pub launcher: Vec<OsString>,
     /// Of each Squall node.
     pub workers: Option<u16>,
-    /// Squall opens its cluster port. Each redis-server is a primary in cluster mode, without slots.
+    /// Squall opens its cluster port. Each redis-server is in cluster mode, without slots.
     pub is_cluster: bool,
 }
 

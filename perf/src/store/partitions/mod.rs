@@ -266,7 +266,7 @@ impl Benchmark<'_> {
         Ok(())
     }
 
-    /// Kills a leader under load. Returns the milliseconds without writes if there is one partition.
+    /// Kills a leader under load. Returns the milliseconds without writes of one partition.
     fn failover(&mut self) -> Result<Option<f64>> {
         let session = self.session;
         let mut clusters = self.start(&[UNSPLIT, Setup::three_nodes(16)])?;
