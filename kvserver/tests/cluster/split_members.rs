@@ -9,7 +9,7 @@ use squall_api::partitions::{NodeReport, Survey};
 use squall_client::AdminClient;
 
 use crate::harness::history::Clients;
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, eventually, http_get};
 
 const SETTINGS: [&str; 4] = [
     "partitions=2",
@@ -93,19 +93,34 @@ fn members_are_added_replaced_and_removed_in_every_partition() {
 
 #[test]
 #[ignore = "long: `make test-long`"]
-fn voter_that_has_lost_a_partition_counts_towards_no_majority() {
-    let mut cluster = Cluster::prepare(&SETTINGS);
+fn learner_without_a_partition_is_not_ready_and_not_promoted() {
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &SETTINGS);
     start(&mut cluster);
-    cluster.kvctl_ok(&["status", "--wait"]);
-    cluster.stop_node(3);
-    fs::remove_dir_all(cluster.node_dir(3).join("group-2")).unwrap();
-    cluster.start_node(3);
+    cluster.write_config_of(2, &SETTINGS);
+    // The node cannot create the partition's directory.
+    let obstacle = cluster.node_dir(2).join("group-2");
+    fs::create_dir_all(cluster.node_dir(2)).unwrap();
+    fs::write(&obstacle, "").unwrap();
+    cluster.start_node_to_join(2);
+    cluster.kvctl_ok(&["member", "add", "2"]);
 
-    let refused = cluster.kvctl(&["member", "remove", "2", "--timeout", "3"]);
-    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-    cluster.kvctl_ok(&["member", "remove", "3"]);
+    let says = |arguments: &[&str], text: &str| {
+        let output = cluster.kvctl(&[arguments, &["--timeout", "3"]].concat());
+        let all = [output.stdout, output.stderr].concat();
+        (!output.status.success() && String::from_utf8_lossy(&all).contains(text)).then_some(())
+    };
+    eventually("the doctor sees it", || says(&["doctor"], "Node 2 takes no part"));
+    eventually("the promotion is refused", || {
+        says(&["member", "promote", "2"], "node 2 has not caught up in partition")
+    });
+    assert_members(&cluster, &[1], &[2]);
+    let probe = || http_get(cluster.admin_address(2), "/readyz/linearizable_read").unwrap().0;
+    assert_eq!(probe(), 503);
+
+    fs::remove_file(obstacle).unwrap();
+    cluster.kvctl_ok(&["member", "promote", "2"]);
     assert_members(&cluster, &[1, 2], &[]);
-    assert_keys(&cluster, 1);
+    eventually("the node is ready", || (probe() == 200).then_some(()));
 }
 
 #[test]
@@ -128,8 +143,10 @@ fn switch_moves_the_voters_and_leaders_of_every_partition() {
 
     let lag_ms = || cluster.status(2)?["members"][0]["lag_ms"].as_u64();
     eventually("the standby has all writes", || lag_ms().filter(|ms| *ms == 0));
+    let mut client = cluster.redis(2);
+    assert_eq!(client.run("SET both 1;WAIT 1 0"), "OK, 1");
     cluster.signal(1, Signal::SIGSTOP);
     assert_keys(&cluster, 2);
-    assert_eq!(cluster.redis(2).run("SET alone 1"), "OK");
+    assert_eq!(client.run("SET alone 1;WAIT 1 300"), "OK, 0");
     eventually("the standby lags", || lag_ms().filter(|ms| *ms > 0));
 }
