@@ -1,18 +1,15 @@
 //! Converts a backup to an RDB file for `kvctl export`, and to single keys for
 //! `kvctl backup bring-back`.
 
-use std::io::{self, Read, Write};
+use std::io::Write;
 use std::path::Path;
 
 use bytes::Bytes;
-use squall_api::limits::SessionLimits;
 use squall_client::kvctl::BackupContent;
-use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions};
 use squall_kvserver_core::store::export::{Content, ExportView};
-use squall_raft::snapshot::SnapshotReader;
 use squall_rdb::Format;
 
-use crate::backup::{self, BackupError};
+use crate::backup::{BackupError, Part, Parts};
 
 /// Writes the keys and functions of a backup, which it loads into memory. The format is that of
 /// Redis 7.0, or `newer` if a hash field expires. Returns the format and the number of keys.
@@ -52,28 +49,17 @@ pub fn open(
 }
 
 fn load(file: &Path, progress: &mut dyn FnMut(u64)) -> Result<ExportView, BackupError> {
-    let info = backup::verify(file)?;
-    let options = MachineOptions { hash_key: info.cluster_id, sessions: SessionLimits::DEFAULT };
-    let mut input = Counted { input: SnapshotReader::open(file)?, bytes: 0, progress };
-    let state = KvStateMachine::read_snapshot(options, &mut input)
-        .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
-    Ok(state.export_view())
-}
-
-/// Reports how much is read.
-struct Counted<'a, R> {
-    input: R,
-    bytes: u64,
-    progress: &'a mut dyn FnMut(u64),
-}
-
-impl<R: Read> Read for Counted<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.input.read(buffer)?;
-        self.bytes += count as u64;
-        (self.progress)(self.bytes);
-        Ok(count)
-    }
+    let parts = Parts::verified(file)?;
+    let mut loaded_bytes = 0;
+    let mut view_of = |part: &Part| {
+        let state = part.load(part.info.cluster_id, &mut |bytes| {
+            loaded_bytes += bytes;
+            progress(loaded_bytes);
+        });
+        state.map(|state| state.export_view())
+    };
+    let root = view_of(&parts.root)?;
+    parts.partitions.iter().try_fold(root, |view, part| Ok(view.join(view_of(part)?)))
 }
 
 struct Loaded(ExportView);

@@ -188,12 +188,71 @@ impl PartitionMap {
         Ok(map)
     }
 
+    /// Returns a map for a restored cluster, whose partitions have the scopes and the base of
+    /// `parts`; `None` unless those have each key exactly once. The groups get new numbers.
+    ///
+    /// All its splits have ended, unless `parts` were taken between the splits of one plan. Then
+    /// it plans the remaining ones, because later plans rely on parts of equal size.
+    pub fn of_parts(parts: &[Partition]) -> Option<Self> {
+        let is_valid = parts.len() <= PARTITIONS_MAX
+            && parts.iter().filter(|part| part.is_base).count() == 1
+            && parts.iter().all(|part| part.scope != Scope::NOTHING);
+        let mut rest = is_valid.then(|| parts.to_vec())?;
+        rest.sort_by_key(|part| (part.scope.databases().first(), part.scope.slots()));
+        let (mut map, mut parent) = (Self::default(), Partition::UNSPLIT);
+        // One split divides at most one database, and leaves the others to one child.
+        while !rest.is_empty() {
+            let divided = rest.iter().find_map(|part| divided_database(part.scope));
+            let mut children: Vec<_>;
+            (children, rest) =
+                rest.iter().partition(|part| divided_database(part.scope) == divided);
+            if rest.len() > 1 {
+                let databases = rest.iter().map(|part| part.scope.databases());
+                let scope = Scope::Databases(databases.fold(DatabaseSet::NONE, DatabaseSet::union));
+                let is_base = rest.iter().any(|part| part.is_base);
+                children.insert(0, Partition { scope, is_base, ..parent });
+            } else {
+                children.splice(..0, rest.drain(..));
+            }
+            for (number, child) in (map.groups_used() + 1..).zip(&mut children) {
+                (child.group, child.parent) = (GroupId::new(number as u8)?, parent.group);
+            }
+            let split = Split { parent: parent.group, children, stage: Stage::Retired };
+            if split.children.len() < 2 || !split.covers(parent.scope) {
+                return None;
+            }
+            parent = split.children[0];
+            map.splits.push(split);
+        }
+        (0..DATABASES).try_for_each(|database| map.plan_equal_parts(database))?;
+        Some(map)
+    }
+
+    /// Plans the fewest splits after which the partitions of `database` have equal sizes.
+    fn plan_equal_parts(&mut self, database: u8) -> Option<()> {
+        let (parents, others): (Vec<Partition>, Vec<_>) = (self.planned_partitions().iter())
+            .partition(|partition| divided_database(partition.scope) == Some(database));
+        let fits = |count: &usize| {
+            let starts = |slot| (0..*count).any(|part| first_slot(part, *count) == slot);
+            parents.iter().all(|parent| starts(parent.scope.slots().0))
+        };
+        let count = (parents.len()..=PARTITIONS_MAX.checked_sub(others.len())?).find(fits)?;
+        for parent in parents {
+            self.add_split(parent, &scopes_of_children(parent.scope, database, count));
+        }
+        Some(())
+    }
+
+    fn groups_used(&self) -> usize {
+        self.splits.iter().map(|split| split.children.len()).sum()
+    }
+
     /// The first child becomes the base partition if `parent` is that.
     fn add_split(&mut self, parent: Partition, scopes: &[Scope]) {
         if scopes.len() < 2 {
             return;
         }
-        let used: usize = self.splits.iter().map(|split| split.children.len()).sum();
+        let used = self.groups_used();
         let child = |(position, scope): (usize, &Scope)| Partition {
             group: GroupId::new((used + 1 + position) as u8).expect("the limit leaves numbers"),
             parent: parent.group,
@@ -205,9 +264,18 @@ impl PartitionMap {
     }
 }
 
+fn divided_database(scope: Scope) -> Option<u8> {
+    if let Scope::Slots { database, .. } = scope { Some(database) } else { None }
+}
+
+/// Returns where a part begins, of `count` equal ones.
+fn first_slot(part: usize, count: usize) -> u16 {
+    (part * usize::from(SLOTS) / count) as u16
+}
+
 /// Returns the other databases of `parent`, and then those of the `count` parts that it has.
 fn scopes_of_children(parent: Scope, database: u8, count: usize) -> Vec<Scope> {
-    let start = |part: usize| (part * usize::from(SLOTS) / count) as u16;
+    let start = |part| first_slot(part, count);
     let part = |part| match count {
         1 => Scope::Databases(DatabaseSet::of(database)),
         _ => Scope::Slots { database, first: start(part), last: start(part + 1) - 1 },
@@ -244,6 +312,31 @@ mod tests {
         assert_eq!(planned(&[(0, 4), (0, 4)]), planned(&[(0, 4)]));
         assert_eq!(planned(&[(0, 1), (0, 1)]), planned(&[(0, 1)]));
         assert_eq!(scopes(&planned(&[(0, 3), (0, 12)]).unwrap()).len(), 13);
+    }
+
+    #[test]
+    fn parts_of_any_moment_give_a_map_that_ends_with_equal_sizes() {
+        let steps = (1..16).map(|database| (database, 1)).chain([(0, 3), (5, 2), (0, 6), (5, 8)]);
+        let mut map = PartitionMap::default();
+        for (database, count) in steps {
+            map = map.plan(database, count).unwrap();
+            while map.current().is_some() {
+                map = map.advanced().advanced();
+                let parts = map.partitions();
+                let restored = PartitionMap::of_parts(&parts).unwrap();
+                let places = |all: &[Partition]| {
+                    Vec::from_iter(all.iter().map(|part| (part.scope, part.is_base)))
+                };
+                assert_eq!(places(&restored.partitions()), places(&parts));
+                assert_eq!(scopes(&restored), scopes(&map));
+                assert_eq!(restored.current().is_some(), map.current().is_some());
+                for (at, part) in parts.iter().enumerate() {
+                    let short = [&parts[..at], &parts[at + 1..]].concat();
+                    let long = [&parts[..], &[Partition { is_base: false, ..*part }]].concat();
+                    assert_eq!([short, long].map(|all| PartitionMap::of_parts(&all)), [None, None]);
+                }
+            }
+        }
     }
 
     #[test]

@@ -40,6 +40,10 @@ impl AdminClient {
         failure.filter(|_| reports.is_empty()).map_or(Ok(reports), Err)
     }
 
+    pub(super) fn partition_report(&mut self, id: u64) -> Result<NodeReport, AdminError> {
+        call(self.nodes.client(id)?, id, &PartitionsRequest::Report, REPORT_TIMEOUT)
+    }
+
     /// Has the cluster plan a split, which it then carries out by itself. Returns the map with the
     /// plan. A repetition changes nothing.
     #[doc(hidden)]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
+use squall_api::partitions::Partition;
 use squall_rdb::Format;
 
 use super::replayer::Replayer;
@@ -23,7 +24,7 @@ pub trait Server {
     fn split_inline(&self, line: &[u8]) -> Option<Vec<Bytes>> {
         squall_resp::split_inline(line)
     }
-    /// Saves a verified backup to `file`; see [`AdminClient::backup`].
+    /// Saves a verified backup to `file`, which becomes a directory if the store has partitions.
     fn save(
         &self,
         admin: &mut AdminClient,
@@ -33,6 +34,11 @@ pub trait Server {
     ) -> Result<Backup>;
     /// Verifies a backup.
     fn verify(&self, file: &Path) -> Result<Backup>;
+    /// Describes the partitions of a backup. A single file has none.
+    #[doc(hidden)]
+    fn partitions(&self, _backup: &Path) -> Result<Vec<(Partition, Backup)>> {
+        Ok(Vec::new())
+    }
     /// Creates the data of the nodes `ids` below `dir` from a backup.
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup>;
     /// Returns whether `error` reports a damaged backup.

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
+use squall_api::partitions::Partition;
 use squall_client::admin_client::BackupProgress;
 use squall_client::kvctl::replayer::Replayer;
 use squall_client::kvctl::{self, Backup, BackupContent, CommandKind, ScratchStore};
@@ -45,11 +46,16 @@ impl kvctl::Server for Server {
         file: &Path,
         progress: &mut dyn FnMut(BackupProgress) -> bool,
     ) -> Result<Backup> {
-        Ok(describe(backup::save(admin, node, file, progress)?))
+        Ok(describe(backup::save_all(admin, node, file, progress)?))
     }
 
     fn verify(&self, file: &Path) -> Result<Backup> {
         Ok(describe(backup::verify(file)?))
+    }
+
+    fn partitions(&self, backup: &Path) -> Result<Vec<(Partition, Backup)>> {
+        let partitions = backup::partitions(backup)?.into_iter();
+        Ok(partitions.map(|(partition, info)| (partition, describe(info))).collect())
     }
 
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup> {

@@ -251,6 +251,11 @@ pub(crate) trait Cluster: Send + Sync {
         Err(BackendError::Refused("this server cannot copy its store".into()))
     }
 
+    /// Returns all changes after `seen` in a group that an export view names, without waiting.
+    fn changes_of_group(&self, _: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
+        self.changes(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)
+    }
+
     /// Waits, for a limited time, until this node has applied the writes of its clients.
     fn catch_up(&self);
 

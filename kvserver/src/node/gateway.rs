@@ -35,6 +35,8 @@ use crate::trace_parent::TraceParent;
 
 /// Longer than a leadership transfer takes with usual election timeouts.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// While a partition has no leader, or its children start.
+const VIEW_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Gateway {
     /// This and `router` are those of the root.
@@ -92,6 +94,19 @@ impl Gateway {
             replica.shared.group.unquiesce();
         }
         index
+    }
+
+    /// Returns a group's keys with all that it has committed; `None` if it has split.
+    fn view_of(replica: &Replica) -> Result<Option<ExportView>, BackendError> {
+        let index = Self::committed_index_of(replica).ok_or(BackendError::NoLeader)?;
+        let (sender, receiver) = oneshot::pair();
+        let query = Query { wants_export_view: true, ..Query::barrier() };
+        replica.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
+        let output = receiver.wait_until(Instant::now() + replica.router.leader_wait_timeout);
+        let view = output.flatten().and_then(|output| output.export_view);
+        let view = view.ok_or(BackendError::Overloaded("it lags behind the leader".into()))?;
+        let has_keys = view.revisions().iter().all(|(own, _)| *own == replica.shared.partition);
+        Ok(has_keys.then_some(*view))
     }
 
     /// Whether a group may have split at or before `index`, so that its children have later entries.
@@ -252,13 +267,29 @@ impl Cluster for Gateway {
     }
 
     fn export_view(&self) -> Result<ExportView, BackendError> {
-        let index = self.committed_index().ok_or(BackendError::NoLeader)?;
-        let (sender, receiver) = oneshot::pair();
-        let query = Query { wants_export_view: true, ..Query::barrier() };
-        self.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
-        let output = receiver.wait_until(Instant::now() + self.router.leader_wait_timeout);
-        let view = output.flatten().and_then(|output| output.export_view);
-        view.map(|view| *view).ok_or(BackendError::Overloaded("it lags behind the leader".into()))
+        let started = Instant::now();
+        loop {
+            let replicas = self.replicas.serving().collect();
+            let views = in_parallel(replicas, &|| true, |replica, _| Self::view_of(replica));
+            let failure = match views.into_iter().collect::<Result<Option<Vec<_>>, _>>() {
+                Ok(Some(views)) => {
+                    let joined = views.into_iter().reduce(ExportView::join);
+                    return Ok(joined.expect("at least one group serves"));
+                }
+                Ok(None) => BackendError::Overloaded("it has not started all partitions".into()),
+                Err(BackendError::NoLeader) if self.is_split() => BackendError::NoLeader,
+                Err(failure) => return Err(failure),
+            };
+            if started.elapsed() >= self.router.leader_wait_timeout {
+                return Err(failure);
+            }
+            std::thread::sleep(VIEW_RETRY_PAUSE);
+        }
+    }
+
+    fn changes_of_group(&self, group: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
+        let feed = &self.replicas.of(group).shared.change_feed;
+        feed.read_in(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)
     }
 
     fn catch_up(&self) {

@@ -48,6 +48,7 @@ use squall_raft::group::Observer;
 pub(crate) use self::cluster::REVISIONS_SKIPPED;
 pub use self::error::NodeError;
 pub use self::options::NodeOptions;
+pub(crate) use self::partitions::files;
 pub(crate) use self::replica::is_diverged;
 use self::shared::Shared;
 use self::start::Parts;

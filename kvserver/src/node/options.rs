@@ -67,10 +67,8 @@ pub(super) fn group(
     partition: Partition,
     options: NodeOptions,
 ) -> GroupConfig {
-    let NodeOptions { mut join, mut observer, append_bytes_max, log_keep_bytes } = options;
+    let NodeOptions { join, mut observer, append_bytes_max, log_keep_bytes } = options;
     if !partition.group.is_root() {
-        // A partition gets its first members from its parent.
-        join = true;
         observer = observer.and_then(|observer| observer.of_group(partition.group.into()));
     }
     let settings = &file.cluster.settings;

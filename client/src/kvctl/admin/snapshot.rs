@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use serde_json::{Value, json};
+use squall_api::partitions::Partition;
 
 use super::percent_received;
 use super::staging::StagingDir;
@@ -24,6 +25,9 @@ const PROPERTIES: Table<2> = Table([Column::left("property", 10), Column::last("
 const SAVE_HELP: &str = "\
 The backup includes every write that was acknowledged before this command. It replaces an existing
 file only once it is complete, verified and durable.
+
+If the store has partitions, the backup is a directory with a file for each. Each partition is saved
+at its own moment.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";
@@ -42,7 +46,7 @@ pub enum Snapshot {
     /// Save a backup of the running cluster.
     #[command(after_help = SAVE_HELP)]
     Save {
-        /// The file to write.
+        /// The file to write; a directory if the store has partitions.
         output: PathBuf,
         /// Back up this node instead of the leader; it may lack the latest writes.
         #[arg(long, value_name = "ID")]
@@ -50,13 +54,13 @@ pub enum Snapshot {
     },
     /// Verify a backup and describe it. Exit code 1: it is damaged.
     Status {
-        /// The backup file.
+        /// The backup's file or directory.
         input: PathBuf,
     },
     /// Create the data directories of a new cluster from a backup. Its nodes must be stopped.
     #[command(after_help = RESTORE_HELP)]
     Restore {
-        /// The backup file.
+        /// The backup's file or directory.
         input: PathBuf,
         /// The new data directory; each node gets a subdirectory.
         #[arg(long, alias = "data", value_name = "DIR")]
@@ -72,7 +76,7 @@ pub fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<ExitC
     let started = Instant::now();
     let backup = replace_file(cluster, output, node)
         .with_context(|| format!("cannot save to {}", output.display()))?;
-    print(&backup, cluster.format);
+    print(&backup, &cluster.server.partitions(output)?, cluster.format);
     if cluster.format == OutputFormat::Text {
         say!("saved to {} in {}", output.display(), squall_hook::Rounded(started.elapsed()));
     }
@@ -81,7 +85,7 @@ pub fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<ExitC
 
 /// Returns the backup that `output` then holds.
 fn replace_file(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<Backup> {
-    let staging = StagingDir::beside(output)?;
+    let staging = StagingDir::beside_backup(output)?;
     let staged = staging.path("backup");
     let modified_at_start = modified_at(output);
     let backup = download(cluster, &staged, node)?;
@@ -89,7 +93,7 @@ fn replace_file(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<B
     if modified_at(output) != modified_at_start
         && let Ok(other) = cluster.server.verify(output)
         && other.cluster_id == backup.cluster_id
-        && other.index > backup.index
+        && (other.index > backup.index || (output.is_dir() && other.revision > backup.revision))
     {
         eprintln!("kvctl: another job has saved a newer backup meanwhile, which is kept");
         return Ok(other);
@@ -123,9 +127,9 @@ fn download(cluster: &Cluster, file: &Path, node: Option<u64>) -> Result<Backup>
     result
 }
 
-/// Verifies a file; needs no cluster.
+/// Verifies a backup; needs no cluster.
 pub fn status(server: &dyn Server, input: &Path, format: OutputFormat) -> Result<ExitCode> {
-    print(&server.verify(input)?, format);
+    print(&server.verify(input)?, &server.partitions(input)?, format);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -180,9 +184,19 @@ fn to_json(backup: &Backup) -> Value {
     })
 }
 
-fn print(backup: &Backup, format: OutputFormat) {
+fn print(backup: &Backup, partitions: &[(Partition, Backup)], format: OutputFormat) {
     if format == OutputFormat::Json {
-        return say!("{:#}", to_json(backup));
+        let describe = |(partition, part): &(Partition, Backup)| {
+            let mut json = to_json(part);
+            json["group"] = json!(partition.group);
+            json["scope"] = json!(partition.scope.to_string());
+            json
+        };
+        let mut json = to_json(backup);
+        if !partitions.is_empty() {
+            json["partitions"] = partitions.iter().map(describe).collect();
+        }
+        return say!("{json:#}");
     }
     let properties = [
         ("cluster", format!("{:032x}, as node {} had it", backup.cluster_id, backup.node_id)),
@@ -193,6 +207,10 @@ fn print(backup: &Backup, format: OutputFormat) {
     ];
     for (name, value) in properties {
         say!("{}", PROPERTIES.row([&name, &value]));
+    }
+    for (Partition { group, scope, .. }, Backup { keys, index, node_id, .. }) in partitions {
+        let value = format!("{scope}: {keys} keys at entry {index} of node {node_id}");
+        say!("{}", PROPERTIES.row([&format!("group {group}"), &value]));
     }
 }
 

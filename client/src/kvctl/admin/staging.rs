@@ -2,13 +2,13 @@
 //!
 //! Backups and exports use it. Jobs for the same file share nothing, and none leaves data behind.
 
-use std::fs::{self, File, Permissions};
-use std::io::Write;
+use std::fs::{self, DirEntry, File, Permissions};
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use nix::fcntl::{Flock, FlockArg};
+use nix::fcntl::{AT_FDCWD, Flock, FlockArg, RenameFlags, renameat2};
 use tempfile::TempDir;
 
 use crate::signals;
@@ -34,6 +34,15 @@ impl StagingDir {
     pub fn beside(target: &Path) -> Result<Self> {
         let is_replaceable = fs::metadata(target).ok().is_none_or(|old| old.is_file());
         anyhow::ensure!(is_replaceable, "it is not a regular file");
+        Self::create(target)
+    }
+
+    /// As [`Self::beside`], but `target` may also be the directory of an earlier backup.
+    pub fn beside_backup(target: &Path) -> Result<Self> {
+        if is_backup_dir(target) { Self::create(target) } else { Self::beside(target) }
+    }
+
+    fn create(target: &Path) -> Result<Self> {
         let parent = target.parent().filter(|dir| !dir.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new(".")).to_owned();
         remove_abandoned(&parent);
@@ -61,11 +70,31 @@ impl StagingDir {
         self.dir.path().join(name)
     }
 
-    /// Durably replaces the target by `file`, which must be synced.
+    /// Durably replaces the target by `file`, which must be synced. Either may be a backup's
+    /// directory.
     pub fn publish(self, file: &Path) -> Result<()> {
-        fs::rename(file, &self.target)?;
+        // A rename would refuse these. After the exchange, the old one is removed with `dir`.
+        if is_backup_dir(&self.target) || (file.is_dir() && self.target.is_file()) {
+            renameat2(AT_FDCWD, file, AT_FDCWD, &self.target, RenameFlags::RENAME_EXCHANGE)
+                .context("cannot exchange it atomically with the new backup; use a new name")?;
+        } else {
+            fs::rename(file, &self.target)?;
+        }
         Ok(File::open(&self.parent)?.sync_all()?)
     }
+}
+
+/// Returns whether a directory has the files of a store's groups, and nothing else.
+pub fn is_backup_dir(dir: &Path) -> bool {
+    let is_part = |entry: io::Result<DirEntry>| {
+        let name = entry.ok().and_then(|entry| entry.file_name().into_string().ok());
+        let group = name.as_deref().and_then(|name| name.strip_prefix("group-"));
+        group.and_then(|rest| rest.strip_suffix(".snap")?.parse::<u8>().ok()).is_some()
+    };
+    fs::read_dir(dir).is_ok_and(|entries| {
+        let mut entries = entries.peekable();
+        entries.peek().is_some() && entries.all(is_part)
+    })
 }
 
 /// Removes the directories of jobs that SIGKILL or a power failure has ended.

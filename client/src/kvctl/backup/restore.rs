@@ -58,7 +58,7 @@ impl Restore {
         let started = Instant::now();
         let out = self.out.display();
         let staging =
-            StagingDir::beside(&self.out).with_context(|| format!("cannot write {out}"))?;
+            StagingDir::beside_backup(&self.out).with_context(|| format!("cannot write {out}"))?;
         let (archive, lineage) = self.location.open()?;
         let (stops, state) = match (self.before, self.at) {
             (Some(entry), _) => {

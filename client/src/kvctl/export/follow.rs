@@ -50,7 +50,7 @@ struct Replica {
     /// Of the latest connection.
     client_id: Option<i64>,
     /// Of the last complete round; `None` during the first.
-    revision: Option<u64>,
+    position: Option<String>,
 }
 
 /// The connections of one attempt.
@@ -115,7 +115,7 @@ impl Follower<'_> {
                 return Err(error);
             };
             if let Setback::Compacted(_) = setback {
-                copy.revision = None;
+                copy.position = None;
                 self.progress.warn(format_args!("{error:#}"));
             } else if self.failing_since.is_none() {
                 self.progress.warn(format_args!("{error:#}; reconnecting"));
@@ -133,7 +133,7 @@ impl Follower<'_> {
         let target = Target::connect(self.remote, self.cluster.timeout)?;
         let link = &mut Link { node, target, functions: None };
         let view = match self.claim_target(link)? {
-            Some(revision) => self.round(link, &["RESUME", &revision.to_string()])?,
+            Some(position) => self.round(link, &["RESUME", &position])?,
             None => self.copy_all(link)?,
         };
         self.progress.report(
@@ -144,8 +144,8 @@ impl Follower<'_> {
         self.switch_over(link)
     }
 
-    /// Checks the target. Returns the revision from which to resume, or makes the target empty.
-    fn claim_target(&mut self, Link { node, target, .. }: &mut Link) -> Result<Option<u64>> {
+    /// Checks the target. Returns the position from which to resume, or makes the target empty.
+    fn claim_target(&mut self, Link { node, target, .. }: &mut Link) -> Result<Option<String>> {
         // A read comes first: the `INFO` of a Squall node that lags may show no keys.
         let libraries = target.libraries()?.len();
         let info = target.info()?;
@@ -159,8 +159,8 @@ impl Follower<'_> {
             if let Some(old) = std::mem::replace(&mut copy.client_id, client_id) {
                 target.try_call(command!["CLIENT", "KILL", "ID", old.to_string()])?;
             }
-            if copy.revision.is_some() {
-                return Ok(copy.revision);
+            if copy.position.is_some() {
+                return Ok(copy.position.clone());
             }
         } else {
             let restarted = if self.copy.is_some() { "has restarted, and " } else { "" };
@@ -177,7 +177,7 @@ impl Follower<'_> {
         }
         let evicted_keys = info.number("evicted_keys").unwrap_or(0);
         let has_written = self.copy.is_some();
-        self.copy = Some(Replica { run_id, evicted_keys, client_id, revision: None });
+        self.copy = Some(Replica { run_id, evicted_keys, client_id, position: None });
         if keys > 0 || has_written {
             target.execute(&[command!["FLUSHALL", "ASYNC"]])?;
         }
@@ -253,7 +253,7 @@ impl Follower<'_> {
             link.functions = Some(view.functions.clone());
         }
         if let Some(copy) = &mut self.copy {
-            copy.revision = Some(view.revision);
+            copy.position = Some(view.position.clone());
         }
         self.failing_since = None;
         Ok(view)

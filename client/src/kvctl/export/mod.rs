@@ -57,7 +57,7 @@ FILE has the keys and functions of one moment, with every write that was acknowl
 replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
 if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs as much memory
 as a node, and disk space for a temporary backup next to the file. With --url, the server
-writes the file instead, for SYNC.
+writes the file instead, for SYNC. If the store has partitions, each has its own moment.
 
 With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`
 and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse all further writes,

@@ -13,7 +13,10 @@ use crate::{Reply, RespClient};
 
 /// The state of the cluster to which a reply to `EXPORT` leads.
 pub struct View {
+    /// With partitions, the sum of theirs.
     pub revision: u64,
+    /// The argument with which `EXPORT RESUME` continues from it.
+    pub position: String,
     /// The reply of `FUNCTION DUMP`.
     pub functions: Bytes,
     /// By database, with the expired keys that await a purge.
@@ -89,11 +92,16 @@ impl Node {
         self.send(&[&["EXPORT"], arguments].concat())?;
         loop {
             let Reply::Array(items) = self.receive("EXPORT")? else { bail!(UNKNOWN_FORM) };
-            if let [Reply::Integer(revision), Reply::Bulk(functions), Reply::Array(keys)] =
-                &items[..]
+            if let [
+                Reply::Integer(revision),
+                Reply::Bulk(functions),
+                Reply::Array(keys),
+                rest @ ..,
+            ] = &items[..]
             {
                 return Ok(View {
                     revision: revision.unsigned_abs(),
+                    position: rest.first().and_then(replies::text).unwrap_or(revision.to_string()),
                     functions: functions.clone(),
                     keys: keys.iter().filter_map(integer).map(i64::unsigned_abs).collect(),
                 });

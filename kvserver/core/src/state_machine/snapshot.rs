@@ -5,10 +5,10 @@
 //! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
+//! placement  in version 8, once a split was planned: see store/placement.rs
 //! records    see store/snapshot/
 //! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
-//! placement  in version 8, once a split was planned: see store/placement.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```
 //!
@@ -43,7 +43,6 @@ pub struct MachineView {
     sessions: SessionsView,
     /// Encoded at once: there are few, and they share no memory with the state machine.
     waiters: Vec<u8>,
-    placement: Placement,
 }
 
 impl MachineView {
@@ -63,9 +62,6 @@ impl MachineView {
             out.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
             out.write_all(&self.waiters)?;
         }
-        if self.header.has_placement {
-            out.write_all(&self.placement.encode())?;
-        }
         out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
     }
 }
@@ -81,10 +77,8 @@ impl KvStateMachine {
     /// 1 ms for the store, plus time linear in the number of sessions.
     pub fn view(&self) -> MachineView {
         let placement = self.store.placement.clone();
-        let has_placement = !placement.is_default();
         MachineView {
-            header: Header { level: self.level, log_time_ms: self.log_time_ms, has_placement },
-            placement,
+            header: Header { level: self.level, log_time_ms: self.log_time_ms, placement },
             store: self.store.view(),
             sessions: self.sessions.view(),
             waiters: self.waiters.encode(),
@@ -115,16 +109,14 @@ impl KvStateMachine {
         input: &mut dyn Read,
     ) -> Result<Self, SnapshotError> {
         let mut input = ChecksumReader::with_capacity(BUFFER_BYTES, input);
-        let Header { level, log_time_ms, has_placement } = Header::read(&mut input)?;
+        let Header { level, log_time_ms, placement } = Header::read(&mut input)?;
         let mut store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
         let waiters = if level >= TYPES { read_waiters(&mut input)? } else { Waiters::default() };
-        if has_placement {
-            store.placement = Placement::read(&mut input)?;
-        }
+        store.placement = placement;
         read_end(&mut input)?;
         // The next snapshot of such a state could not be read.
         if sessions.is_ahead_of(log_time_ms) || i64::try_from(store.revision()).is_err() {
@@ -153,22 +145,25 @@ fn read_end(input: &mut ChecksumReader) -> Result<(), SnapshotError> {
 }
 
 /// The fields before the records.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Header {
     level: u32,
     log_time_ms: u64,
-    has_placement: bool,
+    placement: Placement,
 }
 
 impl Header {
-    fn encode(self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        let version = if self.has_placement { VERSION } else { version_at(self.level) };
+        let version = if self.placement.is_default() { version_at(self.level) } else { VERSION };
         out.extend(version.to_le_bytes());
         if self.level != LEVEL_FIRST {
             codec::put_varint(&mut out, self.level.into());
         }
         codec::put_varint(&mut out, self.log_time_ms);
+        if version == VERSION {
+            out.extend(self.placement.encode());
+        }
         out
     }
 
@@ -189,7 +184,10 @@ impl Header {
                 _ => return Err(SnapshotError::Damaged("a level out of range")),
             }
         };
-        Ok(Self { level, log_time_ms: codec::read_varint(input)?, has_placement: found == VERSION })
+        let log_time_ms = codec::read_varint(input)?;
+        let placement =
+            if found == VERSION { Placement::read(input)? } else { Placement::default() };
+        Ok(Self { level, log_time_ms, placement })
     }
 }
 
@@ -214,8 +212,14 @@ impl SnapshotSummary {
     /// # Errors
     /// If `input` fails or the header is malformed. The checksum is not verified.
     pub fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
-        let log_time_ms = Header::read(input)?.log_time_ms;
+        Ok(Self::read_with_placement(input)?.0)
+    }
+
+    /// As [`Self::read`], and returns which keys the snapshot has.
+    #[doc(hidden)]
+    pub fn read_with_placement(input: &mut impl Read) -> Result<(Self, Placement), SnapshotError> {
+        let Header { log_time_ms, placement, .. } = Header::read(input)?;
         let revision = codec::read_varint(input)?;
-        Ok(Self { log_time_ms, revision, keys: codec::read_varint(input)? })
+        Ok((Self { log_time_ms, revision, keys: codec::read_varint(input)? }, placement))
     }
 }

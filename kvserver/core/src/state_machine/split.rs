@@ -6,13 +6,13 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::partitions::{SealPoint, Split};
+use squall_api::partitions::{Partition, PartitionMap, SealPoint, Split, Stage};
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::Engine;
 
 use super::sessions::Sessions;
 use super::{KvStateMachine, LogPosition};
-use crate::command::Seal;
+use crate::command::{Seal, acl};
 
 /// The result of a seal, for the node to start the children with.
 #[derive(Debug)]
@@ -38,6 +38,35 @@ impl KvStateMachine {
     pub fn prepare_split(&mut self, split: &Split, records: usize) -> bool {
         !split.covers(self.store.placement.partition.scope)
             || self.store.prepare_split(split, records)
+    }
+
+    /// Gives the state of a backup its place in a new cluster, which begins with `map`. The scope
+    /// must stay the same.
+    #[doc(hidden)]
+    pub fn place(&mut self, partition: Partition, map: &PartitionMap) {
+        let is_root = partition.group.is_root();
+        let is_own = |split: &&Split| {
+            let is_ancestor = |child: &Partition| child.scope.includes(partition.scope);
+            let is_related = if is_root {
+                split.parent.is_root()
+            } else {
+                split.children.iter().any(is_ancestor)
+            };
+            is_related && split.stage == Stage::Retired
+        };
+        let seals = map.splits.iter().filter(is_own).filter_map(|split| SealPoint::of(split, 0, 0));
+        let placement = &mut self.store.placement;
+        debug_assert_eq!(placement.partition.scope, partition.scope);
+        placement.partition = partition;
+        placement.seals = Arc::new(seals.collect());
+        placement.map = if is_root { Arc::new(map.clone()) } else { Arc::default() };
+    }
+
+    /// Takes what [`Store::encode_shared`](crate::store::Store::encode_shared) has returned for
+    /// another group of a backup, if that is newer. Returns `None` if it is malformed.
+    #[doc(hidden)]
+    pub fn adopt_shared(&mut self, version: u64, encoded: &[u8]) -> Option<()> {
+        self.store.adopt_shared(version, encoded, acl::find_commands)
     }
 
     #[cold]

@@ -11,43 +11,62 @@
 //!
 //! The connection retains its views, and with them the values that have since been overwritten.
 //! `RESUME` works at any node whose change feed reaches back to the revision.
+//!
+//! With partitions, a view has each at its own moment. The reply then has the sum of their
+//! revisions, and a fourth item for `RESUME`: `group:revision` for each, separated by commas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::Call;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, SYNTAX_ERROR, ensure, integer, is};
 use squall_kvserver_core::store::DATABASES;
 use squall_kvserver_core::store::export::{ExportView, Output};
-use squall_resp::{Frame, array, error};
+use squall_resp::{Frame, error};
 
-use crate::change_feed::Filter;
 use crate::frontend::Connection;
 
 /// `EXPORT CHANGES | RESUME revision | CHECKS`
 pub fn export(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let view = match &args[1..] {
         [step] if is(step, "CHANGES") => changes(connection),
-        [step, revision] if is(step, "RESUME") => {
-            resume(connection, integer(revision)?.try_into().map_err(|_| SYNTAX_ERROR)?)
-        }
+        [step, revisions] if is(step, "RESUME") => resume(connection, &parse_revisions(revisions)?),
         [step] if is(step, "CHECKS") => checks(connection),
         _ => Err(SYNTAX_ERROR),
     }?;
     let lens = Frame::array(view.lens().map(Frame::from));
-    let reply = array![view.revision(), view.function_dump(), lens];
+    let mut reply = vec![view.revision().into(), view.function_dump().into(), lens];
+    if let partitions @ [_, _, ..] = view.revisions() {
+        let pairs = partitions.iter().map(|(own, revision)| format!("{}:{revision}", own.group));
+        reply.push(Frame::bulk(Vec::from_iter(pairs).join(",").as_bytes()));
+    }
     connection.copying().sent = Some(view);
     // The transfer does not make a request slow.
     connection.session.received = Instant::now();
-    Ok(reply)
+    Ok(Frame::Array(reply))
+}
+
+/// A revision without a group is that of a store without partitions.
+fn parse_revisions(list: &[u8]) -> Parsed<BTreeMap<GroupId, u64>> {
+    let parse = |item: &[u8]| -> Parsed<(GroupId, u64)> {
+        let mut numbers = item.rsplitn(2, |byte| *byte == b':').map(integer);
+        let (revision, group) =
+            (numbers.next().unwrap_or(Ok(0))?, numbers.next().unwrap_or(Ok(0))?);
+        let group = u8::try_from(group).ok().and_then(GroupId::new);
+        group.zip(revision.try_into().ok()).ok_or(SYNTAX_ERROR)
+    };
+    list.split(|byte| *byte == b',').map(parse).collect()
 }
 
 /// Returns a view with every write that was acknowledged before this call.
 pub(super) fn current_view(connection: &mut Connection) -> Parsed<ExportView> {
-    // As any read, this waits for a leader.
-    connection.execute_call(Call::of("revision", &[]))?;
+    // As any read, this waits for a leader. The view itself waits for those of partitions.
+    if !connection.front.cluster.is_split() {
+        connection.execute_call(Call::of("revision", &[]))?;
+    }
     Ok(connection.front.cluster.export_view()?)
 }
 
@@ -63,12 +82,17 @@ fn changes(connection: &mut Connection) -> Parsed<ExportView> {
     Ok(view)
 }
 
-fn resume(connection: &mut Connection, seen: u64) -> Parsed<ExportView> {
+fn resume(connection: &mut Connection, seen: &BTreeMap<GroupId, u64>) -> Parsed<ExportView> {
     let view = current_view(connection)?;
-    ensure!(seen <= view.revision(), "COMPACTED the cluster has not reached revision {seen}");
-    let mut keys = Vec::new();
-    for database in 0..DATABASES {
-        keys.push(changed_keys(connection, database as u8, seen, view.revision())?);
+    let mut keys = vec![BTreeSet::new(); DATABASES];
+    for &(partition, last) in view.revisions() {
+        let group = partition.group;
+        let seen = *seen.get(&group).ok_or(Frame::error("COMPACTED a database was split"))?;
+        ensure!(seen <= last, "COMPACTED the cluster has not reached revision {seen}");
+        for database in partition.scope.databases().iter() {
+            let changed = changed_keys(connection, group, database, seen, last)?;
+            keys[usize::from(database)].extend(changed);
+        }
     }
     let keys = keys.iter().enumerate();
     let keys = keys.flat_map(|(database, keys)| keys.iter().map(move |key| (database, &key[..])));
@@ -87,6 +111,7 @@ fn checks(connection: &mut Connection) -> Parsed<ExportView> {
 /// Returns the keys of a database that have changed after `seen`, at least up to `last`.
 fn changed_keys(
     connection: &Connection,
+    group: GroupId,
     database: u8,
     mut seen: u64,
     last: u64,
@@ -94,7 +119,7 @@ fn changed_keys(
     let cluster = &connection.front.cluster;
     let mut keys = BTreeSet::new();
     while seen < last {
-        let page = cluster.changes(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO);
+        let page = cluster.changes_of_group(group, database, seen);
         let page = page.map_err(|_| error!("COMPACTED the change feed has moved on"))?;
         for change in &page.changes {
             let Some(key) = change.key() else {

@@ -172,6 +172,11 @@ impl Factory {
         stored: Stored,
         child: Option<(KvStateMachine, Seed)>,
     ) -> Result<Replica, NodeError> {
+        // A partition gets its first members from its parent. Those of a restore have no
+        // incarnations yet, so they elect their first leader as the root's do.
+        let inherits_members = !stored.partition.group.is_root() && !stored.is_restored();
+        let mut node_options = self.options.clone();
+        node_options.join |= inherits_members;
         let Stored { partition, storage, repair } = stored;
         let (id, group_id) = (self.startup.id(), partition.group);
         let settings = &self.file.cluster.settings;
@@ -204,14 +209,14 @@ impl Factory {
         let config = GroupConfig {
             disk_space,
             timeline: timeline.clone(),
-            ..options::group(&self.file, id, partition, self.options.clone())
+            ..options::group(&self.file, id, partition, node_options)
         };
         let mut start_options = StartOptions::default();
         start_options.group = group_id.into();
         start_options.worker = options::worker_of(group_id);
         start_options.seed = seed;
         // A majority may need a member that has missed the seal.
-        start_options.votes_by_incarnation = !group_id.is_root();
+        start_options.votes_by_incarnation = inherits_members;
         let group = Group::start_with(config, storage, transport.clone(), machine, start_options)
             .map_err(|source| self.startup.data_error(group_id, source))?;
         let shared = Arc::new(Shared {

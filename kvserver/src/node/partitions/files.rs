@@ -16,12 +16,14 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use squall_api::partitions::{GroupId, Partition};
+use squall_client::config::Settings;
+use squall_raft::RaftError;
 use squall_raft::core::types::{HardState, NodeId};
 use squall_raft::group::Storage;
 use squall_raft::wal::Identity;
 
-use crate::node::marker;
 use crate::node::replica::Repair;
+use crate::node::{marker, options};
 
 const PARTITION_MARKER: &str = "partition-";
 const RETIRED_MARKER: &str = "retired-";
@@ -37,6 +39,14 @@ impl Stored {
     pub fn has_snapshot(&self) -> bool {
         // The group's start reports a directory that cannot be listed.
         self.storage.snapshots.list().map_or(true, |snapshots| !snapshots.is_empty())
+    }
+
+    /// Whether a restore has written its oldest snapshot: the first leader binds incarnations.
+    pub fn is_restored(&self) -> bool {
+        let snapshots = &self.storage.snapshots;
+        let oldest = snapshots.list().ok().and_then(|mut all| all.pop());
+        let reader = oldest.and_then(|meta| snapshots.open_reader(meta).ok());
+        reader.is_some_and(|own| own.members().iter().all(|(_, member, _)| member.incarnation == 0))
     }
 
     /// Whether the group has run on this node, which shows that its parent was sealed.
@@ -84,6 +94,20 @@ impl Marker {
     pub fn create(&self, node_dir: &Path) -> io::Result<()> {
         marker::create(node_dir, &self.name())
     }
+}
+
+/// Creates the empty log of a restored partition, and returns the marker for it.
+pub(crate) fn create_log(
+    node_dir: &Path,
+    settings: &Settings,
+    node_id: NodeId,
+    partition: Partition,
+) -> Result<Marker, RaftError> {
+    let identity = identity(settings.cluster_id, partition.group, node_id);
+    let wal = options::wal(settings, options::share_of(partition));
+    let storage =
+        Storage::open_replica(&group_dir(node_dir, partition.group), identity, wal, false)?;
+    Ok(Marker { partition, incarnation: storage.recovered.incarnation })
 }
 
 /// Returns the groups that the node has deleted.

@@ -4,6 +4,7 @@
 //! batch renews: it disappears even if kvctl is killed.
 
 use anyhow::{Result, anyhow, bail, ensure};
+use squall_api::partitions::key_slot;
 use squall_rdb::Payload;
 
 use super::plan::{Key, Step};
@@ -60,7 +61,12 @@ impl<'a> TemporaryKey<'a> {
     fn new(job: &'a Job, key: &'a Key) -> Result<Self> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
-        let name = format!("{NAME_PREFIX}{:016x}", u64::from_be_bytes(random));
+        // In a divided database, `RENAME` stays within a slot.
+        let slot = key_slot(key.name);
+        let mut tags = (0_u32..).map(|number| number.to_string());
+        let tag =
+            tags.find(|tag| key_slot(tag.as_bytes()) == slot).expect("numbers reach each slot");
+        let name = format!("{NAME_PREFIX}{:016x}{{{tag}}}", u64::from_be_bytes(random));
         Ok(Self { job, key, name, batch: Vec::new(), batch_bytes: 0, exists: false })
     }
 

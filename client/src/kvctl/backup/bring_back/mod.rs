@@ -21,6 +21,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use squall_archive::SnapshotName;
 
 use crate::Reply;
+use crate::kvctl::admin::staging::is_backup_dir;
 use crate::kvctl::import::{DATABASES, LoadOptions, Loader, Memory, Target, feature_level};
 use crate::kvctl::output::Progress;
 use crate::kvctl::session::TargetOptions;
@@ -208,7 +209,9 @@ fn open(cluster: &Cluster, file: &Path) -> Result<Box<dyn BackupContent>> {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let is_object = SnapshotName::parse(&format!("snapshots/{name}")).is_some();
     ensure!(
-        !is_object && !file.is_dir() && !file.to_string_lossy().contains("://"),
+        !is_object
+            && (!file.is_dir() || is_backup_dir(file))
+            && !file.to_string_lossy().contains("://"),
         "this subcommand takes a backup, and no archive; write one with `kvctl backup restore`"
     );
     let progress = Progress::new(cluster.format);

@@ -10,10 +10,12 @@
 //! | `keys.rs` | Finds the keys in which two views differ; writes commands or checks for them. |
 //! | `values.rs`, `lists.rs`, `streams.rs` | The commands that turn one value into another. |
 //! | `payloads.rs` | Offers single keys as `DUMP` does. |
+//! | `join.rs` | Makes one view of those of all partitions. |
 //! | `commands.rs` | Forms those commands. |
 
 mod commands;
 mod file;
+mod join;
 mod keys;
 mod lists;
 mod payloads;
@@ -23,6 +25,7 @@ mod values;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use squall_api::partitions::Partition;
 use squall_resp::Frame;
 use squall_script::Catalog;
 
@@ -43,7 +46,10 @@ pub struct ExportView {
     databases: Vec<DatabaseView>,
     scripts: Catalog,
     dumper: Dumper,
-    revision: u64,
+    /// The groups whose keys it has, each with its revision.
+    revisions: Vec<(Partition, u64)>,
+    /// That of `scripts` and `dumper`.
+    shared_version: u64,
     /// In log time.
     now_ms: u64,
 }
@@ -55,16 +61,23 @@ impl Store {
             databases: self.databases.iter().map(Database::view).collect(),
             scripts: self.scripts.clone(),
             dumper: self.dumper(),
-            revision: self.revision,
+            revisions: alloc::vec![(self.placement.partition, self.revision)],
+            shared_version: self.placement.shared_version,
             now_ms,
         }
     }
 }
 
 impl ExportView {
-    /// Returns the revision of the last change.
+    /// Returns the revision of the last change; with partitions, the sum of theirs.
     pub fn revision(&self) -> u64 {
-        self.revision
+        self.revisions.iter().fold(0, |sum, (_, revision)| sum.saturating_add(*revision))
+    }
+
+    /// Returns the groups whose keys it has, each with its revision.
+    #[doc(hidden)]
+    pub fn revisions(&self) -> &[(Partition, u64)] {
+        &self.revisions
     }
 
     /// Counts the records of each database, expired ones included.

@@ -88,7 +88,7 @@ impl ExportView {
                 return in_place(&|out| change_array(old, new, out));
             }
             (Some(Collection::List(old)), Some(Collection::List(new))) => {
-                if let Some(change) = ListChange::plan(old, new, self.revision) {
+                if let Some(change) = ListChange::plan(old, new, self.revision()) {
                     return in_place(&|out| change.write(out));
                 }
             }

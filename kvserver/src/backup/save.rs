@@ -1,0 +1,187 @@
+//! Fetches the snapshots of a running cluster, verifies them, and publishes them atomically.
+//!
+//! A partition's snapshot stays valid if the partition splits later. One that has split before its
+//! turn is replaced by its children, which the root's next snapshot names.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use squall_api::partitions::{GroupId, PartitionMap, Stage};
+use squall_raft::core::types::NodeId;
+
+use super::parts::{Part, Parts, part_path};
+use super::{BackupError, BackupInfo, at};
+use crate::admin_client::{AdminClient, AdminError, BackupProgress};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a save waits for a group while a split is in progress. A parent takes no snapshot until
+/// its children have written theirs.
+const SPLIT_WAIT: Duration = Duration::from_secs(600);
+
+/// Saves a running cluster's state with [`AdminClient::backup`]. Replaces `file` atomically, by a
+/// file that only its owner can read.
+///
+/// # Errors
+/// [`BackupError`]; an existing `file` is unchanged. A store with partitions needs [`save_all`].
+///
+/// # Blocking
+/// Until the backup is verified and durable.
+pub fn save(
+    admin: &mut AdminClient,
+    node: Option<NodeId>,
+    file: &Path,
+    progress: impl FnMut(BackupProgress) -> bool,
+) -> Result<BackupInfo, BackupError> {
+    let parent = parent_of(file);
+    // The name is unique, so that calls for the same file cannot write into each other's.
+    let part = tempfile::Builder::new().suffix(".part").tempfile_in(parent);
+    let part = part.map_err(at("create a file in", parent))?;
+    fill(part.as_file(), part.path(), |out| admin.backup(node, out, progress))?;
+    let info = super::verify(part.path())?;
+    part.persist(file).map_err(|failed| at("replace", file)(failed.error))?;
+    sync_dir(parent)?;
+    Ok(info)
+}
+
+/// As [`save`], but if the store has partitions, `backup` becomes a directory. Each partition has
+/// its own moment, with every write that was acknowledged before this call.
+///
+/// # Errors
+/// [`BackupError`], also if a directory would replace a file, or a directory that is not empty.
+///
+/// # Blocking
+/// Until the backup is verified and durable.
+pub fn save_all(
+    admin: &mut AdminClient,
+    node: Option<NodeId>,
+    backup: &Path,
+    mut progress: impl FnMut(BackupProgress) -> bool,
+) -> Result<BackupInfo, BackupError> {
+    let parent = parent_of(backup);
+    let private = fs::Permissions::from_mode(0o700);
+    let work = tempfile::Builder::new().suffix(".part").permissions(private).tempdir_in(parent);
+    let work = work.map_err(at("create a directory in", parent))?;
+    let mut download = Download {
+        admin,
+        node,
+        dir: work.path(),
+        progress: &mut progress,
+        saved: BTreeSet::new(),
+        sealed: BTreeSet::new(),
+    };
+    let root = download.run()?;
+    let (staged, info) = if root.placement.has_everything() {
+        (root.file.as_path(), root.info)
+    } else {
+        sync_dir(work.path())?;
+        (work.path(), Parts::unverified(work.path())?.info())
+    };
+    fs::rename(staged, backup).map_err(at("replace", backup))?;
+    sync_dir(parent)?;
+    Ok(info)
+}
+
+struct Download<'a> {
+    admin: &'a mut AdminClient,
+    node: Option<NodeId>,
+    dir: &'a Path,
+    progress: &'a mut dyn FnMut(BackupProgress) -> bool,
+    /// The partitions whose verified files are in `dir`.
+    saved: BTreeSet<GroupId>,
+    /// The groups whose snapshots had no keys. The root may not have recorded that yet.
+    sealed: BTreeSet<GroupId>,
+}
+
+impl Download<'_> {
+    /// Returns the root's file once the directory has all keys.
+    fn run(&mut self) -> Result<Part, BackupError> {
+        let mut failing_since = None;
+        loop {
+            let saved_before = self.saved.len();
+            let error = match self.run_round() {
+                Ok(Some(root)) => return Ok(root),
+                Ok(None) if self.saved.len() > saved_before => continue,
+                Ok(None) => AdminError::NotNow("a split does not advance".into()).into(),
+                Err(error @ BackupError::Operator(AdminError::NotNow(_))) => error,
+                Err(error) => return Err(error),
+            };
+            if self.saved.len() > saved_before {
+                failing_since = None;
+            }
+            let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
+            if waited >= self.admin.timeout()
+                && (waited >= SPLIT_WAIT || !self.admin.is_splitting())
+            {
+                return Err(error);
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Fetches the root, and the partitions that its map names. Returns the root if it names no
+    /// new ones, so its shared state is as new as theirs.
+    fn run_round(&mut self) -> Result<Option<Part>, BackupError> {
+        let root = self.fetch(GroupId::ROOT)?;
+        let missing = self.missing(&root.placement.map, GroupId::ROOT);
+        if root.placement.has_everything() || missing.is_empty() {
+            return Ok(Some(root));
+        }
+        for group in missing.into_iter().filter(|group| !group.is_root()) {
+            self.fetch(group)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the groups to fetch for the keys that `group` was created with.
+    fn missing(&self, map: &PartitionMap, group: GroupId) -> Vec<GroupId> {
+        match map.splits.iter().find(|split| split.parent == group) {
+            _ if self.saved.contains(&group) => Vec::new(),
+            Some(split) if split.stage > Stage::Planned || self.sealed.contains(&group) => {
+                split.children.iter().flat_map(|child| self.missing(map, child.group)).collect()
+            }
+            _ => vec![group],
+        }
+    }
+
+    fn fetch(&mut self, group: GroupId) -> Result<Part, BackupError> {
+        let path = part_path(self.dir, group);
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let file = file.map_err(at("create", &path))?;
+        let fetched =
+            fill(&file, &path, |out| self.admin.backup_group(group, self.node, out, self.progress))
+                .and_then(|()| Part::verified(&path));
+        let has_keys = fetched.as_ref().is_ok_and(|part| !part.placement.is_sealed());
+        if fetched.is_ok() && !has_keys {
+            self.sealed.insert(group);
+        }
+        match (group.is_root(), has_keys) {
+            (true, _) => {}
+            (false, true) => drop(self.saved.insert(group)),
+            (false, false) => fs::remove_file(&path).map_err(at("remove", &path))?,
+        }
+        fetched
+    }
+}
+
+/// Writes what `fetch` supplies to a file, durably.
+fn fill(
+    file: &File,
+    path: &Path,
+    fetch: impl FnOnce(&mut dyn Write) -> Result<BackupProgress, AdminError>,
+) -> Result<(), BackupError> {
+    let mut out = BufWriter::new(file);
+    fetch(&mut out)?;
+    out.flush().and_then(|()| file.sync_all()).map_err(at("write", path))
+}
+
+fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn sync_dir(dir: &Path) -> Result<(), BackupError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(at("sync the directory", dir))
+}
