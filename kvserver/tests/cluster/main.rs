@@ -72,6 +72,7 @@ mod server_commands;
 mod service;
 mod site_health;
 mod sites;
+mod split_backup;
 mod split_clients;
 mod split_members;
 mod split_operations;

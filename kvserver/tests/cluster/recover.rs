@@ -11,7 +11,7 @@ const WAIT: &str = "leader_wait_timeout_ms=30000";
 const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
 /// Moves the data of a stopped cluster aside, and returns the directory of node `id` there.
-fn set_aside(cluster: &Cluster, id: u64) -> PathBuf {
+pub fn set_aside(cluster: &Cluster, id: u64) -> PathBuf {
     let old = cluster.data_dir().with_file_name("old");
     fs::rename(cluster.data_dir(), &old).unwrap();
     old.join(format!("node-{id}"))
@@ -19,7 +19,7 @@ fn set_aside(cluster: &Cluster, id: u64) -> PathBuf {
 
 /// Runs `kvserver recover`, checks its exit code, and returns both of its outputs.
 #[track_caller]
-fn recover(cluster: &Cluster, code: i32, dir: &Path, options: &[&str]) -> String {
+pub fn recover(cluster: &Cluster, code: i32, dir: &Path, options: &[&str]) -> String {
     let Output { status, stdout, stderr } =
         cluster.kvserver(&["recover"]).arg(dir).args(options).output().unwrap();
     let text = String::from_utf8([stdout, stderr].concat()).unwrap();
@@ -29,7 +29,7 @@ fn recover(cluster: &Cluster, code: i32, dir: &Path, options: &[&str]) -> String
 
 /// Returns the index in the first line `entry INDEX: COMMANDS` with these commands.
 #[track_caller]
-fn index_of<'a>(commands: &str, list: &'a str) -> &'a str {
+pub fn index_of<'a>(commands: &str, list: &'a str) -> &'a str {
     let index = |line: &'a str| line.strip_prefix("entry ")?.strip_suffix(commands);
     let found = list.lines().find_map(index);
     found.unwrap_or_else(|| panic!("no {commands} in {list}")).trim_end_matches(": ")

@@ -59,15 +59,28 @@ impl StoppedMember {
         self.log.damage.as_ref()
     }
 
+    /// Returns the position of the log's last entry, if it has any.
+    #[must_use]
+    pub fn last_entry(&self) -> Option<SnapshotMeta> {
+        self.log.recovered.entries.last().map(Entry::position)
+    }
+
+    /// Returns the rest of the log after a state at `start`; `None` if it does not continue that.
+    #[must_use]
+    pub fn entries_after(&self, start: SnapshotMeta) -> Option<&[Entry]> {
+        let log = &self.log.recovered;
+        match fit(log, start) {
+            Fit::InLog => log.entries_after(start.index),
+            Fit::Ahead => Some(&[]),
+            Fit::Unrelated => None,
+        }
+    }
+
     /// Lists the ways to rebuild the state, from the newest snapshot to none.
     pub fn replays(&self) -> impl Iterator<Item = Replay<'_>> {
         let log = &self.log.recovered;
         let from_snapshots = self.snapshots.iter().filter_map(move |(start, file)| {
-            let entries = match fit(log, *start) {
-                Fit::InLog => log.entries_after(start.index)?,
-                Fit::Ahead => &[],
-                Fit::Unrelated => return None,
-            };
+            let entries = self.entries_after(*start)?;
             Some(Replay { start: *start, snapshot: Some(file), entries })
         });
         let whole_log = log.entries_after(0).filter(|entries| !entries.is_empty());

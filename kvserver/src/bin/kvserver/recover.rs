@@ -4,8 +4,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_api::partitions::{Partition, Scope};
 use squall_kvserver::config::ConfigFile;
-use squall_kvserver::recover::{BACKUP_NAME, Omissions, Place, Recovered, Survivor, Target};
+use squall_kvserver::recover::{
+    BACKUP_NAME, Omissions, Place, Recovered, RecoveredGroup, Survivor, Target,
+};
 
 use crate::takeover::Takeover;
 
@@ -33,6 +36,9 @@ received, and may have writes whose clients got an error.
        kvctl -f new.conf snapshot restore recovered.snap --data-dir /srv/new --id 2
   6. Start the nodes: kvserver -f new.conf --data-dir /srv/new
 
+If the store has partitions, each is recovered up to the end of its own log, and recovered.snap is a
+directory. Entry 7 of group 3 is written 3:7.
+
 To find an entry that exhausts memory or aborts, replay under the nodes' memory limit. The last line
 names it. Then add --skip with its index to step 4:
   prlimit --data=8000000000 kvserver recover /var/lib/squall/node-1 --dry-run --list";
@@ -58,17 +64,18 @@ pub struct Recover {
     /// entry, --list numbers their requests 7.1, 7.2, and each can be left out alone.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = place)]
     skip: Vec<Place>,
-    /// Leave out this log entry and all later ones.
-    #[arg(long, value_name = "INDEX", value_parser = index)]
-    stop_before: Option<u64>,
+    /// Leave out this log entry and all later ones. May be repeated for other groups.
+    #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = entry)]
+    stop_before: Vec<Place>,
 }
 
-fn index(text: &str) -> Result<u64, String> {
+fn entry(text: &str) -> Result<Place, String> {
     match place(text) {
-        Ok(Place { index, request: None }) => Ok(index),
-        Ok(Place { index, request: Some(_) }) => Err(format!(
-            "that is a request, and a replay stops only between entries; use --stop-before {index} \
-             to leave out its whole entry too, or --skip {text} to leave out only that request"
+        Ok(entry @ Place { request: None, .. }) => Ok(entry),
+        Ok(request) => Err(format!(
+            "that is a request, and a replay stops only between entries; use --stop-before {} \
+             to leave out its whole entry too, or --skip {text} to leave out only that request",
+            Place { request: None, ..request }
         )),
         Err(_) => Err("give an entry from 2 on as --list prints it, such as 7".into()),
     }
@@ -161,26 +168,40 @@ impl Recover {
     }
 
     fn replay(&self, survivor: &Survivor) -> anyhow::Result<Recovered> {
-        let end = survivor.last()?;
-        say!(
-            "The log of {} ends in term {} at entry {}.",
-            survivor.identity(),
-            end.term,
-            end.index
-        );
-        let skip = self.skip.iter().copied().collect();
-        let omissions = Omissions { skip, from: self.stop_before };
+        for (group, end) in survivor.ends() {
+            let owner = match group.is_root() {
+                true => survivor.identity().to_string(),
+                false => format!("its group {group}"),
+            };
+            say!("The log of {owner} ends in term {} at entry {}.", end.term, end.index);
+        }
+        let set = |places: &[Place]| places.iter().copied().collect();
+        let omissions = Omissions { skip: set(&self.skip), from: set(&self.stop_before) };
         let mut announce = |place: Place, commands: &str| say!("entry {place}: {commands}");
         let state =
             survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
+        if let [whole] = &state.groups[..] {
+            self.report(whole);
+            return Ok(state);
+        }
+        for group in &state.groups {
+            let Partition { group: number, scope, .. } = group.partition();
+            say!("\nGroup {number} has {scope}.");
+            self.report(group);
+        }
+        let keys: u64 = state.groups.iter().map(RecoveredGroup::keys).sum();
+        say!("\nThe store has {keys} keys. Each partition has its own moment.");
+        Ok(state)
+    }
 
-        let last = state.last.index;
+    fn report(&self, state: &RecoveredGroup) {
+        let (Partition { group, scope, .. }, end, last) =
+            (state.partition(), state.end, state.last.index);
+        let entry = |index| Place { group, index, request: None };
         let time = format_time(state.time_ms());
-        let committed_time = match state.committed_time_ms {
-            0 => "the cluster's start".to_owned(),
-            time_ms => format_time(time_ms).to_string(),
-        };
-        say!("Recovered {} keys as of entry {last}, written at {time}.", state.keys());
+        if scope != Scope::NOTHING {
+            say!("Recovered {} keys as of entry {}, written at {time}.", state.keys(), entry(last));
+        }
         for damage in &state.damage {
             say!("Damage: {damage}.");
         }
@@ -188,17 +209,24 @@ impl Recover {
             say!("Left out: entry {place}: {commands}.");
         }
         if last < end.index {
-            say!("Left out: entries {} to {}.", last + 1, end.index);
+            say!("Left out: entries {} to {}.", entry(last + 1), entry(end.index));
         }
-        if omissions.skip.is_empty() {
+        if scope == Scope::NOTHING {
+            return;
+        }
+        let committed_time = match state.committed_time_ms {
+            0 => "the cluster's start".to_owned(),
+            time_ms => format_time(time_ms).to_string(),
+        };
+        if self.skip.is_empty() {
             say!("Complete up to {committed_time}.");
         }
-        say!("May be lost: every write that the old cluster acknowledged after {committed_time}.");
-        if survivor.committed() < last {
-            let first = survivor.committed() + 1;
+        let writer = if group.is_root() { "the old cluster" } else { "this partition" };
+        say!("May be lost: every write that {writer} acknowledged after {committed_time}.");
+        if state.committed < last {
+            let (first, last) = (entry(state.committed + 1), entry(last));
             say!("Included, but perhaps never acknowledged: entries {first} to {last}.");
         }
-        Ok(state)
     }
 }
 

@@ -1,0 +1,307 @@
+//! Rebuilds the state of one group from its snapshot, or from its parent's seal, and its log.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::num::NonZeroU32;
+use std::path::Path;
+
+use squall_api::limits::SessionLimits;
+use squall_api::partitions::{GroupId, Partition};
+use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::state_machine::{
+    Entry, KvStateMachine, LogPosition, MachineOptions, Offspring,
+};
+use squall_raft::RaftError;
+use squall_raft::core::types::{self, EntryKind, Index, SnapshotMeta};
+use squall_raft::group::{Replay, StoppedMember};
+use squall_raft::snapshot::SnapshotReader;
+use squall_raft::wal::{Identity, WalError};
+
+use super::{Announce, Omissions, Place, RecoverError, at};
+use crate::backup::BackupError;
+use crate::features::LEVEL;
+use crate::node::{self, files};
+
+/// The commands of an entry, and the bytes of a key, that its description shows.
+const SHOWN_CALLS_MAX: usize = 3;
+const SHOWN_KEY_BYTES_MAX: usize = 48;
+
+/// A group's files on a stopped node.
+pub(super) struct StoppedGroup {
+    group: GroupId,
+    member: StoppedMember,
+}
+
+/// The rebuilt state of a group, and what it lacks.
+pub struct RecoveredGroup {
+    pub(super) machine: KvStateMachine,
+    /// The result of its seal, if the replay has applied that.
+    offspring: Option<Offspring>,
+    /// The first entry that it lacks, although the log has it; an ancestor's counts as the seal.
+    omitted: Option<Index>,
+    /// The last entry that the state includes.
+    pub last: SnapshotMeta,
+    /// The last entry of the log.
+    pub end: SnapshotMeta,
+    /// The last entry that the node has recorded as committed.
+    pub committed: Index,
+    /// The entries of [`Omissions::skip`], each with a description.
+    pub skipped: Vec<(Place, String)>,
+    /// The files that could not be read in full.
+    pub damage: Vec<String>,
+    /// As [`Self::time_ms`], of the last entry that is known to be committed. The time of a later
+    /// one proves nothing: a deposed leader may have written it.
+    pub committed_time_ms: u64,
+}
+
+impl StoppedGroup {
+    /// Reads the log, and keeps the node from starting.
+    pub fn open(node_dir: &Path, group: GroupId) -> Result<Self, RecoverError> {
+        let dir = files::group_dir(node_dir, group);
+        if node::is_diverged(&dir).map_err(at("list", dir.clone()))? {
+            return Err(RecoverError::Diverged(dir));
+        }
+        match StoppedMember::read(&dir) {
+            Ok(member) => Ok(Self { group, member }),
+            Err(RaftError::Log(WalError::Locked { .. })) => Err(RecoverError::Running(dir)),
+            Err(error) if group.is_root() => Err(RecoverError::Unreadable(error)),
+            Err(source) => Err(RecoverError::UnreadableGroup { group, source }),
+        }
+    }
+
+    pub fn identity(&self) -> Identity {
+        self.member.identity()
+    }
+
+    /// Returns the last entry, if the group has a snapshot or any entries.
+    pub fn end(&self) -> Option<SnapshotMeta> {
+        match self.member.replays().next() {
+            Some(Replay { start, entries, .. }) => {
+                Some(entries.last().map_or(start, types::Entry::position))
+            }
+            None => self.member.last_entry(),
+        }
+    }
+
+    fn committed(&self) -> Index {
+        self.member.committed()
+    }
+
+    /// Rebuilds the state. `inherited` is the one that the parent's seal has given the group.
+    pub fn replay(
+        &self,
+        cluster_id: u128,
+        inherited: Option<RecoveredGroup>,
+        omissions: &Omissions,
+        announce: &mut Option<Announce>,
+    ) -> Result<RecoveredGroup, RecoverError> {
+        let group = self.group;
+        let omitted = || omissions.places().filter(|place| place.group == group);
+        let (mut state, entries) = self.load(cluster_id, inherited, omitted().min())?;
+        let last = state.end.index;
+        if let Some(place) = omitted().find(|place| place.index > last) {
+            return Err(RecoverError::NoSuchEntry { place: place.entry(), last });
+        }
+        let end = omissions.from.iter().find(|place| place.group == group).map(|place| place.index);
+        let is_wanted = |entry: &&types::Entry| end.is_none_or(|end| entry.index < end);
+        let mut skipped_requests = BTreeSet::new();
+        for stored in entries.iter().take_while(is_wanted) {
+            let index = stored.index;
+            state.last = stored.position();
+            if stored.kind != EntryKind::Command {
+                continue;
+            }
+            let whole = Place { group, index, request: None };
+            let mut requests = match Entry::decode_all(&stored.data) {
+                Ok(requests) => requests,
+                Err(source) if omissions.skip.contains(&whole) => {
+                    state.skipped.push((whole, source.to_string()));
+                    continue;
+                }
+                Err(source) => return Err(RecoverError::Malformed { place: whole, source }),
+            };
+            let is_bundle = requests.len() > 1;
+            for entry in &mut requests {
+                let part = Place { group, index, request: NonZeroU32::new(entry.position + 1) };
+                let place = if is_bundle { part } else { whole };
+                let is_named = omissions.skip.contains(&whole) || omissions.skip.contains(&part);
+                let request = &mut entry.proposal;
+                if is_named || request.session.is_some_and(|id| skipped_requests.contains(&id)) {
+                    // The rest of the entry stays: later entries rely on its time and level.
+                    // So does a request that opens a session, which later writes need.
+                    let has_commands = !request.commands.calls.is_empty();
+                    skipped_requests.extend(request.session.take_if(|_| has_commands));
+                    state.skipped.push((place, describe(&std::mem::take(&mut request.commands))));
+                } else if let Some(announce) = announce {
+                    announce(place, &describe(&request.commands));
+                }
+                state.apply(entry)?;
+            }
+            let count = requests.len();
+            let is_absent = |place: &&Place| {
+                place.entry() == whole
+                    && place.request.is_some_and(|nth| nth.get() as usize > count)
+            };
+            if let Some(&place) = omissions.skip.iter().find(is_absent) {
+                return Err(RecoverError::NoSuchRequest { place, count });
+            }
+            if index <= self.committed() {
+                state.committed_time_ms = state.time_ms();
+            }
+        }
+        Ok(state)
+    }
+
+    /// Loads the newest intact state before entry `omitted`, and returns the entries after it.
+    fn load(
+        &self,
+        cluster_id: u128,
+        inherited: Option<RecoveredGroup>,
+        omitted: Option<Place>,
+    ) -> Result<(RecoveredGroup, &[types::Entry]), RecoverError> {
+        let options = MachineOptions { hash_key: cluster_id, sessions: SessionLimits::DEFAULT };
+        let mut damage = Vec::from_iter(self.member.damage().map(|error| match error {
+            // That error's advice is for a node whose cluster still runs.
+            WalError::Corrupt { file, offset, .. } => {
+                format!("{} is damaged at byte {offset}", file.display())
+            }
+            error => error.to_string(),
+        }));
+        // The group's own snapshots have what an ancestor leaves out.
+        let of_ancestor = inherited.as_ref().and_then(|state| state.omitted);
+        let first_omitted = of_ancestor.or(omitted.map(|place| place.index));
+        let mut failure = RecoverError::NoState;
+        let mut loaded = None;
+        // Only the root begins with an empty state.
+        let is_usable = |replay: &Replay| replay.snapshot.is_some() || self.group.is_root();
+        for Replay { start, snapshot, entries, .. } in self.member.replays().filter(is_usable) {
+            if let Some(index) = first_omitted.filter(|index| *index <= start.index) {
+                failure =
+                    RecoverError::Compacted(Place { group: self.group, index, request: None });
+                continue;
+            }
+            match snapshot.map_or(Ok(KvStateMachine::new(options)), |file| read(file, options)) {
+                Ok(machine) => {
+                    loaded = Some((RecoveredGroup::new(machine, start), entries));
+                    break;
+                }
+                Err(error) if error.is_damage() => {
+                    damage.push(error.to_string());
+                    failure = error.into();
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let from_seal = || {
+            let state = inherited?;
+            let entries = self.member.entries_after(state.last)?;
+            Some((state, entries))
+        };
+        let (mut state, entries) = loaded.or_else(from_seal).ok_or(failure)?;
+        if let Some(place) = omitted.filter(|place| place.index <= state.last.index) {
+            return Err(RecoverError::Compacted(place.entry()));
+        }
+        state.end = self.end().unwrap_or(state.last);
+        state.committed = state.committed.max(self.committed());
+        (state.damage, state.omitted) = (damage, first_omitted);
+        state.check_level().map(|()| (state, entries))
+    }
+}
+
+impl RecoveredGroup {
+    fn new(machine: KvStateMachine, last: SnapshotMeta) -> Self {
+        let mut state = Self {
+            machine,
+            offspring: None,
+            omitted: None,
+            last,
+            end: last,
+            committed: last.index,
+            skipped: Vec::new(),
+            damage: Vec::new(),
+            committed_time_ms: 0,
+        };
+        state.committed_time_ms = state.time_ms();
+        state
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<(), RecoverError> {
+        let position = LogPosition { index: self.last.index, term: self.last.term };
+        // An error means that every replica has skipped the entry.
+        let _ = self.machine.apply_entry(entry, position, None);
+        drop(self.machine.take_notifications());
+        self.machine.take_changes().for_each(drop);
+        if let Some(offspring) = self.machine.take_offspring() {
+            self.offspring = Some(offspring);
+        }
+        self.check_level()
+    }
+
+    fn check_level(&self) -> Result<(), RecoverError> {
+        let level = self.machine.level();
+        if level > LEVEL { Err(RecoverError::NewerLevel(level)) } else { Ok(()) }
+    }
+
+    /// Takes the states that its seal has created, if the replay has applied that.
+    pub(super) fn take_children(&mut self) -> Vec<Self> {
+        let Some(Offspring { position, children, .. }) = self.offspring.take() else {
+            return Vec::new();
+        };
+        let seal = SnapshotMeta { index: position.index, term: position.term };
+        let omitted = self.omitted.filter(|index| *index <= seal.index).map(|_| seal.index);
+        let child = |machine| {
+            let child = Self::new(machine, seal);
+            let committed_time_ms = child.committed_time_ms.min(self.committed_time_ms);
+            Self { omitted, committed_time_ms, ..child }
+        };
+        children.into_iter().map(child).collect()
+    }
+
+    /// Whether the operator has left out any of its entries, or of its ancestors'.
+    pub(super) fn has_omissions(&self) -> bool {
+        self.omitted.is_some()
+    }
+
+    /// Returns the group with the keys that it has at the end.
+    pub fn partition(&self) -> Partition {
+        self.machine.store().placement().partition
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.machine.stats(0).keys
+    }
+
+    /// Returns the Unix time of the last entry in milliseconds; 0 if there was no write.
+    pub fn time_ms(&self) -> u64 {
+        self.machine
+            .stats(0)
+            .log_time_ms
+            .saturating_add_signed(self.machine.skew_ms().saturating_neg())
+    }
+}
+
+fn read(file: &Path, options: MachineOptions) -> Result<KvStateMachine, BackupError> {
+    let mut reader = SnapshotReader::open(file)?;
+    let machine = KvStateMachine::read_snapshot(options, &mut reader)
+        .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
+    reader.finish()?;
+    Ok(machine)
+}
+
+/// Names the first commands and their keys. Other arguments may be secrets, and are not shown.
+fn describe(batch: &Batch) -> String {
+    let mut calls = batch.calls.iter().flat_map(Call::all).filter(|call| !call.is_transaction());
+    let show = |call: &Call| {
+        let mut text = call.spec.name.to_uppercase();
+        if let Some(key) = call.keys().next() {
+            let _ = write!(text, " {}", key[..key.len().min(SHOWN_KEY_BYTES_MAX)].escape_ascii());
+        }
+        text
+    };
+    let shown = calls.by_ref().take(SHOWN_CALLS_MAX).map(show).collect::<Vec<_>>().join(", ");
+    match calls.count() {
+        0 if shown.is_empty() => "no command".into(),
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
