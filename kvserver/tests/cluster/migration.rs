@@ -5,6 +5,7 @@ mod moving_out;
 mod refusals;
 mod settings;
 mod sources;
+mod split;
 mod sync;
 
 use std::io::{BufRead, BufReader, Lines, Write};

@@ -8,6 +8,7 @@ use crate::limits::MAXMEMORY_OVERHEAD_BYTES;
 
 pub struct Memory {
     pub used_bytes: u64,
+    pub(super) has_partitions: bool,
     /// The lower of the two limits, if one is set.
     limit: Option<Limit>,
 }
@@ -21,7 +22,7 @@ struct Limit {
 
 impl Memory {
     pub fn of(target: &Target) -> Result<Self> {
-        // Within a script, `INFO` describes the replicated state.
+        // Within a script, `INFO` describes the replicated state of one group.
         let replies = target.execute(&[command!["EVAL", "return redis.call('INFO')", "0"]])?;
         let info = replies.first().and_then(Info::from_reply);
         let info = info.context("the cluster's INFO is no text")?;
@@ -38,7 +39,12 @@ impl Memory {
         if target.memory_bytes_max > 0 {
             limits.push(Limit { bytes_max: target.memory_bytes_max, setting: "memory_bytes_max" });
         }
-        Ok(Self { used_bytes: number("used_memory")?, limit: limits.into_iter().min() })
+        let of_partitions = target.bytes_of_partitions()?;
+        Ok(Self {
+            used_bytes: of_partitions.map_or_else(|| number("used_memory"), Ok)?,
+            has_partitions: of_partitions.is_some(),
+            limit: limits.into_iter().min(),
+        })
     }
 
     /// Fails if keys that need `bytes` in all exceed the limit.

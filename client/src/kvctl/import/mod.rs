@@ -4,7 +4,7 @@
 //! replication protocol `source/` speaks. Both obtain RDB data, and try it in `rehearsal.rs` before
 //! they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
 //! `scan.rs` follows a server that allows no replicas. `commands.rs` reads the commands that follow
-//! RDB data, and `translate/` adapts them.
+//! RDB data, and `translate/` adapts them. `partitions.rs` divides those of several keys.
 //! `settings/` imports a `redis.conf` or an ACL file instead of data.
 //! `kvctl backup bring-back` uses `load.rs` and `target.rs` too.
 
@@ -20,6 +20,7 @@ mod load;
 mod manifest;
 mod memory;
 mod metrics;
+mod partitions;
 mod producers;
 mod rehearsal;
 mod scan;

@@ -1,16 +1,18 @@
 //! Sends commands to the cluster in batches. A batch is one log entry, so it is atomic, and the
-//! client's session applies it exactly once.
+//! client's session applies it exactly once. With partitions, that holds for each one's part.
 
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::memory::Memory;
 use super::metrics::EvictionWatch;
+use super::partitions::{self, CROSSSLOT_ADVICE};
 use super::words::describe;
 use super::{Cluster, Command, DEFAULT_DATABASE, DatabaseCommand};
 use crate::kvctl::replies::integer;
-use crate::{KvClient, Reply};
+use crate::{AdminClient, KvClient, Reply};
 
 pub const DATABASES: u64 = 16;
 /// A batch of this size is full.
@@ -30,6 +32,9 @@ pub struct Target {
     /// The setting; 0 without a limit.
     pub memory_bytes_max: u64,
     evictions: EvictionWatch,
+    admin: Mutex<AdminClient>,
+    /// Whether a split was planned, as of the last check of the memory.
+    has_partitions: bool,
 }
 
 /// What a copy does with the keys that the cluster has already.
@@ -90,7 +95,8 @@ fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
         client.write_batch(commands.to_vec(), None).context("cannot write to the cluster")?;
     for (command, reply) in commands.iter().zip(&replies) {
         if let Reply::Error(text) = reply {
-            bail!("the cluster refuses {}: {text}", describe(command));
+            let advice = if text.starts_with("CROSSSLOT") { CROSSSLOT_ADVICE } else { "" };
+            bail!("the cluster refuses {}: {text}{advice}", describe(command));
         }
     }
     Ok(replies)
@@ -105,6 +111,8 @@ impl Target {
             request_bytes_max: settings.limits().request_bytes_max as usize,
             memory_bytes_max: settings.memory_bytes_max,
             evictions: EvictionWatch::new(cluster),
+            admin: Mutex::new(cluster.admin()),
+            has_partitions: false,
         })
     }
 
@@ -114,6 +122,11 @@ impl Target {
         let commands: Vec<_> =
             (0..DATABASES).flat_map(|index| [select(index), command!["DBSIZE"]]).collect();
         Ok(execute(cluster.kv_client()?, &commands)?.iter().filter_map(integer).sum())
+    }
+
+    /// See [`partitions::used_bytes`].
+    pub(super) fn bytes_of_partitions(&self) -> Result<Option<u64>> {
+        partitions::used_bytes(&mut self.admin.lock().expect("a request does not panic"))
     }
 
     /// Runs commands outside the batch.
@@ -147,6 +160,7 @@ impl Target {
     /// Also fails if the cluster exceeds its limit, since an eviction may be about to follow.
     pub fn check_nothing_evicted(&mut self) -> Result<()> {
         let memory = Memory::of(self)?;
+        self.has_partitions = memory.has_partitions;
         memory.check_fits(memory.used_bytes)?;
         self.evictions.check()
     }
@@ -160,8 +174,15 @@ impl Target {
     /// Adds commands to one batch, if their size allows it.
     pub(super) fn push_transaction(
         &mut self,
-        transaction: Vec<DatabaseCommand>,
+        mut transaction: Vec<DatabaseCommand>,
     ) -> Result<Delivery> {
+        if self.has_partitions {
+            let divide = |DatabaseCommand { database, command }| {
+                let parts = partitions::divide(command).into_iter();
+                parts.map(move |command| DatabaseCommand { database, command })
+            };
+            transaction = transaction.into_iter().flat_map(divide).collect();
+        }
         let bytes: usize = transaction.iter().map(|each| entry_bytes(&each.command)).sum();
         // A log entry has space for the largest request and a full batch.
         let delivery =

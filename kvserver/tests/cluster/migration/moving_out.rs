@@ -30,7 +30,7 @@ fn change_at_random(redis: &mut Redis, rng: &mut Rng, count: usize) {
     commands.iter().for_each(|_| drop(redis.receive().unwrap()));
 }
 
-fn start_export(cluster: &Cluster, target: SocketAddr, options: &[&str]) -> Migration {
+pub fn start_export(cluster: &Cluster, target: SocketAddr, options: &[&str]) -> Migration {
     let arguments = [&["export", "--to", &*target.to_string()], options].concat().join(" ");
     let mut export = Migration::spawn(cluster, &arguments, None);
     export.expect("exported");

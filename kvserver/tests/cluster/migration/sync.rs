@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn save_with_cli(node: SocketAddr, option: &str) -> RedisServer {
+pub fn save_with_cli(node: SocketAddr, option: &str) -> RedisServer {
     let mut server = RedisServer::start();
     let port = node.port().to_string();
     let output = Command::new("redis-cli").args(["-p", &port, option, &server.file()]).output();

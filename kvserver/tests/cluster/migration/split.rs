@@ -1,0 +1,84 @@
+//! Imports into a store with partitions, and exports from it.
+
+use super::moving_out::start_export;
+use super::sync::save_with_cli;
+use super::*;
+
+fn split(cluster: &Cluster, count: &str) {
+    cluster.kvctl_ok(&["database", "split", "0", "--into", count]);
+}
+
+#[test]
+fn files_move_in_and_out_with_all_partitions() {
+    let (cluster, mut source) = (single_node(SMALL_LIMITS), RedisServer::filled());
+    split(&cluster, "3");
+    source.client.run("SAVE");
+    cluster.kvctl_ok(&["import", &source.file()]);
+    assert_eq!(RedisServer::exported_from(&cluster).content(), source.content());
+    assert_eq!(save_with_cli(cluster.redis_address(1), "--rdb").content(), source.content());
+
+    // A large key comes back under a temporary name.
+    let backup = source.dir.path().join("backup").display().to_string();
+    cluster.kvctl_ok(&["snapshot", "save", &backup]);
+    assert_eq!(cluster.redis(1).run("FLUSHALL"), "OK");
+    cluster.kvctl_ok(&["backup", "bring-back", &backup]);
+    assert_eq!(RedisServer::exported_from(&cluster).content(), source.content());
+
+    let settings = source.dir.path().join("redis.conf");
+    std::fs::write(&settings, "maxmemory 1gb\nuser app on >secret ~* +@all\n").unwrap();
+    cluster.kvctl_ok(&["import", settings.to_str().unwrap()]);
+    let replies = cluster.redis(1).run("AUTH app secret;CONFIG GET maxmemory");
+    assert_eq!(replies, "OK, [maxmemory 1073741824]");
+}
+
+#[test]
+fn live_import_divides_commands_or_stops() {
+    let (cluster, mut source) = (single_node(&[]), RedisServer::filled());
+    split(&cluster, "3");
+    let import = Migration::import(&cluster, &mut source, "+config", &[]);
+    let writes = "MSET a 1 b 2 c 3 d 4;MULTI;INCR a;DEL b c;SELECT 2;MSETNX a 1 b 2;SELECT 0;EXEC;\
+        SMOVE set other a;UNLINK list hash;SET lease v EX 9000;RENAME d {d}moved";
+    source.client.run(writes);
+    eventually("the last write arrives", || {
+        (cluster.redis(1).run("EXISTS {d}moved") == "1").then_some(())
+    });
+    source.client.run("RENAME a b");
+    assert_eq!(import.exit_code(), Some(2));
+    source.client.run("RENAME b a");
+    assert_eq!(RedisServer::exported_from(&cluster).content(), source.content());
+
+    source.client.run("RENAME a b;CONFIG SET notify-keyspace-events AKE");
+    let address = source.address.to_string();
+    let content = source.content();
+    cluster.kvctl_ok(&["import", "--from", &address, "--scan", "--flush", "--switch-over"]);
+    assert_eq!(RedisServer::exported_from(&cluster).content(), content);
+}
+
+#[test]
+fn export_follows_through_splits_and_reconnections() {
+    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let mut redis = cluster.redis(1);
+    let mut write_and_wait = |target: &mut RedisServer, round: u32| {
+        let keys = || (0..20).map(|key| format!("key:{key}"));
+        redis.run(&Vec::from_iter(keys().map(|key| format!("RPUSH {key} {round}"))).join(";"));
+        let last = Vec::from_iter(keys().map(|key| format!("LINDEX {key} -1"))).join(";");
+        let expected = redis.run(&last);
+        eventually("the target follows", || (target.client.run(&last) == expected).then_some(()));
+    };
+    let mut export = start_export(&cluster, target.address, &[]);
+    write_and_wait(&mut target, 1);
+    split(&cluster, "3");
+    write_and_wait(&mut target, 2);
+    // Each partition resumes from its own revision, without a new copy.
+    export.signal(Signal::SIGSTOP);
+    cluster.redis(1).run("DEL key:1;DEL key:2;DEL key:3;SELECT 7;SET own 1");
+    target.client.run("CLIENT KILL TYPE normal");
+    export.signal(Signal::SIGCONT);
+    write_and_wait(&mut target, 3);
+    export.expect("following");
+    export.signal(Signal::SIGUSR1);
+    assert_eq!(export.expect("verified")["keys"], 21);
+    export.expect("switched");
+    assert_eq!(export.exit_code(), Some(0));
+    assert!(cluster.redis(1).run("SET key:1 v").contains("READONLY"));
+}
