@@ -61,8 +61,6 @@ impl Archive {
     #[track_caller]
     fn restore_counters(&self, point: &[&str]) -> (usize, Vec<u64>) {
         let out = self.restored();
-        let _ = fs::remove_dir_all(&out);
-        let _ = fs::remove_file(&out);
         self.json(&[&["restore", "--out", out.to_str().unwrap()], point].concat());
         let files = match fs::read_dir(&out) {
             Ok(files) => files.map(|file| file.unwrap().path()).collect(),
@@ -136,6 +134,11 @@ fn moments_before_across_and_after_splits_restore_and_undo_a_flush() {
     fs::remove_dir_all(archive.dir.join("splits")).unwrap();
     assert_eq!(archive.refuses(&[], "group 0 has split"), Some(1));
     assert_fails(&archive.kvctl(&["verify"]), "group 0 has split");
+
+    cluster.kvctl_ok(&["backup", "bring-back", archive.restored().to_str().unwrap()]);
+    for key in (0..COUNTERS).map(|number| format!("c{number}")) {
+        assert_eq!(cluster.redis(3).call(&["GET", &key]).text(), second.to_string());
+    }
 }
 
 #[test]
@@ -174,6 +177,37 @@ fn split_while_the_process_is_down_leaves_a_gap_only_if_the_log_is_gone() {
     assert_eq!(archive.periods().len(), 2, "{:#}", archive.list());
     let gap_ms = number(&archive.list()["gaps"][0]["until_unix_ms"]) - 1;
     archive.refuses(&["--at", &time(gap_ms)], "cannot restore");
+    archive.assert_state_at(quarters_ms, 6, 2);
+    assert_eq!(archive.restore_counters(&[]), (10, vec![3; COUNTERS]));
+    archive.verify();
+}
+
+#[test]
+fn cluster_that_is_restored_with_other_group_numbers_gets_its_own_archive() {
+    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    split(&cluster, "2");
+    split(&cluster, "4");
+    count(&cluster);
+    let archiver = archive.start(&cluster, OFTEN);
+    archive.wait_for_present();
+    archiver.stop();
+    assert_eq!(archive.restore_counters(&[]), (6, vec![1; COUNTERS]));
+    drop(cluster);
+
+    let new_id = format!("cluster_id={}", "3".repeat(32));
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[&new_id]);
+    let paths = [archive.restored(), cluster.data_dir()];
+    let [backup, data] = paths.each_ref().map(|path| path.to_str().unwrap());
+    cluster.kvctl_ok(&["snapshot", "restore", backup, "--data-dir", data]);
+    cluster.start_all();
+    let archive = Archive::plain();
+    let archiver = archive.start(&cluster, OFTEN);
+    count(&cluster);
+    let quarters_ms = archive.wait_for_present();
+    split(&cluster, "8");
+    count(&cluster);
+    archive.wait_for_present();
+    archiver.stop();
     archive.assert_state_at(quarters_ms, 6, 2);
     assert_eq!(archive.restore_counters(&[]), (10, vec![3; COUNTERS]));
     archive.verify();
