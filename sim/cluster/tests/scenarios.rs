@@ -116,6 +116,7 @@ macro_rules! scenarios {
 
 scenarios! {
     archive_of_deposed_leaders;
+    archive_of_splits;
     archiver_killed;
     bucket_outages;
     chained;

@@ -11,8 +11,11 @@ use self::restores::Restorer;
 use crate::checker::{Checker, unix_ms};
 use crate::lock;
 use crate::plan::ArchiveFault;
+use squall_api::partitions::GroupId;
 use squall_archive::envelope::Key;
-use squall_archive::{Archive, ArchiveError, Archiver, LogName, Point, Retention, Schedule};
+use squall_archive::{
+    Archive, ArchiveError, Archiver, Catalog, LogName, Point, Retention, Schedule,
+};
 use squall_client::admin_client::ClusterSource;
 use squall_kvserver::config::ClusterConfig;
 use squall_sim::{Host, Process, World};
@@ -139,13 +142,16 @@ impl Backups {
     /// Requires the archive to reach the present, and restores from all copies. Returns the
     /// violations. The cluster must have recovered.
     pub fn finish(self: &Arc<Self>, checker: &Arc<Checker>, clocks: Clocks) -> Vec<String> {
-        let applied = checker.applied().into_values().max().unwrap_or(0);
+        let end_of = |group: &Arc<Checker>| {
+            (group.partition().group, group.applied().into_values().max().unwrap_or(0))
+        };
+        let applied = Vec::from_iter(checker.partitions().iter().chain([checker]).map(end_of));
         let present = match clocks {
             Clocks::Right => Point::At(unix_ms()),
             Clocks::Faulty => Point::Latest,
         };
         let until = self.world.now() + CATCH_UP_MAX;
-        while let Err(error) = self.reaches(present, applied) {
+        while let Err(error) = self.reaches(present, &applied) {
             if self.world.now() > until {
                 self.fail(format!("the archive lags {CATCH_UP_MAX:?} after the faults: {error}"));
                 break;
@@ -156,7 +162,7 @@ impl Backups {
         let (copies, states) = (std::mem::take(&mut *lock(&self.copies)), checker.all_states());
         let restorer = Restorer::new(&self.world, states, self.schedule.retention, clocks);
         for name in self.bucket.all_names().iter().filter_map(|name| LogName::parse(name)) {
-            if let Err(violation) = restorer.check_complete(name.last, name.until_ms) {
+            if let Err(violation) = restorer.check_complete(name.group, name.last, name.until_ms) {
                 return vec![format!("{name} is wrongly named: {violation}")];
             }
         }
@@ -171,11 +177,14 @@ impl Backups {
         lock(&self.failures).clone()
     }
 
-    fn reaches(&self, point: Point, index: u64) -> Result<(), ArchiveError> {
-        let catalog = self.open(self.bucket.objects()).catalog(None)?;
-        catalog.locate(point)?;
-        if catalog.last_index() < index {
-            catalog.locate(Point::Before { index: index + 1, request: None })?;
+    fn reaches(&self, point: Point, ends: &[(GroupId, u64)]) -> Result<(), ArchiveError> {
+        let (lineage, none) = (self.open(self.bucket.objects()).lineage(None)?, Catalog::default());
+        for (group, index) in ends {
+            let catalog = lineage.catalog(*group).unwrap_or(&none);
+            catalog.locate(point)?;
+            if catalog.last_index() < *index {
+                catalog.locate(Point::Before { index: index + 1, request: None })?;
+            }
         }
         Ok(())
     }
@@ -226,6 +235,12 @@ impl Backups {
         thread::scope(|scope| {
             scope.spawn(|| archiver.upload_log());
             scope.spawn(|| archiver.keep_snapshots(&mut source()));
+            scope.spawn(|| {
+                let source_of = |group| ClusterSource::of_group(&self.config, TIMEOUT, group);
+                if let Err(error) = archiver.follow_partitions(&source_of) {
+                    self.fail(format!("the archiver gives up: {error}"));
+                }
+            });
             archiver.follow_log(&mut source())
         })
     }

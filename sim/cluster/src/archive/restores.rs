@@ -4,7 +4,8 @@
 use super::Clocks;
 use crate::checker::{State, checksum};
 use anyhow::{Context, Result, bail, ensure};
-use squall_archive::{Archive, ArchiveError, Catalog, Period, Point, Retention, Utc};
+use squall_api::partitions::GroupId;
+use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Period, Point, Retention, Utc};
 use squall_client::kvctl::replayer::{Job, Replayer};
 use squall_kvserver::StoreReplayer;
 use squall_raft::core::types::Index;
@@ -23,7 +24,7 @@ pub struct Restorer {
     world: World,
     random: Random,
     /// The replicas' states.
-    states: BTreeMap<Index, State>,
+    states: BTreeMap<(GroupId, Index), State>,
     retention: Retention,
     clocks: Clocks,
 }
@@ -31,7 +32,7 @@ pub struct Restorer {
 impl Restorer {
     pub fn new(
         world: &World,
-        states: BTreeMap<Index, State>,
+        states: BTreeMap<(GroupId, Index), State>,
         retention: Retention,
         clocks: Clocks,
     ) -> Self {
@@ -41,9 +42,9 @@ impl Restorer {
     /// Checks the successive contents of one archive, and returns the first violation.
     pub fn check(mut self, archives: Vec<(Duration, Archive)>) -> Result<(), String> {
         let check_all = move || {
-            let mut catalog = Catalog::default();
+            let mut lineage = None;
             for (at, archive) in archives {
-                catalog = (self.check_archive(&archive, &catalog))
+                lineage = (self.check_archive(&archive, lineage.as_ref()))
                     .map_err(|error| format!("{error:#}, in the archive as of {at:?}"))?;
             }
             Ok(())
@@ -53,44 +54,67 @@ impl Restorer {
         thread.join().unwrap_or_else(|_| Err("a restore has panicked".into()))
     }
 
-    fn check_archive(&mut self, archive: &Archive, earlier: &Catalog) -> Result<Catalog> {
-        let catalog = match archive.catalog(None) {
-            Err(ArchiveError::Empty(_)) if earlier.snapshots().is_empty() => {
-                return Ok(Catalog::default());
-            }
-            catalog => catalog?,
+    /// Returns `None` while the archive is empty.
+    fn check_archive(
+        &mut self,
+        archive: &Archive,
+        earlier: Option<&Lineage>,
+    ) -> Result<Option<Lineage>> {
+        let lineage = match archive.lineage(None) {
+            Err(ArchiveError::Empty(_)) if earlier.is_none() => return Ok(None),
+            lineage => lineage?,
         };
-        self.check_retention(earlier, &catalog)?;
-        let job = || Job { archive, catalog: &catalog, dir: Path::new(DIR), progress: &|_| () };
+        earlier.map_or(Ok(()), |earlier| self.check_retention(earlier, &lineage))?;
+        let catalog = lineage.root();
+        let job = || Job { archive, catalog, dir: Path::new(DIR), progress: &|_| () };
         fs::create_dir_all(DIR)?;
-        if let Some(problem) = StoreReplayer.verify(job(), 0)?.problems.pop() {
+        if let Some(problem) = StoreReplayer.verify_groups(job(), &lineage, 0)?.problems.pop() {
             bail!("`verify` finds a problem: {problem}");
         }
-        for point in self.draw_points(&catalog.periods()) {
-            self.check_restore(job(), point).with_context(|| format!("a restore of {point}"))?;
+        let points = match lineage.is_split() {
+            true => self.draw_times(&lineage),
+            false => self.draw_points(&catalog.periods()),
+        };
+        for point in points {
+            let restored = self.check_restore(job(), &lineage, point);
+            restored.with_context(|| format!("a restore of {point}"))?;
         }
-        Ok(catalog)
+        Ok(Some(lineage))
     }
 
     /// What was restorable stays so, as long as one of the rules keeps it.
-    fn check_retention(&self, earlier: &Catalog, later: &Catalog) -> Result<()> {
-        let (count, required) = (later.snapshots().len(), self.retention.snapshots);
+    fn check_retention(&self, earlier: &Lineage, later: &Lineage) -> Result<()> {
+        let (count, required) = (later.root().snapshots().len(), self.retention.snapshots);
         ensure!(
-            count >= required.min(earlier.snapshots().len()),
+            count >= required.min(earlier.root().snapshots().len()),
             "only {count} snapshots are left"
         );
         if self.clocks == Clocks::Faulty {
             return Ok(());
         }
-        let newest_ms = later.newest_ms().max(earlier.newest_ms()).unwrap_or(0);
+        // Each group counts the age from its own end.
+        let catalogs = earlier.catalogs().chain(later.catalogs());
+        let newest_ms = catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max().unwrap_or(0);
         let oldest_ms = newest_ms.saturating_sub(self.retention.age.as_millis() as u64);
-        for times_ms in earlier.periods().into_iter().filter_map(|period| period.times_ms) {
+        for times_ms in earlier.times_ms() {
             let kept = oldest_ms.max(*times_ms.start())..=*times_ms.end();
             for time_ms in [*kept.start(), *kept.end()].into_iter().filter(|_| !kept.is_empty()) {
-                later.locate(Point::At(time_ms)).context("a period is lost too early")?;
+                let is_kept = later.times_ms().iter().any(|times| times.contains(&time_ms));
+                ensure!(is_kept, "the state of {} is lost too early", Utc(time_ms));
             }
         }
         Ok(())
+    }
+
+    /// Draws a time that all groups can restore, and adds the newest one.
+    fn draw_times(&mut self, lineage: &Lineage) -> Vec<Point> {
+        let periods = lineage.times_ms();
+        if periods.is_empty() {
+            return Vec::new();
+        }
+        let (first, last) = self.random.choice(&periods).clone().into_inner();
+        let drawn = first + self.random.below(last - first + 1);
+        [drawn].into_iter().chain(lineage.newest_ms()).map(Point::At).collect()
     }
 
     /// Draws an entry and a time. The end of the archive is the hardest to get right.
@@ -107,24 +131,46 @@ impl Restorer {
         times_ms.map(Point::At).chain([before]).collect()
     }
 
-    fn check_restore(&self, job: Job, point: Point) -> Result<()> {
-        let file = match (StoreReplayer.restore(job, point), point, self.clocks) {
-            // The cluster's clock has passed that time twice.
-            (Err(ArchiveError::Outside { .. }), Point::At(_), Clocks::Faulty) => return Ok(()),
-            (restored, ..) => restored?.file,
+    fn check_restore(&self, job: Job, lineage: &Lineage, point: Point) -> Result<()> {
+        let groups = match point {
+            Point::At(time_ms) => lineage.groups_at(time_ms),
+            _ => vec![GroupId::ROOT],
         };
-        let (mut backup, mut content) = (SnapshotReader::open(&file)?, Vec::new());
+        let stops = Vec::from_iter(groups.iter().map(|group| (*group, point)));
+        let parts = match StoreReplayer.restore_groups(job, lineage, &stops) {
+            // The cluster's clock has passed that time twice.
+            Err(error) if is_outside(&error) && self.is_ambiguous(point) => return Ok(()),
+            restored => restored?,
+        };
+        for (group, part) in groups.iter().copied().zip(parts) {
+            let must_be_sealed = group.is_root() && groups.len() > 1;
+            ensure!(
+                part.has_split == must_be_sealed || self.is_ambiguous(point),
+                "it has each key of group {group} twice, or none"
+            );
+            self.check_part(group, &part.file, point).with_context(|| format!("group {group}"))?;
+        }
+        Ok(())
+    }
+
+    fn is_ambiguous(&self, point: Point) -> bool {
+        matches!(point, Point::At(_)) && self.clocks == Clocks::Faulty
+    }
+
+    fn check_part(&self, group: GroupId, file: &Path, point: Point) -> Result<()> {
+        let (mut backup, mut content) = (SnapshotReader::open(file)?, Vec::new());
         backup.read_to_end(&mut content)?;
         fs::remove_file(file)?;
         let index = backup.meta().index;
-        let state = self.states.get(&index).context("no replica has applied its last entry")?;
+        let state =
+            self.states.get(&(group, index)).context("no replica has applied its last entry")?;
         ensure!(checksum(&content) == state.checksum, "it differs from the replicas at {index}");
-        self.world.note(format!("{point} is restored: entry {index}"));
+        self.world.note(format!("{point} is restored: entry {index} of group {group}"));
         match point {
             Point::Before { index: next, .. } => ensure!(index + 1 == next, "it ends at {index}"),
             Point::At(time_ms) if self.clocks == Clocks::Right => {
                 ensure!(state.log_time_ms <= time_ms, "it has entry {index}, which is later");
-                self.check_complete(index, time_ms)?;
+                self.check_complete(group, index, time_ms)?;
             }
             _ => {}
         }
@@ -132,11 +178,20 @@ impl Restorer {
     }
 
     /// No entry after `last` was applied, and so none was acknowledged, before `time_ms`.
-    pub fn check_complete(&self, last: Index, time_ms: u64) -> Result<()> {
-        if let Some(next) = self.states.get(&(last + 1)).filter(|_| self.clocks == Clocks::Right) {
+    pub fn check_complete(&self, group: GroupId, last: Index, time_ms: u64) -> Result<()> {
+        if let Some(next) =
+            self.states.get(&(group, last + 1)).filter(|_| self.clocks == Clocks::Right)
+        {
             let applied = Utc(next.applied_ms);
             ensure!(applied.0 >= time_ms, "it lacks entry {}, of {applied}", last + 1);
         }
         Ok(())
+    }
+}
+
+fn is_outside(error: &ArchiveError) -> bool {
+    match error {
+        ArchiveError::InGroup { error, .. } => is_outside(error),
+        other => matches!(other, ArchiveError::Outside { .. }),
     }
 }

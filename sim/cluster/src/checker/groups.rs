@@ -6,6 +6,7 @@ use squall_kvserver_core::command::Call;
 use squall_kvserver_core::state_machine::Entry as Request;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Entry, EntryKind, Index, NodeId};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// How a group came from its parent's seal.
@@ -44,6 +45,7 @@ impl Seen {
                 members: self.members.iter().map(inherit).collect(),
                 membership: Some((index, members.clone())),
                 memberships: [((index, term), members.clone())].into(),
+                all_states: self.all_states.as_ref().map(|_| BTreeMap::new()),
                 level: self.level,
                 ..Seen::default()
             };

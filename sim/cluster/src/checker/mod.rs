@@ -9,6 +9,7 @@ mod seals;
 use self::groups::Birth;
 use crate::lock;
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_kvserver::state_machine::SnapshotSummary;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, PeerRole, Role, SoftState};
@@ -147,8 +148,11 @@ impl Checker {
         self.seen().all_states.get_or_insert_default();
     }
 
-    pub fn all_states(&self) -> BTreeMap<Index, State> {
-        self.seen().all_states.clone().unwrap_or_default()
+    /// Includes those of the descendants.
+    pub fn all_states(&self) -> BTreeMap<(GroupId, Index), State> {
+        let (group, own) = (self.partition().group, self.seen().all_states.clone());
+        let own = own.into_iter().flatten().map(|(index, state)| ((group, index), state));
+        own.chain(self.children().iter().flat_map(|child| child.all_states())).collect()
     }
 
     /// Returns the feature level that the cluster has reached.
@@ -263,6 +267,11 @@ impl Checker {
 }
 
 impl Seen {
+    /// Whether the replicas' states after this entry are compared.
+    fn is_compared(&self, index: Index) -> bool {
+        index.is_multiple_of(STATE_INTERVAL) || self.birth.is_some_and(|birth| birth.index == index)
+    }
+
     /// A node votes once per term, even across restarts.
     fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((node, term)).or_insert(candidate);
@@ -680,10 +689,7 @@ impl Observer for Checker {
     fn wants_state(&self, node: NodeId, index: Index) -> bool {
         let seen = self.seen();
         let is_new = seen.all_states.as_ref().is_some_and(|states| !states.contains_key(&index));
-        let is_first = seen.birth.is_some_and(|birth| birth.index == index);
-        index > 0
-            && (is_new || is_first || index.is_multiple_of(STATE_INTERVAL))
-            && !seen.diverged.contains(&node)
+        index > 0 && (is_new || seen.is_compared(index)) && !seen.diverged.contains(&node)
     }
 
     /// Replicas are equal at the same index, byte for byte.
@@ -693,7 +699,7 @@ impl Observer for Checker {
             let (log_time_ms, applied_ms) = (summary.log_time_ms, unix_ms());
             let state = State { checksum: checksum(content), log_time_ms, applied_ms };
             self.seen().all_states.get_or_insert_default().entry(index).or_insert(state);
-            if !index.is_multiple_of(STATE_INTERVAL) {
+            if !self.seen().is_compared(index) {
                 return;
             }
         }
