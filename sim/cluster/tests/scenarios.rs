@@ -167,6 +167,7 @@ scenarios! {
     served_while_away;
     single_server_change;
     site_switches;
+    split_on_a_full_disk;
     splits;
     splits_without_power;
     stale_hints;

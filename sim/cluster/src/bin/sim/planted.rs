@@ -18,7 +18,7 @@ use std::time::Instant;
 const SEEDS_OF_PROFILE: u64 = 20;
 const SEEDS_OF_SCRIPT: u64 = 4;
 
-const SEEDS_OF_HINT: u64 = 40;
+const SEEDS_OF_HINT: u64 = 100;
 /// Its table names a source after a bug: `` `bug` (profile) `` or `` `bug` (`scenario`) ``.
 const README: &str = include_str!("../../../../README.md");
 
