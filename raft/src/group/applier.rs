@@ -73,6 +73,10 @@ impl<M: StateMachine> Applier<M> {
                         let _ = self.events.send(Event::SnapshotIsDue);
                     }
                 }
+                // The reads in the queue may wait for entries that never arrive.
+                ApplyJob::Read { index, reads } if index <= self.applied.index => {
+                    self.reads.push_front((index, reads));
+                }
                 ApplyJob::Read { index, reads } => self.reads.push_back((index, reads)),
                 ApplyJob::LeaseRead(read) => self.read_by_lease(read),
                 ApplyJob::Restore(snapshot) => self.restore(snapshot)?,

@@ -66,6 +66,16 @@ fn a_follower_answers_a_read_once_it_has_what_the_leader_names() {
 }
 
 #[test]
+fn read_of_applied_state_passes_one_that_waits() {
+    let cluster = Cluster::new(1);
+    cluster.propose("a");
+    let (sender, answer) = mpsc::channel();
+    cluster.node(1).read_at(u64::MAX, (), drop);
+    cluster.node(1).read_at(0, (), move |result| sender.send(result).unwrap());
+    assert_eq!(answer.recv_timeout(crate::cluster::TIMEOUT).unwrap().unwrap(), ["a"]);
+}
+
+#[test]
 fn a_leader_that_was_replaced_does_not_answer_by_its_lease() {
     let cluster = Cluster::tuned(3, |config| config.reads = ReadMode::Lease { drift_percent: 10 });
     for round in 0..5 {
