@@ -49,6 +49,8 @@ impl Partitions {
             keys: stats.keys as u64,
             bytes,
         });
+        // Apart, so that the lock is not held while `is_saved` waits for the disk.
+        let is_prepared = *self.prepared.lock() == Some(replica.group_id());
         Some(ReplicaReport {
             partition: shared.partition,
             leader: shared.unless_lost(status.raft.leader),
@@ -62,7 +64,7 @@ impl Partitions {
             revision: stats.revision,
             bytes: stats.bytes,
             databases: sizes.filter(|size| size.keys > 0).collect(),
-            is_prepared: *self.prepared.lock() == Some(replica.group_id()),
+            is_prepared,
             is_sealed: placement.is_sealed(),
             is_saved: replica.is_saved(),
             is_disk_full: status.disk_full,
