@@ -177,8 +177,8 @@ impl Fault {
     }
 }
 
-/// The disk calls that a sweep tries in one world.
-pub const SWEPT_CALLS: u64 = 400;
+/// The disk calls that a sweep tries in one world. A split under load takes up to about 800.
+pub const SWEPT_CALLS: u64 = 1_000;
 
 /// Returns the seed of the world, and the steps with each [`Fault::Sweep`] as one crash.
 ///
