@@ -5,7 +5,7 @@ use super::Clocks;
 use crate::checker::{State, checksum};
 use anyhow::{Context, Result, bail, ensure};
 use squall_api::partitions::GroupId;
-use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Period, Point, Retention, Utc};
+use squall_archive::{Archive, ArchiveError, Lineage, Period, Point, Retention, Utc};
 use squall_client::kvctl::replayer::{Job, Replayer};
 use squall_kvserver::StoreReplayer;
 use squall_raft::core::types::Index;
