@@ -251,10 +251,18 @@ impl Group {
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let initial = &config.initial_members;
-        let StartOptions { group, worker, seed, votes_by_incarnation } = options;
-        let name = MemberName { id, group, worker };
-        let restart =
-            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, seed, id)?;
+        let name = MemberName { id, group: options.group, worker: options.worker };
+        let votes_by_incarnation = options.votes_by_incarnation;
+        let snapshot_turns = options.snapshot_turns.clone();
+        let restart = recovery::restart(
+            &mut *log,
+            recovered,
+            &snapshots,
+            &mut machine,
+            initial,
+            options,
+            id,
+        )?;
         let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, .. } =
             restart;
         // No lease can depend on a member that has never responded.
@@ -355,6 +363,7 @@ impl Group {
         };
         let snapshot_worker = SnapshotWorker {
             snapshots,
+            turns: snapshot_turns,
             jobs: snapshot_queue,
             events: events.clone(),
             transport: Arc::clone(&transport),

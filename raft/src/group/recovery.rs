@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::start_options::Seed;
+use super::start_options::{Seed, StartOptions};
 use super::traits::{LogStore, StateMachine};
 use crate::bugs::{Bug, planted};
 use crate::core::Membership;
@@ -107,7 +107,7 @@ pub(super) struct Restart {
 /// snapshot is skipped if the log reaches back to an older one. It is then removed, because it
 /// would be sent to peers and outlive the valid one.
 ///
-/// Without a snapshot, a `seed` that fits takes its place.
+/// Without a snapshot, a seed that fits takes its place.
 ///
 /// An empty disk bootstraps with `initial_members`, if there are any. All of them write the same
 /// committed first entry, and later starts take the configuration from the log.
@@ -117,7 +117,7 @@ pub(super) fn restart(
     snapshots: &SnapshotStore,
     machine: &mut impl StateMachine,
     initial_members: &Membership,
-    seed: Option<Seed>,
+    options: StartOptions,
     id: NodeId,
 ) -> Result<Restart, RaftError> {
     let Recovered { mut hard_state, mut vote_floor, .. } = recovered;
@@ -143,7 +143,7 @@ pub(super) fn restart(
         return continue_after(log, recovered, meta, members);
     }
     let is_new = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
-    if let Some(Seed { position, members }) = seed
+    if let Some(Seed { position, members }) = options.seed
         && fit(&recovered, position) != Fit::Unrelated
     {
         damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
@@ -155,7 +155,9 @@ pub(super) fn restart(
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
-        if !has_other_voter(&recovered, snapshots, initial_members, id) {
+        let expected =
+            if initial_members.is_empty() { &options.expected_members } else { initial_members };
+        if !has_other_voter(&recovered, snapshots, expected, id) {
             let newest = damaged.into_iter().next().map(|(_, error)| error.into());
             return Err(newest.unwrap_or(RaftError::SnapshotMissing { first_index }));
         }

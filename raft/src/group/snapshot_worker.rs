@@ -4,6 +4,9 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
+use std::time::Duration;
+
+use squall_fiber::sync::{Semaphore, SemaphorePermit};
 
 use super::handle::{Event, Shared};
 use super::incoming::SnapshotHeader;
@@ -15,6 +18,9 @@ use crate::core::Membership;
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
+
+/// How often a write that waits for its turn checks whether the group stops.
+const STOP_POLL: Duration = Duration::from_millis(100);
 
 pub(super) enum SnapshotJob {
     Write {
@@ -37,6 +43,7 @@ pub(super) enum SnapshotJob {
 
 pub(super) struct SnapshotWorker<M: StateMachine> {
     pub snapshots: Arc<SnapshotStore>,
+    pub turns: Option<Arc<Semaphore>>,
     pub jobs: Receiver<SnapshotJob>,
     pub events: Sender<Event<M>>,
     pub transport: Arc<dyn Transport>,
@@ -89,12 +96,22 @@ impl<M: StateMachine> SnapshotWorker<M> {
         members: &Membership,
         view: Box<dyn SnapshotView>,
     ) -> io::Result<()> {
+        let _turn = self.turns.as_deref().map(|turns| self.wait_for_turn(turns)).transpose()?;
         let file = self.snapshots.create(snapshot, members)?.in_background();
         let mut out = Stoppable { out: file, bytes: 0, shared: &self.shared };
         view.write_to(&mut out)?;
         out.out.finish()?;
         self.shared.snapshot_bytes.store(out.bytes, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn wait_for_turn<'a>(&self, turns: &'a Semaphore) -> io::Result<SemaphorePermit<'a>> {
+        loop {
+            check_running(&self.shared)?;
+            if let Ok(turn) = turns.try_acquire_for(1, STOP_POLL) {
+                return Ok(turn);
+            }
+        }
     }
 
     fn send(&self, from: NodeId, to: NodeId, term: Term, snapshot: SnapshotMeta) {
@@ -132,6 +149,13 @@ impl<M: StateMachine> SnapshotWorker<M> {
     }
 }
 
+fn check_running(shared: &Shared) -> io::Result<()> {
+    if shared.stopping.load(Ordering::Relaxed) {
+        return Err(io::Error::other("the raft group stops"));
+    }
+    Ok(())
+}
+
 /// Counts the bytes of a long write, and ends it when the group stops.
 struct Stoppable<'a, W> {
     out: W,
@@ -141,9 +165,7 @@ struct Stoppable<'a, W> {
 
 impl<W: Write> Write for Stoppable<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.shared.stopping.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the raft group stops"));
-        }
+        check_running(self.shared)?;
         self.out.write(bytes).inspect(|written| self.bytes += *written as u64)
     }
 

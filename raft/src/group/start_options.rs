@@ -1,7 +1,9 @@
 //! What distinguishes the groups of a process that has several.
 
 use std::fmt;
+use std::sync::Arc;
 
+use squall_fiber::sync::Semaphore;
 use squall_hook::Builder;
 
 use crate::core::Membership;
@@ -19,6 +21,12 @@ pub struct StartOptions {
     pub seed: Option<Seed>,
     /// See [`Raft::vote_by_incarnation`](crate::core::Raft::vote_by_incarnation).
     pub votes_by_incarnation: bool,
+    /// The members that the group is known to have, if its own files do not show them. A member
+    /// that has lost its snapshot discards its log only if another voter can replace it.
+    pub expected_members: Membership,
+    /// The member holds a permit while it writes a snapshot, so groups that share a disk take
+    /// turns.
+    pub snapshot_turns: Option<Arc<Semaphore>>,
 }
 
 /// A state in memory that takes the place of a group's first snapshot. All members must have the
