@@ -80,7 +80,10 @@ pub enum PlanError {
     NoDatabase(u8),
     #[error("a database has at least one partition")]
     NoPartitions,
-    #[error("the cluster would have {0} partitions, and the limit is {PARTITIONS_MAX}")]
+    #[error(
+        "the cluster would have {0} partitions, with those of the other databases, and the limit \
+         is {PARTITIONS_MAX}"
+    )]
     TooMany(usize),
     #[error(
         "database {database} has {present} partitions, and they never merge: choose a multiple of \

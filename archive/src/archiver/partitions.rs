@@ -179,6 +179,11 @@ impl Archiver {
     }
 
     fn failure(&self) -> Option<String> {
-        self.state().failures.values().next().map(|failure| format!("{}{failure}", self.prefix()))
+        // A partition that has split only finishes its log, and repeats no other work.
+        let has_split = self.end().is_some();
+        let state = self.state();
+        let (_, failure) =
+            state.failures.iter().find(|(work, _)| !has_split || **work <= Work::Follow)?;
+        Some(format!("{}{failure}", self.prefix()))
     }
 }

@@ -2,9 +2,8 @@
 
 use std::time::Instant;
 
-use squall_api::partitions::{NodeReport, PartitionsRequest, Survey};
+use squall_api::partitions::Survey;
 
-use super::partitions::{REPORT_TIMEOUT, call};
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
 impl AdminClient {
@@ -19,17 +18,10 @@ impl AdminClient {
     /// Whether the cluster has partitions, according to `leader` or else to the first other node
     /// that responds.
     pub(crate) fn is_split(&mut self, leader: Option<u64>) -> Result<bool, AdminError> {
-        let mut failure = None;
-        for id in leader.into_iter().chain(self.nodes.ids()) {
-            let Ok(client) = self.nodes.client(id) else { continue };
-            match call::<NodeReport>(client, id, &PartitionsRequest::Report, REPORT_TIMEOUT) {
-                Ok(report) => return Ok(!report.map.splits.is_empty()),
-                // Its release has no partitions.
-                Err(AdminError::Refused(_)) => return Ok(false),
-                Err(error) => failure = Some(error),
-            }
+        match leader.map(|id| self.partition_report(id)) {
+            Some(Ok(report)) => Ok(!report.map.splits.is_empty()),
+            _ => self.any_node_knows_split(),
         }
-        failure.map_or(Ok(false), Err)
     }
 
     /// Returns once each partition has the members that the root has just got.

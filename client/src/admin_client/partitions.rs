@@ -12,14 +12,30 @@ use squall_rpc::{Client, Method, RpcError, StatusCode, UNTRACED};
 
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node first catches up, and requests the reports of the others.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Reported = Result<NodeReport, AdminError>;
 
 impl AdminClient {
     /// Returns the report of each node that responds: at least one.
     #[doc(hidden)]
     pub fn partition_reports(&mut self) -> Result<BTreeMap<u64, NodeReport>, AdminError> {
+        let (mut reports, mut failure) = (BTreeMap::new(), None);
+        for (id, response) in self.request_reports()? {
+            match response {
+                Ok(report) => drop(reports.insert(id, report)),
+                // A refusal explains more than the silence of another node.
+                Err(_) if matches!(failure, Some(AdminError::Refused(_))) => {}
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.filter(|_| reports.is_empty()).map_or(Ok(reports), Err)
+    }
+
+    /// Returns the responses of all nodes, as they arrive.
+    fn request_reports(&mut self) -> Result<mpsc::Receiver<(u64, Reported)>, AdminError> {
         let (sender, responses) = mpsc::channel();
         for id in self.nodes.ids() {
             let (client, sender) = (self.nodes.client(id)?.clone(), sender.clone());
@@ -29,15 +45,21 @@ impl AdminClient {
                     .send((id, call(&client, id, &PartitionsRequest::Report, REPORT_TIMEOUT)));
             });
         }
-        drop(sender);
-        let (mut reports, mut failure) = (BTreeMap::new(), None);
-        for (id, response) in responses {
+        Ok(responses)
+    }
+
+    /// Returns whether the first node that responds knows of a split.
+    pub(crate) fn any_node_knows_split(&mut self) -> Result<bool, AdminError> {
+        let mut failure = None;
+        for (_, response) in self.request_reports()? {
             match response {
-                Ok(report) => drop(reports.insert(id, report)),
+                Ok(report) => return Ok(!report.map.splits.is_empty()),
+                // Its release has no partitions.
+                Err(AdminError::Refused(_)) => return Ok(false),
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| reports.is_empty()).map_or(Ok(reports), Err)
+        failure.map_or(Ok(false), Err)
     }
 
     pub(super) fn partition_report(&mut self, id: u64) -> Result<NodeReport, AdminError> {
@@ -71,7 +93,7 @@ impl AdminClient {
     }
 }
 
-pub(super) fn call<R: DeserializeOwned>(
+fn call<R: DeserializeOwned>(
     client: &Client,
     id: u64,
     request: &PartitionsRequest,

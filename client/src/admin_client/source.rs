@@ -61,7 +61,8 @@ impl ClusterSource {
         let LogRequest { after, offset, confirm, stored } = request;
         let (archive, stored) = stored.map(|it| (it.archive, it.index)).unzip();
         let archive = archive.unwrap_or_default();
-        let request = CommittedRequest { after, offset, confirm, stored, archive };
+        let request =
+            CommittedRequest { after, offset, confirm, stored, archive, knows_splits: true };
         self.admin.nodes.call(
             id,
             Method::KV_COMMITTED.of_group(group.into()),

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use siphasher::sip::SipHasher13;
+use squall_api::features::PARTITIONS;
 
 use super::given::Given;
 use super::keys::{self, Key};
@@ -75,6 +76,14 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
         && let Some(setting) = given.of_cluster("standby_site")
     {
         problems.keep(sites::check_standby(&file, format).map_err(|why| setting.problem(why)));
+    }
+    if file.server.partitions > 1
+        && file.cluster.settings.feature_level_max < PARTITIONS.into()
+        && let Some(setting) = given.of_cluster("partitions")
+    {
+        problems.add(setting.problem(format!(
+            "partitions need feature level {PARTITIONS}; remove feature_level_max"
+        )));
     }
     if has_lost_lines && problems.errors.len() > 1 {
         // What seems to be missing may be on a line that cannot be read.

@@ -163,6 +163,9 @@ impl KvClient {
     }
 
     /// Executes a batch of Redis commands together, and returns a reply for each.
+    ///
+    /// In a divided store, the commands of each partition run together, and partitions in any
+    /// order.
     pub fn execute(
         &self,
         commands: Vec<Vec<Bytes>>,

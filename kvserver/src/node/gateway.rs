@@ -109,7 +109,8 @@ impl Gateway {
         Ok(has_keys.then_some(*view))
     }
 
-    /// Whether a group may have split at or before `index`, so that its children have later entries.
+    /// Whether a group may have split at or before `index`, so that its children have later
+    /// entries.
     fn may_have_split(replica: &Replica, index: u64) -> bool {
         let shared = &replica.shared;
         if shared.group.applied() >= index || shared.gauges.level() < features::PARTITIONS {

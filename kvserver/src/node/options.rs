@@ -133,7 +133,7 @@ pub(super) fn wal(settings: &Settings, share: u64) -> WalOptions {
     let defaults = WalOptions::default();
     let whole_bytes = (settings.snapshot_log_bytes / SEGMENTS_MIN).min(defaults.segment_bytes);
     let segment_bytes = (whole_bytes / share).max(whole_bytes.min(SEGMENT_BYTES_MIN));
-    let reserve_bytes = segment_bytes.min(defaults.reserve_bytes);
+    let reserve_bytes = segment_bytes.min((defaults.reserve_bytes / share).max(SEGMENT_BYTES_MIN));
     WalOptions { segment_bytes, reserve_bytes, ..defaults }
 }
 

@@ -2,7 +2,6 @@
 //! methods combine the values of several handles.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -36,8 +35,6 @@ pub(super) struct Shared {
     pub traces: Arc<Traces>,
     pub repair: Repair,
     pub last_entries: LastEntries,
-    /// This node runs one of its descendants, so it has split.
-    pub has_children: AtomicBool,
 
     // Its view of the group's members.
     pub transport: Arc<RaftTransport>,
@@ -69,6 +66,11 @@ impl Shared {
         }
     }
 
+    /// See [`Gauges::has_children`].
+    pub fn has_children(&self) -> bool {
+        self.gauges.has_children.load(Relaxed)
+    }
+
     /// Whether `batch` belongs to a child of this group now. The root keeps the shared state.
     pub fn has_passed_on(&self, batch: &Batch) -> bool {
         let is_for_root = || {
@@ -76,7 +78,7 @@ impl Shared {
             self.partition.group.is_root()
                 && reaches.all(|reach| matches!(reach, Reach::Shared | Reach::Group))
         };
-        self.has_children.load(Relaxed) && !is_for_root()
+        self.has_children() && !is_for_root()
     }
 
     /// Returns the log time of the latest entry of any group.

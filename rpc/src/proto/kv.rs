@@ -196,6 +196,8 @@ pub struct CommittedRequest {
     pub stored: Option<u64>,
     #[prost(uint64, tag = 5)]
     pub archive: u64,
+    #[prost(bool, tag = 6)]
+    pub knows_splits: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

@@ -75,6 +75,8 @@ struct Position {
     slots: Option<Slots>,
     /// Every change up to this revision was passed on.
     revision: i64,
+    /// Requests name their slots. A node counts any others as an obstacle to a split.
+    names_slots: bool,
 }
 
 /// What the thread of a partition reports. It ends with anything but `Changes`.
@@ -122,8 +124,9 @@ impl Watch {
                 }
                 Event::Divided => {
                     let children = partitions_within(session, position.slots)?.into_iter();
-                    unfollowed
-                        .extend(children.map(|child| Position { slots: child.slots, ..position }));
+                    unfollowed.extend(
+                        children.map(|child| Position { revision: position.revision, ..child }),
+                    );
                 }
                 Event::Failed(error) => return Err(error),
             }
@@ -149,6 +152,9 @@ impl Watch {
 
     fn latest_positions(&self, session: &mut Session) -> Result<Vec<Position>> {
         if self.slots.is_none() {
+            if let Ok(&[only]) = partitions_within(session, None).as_deref() {
+                return Ok(vec![Position { slots: None, ..only }]);
+            }
             // An earlier release knows no option.
             let mut reply = session.execute(command!["REVISION"])?;
             if error_code(&reply) == DIVIDED && !self.filter().is_empty() {
@@ -159,7 +165,7 @@ impl Watch {
             if error_code(&reply) != DIVIDED {
                 let revision = replies::integer(&reply).or(unneeded);
                 let revision = revision.with_context(|| reply_text(&reply))?;
-                return Ok(vec![Position { slots: None, revision }]);
+                return Ok(vec![Position { slots: None, revision, names_slots: false }]);
             }
         }
         partitions_within(session, self.slots)
@@ -195,7 +201,11 @@ fn partitions_within(session: &mut Session, slots: Option<Slots>) -> Result<Vec<
         let first = wanted.first.max(first.try_into()?);
         let last = wanted.last.min(last.try_into()?);
         if first <= last {
-            positions.push(Position { slots: Some(Slots { first, last }), revision });
+            positions.push(Position {
+                slots: Some(Slots { first, last }),
+                revision,
+                names_slots: true,
+            });
         }
     }
     Ok(positions)
@@ -223,8 +233,8 @@ fn follow(
 fn next_page(client: &mut Connection, position: &mut Position, options: &Command) -> Event {
     let mut command = command!["CHANGES", position.revision.to_string()];
     command.extend_from_slice(options);
-    if let Some(slots) = position.slots {
-        command.extend(command!["SLOT", slots.to_string()]);
+    if position.names_slots {
+        command.extend(command!["SLOT", position.slots.unwrap_or(Slots::ALL).to_string()]);
     }
     let page = match client.call(&command) {
         Ok(Reply::Array(page)) => page,
@@ -232,6 +242,15 @@ fn next_page(client: &mut Connection, position: &mut Position, options: &Command
             return Event::Unavailable { cause: reply_text(&reply) };
         }
         Ok(reply) if error_code(&reply) == DIVIDED => return Event::Divided,
+        // This node runs an earlier release.
+        Ok(reply)
+            if error_code(&reply) == Some("ERR")
+                && position.names_slots
+                && position.slots.is_none() =>
+        {
+            position.names_slots = false;
+            return next_page(client, position, options);
+        }
         Ok(reply) => return Event::Failed(anyhow!("{}", reply_text(&reply))),
         Err(error) => return Event::Unavailable { cause: error.to_string() },
     };

@@ -12,18 +12,16 @@ use squall_api::partitions::Stage;
 use super::Command;
 use super::words::keyword;
 use crate::AdminClient;
-use crate::admin_client::AdminError;
 
 pub const CROSSSLOT_ADVICE: &str = "; no commands of single keys have the same effect, so import \
     with --scan, which copies whole keys, or into a database that is not split yet";
 
 /// Returns the memory of the keys of all partitions; `None` if the store was never split.
 pub fn used_bytes(admin: &mut AdminClient) -> Result<Option<u64>> {
-    let reports = match admin.partition_reports() {
-        // The nodes' release has no partitions.
-        Err(AdminError::Refused(_)) => BTreeMap::new(),
-        reports => reports?,
-    };
+    if !admin.any_node_knows_split()? {
+        return Ok(None);
+    }
+    let reports = admin.partition_reports()?;
     let splits = || reports.values().flat_map(|report| &report.map.splits);
     // A node that lags may still have the keys in a parent.
     let is_sealed =

@@ -185,7 +185,7 @@ impl Footprint {
         self.slots = Slots::Several;
     }
 
-    fn add_databases(&mut self, databases: impl IntoIterator<Item = u8>) {
+    pub(super) fn add_databases(&mut self, databases: impl IntoIterator<Item = u8>) {
         for database in databases {
             self.databases = self.databases.union(DatabaseSet::of(database));
         }
@@ -222,7 +222,7 @@ impl Footprint {
         } else if self.databases.count() > 1 {
             "CROSSSLOT Keys in request are in databases of different partitions"
         } else if self.needs_base {
-            "CROSSSLOT NEXTID belongs to another partition than the keys in request; send it alone"
+            "CROSSSLOT NEXTID belongs to another partition than this database; send it alone"
         } else {
             "CROSSSLOT Keys in request don't hash to the same slot"
         })

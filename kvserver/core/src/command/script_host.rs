@@ -124,6 +124,10 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     /// Ends the run. Returns the reply of a script that has left its partition, and undoes it.
     pub fn finish(mut self) -> Option<Frame> {
         let Some(reply) = self.misplaced.take() else {
+            if self.footprint.needs_base {
+                // The script runs in the partition of its database.
+                self.footprint.add_databases([self.db.store.selected_index() as u8]);
+            }
             let database = self.footprint.databases.first().unwrap_or(0);
             if let Some(observer) = self.db.observer
                 && (self.footprint.slots == Slots::Several || self.footprint.leaves(database))

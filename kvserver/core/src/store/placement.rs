@@ -103,7 +103,8 @@ impl Store {
         out
     }
 
-    /// Replaces the shared state by a newer one. Returns `None`, without effect, if it is malformed.
+    /// Replaces the shared state by a newer one. Returns `None`, without effect, if it is
+    /// malformed.
     pub(crate) fn adopt_shared(
         &mut self,
         version: u64,

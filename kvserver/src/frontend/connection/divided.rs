@@ -6,6 +6,7 @@
 //! A partition may postpone calls, to bound the memory of replies. The replies of others then wait
 //! here, and only the partition of the next reply runs, so that bound holds for each.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use squall_api::partitions::GroupId;
@@ -86,6 +87,7 @@ impl Connection<'_> {
         let has_waiting_replies = pipeline.iter().any(|next| next.reply.is_some());
         let partition_of = self.front.cluster.partitioner();
         let mut parts: Vec<(GroupId, Vec<usize>)> = Vec::new();
+        let mut loaders = BTreeSet::new();
         for (at, next) in pipeline.iter().enumerate() {
             let Unanswered { call: Some(call), reply: None } = next else { continue };
             let Some(group) = partition_of(self.database, call) else {
@@ -94,6 +96,17 @@ impl Connection<'_> {
                 }
                 break;
             };
+            // A script that an earlier call loads in another partition must be there first.
+            let is_elsewhere = |loader: &GroupId| *loader != group;
+            if call.script_digest().is_some() && loaders.iter().any(is_elsewhere) {
+                break;
+            }
+            if call.spec.has(flag::LUA)
+                && !call.spec.has(flag::CALLS_FUNCTION)
+                && call.script_digest().is_none()
+            {
+                loaders.insert(group);
+            }
             match parts.iter_mut().find(|(known, _)| *known == group) {
                 Some((_, positions)) => positions.push(at),
                 None => parts.push((group, vec![at])),

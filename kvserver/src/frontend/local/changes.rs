@@ -24,7 +24,7 @@ use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{
     Options, Outcome, Parsed, SYNTAX_ERROR, ensure, integer, text,
 };
-use squall_kvserver_core::command::{Call, Footprint, SEVERAL_REVISIONS, Slots};
+use squall_kvserver_core::command::{Call, Footprint, SEVERAL_REVISIONS, Slots, Spec};
 use squall_kvserver_core::store::{Change, ChangeKind};
 use squall_resp::{Frame, array, error};
 
@@ -102,17 +102,26 @@ fn slots_of(filter: &Filter, database: u8) -> SlotRange {
 /// cache uses it only as a barrier.
 #[inline]
 pub fn check_revision(connection: &Connection, call: &Call) -> Parsed<()> {
-    let is_ambiguous = call.is_bare_revision()
-        && !connection.caching.is_on()
-        && connection.front.cluster.is_divided(connection.database);
-    ensure!(!is_ambiguous, SEVERAL_REVISIONS);
+    if call.is_bare_revision() && !connection.caching.is_on() {
+        let Connection { front, database, .. } = connection;
+        front.shared.crossings.count_whole(*database, call.spec);
+        ensure!(!front.cluster.is_divided(*database), SEVERAL_REVISIONS);
+    }
     Ok(())
 }
 
 pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let Request { seen, filter, slots, count_max, wait } = Request::parse(args)?;
     let database = connection.database;
+    // A client that names slots can follow a split.
+    let names_slots = slots.is_some();
     let slots = slots.unwrap_or_else(|| slots_of(&filter, database));
+    if !names_slots
+        && slots == ALL_SLOTS
+        && let Some(command) = Spec::named(b"changes")
+    {
+        connection.front.shared.crossings.count_whole(database, command);
+    }
     let has_all = |own: &SlotRange| own.contains(slots.start()) && own.contains(slots.end());
     let partitions = connection.front.cluster.slot_ranges(database);
     ensure!(partitions.iter().any(|(own, _)| has_all(own)), SEVERAL_REVISIONS);

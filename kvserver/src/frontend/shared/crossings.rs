@@ -61,6 +61,13 @@ impl Crossings {
         }
     }
 
+    /// Counts a command that needs one partition to have all keys of `database`.
+    pub fn count_whole(&self, database: u8, command: &Spec) {
+        let mut footprint = Footprint::default();
+        footprint.add_prefix(database, b"");
+        self.count(&footprint, command);
+    }
+
     /// Counts one command, if it crosses slots or databases.
     pub fn count(&self, footprint: &Footprint, command: &Spec) {
         let affected =

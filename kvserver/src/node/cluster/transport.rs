@@ -24,6 +24,8 @@ use crate::node::replica::RaftGroup;
 
 pub(crate) struct RaftTransport {
     pub group: GroupId,
+    /// This member votes also while it is empty; see `Raft::vote_by_incarnation`.
+    pub votes_by_incarnation: bool,
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
     pub sites: Arc<Sites>,
@@ -70,7 +72,13 @@ impl RaftTransport {
             let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
             self.clock.receive(from, readings, leader_term);
         }
+        // A candidate that was restored counts the vote of any disk, also of one that has lost
+        // data.
+        let withholds_vote = self.votes_by_incarnation && is_receiver_unbound;
         for message in batch.messages {
+            if withholds_vote && matches!(message.body, Some(Body::PreVote(_) | Body::Vote(_))) {
+                continue;
+            }
             match wire::from_wire(message) {
                 Some(message) => group.receive(from, message),
                 None => log::warn!(

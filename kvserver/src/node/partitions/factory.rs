@@ -2,12 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 
 use squall_api::features;
 use squall_api::partitions::{GroupId, Partition};
 use squall_client::config::{ConfigFile, MemberAddress};
+use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Offspring};
 use squall_raft::RaftError;
@@ -70,12 +70,16 @@ impl Startup {
     }
 }
 
+/// How many groups write a snapshot at once. More would take disk and cores from the logs.
+const SNAPSHOT_WRITERS_MAX: usize = 2;
+
 pub(super) struct Factory {
     pub file: Arc<ConfigFile>,
     pub startup: Startup,
     options: NodeOptions,
     /// That of the root's log.
     incarnation: u64,
+    root_members: Arc<Members>,
     offspring: mpsc::Sender<Offspring>,
     front_state: Arc<SharedState>,
     node_gauges: Arc<NodeGauges>,
@@ -83,6 +87,7 @@ pub(super) struct Factory {
     origins: Arc<Origins>,
     clock: Arc<Clock>,
     levels: Arc<FeatureLevels>,
+    snapshot_turns: Arc<Semaphore>,
 }
 
 impl Factory {
@@ -114,6 +119,7 @@ impl Factory {
             startup,
             options,
             incarnation: storage.recovered.incarnation,
+            root_members: Arc::default(),
             offspring,
             front_state: Arc::new(front_state),
             node_gauges: Arc::default(),
@@ -121,6 +127,7 @@ impl Factory {
             origins: Arc::new(origins),
             clock: Arc::new(Clock::new(id)),
             levels: Arc::new(levels),
+            snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
         Ok((factory, Stored { partition: Partition::UNSPLIT, storage, repair }))
     }
@@ -181,7 +188,8 @@ impl Factory {
         let (id, group_id) = (self.startup.id(), partition.group);
         let settings = &self.file.cluster.settings;
         let disk_space = Arc::<DiskSpace>::default();
-        let transport = Arc::new(self.create_transport(group_id, disk_space.clone())?);
+        let transport =
+            Arc::new(self.create_transport(group_id, inherits_members, disk_space.clone())?);
 
         let gauges = self.node_gauges.of(group_id).clone();
         let feed_bytes_max = settings.watch_history_bytes / options::share_of(partition);
@@ -217,6 +225,10 @@ impl Factory {
         start_options.seed = seed;
         // A majority may need a member that has missed the seal.
         start_options.votes_by_incarnation = inherits_members;
+        start_options.snapshot_turns = Some(self.snapshot_turns.clone());
+        if !group_id.is_root() {
+            start_options.expected_members = (*self.root_members.get()).clone();
+        }
         let group = Group::start_with(config, storage, transport.clone(), machine, start_options)
             .map_err(|source| self.startup.data_error(group_id, source))?;
         let shared = Arc::new(Shared {
@@ -229,7 +241,6 @@ impl Factory {
             traces,
             repair,
             last_entries: LastEntries::default(),
-            has_children: AtomicBool::new(false),
             peers: transport.peers.clone(),
             members: transport.members.clone(),
             disks: transport.disks.clone(),
@@ -249,12 +260,14 @@ impl Factory {
     fn create_transport(
         &self,
         group: GroupId,
+        votes_by_incarnation: bool,
         disk_space: Arc<DiskSpace>,
     ) -> Result<RaftTransport, NodeError> {
         let (id, settings) = (self.startup.id(), &self.file.cluster.settings);
-        let members = Arc::<Members>::default();
+        let members = if group.is_root() { self.root_members.clone() } else { Arc::default() };
         Ok(RaftTransport {
             group,
+            votes_by_incarnation,
             peers: Arc::new(self.startup.create_peers(group)?),
             disks: Arc::new(DiskAdmission::new(
                 id,

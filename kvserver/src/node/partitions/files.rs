@@ -131,8 +131,8 @@ pub(super) fn retire(node_dir: &Path, group: GroupId) -> io::Result<()> {
     Ok(())
 }
 
-/// Raises the commit index of each parent to the seal at which a child's log begins. A child without
-/// a snapshot then gets its state again even if the parent never has another leader.
+/// Raises the commit index of each parent to the seal at which a child's log begins. A child
+/// without a snapshot then gets its state again even if the parent never has another leader.
 pub(super) fn note_committed_seals(root: &mut Stored, partitions: &mut [Stored]) {
     let seal_of = |child: &Stored| (child.partition.parent, child.storage.recovered.snapshot);
     let unsaved = partitions.iter().filter(|child| !child.has_snapshot());

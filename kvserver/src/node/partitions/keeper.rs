@@ -1,8 +1,9 @@
 //! The task that gives a node a replica of each partition, and deletes those that have retired.
 //!
-//! A partition starts from its snapshot, from its parent's seal, or empty. Empty is always safe: the
-//! member is then one that lags. But it costs a transfer of the whole state, and a majority of such
-//! members could not elect a leader. So the keeper waits while an ancestor may still apply the seal.
+//! A partition starts from its snapshot, from its parent's seal, or empty. Empty is always safe:
+//! the member is then one that lags. But it costs a transfer of the whole state, and a majority of
+//! such members could not elect a leader. So the keeper waits while an ancestor may still apply the
+//! seal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +112,7 @@ impl Keeper {
         self.delete_retired(map)?;
         for replica in self.partitions.replicas.all() {
             replica.shared.last_entries.expire();
-            if replica.shared.has_children.load(Relaxed) {
+            if replica.shared.has_children() {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
             } else if !replica.group_id().is_root() {
                 publish_progress(replica);
@@ -142,8 +143,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Creates the children's files, and counts some records for them. Returns whether this node can
-    /// do no more before the seal.
+    /// Creates the children's files, and counts some records for them. Returns whether this node
+    /// can do no more before the seal.
     fn prepare(&mut self, split: &Split) -> Result<bool, NodeError> {
         let partitions = self.partitions.clone();
         let Some(parent) = partitions.replicas.get(split.parent) else { return Ok(true) };
@@ -289,7 +290,6 @@ impl Keeper {
                 replica.last_entries.save(&replica.group);
                 stop_group(&replica.group);
                 replica.peers.close();
-                replica.gauges.clear();
             }
             self.waiting.remove(&group);
             let startup = &partitions.factory.startup;
@@ -322,7 +322,7 @@ fn start(
     partitions.replicas.add(replica.clone());
     partitions.start_tasks_of(&replica);
     // Watchers continue at the children.
-    let has_split = |other: &&Arc<Replica>| other.shared.has_children.load(Relaxed);
+    let has_split = |other: &&Arc<Replica>| other.shared.has_children();
     partitions
         .replicas
         .all()

@@ -2,8 +2,8 @@
 //!
 //! A split takes four steps, and the root records how far it has come:
 //!
-//! 1. **Plan.** The root records the children. Each node creates their logs, and counts the parent's
-//!    records for them in the background.
+//! 1. **Plan.** The root records the children. Each node creates their logs, and counts the
+//!    parent's records for them in the background.
 //! 2. **Seal.** Once a majority is prepared, the root's leader proposes the seal to the parent. Its
 //!    state moves to the children, and it refuses later requests.
 //! 3. **Start.** Each node starts the children from memory. Their logs continue after the seal, and
@@ -92,6 +92,8 @@ impl Partitions {
             is_stopped: StdMutex::default(),
             failure: OnceLock::new(),
         });
+        // The partitions need the root's members, which its Raft loop reports first of all.
+        let _ = partitions.replicas.root().shared.group.status();
         let (saved, unsaved) = stored.into_iter().partition(Stored::has_snapshot);
         let start = |stored| partitions.factory.start(stored, None);
         let mut result = Ok(());
@@ -169,9 +171,10 @@ impl Partitions {
     pub fn wait(&self) -> Result<(), Arc<RaftError>> {
         let root = &self.replicas.root().shared;
         let ended = root.group.wait();
+        let is_removed = ended.as_ref().is_err_and(|cause| matches!(**cause, RaftError::Evicted));
         let result = root.repair.outcome().map_err(Arc::new).and(ended);
         let result = result.and_then(|()| self.failure.get().cloned().map_or(Ok(()), Err));
-        if result.as_ref().is_err_and(|cause| matches!(**cause, RaftError::Evicted)) {
+        if is_removed {
             // The partitions may need this node's vote for its own removal.
             let started = Instant::now();
             let is_member = |replica: &Arc<Replica>| {

@@ -97,8 +97,8 @@ fn check_crossings(
     }
     match recent.into_iter().min().filter(|((seconds, _), ..)| *seconds < CROSSING_SECONDS_MAX) {
         Some(((seconds, command), id, what)) => Err(format!(
-            "clients use commands in database {database} that would fail after the split: {seconds} \
-             s ago node {id} ran {} with {what}. Change the application, or add --force",
+            "clients use commands in database {database} that would fail after the split: \
+             {seconds} s ago node {id} ran {} with {what}. Change the application, or add --force",
             command.to_uppercase()
         )),
         None => Ok(()),

@@ -1,5 +1,5 @@
-//! The task by which the root's leader advances a split. All that it knows is in the root and in the
-//! nodes' reports, so any later leader continues.
+//! The task by which the root's leader advances a split. All that it knows is in the root and in
+//! the nodes' reports, so any later leader continues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::steward::preferred_leaders;
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
 /// After this long in one stage, a majority no longer waits for the other members that respond.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LAGGARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(partitions: &Partitions) {
     let root = &partitions.replicas.root().shared;
@@ -77,7 +77,7 @@ struct Splitter<'a> {
     map: &'a PartitionMap,
     members: Arc<Membership>,
     reports: BTreeMap<NodeId, NodeReport>,
-    is_patient: bool,
+    waits_for_all: bool,
 }
 
 impl<'a> Splitter<'a> {
@@ -87,7 +87,7 @@ impl<'a> Splitter<'a> {
             map,
             members: partitions.replicas.root().shared.members.get(),
             reports: partitions.reports(),
-            is_patient: since.elapsed() < PATIENCE,
+            waits_for_all: since.elapsed() < LAGGARD_TIMEOUT,
         }
     }
 
@@ -110,7 +110,7 @@ impl<'a> Splitter<'a> {
     /// Whether `test` holds for a majority, and for a while also for all that respond.
     fn holds(&self, test: impl Fn(&NodeReport) -> bool) -> bool {
         self.members.has_quorum(|id| self.reports.get(&id).is_some_and(&test))
-            && (!self.is_patient || self.reports.values().all(&test))
+            && (!self.waits_for_all || self.reports.values().all(&test))
     }
 
     fn is_sealed(&self, split: &Split) -> bool {
@@ -127,6 +127,8 @@ impl<'a> Splitter<'a> {
             // A member whose incarnation is unknown would not vote in the children.
             self.members.get(report.node_id).is_some_and(|member| member.incarnation != 0)
                 && report.replica(split.parent).is_some_and(|parent| parent.is_prepared)
+                // The children could not start their logs.
+                && report.replicas.iter().all(|replica| !replica.is_disk_full)
         };
         let roles =
             |members: &Membership| Vec::from_iter(members.iter().map(|(id, _, role)| (id, role)));

@@ -23,8 +23,8 @@ const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// A successor that has applied fewer entries than this behind the leader would delay requests.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// Returns the node that should lead each partition: the voters take them in turn. The partitions of
-/// a database are adjacent, so each database is spread evenly, too.
+/// Returns the node that should lead each partition: the voters take them in turn. The partitions
+/// of a database are adjacent, so each database is spread evenly, too.
 pub(super) fn preferred_leaders(
     map: &PartitionMap,
     voters: &[NodeId],
@@ -110,23 +110,24 @@ fn next_step(present: &Membership, wanted: &Membership) -> Option<Step> {
     if wanted.is_empty() || wanted.is_joint() || present.is_joint() {
         return None;
     }
-    // A member whose disk was replaced leaves before it comes back.
-    let leaving = present.iter().find(|(id, member, _)| !wanted.admits(*id, member.incarnation));
-    let joining = wanted.iter().find(|(id, ..)| !present.contains(*id));
     let voters =
         |members: &Membership| Vec::from_iter(members.ids().filter(|id| members.is_voter(*id)));
-    let is_last_voter = |id| voters(present) == [id];
-    match (leaving, joining) {
-        (Some((id, ..)), _) if !is_last_voter(id) => {
-            Some(Step::Change(MemberChange::Remove { id }))
-        }
-        (_, Some((id, member, _))) => Some(Step::Change(MemberChange::AddLearner {
-            id,
-            address: member.address.clone(),
-            incarnation: member.incarnation,
-        })),
-        _ => (voters(present) != voters(wanted)).then(|| Step::Voters(voters(wanted))),
+    let remove = |id| Step::Change(MemberChange::Remove { id });
+    let leaving =
+        || present.iter().filter(|(id, member, _)| !wanted.admits(*id, member.incarnation));
+    // A member whose disk was replaced leaves before it comes back. Any other leaves last, so that
+    // its successor has the data first.
+    if let Some((replaced, ..)) = leaving().find(|(id, ..)| wanted.contains(*id)) {
+        return Some(remove(replaced));
     }
+    if let Some((id, member, _)) = wanted.iter().find(|(id, ..)| !present.contains(*id)) {
+        let (address, incarnation) = (member.address.clone(), member.incarnation);
+        return Some(Step::Change(MemberChange::AddLearner { id, address, incarnation }));
+    }
+    if wanted.ids().any(|id| wanted.is_voter(id) != present.is_voter(id)) {
+        return Some(Step::Voters(voters(wanted)));
+    }
+    leaving().next().map(|(id, ..)| remove(id))
 }
 
 /// Hands each of `due` to its preferred leader, among the voters that can take it.
@@ -161,8 +162,8 @@ fn spread_leaders(partitions: &Partitions, due: &[&Arc<Replica>]) {
     }
 }
 
-/// As [`preferred_leaders`], while only some voters are `up`. The partitions of the others go to the
-/// nodes that have the fewest, and no other partition moves.
+/// As [`preferred_leaders`], while only some voters are `up`. The partitions of the others go to
+/// the nodes that have the fewest, and no other partition moves.
 fn leaders_among(
     map: &PartitionMap,
     voters: &[NodeId],

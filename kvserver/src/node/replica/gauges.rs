@@ -46,9 +46,13 @@ pub(crate) struct Gauges {
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
     pub has_unsaved_children: AtomicBool,
+    /// This node runs one of the group's descendants, so the group has split. Its replica may still
+    /// have the keys, if it lags or replays its log.
+    pub has_children: AtomicBool,
 }
 
-/// The gauges of all replicas that a node has started. Those of a group that has split count no keys.
+/// The gauges of all replicas that a node has started. Those of a group that has split count no
+/// keys.
 pub(crate) struct NodeGauges {
     by_group: [OnceLock<Arc<Gauges>>; GROUPS_MAX],
     /// Above the number of each group that has gauges.
@@ -71,13 +75,13 @@ impl NodeGauges {
         self.by_group[..self.end.load(Relaxed)].iter().filter_map(OnceLock::get)
     }
 
-    /// Returns the gauges of the other groups that have keys. A root that replays its log from
-    /// before the first split does not count.
+    /// Returns the gauges of the other groups that have keys.
     #[inline]
     pub fn except(&self, own: GroupId) -> impl Iterator<Item = &Arc<Gauges>> {
-        let partitions = self.by_group[..self.end.load(Relaxed)].iter().enumerate().skip(1);
-        let others = partitions.filter(move |(index, _)| *index != own.index());
-        others.filter_map(|(_, gauges)| gauges.get())
+        let all = self.by_group[..self.end.load(Relaxed)].iter().enumerate();
+        let others = all.filter(move |(index, _)| *index != own.index());
+        let started = others.filter_map(|(_, gauges)| gauges.get());
+        started.filter(|gauges| !gauges.has_children.load(Relaxed))
     }
 }
 
@@ -202,14 +206,6 @@ impl Gauges {
     /// Whether expired or cleared keys wait to be removed by an entry.
     pub fn is_tick_due(&self, now_ms: u64) -> bool {
         self.tick_due_ms.load(Relaxed) <= now_ms
-    }
-
-    /// Counts no keys from now on. For a replica that was deleted before it has applied its seal.
-    pub fn clear(&self) {
-        for gauge in [&self.keys, &self.expiring_keys, &self.store_bytes, &self.counted_bytes] {
-            gauge.store(0, Relaxed);
-        }
-        self.details.lock().user_bytes.clear();
     }
 
     pub(super) fn count_panics(&self, panics: u64) {

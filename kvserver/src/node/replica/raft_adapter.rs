@@ -47,8 +47,8 @@ pub(crate) fn stop_group(group: &RaftGroup) {
     }
 }
 
-/// Runs `work` on the applier, between two entries and on whatever state that has. It must be short,
-/// and must not change replicated state. Returns `None` if the group has stopped.
+/// Runs `work` on the applier, between two entries and on whatever state that has. It must be
+/// short, and must not change replicated state. Returns `None` if the group has stopped.
 ///
 /// # Blocking
 /// Until the applier has run it.

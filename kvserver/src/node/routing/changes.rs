@@ -3,7 +3,6 @@
 //! A child's revisions continue those of its parent. So a watcher needs only its revision to pass
 //! from the parent's feed to the child's.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::Partition;
@@ -36,7 +35,7 @@ impl Replicas {
                 Ok(page) => (page, false),
             };
             let has_child = || {
-                shared.has_children.load(Relaxed)
+                shared.has_children()
                     && self.wait_for_routes(routes, Instant::now(), &|| !left().is_zero())
             };
             if !page.changes.is_empty() || !(has_more || has_child()) {

@@ -1,15 +1,17 @@
 //! Runs the batch of a `KvClient` in a store with partitions. Any node does that.
 //!
 //! The client numbers its requests and repeats them itself. Its session is open in every partition,
-//! and each gets at most one entry for a number. That entry has placeholders in the positions of the
-//! other partitions' calls. So the replies keep their positions, however a split divides the calls
-//! between two attempts.
+//! and each gets at most one entry for a number. That entry has placeholders in the positions of
+//! the other partitions' calls. So the replies keep their positions, however a split divides the
+//! calls between two attempts.
 
 use std::sync::Arc;
 
 use squall_api::partitions::{DatabaseSet, Partition};
 use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, SEVERAL_REVISIONS, Shortage};
+use squall_kvserver_core::command::{
+    Batch, Call, Footprint, Reach, SEVERAL_REVISIONS, Shortage, flag,
+};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
@@ -56,6 +58,20 @@ impl<'a> Steps<'a> {
         };
         self.0.iter().map(call_for).collect()
     }
+}
+
+/// The replies of one partition.
+struct Part {
+    /// One for each call; `None` where the call is another partition's.
+    replies: Vec<Option<Frame>>,
+    /// The reply to the [`signature`], which a batch has if it merges replies.
+    author: Option<Frame>,
+}
+
+/// Returns a call whose reply shows which group has run a batch. All children of a split repeat
+/// their parent's replies to a retry, and a merge must count those once.
+fn signature(partition: &Partition) -> Call {
+    Call::of("echo", &[partition.group.to_string().into()])
 }
 
 /// What a partition does with a call.
@@ -110,21 +126,23 @@ impl Dispatcher {
         if is_divided {
             self.check_sessions(&request, &steps)?;
         }
+        // Later calls may use what these load.
+        let leading = steps.0.iter().take_while(|(call, _)| is_shared(call));
+        let mut replies =
+            Vec::from_iter(leading.map(|(call, _)| self.change_shared(connection, call)));
+        let merges = steps.0.iter().any(|(call, _)| call.merge().is_some());
         let run = |routes: &Routes, partition: &Partition, _: IsWanted| {
-            let calls = steps.calls_for(routes, partition);
-            let is_own = Vec::from_iter(
-                steps.0.iter().map(|step| role(routes, partition, *step) != Role::None),
-            );
-            let replies = match self.send(partition, &request, request.session, calls) {
-                Err(refusal) if is_divided && is_refusal(&refusal) => {
-                    Some(vec![BackendError::from(refusal).into(); is_own.len()])
-                }
-                result => result?,
+            let mut calls = steps.calls_for(routes, partition);
+            calls.extend(merges.then(|| signature(partition)));
+            let Some(replies) = self.send_admitted(partition, &request, calls, is_divided)? else {
+                return Ok(None);
             };
-            let own = |(reply, is_own): (Frame, bool)| {
+            let own = |(reply, step): (Frame, &(&Call, u8))| {
+                let is_own = role(routes, partition, *step) != Role::None;
                 (is_own && !Shortage::is_placeholder_reply(&reply)).then_some(reply)
             };
-            Ok(replies.map(|replies| Vec::from_iter(replies.into_iter().zip(is_own).map(own))))
+            let author = replies.get(steps.0.len()).cloned();
+            Ok(Some(Part { replies: replies.into_iter().zip(&steps.0).map(own).collect(), author }))
         };
         let mut parts = self.on_each(
             &request,
@@ -134,19 +152,15 @@ impl Dispatcher {
         )?;
         self.check_root(&request.commands, ALWAYS)?;
 
-        let mut replies = Vec::new();
-        for (at, (call, database)) in steps.0.iter().enumerate() {
-            let mut given =
-                Vec::from_iter(parts.iter_mut().filter_map(|part| part.get_mut(at)?.take()));
+        for (at, (call, database)) in steps.0.iter().enumerate().skip(replies.len()) {
+            let mut given = take_replies(&mut parts, at);
             replies.push(match (call.merge(), given.pop()) {
                 (_, Some(_)) if call.is_bare_revision() && !given.is_empty() => SEVERAL_REVISIONS,
                 (Some(merge), Some(last)) => {
                     merge_replies(merge, call, [given, vec![last]].concat())
                 }
                 (None, Some(reply)) => reply,
-                (_, None) if call.spec.action.reach == Reach::Shared => {
-                    self.change_shared(connection, call)
-                }
+                (_, None) if is_shared(call) => self.change_shared(connection, call),
                 (_, None) => Footprint::of([*call], *database).refusal(),
             });
         }
@@ -178,6 +192,43 @@ impl Dispatcher {
         self.on_each(&without_effect, ALWAYS, is_needed, touch).map(drop)
     }
 
+    /// As [`Self::send`]. A lack of memory or disk space fails only the calls that need it.
+    ///
+    /// The partition refuses before it looks at the session, so only an entry without those calls
+    /// shows whether an earlier attempt has run them.
+    fn send_admitted(
+        &self,
+        partition: &Partition,
+        request: &Request<Batch>,
+        calls: Vec<Call>,
+        is_divided: bool,
+    ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
+        let (shortage, refusal) =
+            match self.send(partition, request, request.session, calls.clone()) {
+                Err(refusal @ ExecuteFailure::OutOfMemory(_)) => (Shortage::Memory, refusal),
+                Err(refusal @ ExecuteFailure::DiskFull(_)) => (Shortage::Disk, refusal),
+                result => return result,
+            };
+        // The later steps of an import would publish a key that lacks a part.
+        let is_import = request.commands.has(flag::IMPORT);
+        if !is_divided && (is_import || !shortage.divides(&calls)) {
+            return Err(refusal);
+        }
+        let placeholder = Shortage::placeholder();
+        let is_refused = |call: &Call| {
+            shortage.refuses(call) || (is_import && call.spec.number != placeholder.spec.number)
+        };
+        let admitted = calls.iter().map(|call| if is_refused(call) { &placeholder } else { call });
+        let mut replies =
+            self.send(partition, request, request.session, admitted.cloned().collect())?;
+        for (reply, call) in replies.iter_mut().flatten().zip(&calls) {
+            if is_refused(call) && Shortage::is_placeholder_reply(reply) {
+                *reply = BackendError::from(refusal.clone()).into();
+            }
+        }
+        Ok(replies)
+    }
+
     /// Returns `None` if the partition has split, and nothing has run.
     fn send(
         &self,
@@ -188,13 +239,13 @@ impl Dispatcher {
     ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
         use ExecuteFailure::{NotLeader, Stopped, Unreachable};
         let replica = self.replicas.of(partition.group);
+        // A group that had all keys has run the batch without a signature.
+        let replies_min = calls.len().min(request.commands.calls.len());
         let batch = Batch { calls, has_sought_scripts: true, ..Batch::default() };
         let part = Request { session, commands: Arc::new(batch), ..request.clone() };
         match replica.router.route(&part, ALWAYS) {
             Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
-            Ok(executed) if executed.replies.len() < part.commands.calls.len() => {
-                Err(lost_bundle())
-            }
+            Ok(executed) if executed.replies.len() < replies_min => Err(lost_bundle()),
             Ok(executed) => Ok(Some(executed.replies)),
             Err(NotLeader { .. } | Unreachable(_) | Stopped)
                 if replica.shared.has_passed_on(&part.commands) =>
@@ -216,10 +267,20 @@ impl Dispatcher {
     }
 }
 
-/// Whether a repetition would fail in the same way.
-fn is_refusal(failure: &ExecuteFailure) -> bool {
-    matches!(
-        failure,
-        ExecuteFailure::Refused(_) | ExecuteFailure::OutOfMemory(_) | ExecuteFailure::DiskFull(_)
-    )
+fn is_shared(call: &Call) -> bool {
+    call.spec.action.reach == Reach::Shared
+}
+
+/// Takes the replies to the call at position `at`, one of each author.
+fn take_replies(parts: &mut [Part], at: usize) -> Vec<Frame> {
+    let (mut replies, mut authors) = (Vec::new(), Vec::new());
+    for Part { replies: own, author } in parts {
+        if let Some(reply) = own.get_mut(at).and_then(Option::take)
+            && !authors.contains(&&*author)
+        {
+            replies.push(reply);
+            authors.push(&*author);
+        }
+    }
+    replies
 }

@@ -1,8 +1,9 @@
 //! Runs a connection's batch at the group that has its keys, also while that group splits.
 //!
-//! A request that the parent has refused is routed again. One that is *in doubt* may have run before
-//! the seal. The children have inherited its session, so it is repeated there with its number: as it
-//! is if one child has all its keys, and else with placeholders, which only fetch its replies.
+//! A request that the parent has refused is routed again. One that is *in doubt* may have run
+//! before the seal. The children have inherited its session, so it is repeated there with its
+//! number: as it is if one child has all its keys, and else with placeholders, which only fetch its
+//! replies.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -205,7 +206,8 @@ impl Dispatcher {
         Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
     }
 
-    /// Decides what the result of an attempt means if the group has split; see [`Self::execute_at`].
+    /// Decides what the result of an attempt means if the group has split; see
+    /// [`Self::execute_at`].
     fn settle(
         &self,
         result: Dispatched,
@@ -231,7 +233,8 @@ impl Dispatcher {
         }
     }
 
-    /// Repeats a request that is blocked or in doubt, at the group that has its session's state now.
+    /// Repeats a request that is blocked or in doubt, at the group that has its session's state
+    /// now.
     pub fn repeat(&self, request: &Request<Batch>) -> Dispatched {
         let batch = &request.commands;
         let outcome = self.repeat_pinned(request, None, &|| true)?;

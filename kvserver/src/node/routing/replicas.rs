@@ -81,7 +81,7 @@ impl Replicas {
                 .iter()
                 .any(|other| other.group > own.group && own.scope.includes(other.scope))
             {
-                shared.has_children.store(true, Relaxed);
+                shared.gauges.has_children.store(true, Relaxed);
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Finds the scripts that a partition lacks.
 //!
-//! Each partition has its own loaded scripts, but a client loads a script once. So a partition stops
-//! at an unknown digest, and the node sends the call again with the text from another replica.
+//! Each partition has its own loaded scripts, but a client loads a script once. So a partition
+//! stops at an unknown digest, and the node sends the call again with the text from another
+//! replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

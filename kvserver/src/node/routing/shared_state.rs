@@ -88,5 +88,8 @@ fn request_of(call: Call) -> Request<Batch> {
 }
 
 fn unexpected(replies: &[Frame]) -> ExecuteFailure {
-    ExecuteFailure::Refused(format!("an unexpected reply: {replies:?}"))
+    ExecuteFailure::Refused(match replies {
+        [Frame::Error(text), ..] => text.to_string(),
+        _ => "the reply about the shared state has an unknown form".into(),
+    })
 }

@@ -37,6 +37,9 @@ pub(super) fn serve(
     cluster_id: u128,
     request: &CommittedRequest,
 ) -> Result<CommittedResponse, Status> {
+    if !request.knows_splits && shared.gauges.placement().is_sealed() {
+        return Err(failed("the store has partitions; upgrade the backup process"));
+    }
     if let Some(stored) = request.stored {
         // That entry too, for its fingerprint.
         shared.group.hold_entries(request.archive, stored);

@@ -7,7 +7,6 @@
 //! Each replica has one. The level, the clock and the explanations are the root's concern.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use squall_api::features;
@@ -73,7 +72,7 @@ impl Upkeep<'_> {
 
     /// Clients do not depend on a group that has split.
     fn has_keys(&self) -> bool {
-        !self.shared.has_children.load(Relaxed)
+        !self.shared.has_children()
     }
 
     fn wait_for_leader(&self, raft: &Status) {

@@ -152,7 +152,8 @@ impl Layout {
             let saved = children.filter(|(_, replica)| replica.is_saved).count();
             let all = nodes * split.children.len();
             format!(
-                "the children of partition {parent} serve, and have {saved} of {all} snapshots{rest}"
+                "the children of partition {parent} serve, and have {saved} of {all} \
+                 snapshots{rest}"
             )
         })
     }

@@ -49,8 +49,7 @@ impl Split {
         let partitions = layout.partitions().len();
         if layout.reports.values().all(|report| report.workers == 1) && partitions > 1 {
             progress.warn(format_args!(
-                "the nodes have one worker each. To use more cores, restart them one by one, \
-                 without --workers 1"
+                "the nodes have one worker each. To use more cores, restart them one by one"
             ));
         }
         Ok(layout)

@@ -9,6 +9,7 @@ mod memory;
 mod redis_8;
 mod replicas;
 mod scripts;
+mod split;
 mod streams;
 
 use squall_api::features;

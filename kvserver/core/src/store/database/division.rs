@@ -4,7 +4,8 @@
 //! and counting them for each part takes a pass over all records. A replica makes that pass in
 //! small steps before the seal, and follows the changes of the records that it has passed.
 //!
-//! This is derived data. A replica that lacks it, as after a restart or a flush, counts at the seal.
+//! This is derived data. A replica that lacks it, as after a restart or a flush, counts at the
+//! seal.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

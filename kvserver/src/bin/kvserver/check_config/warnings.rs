@@ -5,7 +5,7 @@ use std::path::Path;
 
 use squall_health::certificates::{Certificate, days, wall_ms};
 use squall_kvserver::config::{ClusterConfig, ConfigFile, ConfigReport, NodeConfig, Problem};
-use squall_kvserver::features::{LEVEL, PARTITIONS};
+use squall_kvserver::features::LEVEL;
 use squall_kvserver::node::data_dir;
 use squall_rpc::tls::Tls;
 
@@ -132,9 +132,7 @@ impl Search<'_> {
         }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let is_unsplit = |node: &NodeConfig| is_unsplit(&data_dir(data, node.id));
-        let message = if cluster.settings.feature_level_max < PARTITIONS.into() {
-            format!("has no effect below feature level {PARTITIONS}; raise feature_level_max")
-        } else if cluster.nodes.iter().any(is_unsplit) {
+        let message = if cluster.nodes.iter().any(is_unsplit) {
             format!(
                 "has no effect on a cluster that has had a write; run `kvctl database split 0 \
                  --into {count}`"
