@@ -7,10 +7,10 @@ PROGRAMS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stre
 BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_load \
 	bench_store_load comprehensive_performance_test
 
-.PHONY: all run check test test-long test-scenarios compat differential million connections \
-	models arm64 allocators glibc soak sim scenarios planted bench bench-runtime bench-store \
-	bench-page bench-backups bench-partitions instructions perf clean console install-c deb \
-	release fiberize FORCE
+.PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \
+	connections models arm64 allocators glibc soak sim scenarios planted bench bench-runtime \
+	bench-store bench-page bench-backups bench-partitions instructions perf clean console \
+	install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -54,9 +54,18 @@ run:
 test:
 	cargo test --workspace
 
-# The tests that `make test` ignores because they take long, except the next target's.
+# The tests that `make test` ignores because they take long, except those of the next two targets.
 test-long:
-	cargo test --workspace --tests -- --ignored --skip scenario::
+	cargo test --workspace --tests -- --ignored --skip scenario:: --skip upgrade::million
+
+# A million keys that the commit RELEASED has written are upgraded and split under load.
+RELEASED = 52d8693
+test-upgrade: bin/kvserver
+	mkdir -p target/$(RELEASED) && git archive $(RELEASED) | tar -x -C target/$(RELEASED)
+	cd target/$(RELEASED) && cargo build --release --bin kvserver
+	SQUALL_RELEASED=$(CURDIR)/target/$(RELEASED)/target/release/kvserver \
+	SQUALL_CURRENT=$(CURDIR)/bin/kvserver \
+		cargo test --workspace --test cluster -- --ignored --nocapture upgrade::million
 
 # The simulation's scenarios with debug assertions. `make scenarios` is faster, without them.
 test-scenarios:

@@ -5,6 +5,8 @@
 //! a backup of the snapshot's state. Never write one again. `level-6-redis-8.tar.gz` has only data
 //! directories, with the types and settings that level 6 takes from Redis 8.
 //! `level-6-bundles.tar.gz` has a log whose entries have the requests of several clients.
+//! `level-6-partitions.tar.gz` has state format 8: the directory of one node after three splits,
+//! and a backup's directory.
 
 use std::fmt::Display;
 use std::process::Command;
@@ -160,4 +162,35 @@ fn backup_restores() {
             check_safeguards(cluster.redis(1), 1);
         }
     }
+}
+
+/// The numbers below 100 are in the snapshots, and the others in the partitions' logs.
+fn check_partitions(cluster: &Cluster, keys: usize) {
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.run("AUTH app secret;DBSIZE"), format!("OK, {keys}"));
+    for number in 0..keys {
+        assert_eq!(redis.run(&format!("GET key:{number}")), format!("value {number}"));
+    }
+    assert!(redis.run("MGET key:0 key:1").starts_with("CROSSSLOT"));
+    assert_eq!(redis.run("FCALL answer 0;SELECT 3;LRANGE list 0 -1"), "42, OK, [a b]");
+    assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy allkeys-lfu]");
+    let list = cluster.kvctl_ok(&["partition", "list"]);
+    assert!(list.contains("slots 4096-8191") && list.contains("databases 1-15"), "{list}");
+}
+
+#[test]
+fn partitions_open_and_restore() {
+    let prepare = |id| Cluster::prepare_to_grow(1, 1, &[id, "leader_wait_timeout_ms=30000"]);
+    let mut cluster = prepare(CLUSTER_ID);
+    unpack(&cluster, "6-partitions", "data");
+    cluster.start_all();
+    check_partitions(&cluster, 150);
+
+    let mut cluster = prepare("cluster_id=6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b");
+    unpack(&cluster, "6-partitions", "backup");
+    let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
+    let (backup, data) = (backup.to_str().unwrap(), data.to_str().unwrap());
+    cluster.kvctl_ok(&["snapshot", "restore", backup, "--data-dir", data]);
+    cluster.start_all();
+    check_partitions(&cluster, 100);
 }

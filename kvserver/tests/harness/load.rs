@@ -148,7 +148,8 @@ fn outcome(reply: Option<&Reply>) -> Outcome {
 
 impl Journal {
     fn key(&self, round: u64) -> String {
-        format!("key:{}:{round}", self.name)
+        // The tag lets `MGET` read a writer's keys in a divided database.
+        format!("key:{{{}}}:{round}", self.name)
     }
 
     fn register(&self) -> String {

@@ -51,6 +51,10 @@ pub struct Ports {
 /// A cluster below a temporary directory.
 pub struct Cluster {
     pub ports: Vec<Ports>,
+    /// The `kvserver` of each node that starts from now on.
+    pub program: PathBuf,
+    /// Passed to each node that starts from now on.
+    pub node_options: Vec<&'static str>,
     nodes: BTreeMap<u64, Child>,
     supervisor: Option<Child>,
     dir: tempfile::TempDir,
@@ -88,6 +92,8 @@ impl Cluster {
             .collect();
         Cluster {
             ports,
+            program: KVSERVER.into(),
+            node_options: Vec::new(),
             nodes: BTreeMap::new(),
             supervisor: None,
             dir,
@@ -172,7 +178,7 @@ impl Cluster {
     fn start_node_with(&mut self, id: u64, options: &[&str]) {
         // Its standard input is a pipe that ends with the test, so the node cannot outlive it.
         let mut command = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
-        command.args(options);
+        command.args(options).args(&self.node_options);
         self.spawn_node(id, command);
     }
 
@@ -180,7 +186,7 @@ impl Cluster {
     pub fn start_node_under(&mut self, id: u64, prefix: &[&str]) {
         let node = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         let mut command = Command::new(prefix[0]);
-        command.args(&prefix[1..]).arg(KVSERVER).args(node.get_args()).env("RUST_LOG", "info");
+        command.args(&prefix[1..]).arg(&self.program).args(node.get_args()).env("RUST_LOG", "info");
         self.spawn_node(id, command);
     }
 
@@ -261,7 +267,7 @@ impl Cluster {
 
     /// Builds a `kvserver` command with this cluster's configuration and data.
     pub fn kvserver(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(KVSERVER);
+        let mut command = Command::new(&self.program);
         command
             .args(arguments)
             .arg("-f")

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use super::TIMEOUT;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
     Status(String),
     Error(String),
