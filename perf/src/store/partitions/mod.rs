@@ -34,7 +34,7 @@ pub const KEYS: [&str; 7] = ["unsplit", "cores", "logs", "shared", "idle", "fail
 const UNSPLIT: Setup = Setup::three_nodes(1);
 const READ: Load = Load { request: Request::Get, ..WRITE };
 /// On one node, for each partition of the largest setup.
-const CLIENTS_PER_PARTITION: u32 = 32;
+const CLIENTS_PER_PARTITION: u32 = 128;
 /// With the root and the partition of the other databases, a node has 64 replicas.
 const IDLE_PARTITIONS: u16 = 62;
 /// The groups quiesce in this time, and the nodes return free memory.
