@@ -171,10 +171,10 @@ impl Partitions {
     pub fn wait(&self) -> Result<(), Arc<RaftError>> {
         let root = &self.replicas.root().shared;
         let ended = root.group.wait();
-        let is_removed = ended.as_ref().is_err_and(|cause| matches!(**cause, RaftError::Evicted));
         let result = root.repair.outcome().map_err(Arc::new).and(ended);
         let result = result.and_then(|()| self.failure.get().cloned().map_or(Ok(()), Err));
-        if is_removed {
+        // A partition may learn of the removal before the root does.
+        if result.as_ref().is_err_and(|cause| matches!(**cause, RaftError::Evicted)) {
             // The partitions may need this node's vote for its own removal.
             let started = Instant::now();
             let is_member = |replica: &Arc<Replica>| {
