@@ -239,7 +239,7 @@ fn watchers_of_all_keys_and_numbers_in_scripts_hold_a_split_back() {
     redis.run("SET a 1;CHANGES 0 KEY a;CHANGES 0 PREFIX {a};CHANGES 0 SLOT 0-16383");
     cluster.kvctl_ok(&["watch", "--from", "0", "--count", "1"]);
     redis.run("SELECT 1;REVISION;SELECT 2;CHANGES 0 PREFIX user:;SELECT 3");
-    eval(redis, "return redis.call('NEXTID')", &[]);
+    eval(redis, "return tostring(redis.call('NEXTID'))", &[]);
     for (database, command) in [("1", "REVISION"), ("2", "CHANGES"), ("3", "EVAL")] {
         let refused = cluster.kvctl(&["database", "split", database, "--into", "2"]);
         let message = String::from_utf8_lossy(&refused.stderr);
