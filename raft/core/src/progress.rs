@@ -30,9 +30,11 @@ pub(crate) struct Progress {
     pub incarnation: u64,
     /// The latest heartbeat round acknowledged.
     pub round: u64,
-    /// The round after which the peer was added, until it acknowledges a later one. Other responses
-    /// may come from an earlier member with this id, and would bind the wrong incarnation.
+    /// The round after which this leader has added the peer. A message that acknowledges no later
+    /// one may come from an earlier member with this id.
     pub added_after: Option<u64>,
+    /// Whether it has acknowledged a later one. Other responses would bind the wrong incarnation.
+    pub has_arrived: bool,
     pub commit_sent: Index,
     /// Send an append even if it is empty: the peer lags and an earlier one may be lost.
     pub resend: bool,

@@ -1154,15 +1154,19 @@ impl Raft {
         if is_void {
             return true;
         }
+        let added_after = self.peers.get(&message.from).and_then(|peer| peer.added_after);
+        let may_be_of_predecessor = added_after.is_some_and(
+            |round| !matches!(message.body, Body::HeartbeatReply { context } if context > round),
+        );
         if self.membership.admits(message.from, message.incarnation) {
             if let Some(peer) = self.peers.get_mut(&message.from)
-                && let Some(round) = peer.added_after
+                && !peer.has_arrived
                 && message.body.is_reply()
             {
-                if !matches!(message.body, Body::HeartbeatReply { context } if context > round) {
+                if may_be_of_predecessor {
                     return true;
                 }
-                peer.added_after = None;
+                peer.has_arrived = true;
             }
             // The first incarnation that responded will be bound. Do not mix in another one.
             let heard = self.peers.get(&message.from).map_or(0, |peer| peer.incarnation);
@@ -1170,7 +1174,8 @@ impl Raft {
             return is_other && message.body.is_reply();
         }
         let leads = self.role == Role::Leader && self.membership_index <= self.log.committed;
-        if leads && (asks || message.body.is_reply()) {
+        // The refusal goes to whoever has the id now.
+        if leads && (asks || message.body.is_reply()) && !may_be_of_predecessor {
             let (members_index, id_is_taken) =
                 (self.membership_index, self.membership.contains(message.from));
             self.send(message.from, Body::Refused { members_index, id_is_taken });

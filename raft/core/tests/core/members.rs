@@ -459,6 +459,32 @@ fn an_answer_of_a_removed_member_is_not_taken_for_its_successors() {
     assert_eq!(network.node(4).state, network.node(leader).state);
 }
 
+/// A refusal of the late response would reach the new member.
+#[test]
+fn late_response_of_an_earlier_member_is_not_refused() {
+    let (mut network, leader) = founded(4, 3);
+    change(&mut network, leader, &[add(4)]);
+    let incarnation = network.node(4).disk.incarnation;
+    change(&mut network, leader, &[remove(4)]);
+    network.wipe(4);
+    network.restart(4);
+    change(&mut network, leader, &[add(4)]);
+    network.settle();
+    let term = network.raft(leader).soft_state().term;
+    for body in [Body::AppendAccepted { matched: 1 }, Body::HeartbeatReply { context: 0 }] {
+        network.deliver(Message { from: 4, to: leader, incarnation, term, body });
+        network.sync(leader, usize::MAX);
+    }
+    let is_refusal = |message: &Message| matches!(message.body, Body::Refused { .. });
+    assert!(!network.messages.iter().any(is_refusal));
+
+    // The same disk is refused if it responds to a later round.
+    let body = Body::HeartbeatReply { context: 1000 };
+    network.deliver(Message { from: 4, to: leader, incarnation, term, body });
+    network.sync(leader, usize::MAX);
+    assert!(network.messages.iter().any(is_refusal));
+}
+
 /// The refusal may be meant for an earlier member with the same id.
 #[test]
 fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
