@@ -72,6 +72,16 @@ impl Ring {
         if let Ring::Ready { chooser, .. } = self { Some(chooser) } else { None }
     }
 
+    /// Returns the path for a small write that begins now.
+    fn choose(&mut self) -> Option<Path> {
+        let Ring::Ready { chooser, calls, .. } = self else { return None };
+        let now = Instant::now();
+        if *calls > 0 {
+            chooser.record_overlap(now);
+        }
+        Some(chooser.choose(now))
+    }
+
     pub(crate) fn has_capacity(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
         if let Ring::Untried = self {
             *self = Ring::open(register).unwrap_or(Ring::Missing);
@@ -162,7 +172,7 @@ pub unsafe fn write(
 
 /// May suspend the fiber.
 fn choose_path(current: Current<'_>) -> Path {
-    let chosen = || with_ring(|_, ring| Some(ring.chooser()?.choose(Instant::now()))).flatten();
+    let chosen = || with_ring(|_, ring| ring.choose()).flatten();
     // The thread that has submitted a write must complete it, so that one must not be replaced.
     let is_empty = || with_ring(|_, ring| matches!(ring, Ring::Ready { calls: 0, .. }));
     let may_block = current.may_suspend()

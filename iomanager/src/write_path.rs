@@ -6,6 +6,9 @@
 //!
 //! So a worker whose ring is slow tries its own thread. If that is slow too, the disk is the cause,
 //! and the worker keeps to the ring: other fibers must not wait for a slow disk.
+//!
+//! Writes that overlap keep to the ring too. There they share the flushes of the disk's cache, and
+//! the worker would wait for each in turn.
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +28,8 @@ const PENALTY_ON_WORKER: u8 = 1;
 const PROBES: u8 = 4;
 /// After this time the ring gets another try.
 const TIME_ON_WORKER: Duration = Duration::from_secs(2);
+/// The ring stays for this time after writes have overlapped.
+const TIME_AFTER_OVERLAP: Duration = Duration::from_millis(125);
 /// Limits of the exponential backoff after the worker was slow too.
 const BACKOFF_MIN: Duration = Duration::from_millis(125);
 const BACKOFF_MAX: Duration = Duration::from_secs(32);
@@ -57,6 +62,13 @@ impl PathChooser {
             self.path = Path::Ring;
         }
         self.path
+    }
+
+    /// Notes that a write begins while another is in the ring.
+    pub(crate) fn record_overlap(&mut self, now: Instant) {
+        if self.path == Path::Ring {
+            self.until = self.until.max(now + TIME_AFTER_OVERLAP);
+        }
     }
 
     /// Counts a write that has just ended.
@@ -122,6 +134,23 @@ mod tests {
     fn writes_return_to_the_ring_when_the_host_is_idle_again() {
         let mut slow = std::iter::repeat_n(4000, 3);
         assert_eq!(blocked_percent(|_| slow.next().unwrap_or(200)), 2);
+    }
+
+    #[test]
+    fn overlapping_writes_keep_to_a_slow_ring_and_a_lone_writer_leaves_it() {
+        let mut now = Instant::now();
+        let mut chooser = PathChooser::new(now);
+        let mut write_slowly = |overlaps| {
+            if overlaps {
+                chooser.record_overlap(now);
+            }
+            let (path, began) = (chooser.choose(now), now);
+            now += Duration::from_millis(4);
+            chooser.record(path, began, now);
+            path
+        };
+        assert!((0..1000).all(|_| write_slowly(true) == Path::Ring));
+        assert!((0..40).any(|_| write_slowly(false) == Path::Worker));
     }
 
     #[test]
