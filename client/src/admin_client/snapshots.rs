@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::partitions::{GroupId, NodeReport};
+use squall_api::partitions::{GroupId, NodeReport, PartitionMap};
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactRequest, CompactResponse};
 use squall_rpc::{Method, RpcError};
 
@@ -110,6 +110,17 @@ impl AdminClient {
                 Err(not_now(error))
             }
             result => result,
+        }
+    }
+
+    /// Returns the map that the root's leader has.
+    #[doc(hidden)]
+    pub fn partition_map(&mut self) -> Result<PartitionMap, AdminError> {
+        let leader = self.wait_for_leader()?;
+        match self.partition_report(leader) {
+            // Its release has no partitions.
+            Err(AdminError::Refused(_)) => Ok(PartitionMap::default()),
+            report => Ok(report?.map),
         }
     }
 

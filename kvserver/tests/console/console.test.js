@@ -1,6 +1,7 @@
 // The console in Chromium, against one real cluster. The scenarios run in order.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { readdirSync, readFileSync, truncateSync } from "node:fs";
 import { createServer, request } from "node:http";
@@ -553,6 +554,17 @@ await scenario("the overview lists databases and partitions after a split", {}, 
   await row(/^9 2 3 /);
   await row(/database 9, slots 0-8191 Node \d/);
   await assertAccessible();
+});
+
+await scenario("the backup of a store with partitions is a tar file", {}, async () => {
+  await open("members");
+  const [download] = await Promise.all([page.waitForEvent("download"), change("Save a snapshot")]);
+  assert.match(download.suggestedFilename(), /\.tar$/);
+  const dir = cluster.file(1, "../");
+  execFileSync("tar", ["-xf", await download.path(), "-C", dir]);
+  const { partitions } = JSON.parse(kvctl("snapshot", "status", `${dir}squall-backup`, "--json"));
+  const divided = partitions.filter(({ scope }) => scope.startsWith("database 9,"));
+  assert.deepEqual([partitions.length, divided[0].keys + divided[1].keys], [3, 3]);
 });
 
 await browser.close();

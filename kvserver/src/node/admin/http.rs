@@ -1,5 +1,6 @@
 //! The admin port's HTTP server side: one request and its response, each within a deadline.
 
+use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown};
 use std::sync::Arc;
@@ -99,17 +100,67 @@ impl Response {
     }
 
     pub fn write_to(&self, mut stream: &Stream) -> io::Result<()> {
-        let head = head(self.status, self.content_type, self.body.len() as u64);
+        let head = head(self.status, self.content_type, Some(self.body.len() as u64));
         stream.write_all(head.as_bytes())?;
         stream.write_all(self.body.as_bytes())?;
         stream.end()
     }
 }
 
-pub(super) fn head(status: Status, content_type: &str, body_bytes: u64) -> String {
+/// The body of a successful response whose length is unknown. Its first write sends the head.
+/// Without [`Self::end`], the client sees a failure.
+pub(super) struct ChunkedBody<'a> {
+    stream: &'a Stream,
+    content_type: &'static str,
+    has_begun: Cell<bool>,
+}
+
+impl<'a> ChunkedBody<'a> {
+    pub fn new(stream: &'a Stream, content_type: &'static str) -> Self {
+        Self { stream, content_type, has_begun: Cell::new(false) }
+    }
+
+    pub fn has_begun(&self) -> bool {
+        self.has_begun.get()
+    }
+
+    pub fn end(self) -> io::Result<()> {
+        self.write_chunk(&[])?;
+        self.stream.end()
+    }
+
+    /// An empty chunk is the last one.
+    fn write_chunk(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut stream = self.stream;
+        if !self.has_begun.replace(true) {
+            stream.write_all(head(Status::Ok, self.content_type, None).as_bytes())?;
+        }
+        stream.write_all(&[format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat())
+    }
+}
+
+impl Write for &ChunkedBody<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !bytes.is_empty() {
+            self.write_chunk(bytes)?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Without `body_bytes`, the body must come in chunks.
+pub(super) fn head(status: Status, content_type: &str, body_bytes: Option<u64>) -> String {
     let status = status.code_and_reason();
+    let length = match body_bytes {
+        Some(bytes) => format!("Content-Length: {bytes}"),
+        None => "Transfer-Encoding: chunked".into(),
+    };
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {body_bytes}\r\n\
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n{length}\r\n\
          Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n\
          Connection: close\r\n\r\n"
     )

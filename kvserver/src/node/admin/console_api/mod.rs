@@ -3,10 +3,10 @@
 //! Every request carries a user and a password. There are no cookies, so a browser has nothing that
 //! it could send for another site.
 
+mod backup;
 mod commands;
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use squall_rpc::tls::Stream;
 
 use self::commands::{Command, Facts, Line};
 use super::history::{Week, step_ms};
-use super::http::{self, Outcome, Response, Status};
+use super::http::{Outcome, Response, Status};
 use super::inspect::{inspect_all, inspect_nodes};
 use super::parts::Admin;
 use crate::frontend::{Addresses, ConsoleRequest, Permission, Port};
@@ -125,7 +125,7 @@ pub(super) fn serve(
         Action::Transfer(node) => {
             done(client_for(&format!("make node {node} the leader")).transfer(Some(*node)))?
         }
-        Action::Backup => return send_backup(client_for("a backup"), stream),
+        Action::Backup => return backup::send(client_for("a backup"), stream),
     };
     Ok(Outcome::Respond(Response::ok("application/json", value.to_string())))
 }
@@ -175,26 +175,6 @@ fn availability(admin: &Admin, period_ms: u64) -> Value {
 fn page_of(admin: &Admin, node: NodeId, path: &str) -> Result<Value, Response> {
     let mut pages = inspect_nodes(admin, &[node], &InspectRequest::Page(path.into()), PAGE_TIMEOUT);
     pages.remove(&node).unwrap_or(Ok(Value::Null)).map_err(failed)
-}
-
-/// Streams a backup. If it fails midway, the browser notices that bytes are missing.
-fn send_backup(mut client: AdminClient, mut stream: &Stream) -> Result<Outcome, Response> {
-    stream.socket().set_write_timeout(Some(TIMEOUT)).map_err(failed)?;
-    let mut body = stream;
-    let mut has_begun = false;
-    // The first progress comes before the first byte, and has the length.
-    let result = client.backup(None, &mut body, |progress| {
-        if has_begun {
-            return true;
-        }
-        has_begun = true;
-        let head = http::head(Status::Ok, "application/octet-stream", progress.total_bytes);
-        stream.write_all(head.as_bytes()).is_ok()
-    });
-    match result {
-        Err(error) if !has_begun => Err(failed(error)),
-        _ => Ok(Outcome::Streamed),
-    }
 }
 
 /// Converts the result of an action that has nothing to show.

@@ -371,8 +371,10 @@ async function saveBackup() {
     !(await ask(t("Download a backup?"), t("The leader takes a snapshot of all data and users.")))
   )
     return;
-  const href = URL.createObjectURL(await operate("backup"));
-  h("a", { href, download: `squall-${new Date().toISOString().slice(0, 10)}.snap` }).click();
+  const backup = await operate("backup");
+  const href = URL.createObjectURL(backup);
+  const suffix = backup.type === "application/x-tar" ? "tar" : "snap";
+  h("a", { href, download: `squall-${new Date().toISOString().slice(0, 10)}.${suffix}` }).click();
   setTimeout(() => URL.revokeObjectURL(href), MINUTE_MS);
 }
 
