@@ -1174,10 +1174,14 @@ impl Raft {
             return is_other && message.body.is_reply();
         }
         let leads = self.role == Role::Leader && self.membership_index <= self.log.committed;
-        // The refusal goes to whoever has the id now.
-        if leads && (asks || message.body.is_reply()) && !may_be_of_predecessor {
-            let (members_index, id_is_taken) =
-                (self.membership_index, self.membership.contains(message.from));
+        // The refusal goes to whoever has the id now. Only the response to a heartbeat for that
+        // member proves that the sender is there.
+        let id_is_taken = self.membership.contains(message.from);
+        let is_at_members_address = matches!(message.body, Body::HeartbeatReply { .. })
+            && message.term == self.term
+            && !may_be_of_predecessor;
+        if leads && (asks || message.body.is_reply()) && (!id_is_taken || is_at_members_address) {
+            let members_index = self.membership_index;
             self.send(message.from, Body::Refused { members_index, id_is_taken });
         }
         message.body.is_reply() || (leads && asks)

@@ -485,6 +485,29 @@ fn late_response_of_an_earlier_member_is_not_refused() {
     assert!(network.messages.iter().any(is_refusal));
 }
 
+/// A later leader does not know when the id was added.
+#[test]
+fn later_leader_refuses_no_late_message_of_an_earlier_member() {
+    let (mut network, first) = founded(4, 3);
+    change(&mut network, first, &[add(4)]);
+    let incarnation = network.node(4).disk.incarnation;
+    let term = network.raft(first).soft_state().term;
+    change(&mut network, first, &[remove(4)]);
+    network.wipe(4);
+    network.restart(4);
+    change(&mut network, first, &[add(4)]);
+    network.settle();
+    let leader = first % 3 + 1;
+    assert!(network.transfer(first, Some(leader)));
+    network.settle();
+    assert!(network.raft(leader).soft_state().term > term);
+    for body in [Body::AppendAccepted { matched: 1 }, Body::HeartbeatReply { context: 1000 }] {
+        network.deliver(Message { from: 4, to: leader, incarnation, term, body });
+        network.sync(leader, usize::MAX);
+    }
+    assert!(!network.messages.iter().any(|message| matches!(message.body, Body::Refused { .. })));
+}
+
 /// The refusal may be meant for an earlier member with the same id.
 #[test]
 fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
