@@ -1,10 +1,9 @@
-//! Streams a backup to the browser, which notices missing bytes if that fails midway.
-//!
-//! The node neither stores nor verifies it, so a download takes none of its disk or memory.
+//! Streams a backup to the browser, without storing or verifying it. After a failure midway, the
+//! browser notices that bytes are missing.
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use squall_api::partitions::{GroupId, PartitionMap};
 use squall_client::{AdminClient, AdminError};
@@ -16,6 +15,7 @@ use crate::node::admin::http::{self, ChunkedBody, Outcome, Response, Status};
 
 /// The directory that the tar file unpacks to.
 const DIRECTORY: &str = "squall-backup";
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const TAR_BLOCK_BYTES: usize = 512;
 
 /// Sends a snapshot or, for a store with partitions, a tar file of the backup's directory.
@@ -63,27 +63,37 @@ fn write_tar(
     for partition in map.partitions() {
         write_group(client, partition.group, body)?;
     }
-    // The root is last, so that its shared state is as new as that of the partitions.
     write_group(client, GroupId::ROOT, body)?;
+    // The snapshot of a partition that has split has no keys.
     if client.partition_map()? != *map {
         return Err(AdminError::NotNow("a split has begun meanwhile".into()));
     }
     Ok(body.write_all(&[0; 2 * TAR_BLOCK_BYTES])?)
 }
 
-/// Writes a group's snapshot as one file of the tar file.
+/// Writes a group's snapshot as one file of the tar file. Waits for the group to have a leader.
 fn write_group(
     client: &mut AdminClient,
     group: GroupId,
     mut body: &ChunkedBody,
 ) -> Result<(), AdminError> {
-    // The first progress comes before the first byte, and has the length.
-    let received = client.backup_group(group, None, &mut { body }, &mut |progress| {
-        progress.bytes > 0
-            || header_of(group, progress.total_bytes)
-                .and_then(|header| body.write_all(header.as_bytes()))
-                .is_ok()
-    })?;
+    let deadline = Instant::now() + TIMEOUT;
+    let mut content = body;
+    let received = loop {
+        let mut header_written = None;
+        // The first progress comes before the first byte, and has the length.
+        let result = client.backup_group(group, None, &mut content, &mut |progress| {
+            let write_header =
+                || body.write_all(header_of(group, progress.total_bytes)?.as_bytes());
+            header_written.get_or_insert_with(write_header).is_ok()
+        });
+        match (header_written.transpose()?, result) {
+            (None, Err(AdminError::NotNow(_))) if Instant::now() < deadline => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            (_, result) => break result?,
+        }
+    };
     let padding = received.bytes.next_multiple_of(TAR_BLOCK_BYTES as u64) - received.bytes;
     Ok(body.write_all(&[0; TAR_BLOCK_BYTES][..padding as usize])?)
 }

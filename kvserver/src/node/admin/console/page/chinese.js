@@ -97,6 +97,8 @@ const CHINESE = {
     "请用 --join 启动该节点。它会接收全部数据，提升后参与投票。",
   "Add this node as a learner?": "将该节点添加为学习者？",
   "Download a backup?": "下载备份？",
+  "The download broke off. The node's log may have the cause. Try again.":
+    "下载中断。节点的日志中可能有原因。请重试。",
   "The leader takes a snapshot of all data and users.": "领导者将为全部数据和用户生成快照。",
   "Make leader": "设为领导者",
   "Writes pause briefly.": "写入会短暂停顿。",

@@ -26,5 +26,8 @@ async function call(action, signal) {
     throw new Error(t("The user or the password is wrong."));
   }
   if (!response.ok) throw new Error(await response.text());
-  return action === "backup" ? response.blob() : response.json();
+  if (action !== "backup") return response.json();
+  return response.blob().catch(() => {
+    throw new Error(t("The download broke off. The node's log may have the cause. Try again."));
+  });
 }
