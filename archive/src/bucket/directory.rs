@@ -161,7 +161,15 @@ fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Creates a folder and its ancestors, durably.
 fn create_folder(folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| !folder.exists()) else { return Ok(()) };
+    let Some(parent) = folder.parent() else { return Ok(()) };
+    if folder.exists() {
+        // A killed process may have created it without a sync. The parent may be another user's.
+        let forbidden = [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem];
+        return match sync_folder(parent) {
+            Err(error) if forbidden.contains(&error.kind()) => Ok(()),
+            synced => synced,
+        };
+    }
     create_folder(parent)?;
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     sync_folder(parent)

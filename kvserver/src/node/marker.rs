@@ -1,6 +1,7 @@
 //! Empty files in a node's directory, whose names record facts that must survive a restart.
 //!
-//! A name appears atomically, needs no data block on a full disk, and has no content to damage.
+//! A name appears atomically, needs no data block on a full disk, and has no content to damage. If
+//! a killed process has left one unsynced, the opening of the root's snapshots syncs the directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -239,15 +239,20 @@ impl DirLock {
     }
 }
 
-/// Like `create_dir_all`, but syncs each new name.
+/// Like `create_dir_all`, but syncs each new name. It also syncs the last one that exists, which a
+/// killed process may have created without a sync.
 pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), DiskFault> {
-    if dir.is_dir() {
-        return Ok(());
-    }
     let parent = match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
+    if dir.is_dir() {
+        return match disk.sync_dir(parent) {
+            // Then another user has created `dir`, or it is a mount point.
+            Err(error) if forbids_sync(&error) => Ok(()),
+            synced => synced.map_err(DiskFault::of("sync the directory", parent)),
+        };
+    }
     create_dir_durably(disk, parent)?;
     match DirBuilder::new().mode(DIR_MODE).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -256,6 +261,11 @@ pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), Disk
         _ => {}
     }
     disk.sync_dir(parent).map_err(DiskFault::of("sync the directory", parent))
+}
+
+fn forbids_sync(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported)
 }
 
 /// The sorted UTF-8 names in `dir`; empty if it does not exist.
@@ -278,7 +288,52 @@ pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, DiskFault> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
+
+    /// Records the directories that it syncs, and returns `result` for each.
+    struct DirSyncs {
+        dirs: Mutex<Vec<PathBuf>>,
+        result: Result<(), io::ErrorKind>,
+    }
+
+    impl Disk for DirSyncs {
+        fn create(&self, _: &Path) -> io::Result<File> {
+            unreachable!()
+        }
+        fn write_at(&self, _: &File, _: &[u8], _: u64) -> io::Result<()> {
+            unreachable!()
+        }
+        fn sync_data(&self, _: &File) -> io::Result<()> {
+            unreachable!()
+        }
+        fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+            unreachable!()
+        }
+        fn remove(&self, _: &Path) -> io::Result<()> {
+            unreachable!()
+        }
+        fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+            self.dirs.lock().unwrap().push(dir.into());
+            Ok(self.result?)
+        }
+    }
+
+    #[test]
+    fn directory_that_a_killed_process_has_left_becomes_durable() {
+        let top = tempfile::tempdir().unwrap();
+        let left = top.path().join("left");
+        fs::create_dir(&left).unwrap();
+        let synced_for = |dir: &Path, result| {
+            let disk = DirSyncs { dirs: Mutex::default(), result };
+            create_dir_durably(&disk, dir).ok().map(|()| disk.dirs.into_inner().unwrap())
+        };
+        assert_eq!(synced_for(&left, Ok(())).unwrap(), [top.path()]);
+        assert_eq!(synced_for(&left.join("new"), Ok(())).unwrap(), [top.path(), &left]);
+        assert!(synced_for(&left, Err(io::ErrorKind::PermissionDenied)).is_some());
+        assert!(synced_for(&left, Err(io::ErrorKind::Other)).is_none());
+    }
 
     #[test]
     fn blocks_stay_aligned_while_they_grow_and_are_reused() {

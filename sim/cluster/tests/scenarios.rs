@@ -142,6 +142,7 @@ scenarios! {
     hanging_disk;
     held_up_leaders;
     joined_while_away;
+    killed_at_the_first_start;
     killed_while_catching_up;
     kills_in_the_middle_of_calls;
     lagging_follower;
