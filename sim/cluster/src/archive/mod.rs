@@ -146,12 +146,17 @@ impl Backups {
             (group.partition().group, group.applied().into_values().max().unwrap_or(0))
         };
         let applied = Vec::from_iter(checker.partitions().iter().chain([checker]).map(end_of));
-        let present = match clocks {
+        let now = || match clocks {
             Clocks::Right => Point::At(unix_ms()),
             Clocks::Faulty => Point::Latest,
         };
+        let (mut present, mut may_be_in_gap) = (now(), true);
         let until = self.world.now() + CATCH_UP_MAX;
         while let Err(error) = self.reaches(present, &applied) {
+            // The gap from a fault lasts until the next snapshot, which may follow the present.
+            if may_be_in_gap && self.is_beyond(present) {
+                (present, may_be_in_gap) = (now(), false);
+            }
             if self.world.now() > until {
                 self.fail(format!("the archive lags {CATCH_UP_MAX:?} after the faults: {error}"));
                 break;
@@ -187,6 +192,13 @@ impl Backups {
             }
         }
         Ok(())
+    }
+
+    /// Whether the archive can restore a later time than `point`.
+    fn is_beyond(&self, point: Point) -> bool {
+        let lineage = self.open(self.bucket.objects()).lineage(None);
+        let newest_ms = lineage.ok().and_then(|lineage| lineage.newest_ms());
+        matches!((point, newest_ms), (Point::At(ms), Some(newest_ms)) if newest_ms > ms)
     }
 
     fn open(&self, objects: Objects) -> Archive {
