@@ -30,7 +30,7 @@ use squall_raft::core::types::{Index, NodeId, Term};
 use squall_raft::snapshot::SnapshotError;
 
 use self::parts::Inconsistent;
-pub(crate) use self::parts::{Part, Parts, part_path};
+pub(crate) use self::parts::{Part, Parts};
 pub use self::restore::restore;
 pub use self::save::{save, save_all};
 use crate::admin_client::AdminError;

@@ -12,6 +12,7 @@ use squall_raft::core::types::SnapshotMeta;
 use squall_raft::snapshot::SnapshotReader;
 
 use super::{BackupError, BackupInfo, at};
+use crate::node::files::part_path;
 
 /// Why intact files are no backup.
 #[derive(Debug, thiserror::Error)]
@@ -20,11 +21,6 @@ pub(super) struct Inconsistent(String);
 
 fn inconsistent(path: &Path, problem: String) -> BackupError {
     at("use", path)(io::Error::new(io::ErrorKind::InvalidData, Inconsistent(problem)))
-}
-
-/// Returns the file of a group in a backup's directory.
-pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
-    dir.join(format!("group-{group}.snap"))
 }
 
 /// One file.

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::{GroupId, PartitionMap, Stage};
 use squall_raft::core::types::NodeId;
 
-use super::parts::{Part, Parts, part_path};
+use super::parts::{Part, Parts};
 use super::{BackupError, BackupInfo, at};
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
+use crate::node::files::part_path;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a save waits for a group while a split is in progress. A parent takes no snapshot until

@@ -331,7 +331,7 @@ impl Recovered {
             if scope == Scope::EVERYTHING {
                 return Ok(file);
             }
-            fs::rename(&file, backup::part_path(&backup, group)).map_err(at("move", file))?;
+            fs::rename(&file, files::part_path(&backup, group)).map_err(at("move", file))?;
         }
         File::open(&backup).and_then(|dir| dir.sync_all()).map_err(at("sync", backup.clone()))?;
         Ok(backup)

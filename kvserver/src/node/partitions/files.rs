@@ -28,6 +28,11 @@ use crate::node::{marker, options};
 const PARTITION_MARKER: &str = "partition-";
 const RETIRED_MARKER: &str = "retired-";
 
+/// Returns the file of a group in a backup's directory.
+pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
+    dir.join(format!("group-{group}.snap"))
+}
+
 /// The open files of a group that does not run yet.
 pub(super) struct Stored {
     pub partition: Partition,

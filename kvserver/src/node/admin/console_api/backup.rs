@@ -10,8 +10,8 @@ use squall_client::{AdminClient, AdminError};
 use squall_rpc::tls::Stream;
 
 use super::{TIMEOUT, failed};
-use crate::backup::part_path;
 use crate::node::admin::http::{self, ChunkedBody, Outcome, Response, Status};
+use crate::node::files::part_path;
 
 /// The directory that the tar file unpacks to.
 const DIRECTORY: &str = "squall-backup";
