@@ -1174,8 +1174,8 @@ impl Raft {
             return is_other && message.body.is_reply();
         }
         let leads = self.role == Role::Leader && self.membership_index <= self.log.committed;
-        // The refusal goes to whoever has the id now. Only the response to a heartbeat for that
-        // member proves that the sender is there.
+        // The refusal goes to the node that has the id now. Only the response to a heartbeat for
+        // that member proves that the sender is there.
         let id_is_taken = self.membership.contains(message.from);
         let is_at_members_address = matches!(message.body, Body::HeartbeatReply { .. })
             && message.term == self.term
