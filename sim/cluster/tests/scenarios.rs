@@ -146,6 +146,7 @@ scenarios! {
     killed_while_catching_up;
     kills_in_the_middle_of_calls;
     lagging_follower;
+    lagging_partition;
     late_answers;
     late_requests;
     leases;

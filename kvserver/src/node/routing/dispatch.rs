@@ -128,7 +128,8 @@ impl Dispatcher {
             };
             match (outcome.stop, &batch.calls[..], &outcome.replies[..]) {
                 (Some(Stop::UnknownScript), _, []) => {
-                    request.commands = Arc::new(self.with_sought_scripts(&batch));
+                    request.commands =
+                        Arc::new(self.with_sought_scripts(&batch, session, is_wanted)?);
                 }
                 (Some(Stop::UnknownScript), ..) => {
                     // The connection sends the rest again, and the script comes first then.

@@ -2,41 +2,70 @@
 //!
 //! Each partition has its own loaded scripts, but a client loads a script once. So a partition
 //! stops at an unknown digest, and the node sends the call again with the text from another
-//! replica.
+//! partition.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_api::partitions::DatabaseSet;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Merge, flag};
+use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
-use super::gather::in_parallel;
+use crate::frontend::{ClientSession, IsWanted};
 use crate::node::replica::visit;
-
-/// How long a replica may take to apply the load of a script.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::node::request::NO_LEADER;
 
 impl Dispatcher {
     /// Returns the batch with the text of each script that any partition has.
+    ///
+    /// # Errors
+    /// A partition that may have a missing script cannot be read.
     #[cold]
-    pub(super) fn with_sought_scripts(&self, batch: &Batch) -> Batch {
+    pub(super) fn with_sought_scripts(
+        &self,
+        batch: &Batch,
+        session: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Result<Batch, ExecuteFailure> {
         let digests: BTreeSet<Bytes> =
             batch.all_calls().filter_map(Call::script_digest).cloned().collect();
         let mut texts = self.find_scripts(&digests);
-        if texts.len() < digests.len() {
-            let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-            in_parallel(self.replicas.serving().collect(), &|| true, |replica, _| {
-                replica.router.follower.wait_until_current(deadline)
-            });
-            texts = self.find_scripts(&digests);
+        for digest in digests {
+            if texts.contains_key(&digest) {
+                continue;
+            }
+            // This node's replica may lag behind the load.
+            match self.read_script(&digest, session, is_wanted) {
+                Ok(text) => texts.extend(text.map(|text| (digest, text))),
+                Err(_) => return Err(NO_LEADER),
+            }
         }
         let mut batch = Batch { has_sought_scripts: true, ..batch.clone() };
         for call in &mut batch.calls {
             call.inner.iter_mut().for_each(|inner| insert_text(inner, &texts));
             insert_text(call, &texts);
         }
-        batch
+        Ok(batch)
+    }
+
+    /// Asks all partitions for the text of a script, with linearizable reads.
+    fn read_script(
+        &self,
+        digest: &Bytes,
+        session: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Result<Option<Bytes>, ExecuteFailure> {
+        let calls = vec![Call::of("script|show", std::slice::from_ref(digest))];
+        let request = Request::of(None, Batch { calls, ..Batch::default() });
+        let request = Request { read_only: true, ..request };
+        let mut outcome =
+            self.execute_merged(DatabaseSet::ALL, Merge::Found, session, &request, is_wanted)?;
+        Ok(match outcome.replies.pop() {
+            Some(Frame::Bulk(text)) => Some(text),
+            _ => None,
+        })
     }
 
     /// Returns the texts that this node's replicas have, by digest.
