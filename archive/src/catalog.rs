@@ -57,8 +57,11 @@ impl Stretch {
         if later.after > self.last {
             return false;
         }
-        // Not the highest time, which may be that of a clock that was corrected since.
-        if later.last >= self.last {
+        if later.last == self.last && later.after < self.last {
+            // Two processes have stored the last entry.
+            self.until_ms = self.until_ms.max(later.until_ms);
+        } else if later.last >= self.last {
+            // Not the highest time, which may be that of a clock that was corrected since.
             (self.last, self.until_ms) = (later.last, later.until_ms);
         }
         self.is_first |= later.is_first && later.after == self.after;
@@ -331,6 +334,13 @@ pub(crate) mod tests {
         for point in [Point::At(301), before(22), within_next] {
             assert!(refusal(&catalog, point).contains("ends with entry 20"), "{point}");
         }
+    }
+
+    #[test]
+    fn only_a_corrected_clock_turns_the_time_of_an_entry_back() {
+        let end_with = |other| catalog(&[(5, 100)], &[(5, 9, 200, true), other]).newest_ms();
+        assert_eq!(end_with((7, 9, 190, false)), Some(200), "an object of a second process");
+        assert_eq!(end_with((9, 9, 190, false)), Some(190), "a later mark");
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub struct Backups {
     /// The bucket's content at several moments, in order.
     copies: Mutex<Vec<(Duration, Objects)>>,
     faults_ended: AtomicBool,
+    had_two_archivers: AtomicBool,
     failures: Mutex<Vec<String>>,
 }
 
@@ -78,6 +79,7 @@ impl Backups {
             schedule,
             copies: Mutex::default(),
             faults_ended: AtomicBool::new(false),
+            had_two_archivers: AtomicBool::new(false),
             failures: Mutex::default(),
         });
         backups.spawn(Self::supervise);
@@ -121,6 +123,7 @@ impl Backups {
             }
             ArchiveFault::Second(time) => {
                 self.world.count_fault("second archiver");
+                self.had_two_archivers.store(true, Relaxed);
                 let process = self.start_archiver(&self.hosts[1]);
                 self.later(time, move |_| process.kill());
             }
@@ -165,7 +168,8 @@ impl Backups {
         }
         self.copy_bucket();
         let (copies, states) = (std::mem::take(&mut *lock(&self.copies)), checker.all_states());
-        let restorer = Restorer::new(&self.world, states, self.schedule.retention, clocks);
+        let (retention, had_two) = (self.schedule.retention, self.had_two_archivers.load(Relaxed));
+        let restorer = Restorer::new(&self.world, states, retention, clocks, had_two);
         for name in self.bucket.all_names().iter().filter_map(|name| LogName::parse(name)) {
             if let Err(violation) = restorer.check_complete(name.group, name.last, name.until_ms) {
                 return vec![format!("{name} is wrongly named: {violation}")];

@@ -5,7 +5,7 @@ use super::Clocks;
 use crate::checker::{State, checksum};
 use anyhow::{Context, Result, bail, ensure};
 use squall_api::partitions::GroupId;
-use squall_archive::{Archive, ArchiveError, Lineage, Period, Point, Retention, Utc};
+use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Period, Point, Retention, Utc};
 use squall_client::kvctl::replayer::{Job, Replayer};
 use squall_kvserver::StoreReplayer;
 use squall_raft::core::types::Index;
@@ -27,6 +27,7 @@ pub struct Restorer {
     states: BTreeMap<(GroupId, Index), State>,
     retention: Retention,
     clocks: Clocks,
+    had_two_archivers: bool,
 }
 
 impl Restorer {
@@ -35,8 +36,10 @@ impl Restorer {
         states: BTreeMap<(GroupId, Index), State>,
         retention: Retention,
         clocks: Clocks,
+        had_two_archivers: bool,
     ) -> Self {
-        Self { world: world.clone(), random: world.random("restores"), states, retention, clocks }
+        let (world, random) = (world.clone(), world.random("restores"));
+        Self { world, random, states, retention, clocks, had_two_archivers }
     }
 
     /// Checks the successive contents of one archive, and returns the first violation.
@@ -96,8 +99,15 @@ impl Restorer {
         let catalogs = earlier.catalogs().chain(later.catalogs());
         let newest_ms = catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max().unwrap_or(0);
         let oldest_ms = newest_ms.saturating_sub(self.retention.age.as_millis() as u64);
+        // An archiver that loses the leader stores further entries with the time of the last one.
+        // That may precede the time which the other archiver has confirmed.
+        let has_grown = |(group, catalog): (GroupId, &Catalog)| {
+            later.catalog(group).is_some_and(|later| later.last_index() > catalog.last_index())
+        };
+        let may_end_sooner = self.had_two_archivers && earlier.catalogs().any(has_grown);
+        let end_ms = later.newest_ms().filter(|_| may_end_sooner).unwrap_or(u64::MAX);
         for times_ms in earlier.times_ms() {
-            let kept = oldest_ms.max(*times_ms.start())..=*times_ms.end();
+            let kept = oldest_ms.max(*times_ms.start())..=end_ms.min(*times_ms.end());
             for time_ms in [*kept.start(), *kept.end()].into_iter().filter(|_| !kept.is_empty()) {
                 let is_kept = later.times_ms().iter().any(|times| times.contains(&time_ms));
                 ensure!(is_kept, "the state of {} is lost too early", Utc(time_ms));
