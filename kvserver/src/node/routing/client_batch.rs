@@ -116,8 +116,7 @@ impl Dispatcher {
         self.wait_for_first_split(request.received, ALWAYS)?;
         let mut request = request.clone();
         if request.commands.all_calls().any(|call| call.script_digest().is_some()) {
-            request.commands =
-                Arc::new(self.with_sought_scripts(&request.commands, connection, ALWAYS)?);
+            request.commands = Arc::new(self.with_sought_scripts(&request.commands, ALWAYS)?);
         }
         let steps = Steps::of(&request.commands);
         let routes = self.replicas.routes();

@@ -80,6 +80,13 @@ impl Dispatcher {
     ) -> Dispatched {
         let (root, since) = (self.replicas.root(), request.received);
         match self.settle(result, root, session, request, None, is_wanted)? {
+            // A script in doubt was repeated at a child, which lacks its text or its first key.
+            Some(outcome)
+                if (outcome.stop == Some(Stop::UnknownScript) && outcome.replies.is_empty())
+                    || pin_of_script(&request.commands, &outcome).is_some() =>
+            {
+                self.execute_split(session, request, is_wanted)
+            }
             Some(outcome) => self.share_changes(outcome, session, request, is_wanted),
             None if self.replicas.wait_for_routes(
                 self.replicas.first_routes(),
@@ -126,20 +133,17 @@ impl Dispatcher {
                 }
                 return Err(NO_LEADER);
             };
-            match (outcome.stop, &batch.calls[..], &outcome.replies[..]) {
-                (Some(Stop::UnknownScript), _, []) => {
-                    request.commands =
-                        Arc::new(self.with_sought_scripts(&batch, session, is_wanted)?);
+            match (outcome.stop, &outcome.replies[..]) {
+                (Some(Stop::UnknownScript), []) => {
+                    request.commands = Arc::new(self.with_sought_scripts(&batch, is_wanted)?);
                 }
-                (Some(Stop::UnknownScript), ..) => {
+                (Some(Stop::UnknownScript), _) => {
                     // The connection sends the rest again, and the script comes first then.
                     outcome.stop = Some(Stop::Moved);
                     return Ok(outcome);
                 }
-                (None, [call], [reply])
-                    if pin.is_none() && pin_of_script(call, reply).is_some() =>
-                {
-                    pin = pin_of_script(call, reply);
+                _ if pin.is_none() && pin_of_script(&batch, &outcome).is_some() => {
+                    pin = pin_of_script(&batch, &outcome);
                 }
                 _ if group.is_root() => {
                     return self.share_changes(outcome, session, request, is_wanted);
@@ -337,7 +341,10 @@ fn target(routes: &Routes, batch: &Batch, pin: Option<Pin>) -> Target {
 }
 
 /// Returns where a script without declared keys must run again, if its reply says so.
-fn pin_of_script(call: &Call, reply: &Frame) -> Option<Pin> {
+fn pin_of_script(batch: &Batch, outcome: &BatchOutcome) -> Option<Pin> {
+    let (None, [call], [reply]) = (outcome.stop, &batch.calls[..], &outcome.replies[..]) else {
+        return None;
+    };
     let Elsewhere { database, slot } = Elsewhere::decode(reply)?;
     (call.runs_script() && call.keys().next().is_none()).then_some(Pin { database, slot })
 }

@@ -5,15 +5,18 @@
 //! partition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
-use squall_api::partitions::DatabaseSet;
+use squall_api::partitions::Partition;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Merge, flag};
+use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
-use crate::frontend::{ClientSession, IsWanted};
+use super::routes::Routes;
+use crate::frontend::IsWanted;
 use crate::node::replica::visit;
 use crate::node::request::NO_LEADER;
 
@@ -26,7 +29,6 @@ impl Dispatcher {
     pub(super) fn with_sought_scripts(
         &self,
         batch: &Batch,
-        session: &mut ClientSession,
         is_wanted: IsWanted,
     ) -> Result<Batch, ExecuteFailure> {
         let digests: BTreeSet<Bytes> =
@@ -37,7 +39,7 @@ impl Dispatcher {
                 continue;
             }
             // This node's replica may lag behind the load.
-            match self.read_script(&digest, session, is_wanted) {
+            match self.read_script(&digest, is_wanted) {
                 Ok(text) => texts.extend(text.map(|text| (digest, text))),
                 Err(_) => return Err(NO_LEADER),
             }
@@ -50,22 +52,35 @@ impl Dispatcher {
         Ok(batch)
     }
 
-    /// Asks all partitions for the text of a script, with linearizable reads.
+    /// Reads a script's text from all partitions, linearizably, until one has it.
     fn read_script(
         &self,
         digest: &Bytes,
-        session: &mut ClientSession,
         is_wanted: IsWanted,
     ) -> Result<Option<Bytes>, ExecuteFailure> {
         let calls = vec![Call::of("script|show", std::slice::from_ref(digest))];
         let request = Request::of(None, Batch { calls, ..Batch::default() });
         let request = Request { read_only: true, ..request };
-        let mut outcome =
-            self.execute_merged(DatabaseSet::ALL, Merge::Found, session, &request, is_wanted)?;
-        Ok(match outcome.replies.pop() {
-            Some(Frame::Bulk(text)) => Some(text),
-            _ => None,
-        })
+        let found = OnceLock::new();
+        let read = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
+            let replica = self.replicas.of(partition.group);
+            match replica.router.route(&request, &|| found.get().is_none() && is_wanted()) {
+                Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
+                Ok(executed) => {
+                    if let [Frame::Bulk(text)] = &executed.replies[..] {
+                        found.get_or_init(|| text.clone());
+                    }
+                    Ok(Some(()))
+                }
+                Err(_) if replica.shared.has_passed_on(&request.commands) => Ok(None),
+                Err(failure) => Err(failure),
+            }
+        };
+        let all_read = self.on_each(&request, is_wanted, |_, _| true, read);
+        match found.into_inner() {
+            Some(text) => Ok(Some(text)),
+            None => all_read.map(|_| None),
+        }
     }
 
     /// Returns the texts that this node's replicas have, by digest.
