@@ -337,10 +337,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_a_corrected_clock_turns_the_time_of_an_entry_back() {
+    fn only_a_mark_turns_the_time_of_an_entry_back() {
         let end_with = |other| catalog(&[(5, 100)], &[(5, 9, 200, true), other]).newest_ms();
         assert_eq!(end_with((7, 9, 190, false)), Some(200), "an object of a second process");
-        assert_eq!(end_with((9, 9, 190, false)), Some(190), "a later mark");
+        assert_eq!(end_with((9, 9, 190, false)), Some(190), "the clock may have been corrected");
     }
 
     #[test]

@@ -99,12 +99,13 @@ impl Restorer {
         let catalogs = earlier.catalogs().chain(later.catalogs());
         let newest_ms = catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max().unwrap_or(0);
         let oldest_ms = newest_ms.saturating_sub(self.retention.age.as_millis() as u64);
-        // An archiver that loses the leader stores further entries with the time of the last one.
-        // That may precede the time which the other archiver has confirmed.
-        let has_grown = |(group, catalog): (GroupId, &Catalog)| {
-            later.catalog(group).is_some_and(|later| later.last_index() > catalog.last_index())
+        // The objects of a second archiver may have an earlier time than the first has confirmed.
+        // No entry may be lost by that.
+        let last_entry = |catalog: &Catalog| catalog.periods().pop().map(|it| *it.entries.end());
+        let keeps_entries = |(group, catalog): (GroupId, &Catalog)| {
+            later.catalog(group).and_then(last_entry) >= last_entry(catalog)
         };
-        let may_end_sooner = self.had_two_archivers && earlier.catalogs().any(has_grown);
+        let may_end_sooner = self.had_two_archivers && earlier.catalogs().all(keeps_entries);
         let end_ms = later.newest_ms().filter(|_| may_end_sooner).unwrap_or(u64::MAX);
         for times_ms in earlier.times_ms() {
             let kept = oldest_ms.max(*times_ms.start())..=end_ms.min(*times_ms.end());
