@@ -77,6 +77,17 @@ impl Files {
     }
 }
 
+/// Creates a directory with its parents, and syncs each new name: a node syncs only the last one.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    let dir = std::path::absolute(dir)?;
+    let new = Vec::from_iter(dir.ancestors().take_while(|dir| !dir.exists()));
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    for parent in new.into_iter().filter_map(Path::parent) {
+        match std::fs::File::open(parent) {
+            // A directory may be writable without being readable.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            parent => parent?.sync_all()?,
+        }
+    }
+    Ok(())
 }
