@@ -1,6 +1,7 @@
 //! Reads the files of a backup, and checks that they belong together and have all keys.
 
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{fs, iter};
 
@@ -21,6 +22,14 @@ pub(super) struct Inconsistent(String);
 
 fn inconsistent(path: &Path, problem: String) -> BackupError {
     at("use", path)(io::Error::new(io::ErrorKind::InvalidData, Inconsistent(problem)))
+}
+
+/// Whether `file` is a tar file, as the console sends for a store with partitions.
+fn is_tar(file: &Path) -> bool {
+    const MAGIC_OFFSET: u64 = 257;
+    let mut magic = [0; 5];
+    let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut magic, MAGIC_OFFSET));
+    read.is_ok() && magic == *b"ustar"
 }
 
 /// One file.
@@ -107,7 +116,12 @@ impl Parts {
         if backup.is_dir() {
             return Self::read_directory(backup, read);
         }
-        let root = read(backup)?;
+        let root = read(backup).map_err(|error| match is_tar(backup) {
+            true => at("use", backup)(io::Error::other(
+                "it is a tar file; unpack it with `tar -xf`, and name the directory that it holds",
+            )),
+            false => error,
+        })?;
         if !root.placement.has_everything() {
             let Partition { group, scope, .. } = root.placement.partition;
             return Err(at("use", backup)(io::Error::other(format!(

@@ -104,6 +104,10 @@ fn directory_restores_keys_scopes_and_shared_state() {
     for name in ["group-0.snap", "group-2.snap"] {
         assert_unusable(&cluster, &backup.join(name), 2, "name the directory");
     }
+    let packed = beside(&cluster, "backup.tar");
+    let mut tar = tar::Builder::new(fs::File::create(&packed).unwrap());
+    tar.append_dir_all("squall-backup", backup).and_then(|()| tar.finish()).unwrap();
+    assert_unusable(&cluster, &packed, 2, "it is a tar file; unpack it");
     let (part, aside) = (backup.join("group-3.snap"), backup.join("aside"));
     fs::rename(&part, &aside).unwrap();
     assert_unusable(&cluster, backup, 1, "none has slot 8192 of database 0");
