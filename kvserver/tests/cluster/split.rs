@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::harness::history::Clients;
@@ -132,6 +133,32 @@ fn waiting_watching_and_listening_clients_live_through_a_split() {
     assert_eq!(absent.run("MULTI;INCR gone;EXEC"), "OK, QUEUED, nil");
     assert_eq!(subscriber.next(), "[message __keyspace@0__:later set]");
     assert_eq!(cache.next(), "[message __redis__:invalidate [cached]]");
+}
+
+/// A follower that has not seen the seal forwards the scripts to a leader that never replies. They
+/// are then in doubt, and the child that knows their outcome need not have their key.
+#[test]
+fn scripts_in_doubt_at_the_first_split_run_once_where_their_keys_are() {
+    let cluster = start_with_two_workers();
+    cluster.make_leader(1);
+    let increment = |key: usize| format!("EVAL \"return redis.call('INCR', ARGV[1])\" 0 {key}\r\n");
+    let mut clients = Vec::from_iter((0..16).map(|_| cluster.redis(2)));
+    for (key, client) in clients.iter_mut().enumerate() {
+        client.send(increment(key).as_bytes()).unwrap();
+        assert_eq!(client.next(), "1");
+    }
+
+    cluster.signal(2, Signal::SIGSTOP);
+    for (key, client) in clients.iter_mut().enumerate() {
+        client.send(increment(key).as_bytes()).unwrap();
+    }
+    cluster.kvctl_ok(&["database", "split", "0", "--into", "4", "--force"]);
+    cluster.signal(1, Signal::SIGSTOP);
+    cluster.signal(2, Signal::SIGCONT);
+
+    for (key, client) in clients.iter_mut().enumerate() {
+        assert_eq!(client.next(), "2", "key {key}");
+    }
 }
 
 #[test]
