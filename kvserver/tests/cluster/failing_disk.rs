@@ -22,6 +22,10 @@ fn flip(path: &Path, offset: u64) {
     file.sync_all().unwrap();
 }
 
+fn can_trace() -> bool {
+    Command::new("strace").args(["-D", "true"]).output().is_ok_and(|output| output.status.success())
+}
+
 /// Starts a node whose `calls` on `file` fail with EIO from the `first` on.
 fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first: u32) {
     let (trace, inject) =
@@ -35,11 +39,7 @@ fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first
 #[test]
 #[ignore = "long: `make test-long`"]
 fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
-    if !Command::new("strace")
-        .args(["-D", "true"])
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
+    if !can_trace() {
         return squall_test_support::skip!("strace is missing, or may not trace");
     }
     for reads in ["read_mode=quorum", "read_mode=lease"] {
@@ -111,4 +111,22 @@ fn scrub_replaces_rotten_files_of_a_running_node() {
     cluster.kill_all();
     cluster.start_all();
     assert_eq!(cluster.redis(1).call(&["GET", "key"]), Reply::bulk("value"));
+}
+
+#[test]
+fn cluster_does_not_start_unless_the_name_of_its_data_directory_is_synced() {
+    if !can_trace() {
+        return squall_test_support::skip!("strace is missing, or may not trace");
+    }
+    let cluster = Cluster::prepare(&[]);
+    let data = cluster.data_dir();
+    let output = Command::new("timeout")
+        .args(["60", "strace", "-Dqq", "-o/dev/null", "--inject=fsync:error=EIO", "-P"])
+        .args([data.parent().unwrap(), &cluster.program])
+        .args(cluster.kvserver(&[]).get_args())
+        .output()
+        .unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(message.contains(&format!("cannot create {}", data.display())), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
 }
