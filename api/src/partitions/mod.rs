@@ -3,14 +3,24 @@
 //! Group 0, the *root*, has all keys until the first split. From then on it has only the map and
 //! the shared state, and each key belongs to one *partition*.
 
+mod layout;
 mod map;
+mod overview;
 mod report;
 mod scope;
 mod seal;
 mod slot;
 mod survey;
 
+pub use self::layout::{
+    Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Seat, SeatState, WEIGHT_DEFAULT, WEIGHT_MAX,
+    incarnation_of_seat,
+};
 pub use self::map::{PartitionMap, PlanError, Split, Stage};
+pub use self::overview::{
+    NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView, SeatView, StepKind,
+    StepView, Transfer,
+};
 pub use self::report::{
     Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport, SplitRequest,
     SplitResponse,

@@ -1,8 +1,10 @@
 //! The requests and responses of the RPC `KV_PARTITIONS`, which are JSON.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Partition, PartitionMap};
+use super::{GroupId, Layout, Operation, Partition, PartitionMap, Transfer};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -11,6 +13,10 @@ pub enum PartitionsRequest {
     Report,
     /// Any node serves it. The response is a [`SplitResponse`].
     Split(SplitRequest),
+    /// Any node serves it. The response is an [`Overview`](super::Overview).
+    Overview,
+    /// Any node serves it. The response is an [`OperationResponse`](super::OperationResponse).
+    Operate(Operation),
 }
 
 /// Requests `count` partitions for a database alone. A repetition changes nothing.
@@ -41,7 +47,16 @@ pub struct NodeReport {
     pub is_stopping: bool,
     /// As this node's replica of the root has it.
     pub map: PartitionMap,
-    /// The running ones by group, so the root comes first.
+    /// As `map`.
+    pub layout: Layout,
+    /// From its file, as is `site`.
+    pub rack: Option<String>,
+    pub site: Option<String>,
+    /// The most that its partitions can have together, by `memory_bytes_max` and by its disk.
+    pub capacity_bytes: Option<u64>,
+    /// By group, the epoch of the last seat whose files it has deleted or lost.
+    pub vacated: BTreeMap<GroupId, u64>,
+    /// The running ones by group, so the root comes first. With a layout, it may lack partitions.
     pub replicas: Vec<ReplicaReport>,
     /// For the whole databases that have any.
     pub crossings: Vec<Crossings>,
@@ -79,6 +94,12 @@ pub struct ReplicaReport {
     /// It has a snapshot on disk.
     pub is_saved: bool,
     pub is_disk_full: bool,
+    /// It has just been created, and still waits for the partition's data.
+    #[serde(default)]
+    pub is_joining: bool,
+    /// The snapshots that it sends.
+    #[serde(default)]
+    pub transfers: Vec<Transfer>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 mod archives;
 #[cfg(feature = "kvctl")]
 mod inspect;
+mod layout;
 mod members;
 mod nodes;
 mod partition_members;

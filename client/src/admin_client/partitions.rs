@@ -93,7 +93,7 @@ impl AdminClient {
     }
 }
 
-fn call<R: DeserializeOwned>(
+pub(super) fn call<R: DeserializeOwned>(
     client: &Client,
     id: u64,
     request: &PartitionsRequest,

@@ -65,6 +65,7 @@ pub(super) const NODE_KEYS: &[&str] = &[
     "announce_cluster_port",
     "unix_socket",
     "site",
+    "rack",
 ];
 
 /// Old keys that files may still use, each with its current name.

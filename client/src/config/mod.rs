@@ -142,6 +142,8 @@ pub struct NodeSettings {
     pub unix_socket: Option<PathBuf>,
     /// The name of the node's site, such as a data centre.
     pub site: Option<String>,
+    /// The name of the node's rack or zone: the nodes that may fail together.
+    pub rack: Option<String>,
 }
 
 /// A validated configuration.

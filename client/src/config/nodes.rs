@@ -166,7 +166,8 @@ impl<'a> RawNodes<'a> {
             sentinel_port: sentinel.map(|port| port.number),
             cluster_port: cluster.map(|port| port.number),
             unix_socket: raw.get("unix_socket").map(reserve_socket).transpose()?,
-            site: raw.get("site").copied().map(parse_site).transpose()?,
+            site: raw.get("site").copied().map(parse_place).transpose()?,
+            rack: raw.get("rack").copied().map(parse_place).transpose()?,
         };
         Ok((MemberAddress { node, name }, settings))
     }
@@ -188,7 +189,8 @@ fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Problem>
     Ok((ip, None))
 }
 
-fn parse_site(setting: &RawSetting) -> Result<String, Problem> {
+/// Parses the name of a site or a rack.
+fn parse_place(setting: &RawSetting) -> Result<String, Problem> {
     parse_name(&setting.value).map_err(|problem| setting.malformed(problem))
 }
 

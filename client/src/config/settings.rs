@@ -197,6 +197,14 @@ settings! {
     "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
     /// The partitions of database 0 in a new cluster. With 1 the cluster is not split.
     "partitions" => partitions = 1, 1..=squall_api::partitions::PARTITIONS_MAX as u64 - 1;
+    /// The replicas of each database, from the first split on. Later, use `kvctl database set`.
+    "replicas" => replicas = 3, 1..=squall_api::partitions::REPLICAS_MAX as u64;
+    /// After this silence of a node, its replicas are made again on other nodes.
+    "lost_after_ms" => lost_after_ms = 600_000, 1000..=31_536_000_000;
+    /// The highest rate at which a node sends a partition to a new replica.
+    "move_bytes_per_second" => move_bytes_per_second = 64 * MIB, 1024..=1024 * GIB;
+    /// A divided database is split further when its partitions exceed this; 0 disables that.
+    "partition_bytes_max" => partition_bytes_max = 8 * GIB, 0..=1024 * GIB;
 }
 
 impl Settings {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::partitions::{DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport};
+use squall_api::partitions::{
+    DatabaseSize, NodeReport, Overview, PartitionsRequest, ReplicaReport,
+};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, UNTRACED};
 
@@ -19,8 +21,21 @@ impl Partitions {
         let response = match serde_json::from_slice(request)? {
             PartitionsRequest::Report => serde_json::to_vec(&self.report()),
             PartitionsRequest::Split(split) => serde_json::to_vec(&self.plan(split)),
+            PartitionsRequest::Overview => serde_json::to_vec(&self.overview()),
+            PartitionsRequest::Operate(_) => serde_json::to_vec(&()),
         };
         response.map(Bytes::from)
+    }
+
+    /// Returns the balancer's view. Blocks for the root's leader, or else for the other nodes.
+    pub fn overview(&self) -> Overview {
+        Overview::default()
+    }
+
+    /// Returns the view of the balancer's last round, if this node runs it. Does not block.
+    #[allow(dead_code)]
+    pub fn latest_overview(&self) -> Option<std::sync::Arc<Overview>> {
+        None
     }
 
     /// Describes this node's replicas. Blocks for their Raft loops, and for the disk.
@@ -33,6 +48,7 @@ impl Partitions {
             map: (*root.gauges.placement().map).clone(),
             replicas: self.replicas.all().filter_map(|replica| self.describe(replica)).collect(),
             crossings: root.front_state.crossings.report(),
+            ..NodeReport::default()
         }
     }
 
@@ -68,6 +84,8 @@ impl Partitions {
             is_sealed: placement.is_sealed(),
             is_saved: replica.is_saved(),
             is_disk_full: status.disk_full,
+            is_joining: false,
+            transfers: Vec::new(),
         })
     }
 

@@ -1,0 +1,207 @@
+//! What operators request of the balancer, and what it shows them. All of it is JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::{GroupId, Partition, SeatState};
+
+/// A change of the layout. A repetition changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Moves a replica, and pins it at its new node.
+    Move {
+        group: GroupId,
+        from: u64,
+        to: u64,
+    },
+    /// Lets the balancer move all replicas of a partition again.
+    Unpin {
+        group: GroupId,
+    },
+    /// `None` keeps a value. An empty rack restores that of the node's file.
+    SetNode {
+        node: u64,
+        rack: Option<String>,
+        weight: Option<u32>,
+    },
+    /// Refused if the other nodes are too few, or lack the space.
+    Drain {
+        node: u64,
+    },
+    /// Ends a drain, so that the node gets replicas again.
+    Undrain {
+        node: u64,
+    },
+    /// Counts a silent node as lost, so that it can be removed from the members. Refused if the
+    /// node responds and has replicas, or if a partition would have no majority without it.
+    Forget {
+        node: u64,
+    },
+    /// Without a database, for all.
+    SetReplicas {
+        database: Option<u8>,
+        replicas: u8,
+    },
+    Pause,
+    Resume,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OperationResponse {
+    /// The layout of this version has the change, and the cluster carries it out by itself.
+    Done {
+        version: u64,
+    },
+    /// A later attempt may succeed.
+    NotNow(String),
+    Refused(String),
+}
+
+/// The partitions on the nodes, and what the balancer makes of them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// The root's leader, which has made the overview. With `None` another node has made it from
+    /// what it could reach, and the balancer does not run.
+    pub balancer: Option<u64>,
+    /// That of the layout. It is 0 in a cluster that has none, where nothing is balanced.
+    pub version: u64,
+    pub is_paused: bool,
+    /// By database.
+    pub replicas: Vec<u8>,
+    /// The members of the root, by id.
+    pub nodes: Vec<NodeView>,
+    /// In the order of their keys. A cluster that was never split has none.
+    pub partitions: Vec<PartitionView>,
+    /// The steps that remain after those in progress, in their order.
+    pub steps: Vec<StepView>,
+    /// What prevents further steps, as sentences for an operator.
+    pub obstacles: Vec<String>,
+    /// For how long there has been work without progress; 0 without work.
+    pub stalled_seconds: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeView {
+    pub id: u64,
+    pub state: NodeState,
+    pub is_draining: bool,
+    pub votes_in_root: bool,
+    pub rack: Option<String>,
+    pub site: Option<String>,
+    pub is_standby: bool,
+    pub weight: u32,
+    /// Its seats, with those that join or leave.
+    pub replicas: usize,
+    /// The partitions that it leads.
+    pub leaders: usize,
+    /// The memory of their keys and values, once all that join have arrived.
+    pub bytes: u64,
+    /// What it can hold, by `memory_bytes_max` and its disk; `None` if unknown.
+    pub capacity_bytes: Option<u64>,
+}
+
+impl NodeView {
+    /// Whether a drain has ended, so that the node can be removed.
+    pub fn is_drained(&self) -> bool {
+        self.is_draining && self.replicas == 0 && !self.votes_in_root
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    Up,
+    /// It has not responded, and is expected back.
+    Down,
+    /// Its replicas are made again elsewhere.
+    Lost,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PartitionView {
+    pub partition: Partition,
+    pub leader: Option<u64>,
+    pub keys: u64,
+    pub bytes: u64,
+    /// Counts its changes, so two overviews give a rate.
+    pub revision: u64,
+    /// The number of its databases, as far as the active site has nodes that take replicas.
+    pub replicas_wanted: usize,
+    /// The voters that respond and have the data.
+    pub replicas_up: usize,
+    /// By node.
+    pub seats: Vec<SeatView>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SeatView {
+    pub node: u64,
+    pub state: SeatState,
+    pub is_pinned: bool,
+    /// As the partition's leader reports it.
+    pub is_voter: bool,
+    /// The node responds, and its replica has the data.
+    pub is_up: bool,
+    /// While the leader sends it a snapshot.
+    pub transfer: Option<Transfer>,
+}
+
+/// A snapshot on its way to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub to: u64,
+    pub sent_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// One step of a plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepView {
+    pub kind: StepKind,
+    /// The root for a change of its voters; `None` for a split.
+    pub group: Option<GroupId>,
+    pub from: Option<u64>,
+    pub to: Option<u64>,
+    /// What it copies.
+    pub bytes: u64,
+    /// Such as `move partition 3 from node 1 to node 4`.
+    pub action: String,
+    /// Such as `node 1 is draining`.
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepKind {
+    Copy,
+    Move,
+    Drop,
+    TransferLeader,
+    ChangeRootVoter,
+    Split,
+}
+
+impl Overview {
+    pub fn node(&self, id: u64) -> Option<&NodeView> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Returns the partitions in which a replica joins or leaves.
+    pub fn moving(&self) -> impl Iterator<Item = &PartitionView> {
+        let moves = |seat: &SeatView| seat.state != SeatState::Settled;
+        self.partitions.iter().filter(move |view| view.seats.iter().any(moves))
+    }
+
+    /// Whether the balancer runs, and has no step in progress or planned.
+    pub fn is_balanced(&self) -> bool {
+        self.balancer.is_some() && self.steps.is_empty() && self.moving().next().is_none()
+    }
+
+    /// Counts the replicas that the partitions lack.
+    pub fn missing_replicas(&self) -> usize {
+        let missing = |view: &PartitionView| view.replicas_wanted.saturating_sub(view.replicas_up);
+        self.partitions.iter().map(missing).sum()
+    }
+}

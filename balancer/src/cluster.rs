@@ -1,0 +1,74 @@
+//! The balancer's input: the nodes, and the partitions that they hold.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+pub type NodeId = u64;
+pub type PartitionId = u32;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Cluster {
+    /// Invariant: the ids ascend.
+    pub nodes: Vec<Node>,
+    pub partitions: Vec<Partition>,
+    /// The fewest voters that the root should have, as far as there are nodes.
+    pub root_voters_min: usize,
+    /// A partition of a divided database is split above this size; never with `None`.
+    pub partition_bytes_max: Option<u64>,
+    /// No split leads to more partitions.
+    pub partitions_max: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Node {
+    pub id: NodeId,
+    /// `None` at the site of the voters. Each standby site gets its own replicas, which do not
+    /// vote or lead.
+    pub standby_site: Option<String>,
+    /// A node without one counts as a rack of its own.
+    pub rack: Option<String>,
+    /// At least 1.
+    pub weight: u32,
+    pub health: Health,
+    pub is_draining: bool,
+    pub votes_in_root: bool,
+    /// The most that its partitions may have together; unlimited with `None`.
+    pub capacity_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    Up,
+    /// It responds, but takes no new replica, vote or leadership now: it has just started, is
+    /// about to stop, or has a full disk. It is not missing.
+    Unready,
+    /// It is missing, and expected back.
+    Down,
+    /// It is missing, and its replicas must be replaced.
+    Lost,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Partition {
+    pub id: PartitionId,
+    /// The database of which it has some slots; `None` if it has whole databases.
+    pub divided_database: Option<u8>,
+    pub bytes: u64,
+    /// The replicas that it should have at each site.
+    pub replicas: usize,
+    /// As they will be once its change in progress has ended. A holder that is not among the nodes
+    /// counts as lost.
+    pub holders: Vec<Holder>,
+    pub leader: Option<NodeId>,
+    /// A move or a split is in progress, so no step may concern it. It counts for the loads.
+    pub is_busy: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holder {
+    pub node: NodeId,
+    /// It does not move for the sake of racks or balance.
+    pub is_pinned: bool,
+    /// The replica has caught up, so it can lead.
+    pub is_current: bool,
+}
