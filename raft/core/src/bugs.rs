@@ -209,6 +209,20 @@ bugs! {
     KeysNeedRoot = "keys-need-root",
     /// Only the root's changes invalidate the caches of clients.
     PartitionsUntracked = "partitions-untracked",
+    /// A move removes the old voter before its successor votes.
+    VoterLeavesEarly = "voter-leaves-early",
+    /// A node deletes its replica as soon as a move away from it begins.
+    SeatDeletedEarly = "seat-deleted-early",
+    /// A replica that is created again has the incarnation of the one that was deleted.
+    SeatKeepsIncarnation = "seat-keeps-incarnation",
+    /// A node without a replica does not wake its blocked clients.
+    RelayDropsWakeups = "relay-drops-wakeups",
+    /// A node without a replica does not invalidate the caches of its clients.
+    RelayDropsInvalidations = "relay-drops-invalidations",
+    /// A replica that has just joined delivers messages which its node had received already.
+    RelayRepeatsMessages = "relay-repeats-messages",
+    /// A lost node that returns keeps the replicas that were made again elsewhere.
+    ReturnedNodeKeepsFiles = "returned-node-keeps-files",
 }
 
 /// Returns whether the bug is active.
