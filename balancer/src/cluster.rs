@@ -72,3 +72,42 @@ pub struct Holder {
     /// The replica has caught up, so it can lead.
     pub is_current: bool,
 }
+
+impl Cluster {
+    pub(crate) fn node(&self, id: NodeId) -> Option<&Node> {
+        let index = self.nodes.binary_search_by_key(&id, |node| node.id).ok()?;
+        Some(&self.nodes[index])
+    }
+
+    pub(crate) fn health_of(&self, id: NodeId) -> Health {
+        self.node(id).map_or(Health::Lost, |node| node.health)
+    }
+
+    /// Whether `partition` allows steps that only improve the placement.
+    pub(crate) fn is_calm(&self, partition: &Partition) -> bool {
+        let is_down = |holder: &Holder| self.health_of(holder.node) == Health::Down;
+        !partition.is_busy && partition.leader.is_some() && !partition.holders.iter().any(is_down)
+    }
+}
+
+impl Node {
+    /// Whether it takes a new replica, vote or leadership.
+    pub(crate) fn is_available(&self) -> bool {
+        self.health == Health::Up && !self.is_draining
+    }
+
+    /// Whether its replicas and its vote must go to other nodes.
+    pub(crate) fn is_departing(&self) -> bool {
+        self.health == Health::Lost || self.is_draining
+    }
+}
+
+impl Health {
+    pub(crate) fn is_missing(self) -> bool {
+        matches!(self, Health::Down | Health::Lost)
+    }
+}
+
+pub(crate) fn is_majority(part: usize, whole: usize) -> bool {
+    2 * part > whole
+}

@@ -1,7 +1,7 @@
-//! The balancer's output. Each type prints itself for an operator.
+//! The balancer's output. `display.rs` prints it for an operator.
 
+use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::cluster::{NodeId, PartitionId};
 
@@ -54,25 +54,114 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reason {}
+pub enum Reason {
+    Lost { node: NodeId },
+    TooFewReplicas { count: usize, wanted: usize },
+    Draining { node: NodeId },
+    TooManyReplicas { count: usize, wanted: usize },
+    TooFewRootVoters { count: usize, wanted: usize },
+    SharedRack { rack: String },
+    UnevenLeaders,
+    UnevenReplicas,
+    LargePartition { partition: PartitionId, bytes: u64, bytes_max: u64 },
+}
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Obstacle {}
+pub enum Obstacle {
+    /// A third or more of a site's nodes are missing. `site` is `None` for the active one.
+    Outage {
+        site: Option<String>,
+        missing: Vec<NodeId>,
+        nodes: usize,
+    },
+    /// The partition needs a step, but cannot change its members.
+    NoMajority {
+        partition: PartitionId,
+        missing: Vec<NodeId>,
+    },
+    NoRootMajority {
+        missing: Vec<NodeId>,
+    },
+    /// `partition` is the first one that lacks a replica for this cause.
+    MissingReplica {
+        partition: PartitionId,
+        lost: Option<NodeId>,
+        shortage: Shortage,
+    },
+    /// `partition` is the first one that cannot leave the node.
+    BlockedDrain {
+        node: NodeId,
+        partition: PartitionId,
+        shortage: Shortage,
+    },
+    /// The node is lost or draining, and no learner can take its vote.
+    IrreplaceableRootVoter {
+        node: NodeId,
+    },
+    LastRootVoter {
+        node: NodeId,
+    },
+    /// A drain would leave only `remaining` nodes that can vote in the root.
+    TooFewNodesForRoot {
+        node: NodeId,
+        remaining: usize,
+        wanted: usize,
+    },
+    /// A split is due, but would exceed `partitions_max`.
+    TooManyPartitions {
+        database: u8,
+        partitions_max: usize,
+    },
+    UnknownNode {
+        node: NodeId,
+    },
+}
 
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self:?}")
+/// Why no node of a site can take a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// Each node has one already, is draining or is lost.
+    Nodes,
+    Space {
+        bytes: u64,
+    },
+    /// This node could take it, but is down or unready.
+    Readiness {
+        node: NodeId,
+    },
+}
+
+impl Action {
+    pub(crate) fn partition(self) -> Option<PartitionId> {
+        match self {
+            Action::Copy { partition, .. }
+            | Action::Move { partition, .. }
+            | Action::Drop { partition, .. }
+            | Action::TransferLeader { partition, .. } => Some(partition),
+            Action::ChangeRootVoter { .. } | Action::Split { .. } => None,
+        }
     }
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {}
+impl Plan {
+    pub(crate) fn obstructed_by(obstacle: Obstacle) -> Self {
+        Plan { steps: Vec::new(), obstacles: Vec::from([obstacle]) }
     }
-}
 
-impl fmt::Display for Obstacle {
-    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {}
+    pub(crate) fn add(&mut self, action: Action, reason: Reason) {
+        self.steps.push(Step { action, reason });
+    }
+
+    /// Adds `obstacle`, unless the plan has one with the same cause.
+    pub(crate) fn report(&mut self, obstacle: Obstacle) {
+        use Obstacle::{BlockedDrain, MissingReplica};
+        let has_same_cause = |other: &Obstacle| match (other, &obstacle) {
+            (MissingReplica { lost: a, .. }, MissingReplica { lost: b, .. }) => a == b,
+            (BlockedDrain { node: a, .. }, BlockedDrain { node: b, .. }) => a == b,
+            (a, b) => a == b,
+        };
+        if !self.obstacles.iter().any(has_same_cause) {
+            self.obstacles.push(obstacle);
+        }
     }
 }
