@@ -4,6 +4,7 @@
 use crate::archive::Backups;
 use crate::checker::Checker;
 use crate::clients::Traffic;
+use crate::placement::{self, Parties, Placement};
 use crate::plan::Target;
 use crate::replicas::Foreign;
 use crate::workloads::Kind;
@@ -45,6 +46,8 @@ pub struct Member {
     pub leaves: AtomicBool,
     /// Its disk was replaced by an empty one while it was a member.
     pub wiped: AtomicBool,
+    /// Its host was lost for good, with its disk.
+    pub is_gone: AtomicBool,
     /// Its data are from a backup that the other nodes did not get.
     pub is_foreign: AtomicBool,
     /// Its disk has a flipped bit or an unreadable sector.
@@ -73,6 +76,7 @@ impl Member {
             start,
             leaves: no(),
             wiped: no(),
+            is_gone: no(),
             is_foreign: no(),
             rotten: no(),
             has_lost_power: no(),
@@ -91,7 +95,9 @@ impl Member {
 
     /// Returns whether the node is exempt from liveness checks.
     pub fn is_lost(&self) -> bool {
-        self.rotten.load(Relaxed) || self.wiped.load(Relaxed) || self.is_foreign.load(Relaxed)
+        [&self.rotten, &self.wiped, &self.is_gone, &self.is_foreign]
+            .iter()
+            .any(|is| is.load(Relaxed))
     }
 
     pub fn start(&self) -> Start {
@@ -134,8 +140,11 @@ pub struct Cluster {
     pub faults_ended: AtomicBool,
     /// Serializes membership changes. True if the outcome of the last one is unknown.
     pub operator: Mutex<bool>,
-    /// Each request for a split holds it for reading.
-    pub splits: RwLock<()>,
+    /// Each request for a split or for a change of the layout holds it for reading.
+    pub requests: RwLock<()>,
+    /// `None` unless the plan has splits, or steps of the layout.
+    pub placement: Option<Placement>,
+    pub parties: Mutex<Parties>,
     /// The key `partitions` of the configuration.
     pub partitions: u64,
     /// Failed expectations about nodes and progress.
@@ -214,7 +223,8 @@ impl Cluster {
 
     /// Returns whether a node must serve clients after the faults.
     pub fn must_serve(&self, member: &Member) -> bool {
-        self.voters().iter().any(|voter| voter.id == member.id)
+        let serving = if self.placement.is_some() { self.working() } else { self.voters() };
+        serving.iter().any(|other| other.id == member.id)
             && !(member.is_lost() || member.is_retired() || member.leaves.load(Relaxed))
     }
 
@@ -251,6 +261,38 @@ impl Cluster {
         self.members.iter().filter(belongs).collect()
     }
 
+    pub fn is_working(&self, id: NodeId) -> bool {
+        self.working().iter().any(|member| member.id == id)
+    }
+
+    /// Returns the number of a node's rack, from 1.
+    pub fn rack_of(&self, id: NodeId) -> Option<u64> {
+        Some((id - 1) % self.placement.as_ref()?.racks? + 1)
+    }
+
+    /// Returns whether no membership change is in progress or in doubt.
+    pub fn is_operator_idle(&self) -> bool {
+        self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt)
+    }
+
+    /// Returns whether every group of a layout keeps a healthy majority without these nodes.
+    pub fn survives_without(&self, ids: &[NodeId]) -> bool {
+        let is_absent = |member: &&Arc<Member>| {
+            ids.contains(&member.id) || member.is_retired() || !self.is_healthy(member)
+        };
+        let absent = self.members.iter().filter(is_absent).map(|member| member.id);
+        self.checker.survives(&Vec::from_iter(absent))
+    }
+
+    /// Returns whether a cluster with a layout can lose the data of these nodes. No other damaged
+    /// node may be running, because the balancer can give it any partition.
+    pub fn can_spare(&self, ids: &[NodeId]) -> bool {
+        let is_safe = |member: &&Arc<Member>| ids.contains(&member.id) || self.is_healthy(member);
+        self.checker.membership().is_some()
+            && self.working().iter().all(is_safe)
+            && self.survives_without(ids)
+    }
+
     /// Returns the target if its disk may be damaged. Every majority has a good copy of each
     /// acknowledged entry only while a minority is damaged. No damage is allowed during a
     /// membership change, when two majorities count.
@@ -258,9 +300,11 @@ impl Cluster {
         let (member, voters) = (self.find(target), self.voters());
         let others =
             voters.iter().filter(|other| other.id != member.id && !self.is_healthy(other)).count();
-        let is_settled = self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt)
-            && self.checker.has_common_members();
-        (others < (voters.len() - 1) / 2 && member.host.is_up() && is_settled).then_some(member)
+        let is_spare = match self.placement {
+            Some(_) => self.can_spare(&[member.id]),
+            None => others < (voters.len() - 1) / 2,
+        };
+        (is_spare && member.host.is_up() && self.is_operator_idle()).then_some(member)
     }
 
     pub fn find(&self, target: Target) -> &Arc<Member> {
@@ -269,6 +313,7 @@ impl Cluster {
             Target::Node(id) => member.id == id,
             Target::Leader => leader.is_none_or(|leader| member.id == leader),
             Target::Follower => leader != Some(member.id),
+            role => placement::find_party(self, role) == Some(member.id),
         };
         self.members.iter().find(is_selected).unwrap_or(&self.members[0])
     }
@@ -309,6 +354,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
             config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
             config.server.partitions = inner.partitions;
+            placement::configure(&inner, own.id, &mut config);
             if inner.has_standby {
                 sites::configure(&inner, &mut config);
             }

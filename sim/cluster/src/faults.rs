@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Target};
 use crate::splits::{self, SPREAD_KEYS};
-use crate::{lock, members, replicas};
+use crate::{lock, members, placement, replicas};
 use squall_kvserver::client::KvClient;
 use squall_sim::{Counted, DiskFaults, Host};
 use std::ops::RangeInclusive;
@@ -98,6 +98,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
             if let Some(member) = cluster.find_to_damage(node) {
                 let faults = DiskFaults { misdirected_read: 0.05, ..healthy };
                 cluster.world.count_fault("misdirected reads");
+                cluster.checker.excuses(member.id);
                 member.misreads.store(true, Relaxed);
                 member.has_misread.store(true, Relaxed);
                 cluster.restart_with(member, faults, time);
@@ -147,6 +148,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Restore(node) => replicas::restore(cluster, node),
         Fault::Diverge(node) => replicas::diverge(cluster, node),
         Fault::Archive(fault) => cluster.backups.iter().for_each(|backups| backups.inject(fault)),
+        Fault::Placement(fault) => placement::inject(cluster, fault),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
             let member = cluster.find(node);
             if !CLOCK_NEAR_MS.contains(&ahead_ms) {
@@ -243,7 +245,7 @@ impl Cluster {
 
     /// Skips nodes with bit rot. The proof that a record was synced may itself be unsynced, and
     /// without it a corrupt last record looks like a torn tail.
-    fn power_off(self: &Arc<Self>, member: &Member, time: Duration) {
+    pub fn power_off(self: &Arc<Self>, member: &Member, time: Duration) {
         let host = member.host.clone();
         if host.is_up() && !member.rotten.load(Relaxed) {
             host.power_off();
@@ -293,6 +295,7 @@ impl Cluster {
         let is_data = |path: &String| path.ends_with(".wal") || path.ends_with(".snap");
         let files: Vec<String> = member.host.files("/data").into_iter().filter(is_data).collect();
         if !files.is_empty() && harm(&member.host, random.choice::<String>(&files)) {
+            self.checker.excuses(member.id);
             member.rotten.store(true, Relaxed);
         }
     }

@@ -2,12 +2,23 @@
 //!
 //! [`run`] runs one seed. [`plan`] describes its faults as data, which [`shrink`] minimizes after a
 //! failure. The checks are in `checker/` (Raft's invariants, and seals), `history.rs`
-//! (linearizability), `changes.rs` (the change feed), `probes.rs`, `workloads/` and `archive/`
-//! (restores).
+//! (linearizability), `changes.rs` (the change feed), `probes.rs`, `workloads/`, `balance.rs` (the
+//! places of replicas) and `archive/` (restores).
 
 #![forbid(unsafe_code)]
 
+/// Returns a violation unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($text:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($text)+));
+        }
+    };
+}
+
 mod archive;
+mod balance;
 mod changes;
 mod checker;
 mod clients;
@@ -16,6 +27,7 @@ mod compat;
 mod faults;
 mod history;
 mod members;
+mod placement;
 pub mod plan;
 mod probes;
 mod replicas;

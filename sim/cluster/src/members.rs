@@ -5,14 +5,18 @@
 
 use crate::cluster::{Cluster, Member, Start};
 use crate::plan::Target;
-use crate::{lock, sites};
+use crate::{lock, placement, sites};
+use squall_api::partitions::Operation;
 use squall_kvserver::admin_client::{AdminClient, AdminError};
+use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How often growth tries to add each node.
+const ADD_ATTEMPTS: usize = 3;
 
 struct Work<'a> {
     cluster: &'a Cluster,
@@ -56,6 +60,7 @@ impl Work<'_> {
 
     fn remove(&mut self, member: &Member) -> bool {
         member.leaves.store(true, Relaxed);
+        self.cluster.checker.excuses(member.id);
         let is_out = self.change("remove", member.id, |operator| operator.remove(member.id));
         if is_out {
             member.set_start(Start::Not);
@@ -64,6 +69,33 @@ impl Work<'_> {
             self.cluster.checker.forgets(member.id);
         }
         is_out
+    }
+
+    /// Adds a host with an empty disk as a learner.
+    fn join(&mut self, member: &Member) -> bool {
+        let (cluster, id) = (self.cluster, member.id);
+        if member.start() != Start::Joining || member.is_gone.load(Relaxed) {
+            member.kill();
+            member.host.replace_disk();
+            cluster.checker.forgets(id);
+            if member.is_gone.swap(false, Relaxed) {
+                member.host.power_on();
+            }
+            for flag in [&member.leaves, &member.wiped, &member.rotten, &member.retired] {
+                flag.store(false, Relaxed);
+            }
+            member.set_start(Start::Joining);
+        }
+        let Ok(node) = cluster.traffic.config.node(id) else { return false };
+        self.change("add", id, |operator| operator.add(node))
+    }
+
+    /// Removes a node that never returns, as `kvctl node forget` does.
+    fn forget(&mut self, member: &Member) {
+        let operation = Operation::Forget { node: member.id };
+        if placement::operate(self.cluster, &mut self.operator, operation) {
+            self.remove(member);
+        }
     }
 }
 
@@ -105,20 +137,45 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) 
         if is_member && !work.remove(&member) {
             return;
         }
-        if member.start() != Start::Joining {
-            member.kill();
-            member.host.replace_disk();
-            cluster.checker.forgets(id);
-            for flag in [&member.leaves, &member.wiped, &member.rotten, &member.retired] {
-                flag.store(false, Relaxed);
-            }
-            member.set_start(Start::Joining);
-        }
-        let Ok(node) = cluster.traffic.config.node(id) else { return };
-        if work.change("add", id, |operator| operator.add(node)) && promotes {
+        if work.join(&member) && promotes {
             work.change("promote", id, |operator| operator.promote(id));
         }
     });
+}
+
+/// Adds the hosts up to `last` that are no members. The balancer does the rest.
+pub(crate) fn grow(cluster: &Arc<Cluster>, last: NodeId) {
+    later(cluster, move |work| {
+        let cluster = work.cluster;
+        for member in cluster.members.iter().filter(|member| member.id <= last) {
+            for _ in (0..ADD_ATTEMPTS).take_while(|_| !cluster.faults_ended()) {
+                match cluster.checker.membership() {
+                    None => std::thread::sleep(TIMEOUT),
+                    Some(members) if members.contains(member.id) => break,
+                    Some(_) if work.join(member) => cluster.world.count_fault("member added"),
+                    Some(_) => {}
+                }
+            }
+        }
+    });
+}
+
+/// Removes a member if it is lost for good.
+pub(crate) fn forget(cluster: &Arc<Cluster>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
+    later(cluster, move |work| {
+        if member.is_gone.load(Relaxed) {
+            work.cluster.world.count_fault("node forgotten");
+            work.forget(&member);
+        }
+    });
+}
+
+/// Removes a member that never returns, after the faults.
+pub(crate) fn forget_now(cluster: &Cluster, id: NodeId) {
+    let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
+    Work { cluster, operator, in_doubt: &mut lock(&cluster.operator) }
+        .forget(cluster.find(Target::Node(id)));
 }
 
 pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
@@ -128,6 +185,9 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         let left: Vec<_> =
             work.cluster.voters().into_iter().filter(|voter| voter.id != member.id).collect();
         let sound = left.iter().filter(|voter| work.cluster.is_healthy(voter)).count();
+        if work.cluster.placement.is_some() && !work.cluster.survives_without(&[member.id]) {
+            return;
+        }
         // After a change with unknown outcome, the remaining voters are unknown too.
         if left.len() >= 2 && sound > left.len() / 2 && !*work.in_doubt {
             work.remove(&member);
@@ -146,32 +206,44 @@ pub(crate) fn remove_wrong(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         if named.is_empty() || left.is_empty() || with_data > left.len() / 2 || *work.in_doubt {
             return;
         }
+        // The balancer may replace the wiped voter by a learner, and the removal is then right.
+        if cluster.placement.is_some() && cluster.checker.membership().is_some_and(has_learner) {
+            return;
+        }
         cluster.world.count_fault("wrong removal");
         work.operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
         if work.change("wrongly remove", id, |operator| operator.remove(id)) {
             cluster.fail(format!("node {id} was removed, and no majority is left"));
         }
         // A late request may arrive after the wiped node is replaced, and is then valid.
-        member.leaves.fetch_or(*work.in_doubt, Relaxed);
+        if *work.in_doubt {
+            member.leaves.store(true, Relaxed);
+            cluster.checker.excuses(id);
+        }
     });
 }
 
-/// Replaces a voter's disk with an empty one. Skipped until all incarnations are recorded, because
+fn has_learner(members: Membership) -> bool {
+    members.ids().any(|id| !members.stays_voter(id))
+}
+
+/// Replaces a member's disk with an empty one. Skipped until all incarnations are recorded, because
 /// the cluster could not detect the loss before.
 pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
     let Some(membership) = cluster.checker.membership() else { return };
     let are_bound = membership.iter().all(|(_, member, _)| member.incarnation != 0);
-    let Some(member) =
-        cluster.find_to_damage(target).filter(|member| membership.stays_voter(member.id))
-    else {
-        return;
+    let has_data = |member: &&Arc<Member>| match cluster.placement {
+        Some(_) => membership.contains(member.id),
+        None => membership.stays_voter(member.id),
     };
+    let Some(member) = cluster.find_to_damage(target).filter(has_data) else { return };
     if !are_bound || membership.is_joint() || member.is_lost() {
         return;
     }
     member.kill();
     member.host.replace_disk();
     cluster.checker.forgets(member.id);
+    cluster.checker.excuses(member.id);
     member.wiped.store(true, Relaxed);
 }
 
@@ -191,8 +263,7 @@ pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
         let voters: Vec<NodeId> = cluster.voters().iter().map(|voter| voter.id).collect();
         if is_settled
             && known.iter().any(|member| member.leads)
-            && !cluster.checker.is_changing(&voters)
-            && cluster.checker.has_common_members()
+            && (cluster.placement.is_some() || !cluster.checker.is_changing(&voters))
         {
             return true;
         }

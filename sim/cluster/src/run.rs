@@ -6,9 +6,10 @@ use crate::checker::Checker;
 use crate::clients::{Traffic, read_all, watch, work};
 use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
-use crate::plan::{Fault, NODES, Profile, SPARES, Step, draw, sweep};
+use crate::placement::Placement;
+use crate::plan::{Fault, NODES, PlacementFault, Profile, SPARES, Step, draw, sweep};
 use crate::workloads::{Kind, Running};
-use crate::{lock, members, probes, replicas, sites, splits};
+use crate::{balance, lock, members, probes, replicas, sites, splits};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
 use squall_raft::core::types::NodeId;
@@ -172,7 +173,14 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let has_standby = steps.iter().any(|step| step.fault == Fault::SwitchSite);
     let has_spares = !has_standby && steps.iter().any(|step| step.fault.changes_members());
     let initial = if has_standby { 2 * nodes } else { nodes };
-    let machines = if has_spares { initial + SPARES } else { initial };
+    let (mut machines, mut racks) = (if has_spares { initial + SPARES } else { initial }, None);
+    for step in steps {
+        match step.fault {
+            Fault::Placement(PlacementFault::Grow(count)) => machines = machines.max(count),
+            Fault::Placement(PlacementFault::StartRacks(count)) => racks = Some(count),
+            _ => {}
+        }
+    }
     let hosts: Vec<Host> = (1..=machines).map(|id| world.add_host(&format!("node{id}"))).collect();
     let config = make_config(&hosts, tuning);
     world.note(format!("{tuning:?}"));
@@ -186,6 +194,10 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         Fault::StartDivided(count) => Some(count),
         _ => None,
     });
+    let has_layout =
+        has_splits || steps.iter().any(|step| matches!(step.fault, Fault::Placement(_)));
+    let placement = has_layout.then(|| Placement::draw(racks, &mut world.random("placement")));
+    placement.iter().for_each(|placement| world.note(format!("{placement:?}")));
     const CLIENTS: usize = 6;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
@@ -198,7 +210,9 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         backups,
         faults_ended: AtomicBool::new(false),
         operator: Mutex::new(false),
-        splits: RwLock::default(),
+        requests: RwLock::default(),
+        placement,
+        parties: Mutex::default(),
         partitions: partitions.unwrap_or(1),
         unexpected: Mutex::default(),
         far_clocks: Mutex::default(),
@@ -212,6 +226,10 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     for member in &cluster.members {
         let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
         squall_hook::spawn(move || supervise(&cluster, &member));
+    }
+    if has_splits {
+        let cluster = Arc::clone(&cluster);
+        squall_hook::spawn(move || balance::watch_files(&cluster));
     }
     let start_client = |(client, host): (usize, &Host)| {
         let (traffic, inner) = (Arc::clone(&cluster.traffic), world.clone());
@@ -288,7 +306,6 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
 /// Ends all faults and requires progress: first from a random majority, then from all nodes.
 fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     let world = &cluster.world;
-    let mut random = world.random("majority");
     world.note("the faults are over; a majority must get on with it");
     cluster.faults_ended.store(true, Relaxed);
     cluster.backups.iter().for_each(|backups| backups.end_faults());
@@ -296,7 +313,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     cluster.checker.set_cut(false);
     for member in &cluster.members {
         member.host.set_disk_faults(DiskFaults::default());
-        if !member.host.is_up() {
+        if !member.host.is_up() && !member.is_gone.load(Relaxed) {
             member.host.power_on();
         }
         if let Some(process) = member.process() {
@@ -307,12 +324,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     if !members::settle(cluster, RECOVERY_MAX) {
         return vec![format!("a membership change is stuck after {RECOVERY_MAX:?}")];
     }
-    let mut voters = cluster.voters();
-    random.shuffle(&mut voters);
-    // A node that lost entries, also by a misdirected read, may rightly refuse its only peer a
-    // vote.
-    voters.sort_by_key(|member| cluster.is_healthy(member));
-    let (others, majority) = voters.split_at((voters.len() - 1) / 2);
+    let (others, majority) = &draw_majority(cluster);
     let some: Vec<&Host> = others.iter().map(|member| &member.host).collect();
     let rest: Vec<&Host> = majority.iter().map(|member| &member.host).collect();
     world.partition(&some, &rest);
@@ -330,8 +342,14 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     if let Some(failure) = replicas::require_repairs(cluster) {
         return vec![failure];
     }
+    drop(cluster.requests.write());
     if cluster.traffic.has_splits
         && let Some(failure) = splits::require_completion(cluster)
+    {
+        return vec![failure];
+    }
+    if cluster.placement.is_some()
+        && let Some(failure) = balance::require(cluster)
     {
         return vec![failure];
     }
@@ -340,7 +358,26 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     Vec::from_iter(groups.find_map(|group| require_catch_up(cluster, group)))
 }
 
-/// Waits until all nodes have applied the same entry of a group. Returns a failure otherwise.
+/// Returns some nodes, and others that have a majority of each group without them.
+fn draw_majority(cluster: &Cluster) -> (Vec<&Arc<Member>>, Vec<&Arc<Member>>) {
+    let mut nodes = if cluster.placement.is_some() { cluster.working() } else { cluster.voters() };
+    cluster.world.random("majority").shuffle(&mut nodes);
+    // A node that lost entries, also by a misdirected read, may rightly refuse its only peer a
+    // vote.
+    nodes.sort_by_key(|member| cluster.is_healthy(member));
+    if cluster.placement.is_none() {
+        let majority = nodes.split_off((nodes.len() - 1) / 2);
+        return (nodes, majority);
+    }
+    let mut absent = Vec::new();
+    nodes.into_iter().partition(|member| {
+        let is_spare = cluster.survives_without(&[&absent[..], &[member.id]].concat());
+        absent.extend(is_spare.then_some(member.id));
+        is_spare
+    })
+}
+
+/// Waits until all members have applied the same entry of a group. Returns a failure otherwise.
 fn require_catch_up(cluster: &Cluster, group: &Checker) -> Option<String> {
     let (world, id) = (&cluster.world, group.partition().group);
     let place = if id.is_root() { String::new() } else { format!(" of group {id}") };
@@ -348,8 +385,11 @@ fn require_catch_up(cluster: &Cluster, group: &Checker) -> Option<String> {
     loop {
         let known = group.applied();
         let of_member = |member: &Arc<Member>| (member.id, known.get(&member.id).copied());
+        let members = group.membership();
+        let belongs =
+            |member: &&Arc<Member>| members.as_ref().is_none_or(|all| all.contains(member.id));
         let applied: Vec<(NodeId, Option<u64>)> =
-            cluster.working().into_iter().map(of_member).collect();
+            cluster.working().into_iter().filter(belongs).map(of_member).collect();
         let first = applied.first().and_then(|(_, index)| *index);
         if first.is_some() && applied.iter().all(|(_, index)| *index == first) {
             world.note(format!("all nodes are at entry {}{place}", first.unwrap_or(0)));

@@ -1,9 +1,12 @@
 //! Splits databases as `kvctl` does, and states what a divided store owes its clients.
 
+use crate::balance::stored_groups;
+use crate::checker::Checker;
 use crate::clients::connect;
 use crate::cluster::{Cluster, Member};
+use crate::plan::Target;
 use redis::{RedisResult, cmd};
-use squall_api::partitions::{GroupId, SplitRequest};
+use squall_api::partitions::{SplitRequest, key_slot};
 use squall_kvserver::admin_client::AdminClient;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ pub fn split(cluster: &Arc<Cluster>, database: u8, count: usize) {
     let cluster = Arc::clone(cluster);
     cluster.world.count_fault("split");
     squall_hook::spawn(move || {
-        let _running = cluster.splits.read();
+        let _running = cluster.requests.read();
         // Some clients use keys of several slots on purpose.
         let request = SplitRequest { database, count, force: true };
         let result = AdminClient::new(&cluster.traffic.config, REQUEST_TIMEOUT).split(request);
@@ -32,10 +35,11 @@ pub fn split(cluster: &Arc<Cluster>, database: u8, count: usize) {
     });
 }
 
-/// Requires that each node writes and reads keys of all partitions within `limit`.
+/// Requires that each node with power writes and reads keys within `limit`, in all partitions that
+/// have a majority with power.
 pub fn expect_service(cluster: &Cluster, limit: Duration) {
     let until = cluster.world.now() + limit;
-    for member in cluster.voters() {
+    for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
         while let Err(error) = use_all_partitions(cluster, member) {
             if cluster.world.now() > until {
                 let id = member.id;
@@ -54,18 +58,27 @@ fn use_all_partitions(cluster: &Cluster, member: &Member) -> RedisResult<()> {
     for database in DATABASES {
         cmd("SELECT").arg(database).exec(connection)?;
         let mut pipeline = redis::pipe();
-        for key in SPREAD_KEYS {
+        for key in SPREAD_KEYS.into_iter().filter(|key| has_majority(cluster, database, key)) {
             pipeline.cmd("SET").arg(key).arg(1).cmd("GET").arg(key);
         }
-        pipeline.exec(connection)?;
+        if !pipeline.is_empty() {
+            pipeline.exec(connection)?;
+        }
     }
     Ok(())
+}
+
+fn has_majority(cluster: &Cluster, database: u8, key: &str) -> bool {
+    let slot = key_slot(key.as_bytes());
+    let has_key = |group: &Arc<Checker>| group.partition().scope.has(database, slot);
+    let group = cluster.checker.partitions().into_iter().find(has_key);
+    let has_power = |id| cluster.find(Target::Node(id)).host.is_up();
+    group.and_then(|group| group.membership()).is_none_or(|members| members.has_quorum(has_power))
 }
 
 /// Waits until every split has ended, and the nodes have deleted the parents. Returns a
 /// failure otherwise.
 pub fn require_completion(cluster: &Cluster) -> Option<String> {
-    drop(cluster.splits.write());
     let until = cluster.world.now() + COMPLETION_MAX;
     let mut operator = AdminClient::new(&cluster.traffic.config, REQUEST_TIMEOUT);
     while let Some(rest) = unfinished(cluster, &mut operator) {
@@ -85,10 +98,8 @@ fn unfinished(cluster: &Cluster, operator: &mut AdminClient) -> Option<String> {
         if let Some(split) = report.map.current() {
             return Some(format!("the split of group {} stays {:?}", split.parent, split.stage));
         }
-        let files = member.host.files("/data");
-        let is_kept =
-            |group: &GroupId| files.iter().any(|file| file.contains(&format!("/group-{group}/")));
-        let kept = cluster.checker.sealed().into_iter().find(is_kept);
+        let stored = stored_groups(member);
+        let kept = cluster.checker.sealed().into_iter().find(|group| stored.contains(group));
         kept.map(|group| format!("node {id} keeps the files of group {group}"))
     })
 }

@@ -116,6 +116,7 @@ macro_rules! scenarios {
 
 scenarios! {
     archive_of_deposed_leaders;
+    archive_of_moves;
     archive_of_splits;
     archiver_killed;
     bucket_outages;
@@ -133,14 +134,17 @@ scenarios! {
     diverged_replica;
     divided_members;
     divided_site_switches;
+    drain_without_a_split;
     failing_reads;
     failing_syncs;
     full_disk_behind_the_log;
     full_disks;
     gray_disk;
+    growth_and_drains;
     handing_over;
     hanging_disk;
     held_up_leaders;
+    interrupted_moves;
     joined_while_away;
     killed_at_the_first_start;
     killed_while_catching_up;
@@ -152,9 +156,15 @@ scenarios! {
     leases;
     lost_disk;
     lost_names;
+    lost_nodes;
+    lost_rack;
+    lost_root_majority;
     members_come_and_go;
     misdirected_reads;
     missed_seals;
+    moves;
+    moves_and_splits;
+    nodes_without_replicas;
     one_way_links;
     orderly_stops;
     partial_restore;

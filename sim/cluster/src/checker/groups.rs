@@ -44,6 +44,8 @@ impl Seen {
                 log: [(index, (term, entry.data.clone()))].into(),
                 members: self.members.iter().map(inherit).collect(),
                 membership: Some((index, members.clone())),
+                committed_members: Some(members.clone()),
+                excused: self.excused.clone(),
                 memberships: [((index, term), members.clone())].into(),
                 all_states: self.all_states.as_ref().map(|_| BTreeMap::new()),
                 level: self.level,
@@ -77,18 +79,6 @@ impl Checker {
     pub fn sealed(&self) -> Vec<GroupId> {
         let sealed = self.descendants().into_iter().filter(|group| !group.children().is_empty());
         sealed.map(|group| group.partition().group).collect()
-    }
-
-    /// Returns whether each partition has applied the members that the root has.
-    pub fn has_common_members(&self) -> bool {
-        let Some(root) = self.membership() else { return true };
-        let follows = |own: Membership| {
-            own.ids().eq(root.ids())
-                && own.iter().all(|(id, member, role)| {
-                    root.admits(id, member.incarnation) && root.peer_role(id) == Some(role)
-                })
-        };
-        self.partitions().iter().all(|partition| partition.membership().is_some_and(follows))
     }
 
     /// Sets whether this group's Raft messages are lost. Other groups are not affected.

@@ -3,7 +3,13 @@
 //! The run has the root's checker. What it records about a node's process or disk holds for the
 //! node's partitions, too; see `groups.rs`.
 
+/// Records a violation.
+macro_rules! fail {
+    ($seen:expr, $($text:tt)+) => { $seen.violations.push(format!($($text)+)) };
+}
+
 mod groups;
+mod replicas;
 mod seals;
 
 use self::groups::Birth;
@@ -28,11 +34,6 @@ pub struct Checker {
     elected: Condvar,
 }
 
-/// Records a violation.
-macro_rules! fail {
-    ($seen:expr, $($text:tt)+) => { $seen.violations.push(format!($($text)+)) };
-}
-
 #[derive(Debug, Default)]
 struct Seen {
     /// `None` for the root.
@@ -52,10 +53,12 @@ struct Seen {
     /// The first state reported at every index. `None` in a run without an archive.
     all_states: Option<BTreeMap<Index, State>>,
     members: BTreeMap<NodeId, Member>,
-    /// The vote that each node has sent in each term. A leader has voted for itself.
-    votes: BTreeMap<(NodeId, Term), NodeId>,
+    /// The vote that each life of a node has sent in each term. A leader has voted for itself.
+    votes: BTreeMap<(NodeId, u64, Term), NodeId>,
     /// The latest configuration applied on any node.
     membership: Option<(Index, Membership)>,
+    /// The latest configuration committed on any node.
+    committed_members: Option<Membership>,
     /// Every configuration ever written to a log.
     memberships: BTreeMap<(Index, Term), Membership>,
     /// The highest entry committed on any node.
@@ -68,6 +71,8 @@ struct Seen {
     discarded: BTreeSet<NodeId>,
     /// Nodes whose state was changed, and has not been replaced since.
     diverged: BTreeSet<NodeId>,
+    /// See [`Checker::excuses`].
+    excused: BTreeSet<NodeId>,
     violations: Vec<String>,
 }
 
@@ -131,10 +136,7 @@ impl Checker {
     /// Resets a node's volatile state before it starts.
     pub fn starts(&self, node: NodeId) {
         let mut seen = self.seen();
-        let before = seen.members.remove(&node).unwrap_or_default();
-        let Member { kept, owes, is_damaged, disk, found, .. } = before;
-        seen.members
-            .insert(node, Member { kept, owes, is_damaged, disk, found, ..Member::default() });
+        seen.restart(node);
         let has_discarded = seen.discarded.remove(&node);
         drop(seen);
         if has_discarded {
@@ -194,15 +196,18 @@ impl Checker {
         let is_unbound = |group: &Checker| {
             group.membership().is_some_and(|known| incarnation_in(&known, node) == Some(0))
         };
-        is_recovering(self)
-            || self.partitions().iter().any(|group| is_recovering(group) || is_unbound(group))
+        let has_node =
+            |group: &&Arc<Checker>| group.membership().is_some_and(|known| known.contains(node));
+        let partitions = self.partitions();
+        let mut own = partitions.iter().filter(has_node);
+        is_recovering(self) || own.any(|group| is_recovering(group) || is_unbound(group))
     }
 
     /// Forgets the log and votes of a node whose disk is gone.
     pub fn forgets(&self, node: NodeId) {
         let mut seen = self.seen();
         seen.members.remove(&node);
-        seen.votes.retain(|(voter, _), _| *voter != node);
+        seen.votes.retain(|(voter, ..), _| *voter != node);
         seen.children.iter().for_each(|child| child.forgets(node));
     }
 
@@ -212,12 +217,9 @@ impl Checker {
 
     /// Returns whether one of these nodes is in a joint configuration.
     pub fn is_changing(&self, nodes: &[NodeId]) -> bool {
-        let is_changing = |group: &Checker| {
-            let seen = group.seen();
-            let of_node = |id| seen.membership_of(&seen.members.get(id)?.log);
-            nodes.iter().filter_map(of_node).any(Membership::is_joint)
-        };
-        is_changing(self) || self.partitions().iter().any(|group| is_changing(group))
+        let seen = self.seen();
+        let of_node = |id| seen.membership_of(&seen.members.get(id)?.log);
+        nodes.iter().filter_map(of_node).any(Membership::is_joint)
     }
 
     /// Waits up to `limit` for a leader in a term above `after`.
@@ -272,9 +274,17 @@ impl Seen {
         index.is_multiple_of(STATE_INTERVAL) || self.birth.is_some_and(|birth| birth.index == index)
     }
 
-    /// A node votes once per term, even across restarts.
+    /// Resets a node's volatile state.
+    fn restart(&mut self, node: NodeId) {
+        let member = self.members.entry(node).or_default();
+        let Member { kept, owes, is_damaged, disk, found, .. } = std::mem::take(member);
+        *member = Member { kept, owes, is_damaged, disk, found, ..Member::default() };
+    }
+
+    /// A node votes once per term under one incarnation, even across restarts.
     fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
-        let first = *self.votes.entry((node, term)).or_insert(candidate);
+        let life = self.life_of(node);
+        let first = *self.votes.entry((node, life, term)).or_insert(candidate);
         if first != candidate {
             fail!(self, "node {node} voted for both {first} and {candidate} in term {term}");
         }
@@ -443,6 +453,9 @@ impl Observer for Checker {
     /// A node remembers its vote for the whole term, and has a vote floor only after disk damage.
     fn recovers(&self, node: NodeId, found: RecoveredState) {
         let seen = &mut *self.seen();
+        if seen.birth.is_some() {
+            seen.start_replica(node, found.incarnation);
+        }
         let member = seen.members.entry(node).or_default();
         member.found = Some(found);
         if found.vote_floor.index > 0 && !member.is_damaged {
@@ -450,10 +463,9 @@ impl Observer for Checker {
             fail!(seen, "node {node} lacks entries up to {floor} without a disk fault");
         }
         let hard_state = found.hard_state;
-        let last = seen.votes.range((node, 0)..=(node, Term::MAX)).next_back();
-        let Some((term, candidate)) = last.map(|((_, term), candidate)| (*term, *candidate)) else {
-            return;
-        };
+        let life = seen.life_of(node);
+        let last = seen.votes.range((node, life, 0)..=(node, life, Term::MAX)).next_back();
+        let Some((&(.., term), &candidate)) = last else { return };
         let HardState { term: found, vote, .. } = hard_state;
         if found < term || (found == term && vote != Some(candidate)) {
             fail!(
@@ -595,6 +607,7 @@ impl Observer for Checker {
         member.committed = index;
         if let Some(term) = member.log.get(&index).copied().filter(|_| index > seen.committed.0) {
             seen.check_outgoing_majority(node, index);
+            seen.commit_members(node, index);
             seen.committed = (index, term);
             seen.commit_terms.insert(index, term);
             seen.check_electable_logs();

@@ -1,11 +1,14 @@
 //! Publishers and subscribers: a subscription receives a message at most once, and none from an
-//! entry that was committed before it began. The plain messages of one connection arrive in order.
+//! entry that was committed before it began. The plain messages of one connection arrive in order,
+//! and so do the messages in the log of one group.
 //!
 //! A plain `PUBLISH` is not in the log, and a slow link may carry it to a later subscription.
 
 use super::client::{Client, Failure, Outcome, words};
 use super::{LIMIT_STEPS, UNSEEN, Verdict, Workload, lock};
-use std::collections::BTreeSet;
+use crate::checker::Checker;
+use squall_api::partitions::{GroupId, SLOTS};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -38,11 +41,29 @@ struct Record {
     refused: BTreeSet<String>,
     acknowledged: BTreeSet<String>,
     received: BTreeSet<String>,
+    /// The messages in the log, if one group had the whole database when they were sent.
+    logged: BTreeMap<String, Logged>,
+}
+
+struct Logged {
+    group: GroupId,
+    sent: Duration,
+    acknowledged: Option<Duration>,
 }
 
 struct Subscription {
     past: BTreeSet<String>,
     received: BTreeSet<String>,
+    /// For each group, when the latest of the received messages was sent.
+    latest: BTreeMap<GroupId, Duration>,
+}
+
+/// Returns the group that has all keys of the database, if one has.
+fn only_group(root: &Checker) -> Option<GroupId> {
+    let groups = Vec::from_iter(root.partitions().iter().map(|group| group.partition()));
+    let whole =
+        groups.iter().find(|own| own.scope.has(DATABASE, 0) && own.scope.has(DATABASE, SLOTS - 1));
+    if groups.is_empty() { Some(GroupId::ROOT) } else { whole.map(|own| own.group) }
 }
 
 impl Record {
@@ -51,7 +72,27 @@ impl Record {
             .acknowledged
             .union(&self.received)
             .filter(|message| !self.plain.contains(*message));
-        Subscription { past: past.cloned().collect(), received: BTreeSet::new() }
+        let past = past.cloned().collect();
+        Subscription { past, received: BTreeSet::new(), latest: BTreeMap::new() }
+    }
+
+    /// `group` has the database now. If it had it at the send, too, its log has the message.
+    fn check_order(
+        &self,
+        subscription: &mut Subscription,
+        message: &str,
+        group: Option<GroupId>,
+    ) -> Verdict {
+        let Some(logged) = self.logged.get(message).filter(|own| Some(own.group) == group) else {
+            return Ok(());
+        };
+        let latest = subscription.latest.entry(logged.group).or_default();
+        require!(
+            logged.acknowledged.is_none_or(|acknowledged| acknowledged >= *latest),
+            "a subscriber received {message} after one that was sent after its acknowledgement"
+        );
+        *latest = logged.sent.max(*latest);
+        Ok(())
     }
 
     fn receive(&mut self, subscription: &mut Subscription, message: &str) -> Verdict {
@@ -118,6 +159,11 @@ impl Messages {
         client: &mut Client,
     ) -> Verdict<Outcome<String>> {
         client.database = DATABASE;
+        if let Some(group) = only_group(&client.cluster.checker).filter(|_| source != Source::Plain)
+        {
+            let logged = Logged { group, sent: client.cluster.world.now(), acknowledged: None };
+            lock(&self.0).logged.insert(message.clone(), logged);
+        }
         let outcome = match source {
             Source::Plain => {
                 lock(&self.0).plain.insert(message.clone());
@@ -133,7 +179,13 @@ impl Messages {
             }
         }?;
         match outcome {
-            Ok(_) => _ = lock(&self.0).acknowledged.insert(message.clone()),
+            Ok(_) => {
+                let record = &mut *lock(&self.0);
+                record.acknowledged.insert(message.clone());
+                if let Some(logged) = record.logged.get_mut(&message) {
+                    logged.acknowledged = Some(client.cluster.world.now());
+                }
+            }
             Err(Failure::Refused) => _ = lock(&self.0).refused.insert(message.clone()),
             Err(Failure::Unknown) => {}
         }
@@ -147,7 +199,9 @@ impl Messages {
             && !client.cluster.traffic.stop.load(Relaxed)
             && let Some(message) = next_message(client)
         {
-            lock(&self.0).receive(&mut subscription, &message)?;
+            let (group, mut record) = (only_group(&client.cluster.checker), lock(&self.0));
+            record.receive(&mut subscription, &message)?;
+            record.check_order(&mut subscription, &message, group)?;
         }
         Ok(())
     }
@@ -213,6 +267,7 @@ mod tests {
             refused: set("r"),
             acknowledged: set("ap"),
             received: set("b"),
+            logged: BTreeMap::new(),
         };
         let mut subscription = record.subscription();
         assert!(record.check().is_ok());
@@ -220,6 +275,20 @@ mod tests {
             .map(|message| record.receive(&mut subscription, message).is_ok());
         assert_eq!(passes, [false, false, true, false, true]);
         assert!(record.check().is_err());
+    }
+
+    #[test]
+    fn record_rejects_a_logged_message_that_a_later_one_has_overtaken() {
+        let (mut record, group) = (Record::default(), GroupId::ROOT);
+        for (message, sent, acknowledged) in [("a", 1, 2), ("b", 3, 6), ("c", 4, 5)] {
+            let [sent, acknowledged] = [sent, acknowledged].map(Duration::from_secs);
+            let logged = Logged { group, sent, acknowledged: Some(acknowledged) };
+            record.logged.insert(message.into(), logged);
+        }
+        let mut subscription = record.subscription();
+        let passes = ["c", "b", "a"]
+            .map(|message| record.check_order(&mut subscription, message, Some(group)).is_ok());
+        assert_eq!(passes, [true, true, false]);
     }
 
     #[test]

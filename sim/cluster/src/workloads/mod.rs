@@ -3,16 +3,6 @@
 //! A seed has one workload, which keeps it cheap. No check assumes that a request with an unknown
 //! outcome is over: it may run at any later time, so the final state is read in one transaction.
 
-/// Returns a violation unless the condition holds.
-macro_rules! require {
-    ($condition:expr, $($text:tt)+) => {
-        let holds: bool = $condition;
-        if !holds {
-            return Err(format!($($text)+));
-        }
-    };
-}
-
 mod caches;
 mod client;
 mod floor;

@@ -61,8 +61,8 @@ struct Arguments {
     /// How many seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Kinds of faults: swarm, disk, net, clock, membership, archive, split or none. `all` rotates
-    /// them.
+    /// Kinds of faults: swarm, disk, net, clock, membership, archive, split, placement or none.
+    /// `all` rotates them.
     #[arg(long, value_name = "NAME,...", default_value = "swarm", value_parser = parse_profiles)]
     profile: Profiles,
     /// Duration of each run's fault phase, in simulated seconds.

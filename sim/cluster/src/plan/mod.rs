@@ -2,6 +2,9 @@
 //!
 //! A step is one line, such as `12.5s isolate leader for 3s`. [`Fault`] lists the syntax.
 
+mod placement;
+
+pub use self::placement::{PlacementFault, REPLICAS, Victims};
 use core::fmt;
 use core::str::FromStr;
 use squall_sim::{Counted, Random};
@@ -16,6 +19,12 @@ pub enum Target {
     Leader,
     /// The first node that is not the leader.
     Follower,
+    /// `source`: the node that the operator's latest move or drain takes a replica from.
+    Source,
+    /// `destination`: the node that gets a replica in that move, or in one of the balancer.
+    Destination,
+    /// `partition-leader`: the leader of the partition that moves.
+    PartitionLeader,
 }
 
 /// A fault, an operator action or an expectation, with its syntax in scenario files.
@@ -104,12 +113,15 @@ pub enum Fault {
     StartDivided(u64),
     /// `cut root for TIME`: the root's Raft messages are lost, and the partitions' are not.
     CutRoot(Duration),
-    /// `expect service within TIME`: each voter must write and read keys of all partitions.
+    /// `expect service within TIME`: each node with power must write and read keys of all
+    /// partitions that have a majority with power.
     ExpectService(Duration),
     /// `crash NODE in each disk-call`: the seeds try one call after the other; see [`sweep`].
     Sweep(Target),
     /// A fault of the backup process or its bucket. Only a run with such a step has an archive.
     Archive(ArchiveFault),
+    /// A change of the places of replicas, or the loss of nodes.
+    Placement(PlacementFault),
 }
 
 /// A fault of the backup process or its bucket, with its syntax in scenario files.
@@ -228,6 +240,8 @@ pub enum Profile {
     Archive,
     /// Splits, with the faults of `swarm` or of `membership`.
     Split,
+    /// Growth to up to nine nodes, moves, drains and losses, with half the faults of `split`.
+    Placement,
     /// No faults.
     #[value(alias = "calm")]
     None,
@@ -235,7 +249,7 @@ pub enum Profile {
 
 impl Profile {
     /// The profiles of `--profile all`.
-    pub const FAULTY: [Profile; 7] = [
+    pub const FAULTY: [Profile; 8] = [
         Profile::Swarm,
         Profile::Disk,
         Profile::Net,
@@ -243,6 +257,7 @@ impl Profile {
         Profile::Membership,
         Profile::Archive,
         Profile::Split,
+        Profile::Placement,
     ];
 
     /// Returns the name for `--profile`.
@@ -255,6 +270,7 @@ impl Profile {
             Profile::Membership => "membership",
             Profile::Archive => "archive",
             Profile::Split => "split",
+            Profile::Placement => "placement",
             Profile::None => "none",
         }
     }
@@ -315,7 +331,7 @@ impl Profile {
             Profile::Archive => {
                 [crashes, &[churn, pause], network, &[draw_clock, transfer]].concat()
             }
-            Profile::Split | Profile::None => Vec::new(),
+            Profile::Split | Profile::Placement | Profile::None => Vec::new(),
         }
     }
 }
@@ -347,14 +363,20 @@ pub const SPARES: u64 = 2;
 
 /// Draws the faults of a run that lasts `length`, in a cluster of `nodes`.
 pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random) -> Vec<Step> {
-    if profile == Profile::Split {
-        let other = *random.choice(&[Profile::Swarm, Profile::Swarm, Profile::Membership]);
-        let mut steps = draw(other, nodes, length, random);
-        steps.extend(draw_splits(nodes, length, random));
-        steps.retain(|step| step.at < length);
-        steps.sort_by_key(|step| step.at);
-        return steps;
-    }
+    let mut steps = match profile {
+        Profile::Split => {
+            let other = *random.choice(&[Profile::Swarm, Profile::Swarm, Profile::Membership]);
+            [draw(other, nodes, length, random), draw_splits(nodes, length, random)].concat()
+        }
+        Profile::Placement => placement::draw(nodes, length, random),
+        _ => return draw_kinds(profile, nodes, length, random),
+    };
+    steps.retain(|step| step.at < length);
+    steps.sort_by_key(|step| step.at);
+    steps
+}
+
+fn draw_kinds(profile: Profile, nodes: u64, length: Duration, random: &mut Random) -> Vec<Step> {
     let mut kinds = profile.kinds();
     if kinds.is_empty() {
         return Vec::new();
@@ -498,6 +520,9 @@ impl fmt::Display for Target {
             Target::Node(number) => write!(f, "node{number}"),
             Target::Leader => f.write_str("leader"),
             Target::Follower => f.write_str("follower"),
+            Target::Source => f.write_str("source"),
+            Target::Destination => f.write_str("destination"),
+            Target::PartitionLeader => f.write_str("partition-leader"),
         }
     }
 }
@@ -561,6 +586,7 @@ impl fmt::Display for Fault {
             Sweep(node) => write!(f, "crash {node} in each disk-call"),
             SwitchSite => f.write_str("switch site"),
             Archive(fault) => fault.fmt(f),
+            Placement(fault) => fault.fmt(f),
         }
     }
 }
@@ -607,6 +633,9 @@ fn parse_target(word: &str) -> Option<Target> {
     match word {
         "leader" => Some(Target::Leader),
         "follower" => Some(Target::Follower),
+        "source" => Some(Target::Source),
+        "destination" => Some(Target::Destination),
+        "partition-leader" => Some(Target::PartitionLeader),
         _ => word.strip_prefix("node")?.parse().ok().filter(|number| *number > 0).map(Target::Node),
     }
 }
@@ -640,6 +669,10 @@ fn parse_step(line: &str) -> Option<Step> {
     let verb = words.get_mut(1)?;
     if let Some((_, new)) = RENAMED.iter().find(|(old, _)| old == verb) {
         *verb = new;
+    }
+    let at = parse_time(words[0])?;
+    if let Some(fault) = placement::parse(&words[1..]) {
+        return Some(Step { at, fault: Placement(fault) });
     }
     let fault = match words[1..] {
         [_, "archiver" | "bucket", ..] => Archive(parse_archive_fault(&words[1..])?),
@@ -706,7 +739,7 @@ fn parse_step(line: &str) -> Option<Step> {
         }
         _ => return None,
     };
-    Some(Step { at: parse_time(words[0])?, fault })
+    Some(Step { at, fault })
 }
 
 impl FromStr for Step {
@@ -781,7 +814,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kinds.len(), 34, "{kinds:?}");
+        assert_eq!(kinds.len(), 42, "{kinds:?}");
         assert!(draw(Profile::None, 3, Duration::from_secs(60), &mut random).is_empty());
     }
 
@@ -812,6 +845,9 @@ mod tests {
             "-1s kill node1",
             "1s kill node0",
             "0 nodes",
+            "1s lose rack",
+            "1s set replicas to 2",
+            "0s start with 0 racks",
         ] {
             assert!(bad.parse::<Scenario>().is_err(), "{bad}");
         }
