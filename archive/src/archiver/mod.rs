@@ -264,6 +264,8 @@ fn continues(header: &Header, piece: &LogPiece) -> bool {
     }
     match (header.fingerprint, piece.previous) {
         (Some(stored), Some(found)) => stored == found,
+        // All replicas of a partition may have moved. The root's archiver notices another cluster.
+        _ if !header.name.group.is_root() => true,
         _ => !header.disks.are_all_gone(&piece.incarnations),
     }
 }

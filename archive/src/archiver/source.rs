@@ -78,7 +78,7 @@ pub struct LogPiece {
     pub total_bytes: u64,
     /// The random numbers that identify the members' disks.
     pub incarnations: Vec<u64>,
-    /// The splits that the node knows, of any group.
+    /// The splits that the source knows, of any group. The root's must come to know all.
     pub seals: Vec<SealPoint>,
 }
 

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::partitions::{GroupId, NodeReport, PartitionMap};
+use squall_api::partitions::{GroupId, NodeReport, PartitionMap, ReplicaReport, SeatState};
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactRequest, CompactResponse};
 use squall_rpc::{Method, RpcError};
 
@@ -72,10 +72,8 @@ impl AdminClient {
             Err(error) => return Err(begun.err().unwrap_or(error)),
         };
         if report.replica(GroupId::ROOT).is_some_and(|root| root.is_sealed) {
-            if let Ok(BackupResponse { backup_id, total_bytes, .. }) = begun {
-                // A read at the end closes the node's file.
-                let end = BackupRequest { backup_id, offset: total_bytes, any_node: true };
-                let _ = self.fetch_chunk(id, &end);
+            if let Ok(begun) = &begun {
+                self.discard_backup(id, begun);
             }
             return Err(AdminError::Refused(
                 "the store has partitions, so its backup is a directory and no single file; use \
@@ -87,7 +85,8 @@ impl AdminClient {
     }
 
     /// As [`Self::backup`], for one group, which may have passed its keys on. After
-    /// [`AdminError::NotNow`] a later attempt may succeed, or find the group deleted.
+    /// [`AdminError::NotNow`] a later attempt may succeed, or find the group deleted. A
+    /// partition that `node` lacks comes from any node that has its data.
     #[doc(hidden)]
     pub fn backup_group(
         &mut self,
@@ -97,14 +96,22 @@ impl AdminClient {
         progress: &mut dyn FnMut(BackupProgress) -> bool,
     ) -> Result<BackupProgress, AdminError> {
         let not_now = |error| AdminError::NotNow(format!("group {group}: {error}"));
-        let mut id = node.map_or_else(|| self.wait_for_leader(), Ok)?;
-        if node.is_none() && !group.is_root() {
-            let report = self.partition_report(id).map_err(not_now)?;
-            let leader = report.replica(group).and_then(|replica| replica.leader);
-            id =
-                leader.ok_or_else(|| AdminError::NotNow(format!("group {group} has no leader")))?;
-        }
+        let asked = node.map_or_else(|| self.wait_for_leader(), Ok)?;
+        self.learn_address(asked);
+        let id = if group.is_root() {
+            asked
+        } else {
+            let report = self.partition_report(asked).map_err(not_now)?;
+            self.find_sender(group, &report, node.is_some())?
+        };
         let begun = self.begin_backup(id, group, node.is_some());
+        // The node may have deleted the replica since its report, and created an empty one.
+        if !group.is_root()
+            && let Ok(empty @ BackupResponse { index: 0, .. }) = &begun
+        {
+            self.discard_backup(id, empty);
+            return Err(AdminError::NotNow(format!("node {id} has no data of group {group} yet")));
+        }
         match begun.and_then(|begun| self.receive_backup(id, &begun, out, progress)) {
             Err(error @ AdminError::Node { .. }) if !group.is_root() || self.is_splitting() => {
                 Err(not_now(error))
@@ -135,6 +142,44 @@ impl AdminClient {
     #[doc(hidden)]
     pub fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// Returns a partition's leader or, with `any_node`, a node that has its data. The node of
+    /// `first` precedes the others.
+    fn find_sender(
+        &mut self,
+        group: GroupId,
+        first: &NodeReport,
+        any_node: bool,
+    ) -> Result<u64, AdminError> {
+        let sender = |report: &NodeReport| match report.replica(group)? {
+            ReplicaReport { is_joining: true, .. } => None,
+            _ if any_node => Some(report.node_id),
+            replica => replica.leader,
+        };
+        let by_holders = || {
+            holders(first, group).into_iter().find_map(|id| {
+                self.learn_address(id);
+                sender(&self.partition_report(id).ok()?)
+            })
+        };
+        let lacking = if any_node { "replica that responds" } else { "leader" };
+        let found = sender(first).or_else(by_holders);
+        found.ok_or_else(|| AdminError::NotNow(format!("group {group} has no {lacking}")))
+    }
+
+    /// The file may lack a member. If no node lists it, the call to it fails.
+    fn learn_address(&mut self, id: u64) {
+        if self.nodes.address(id).is_none() {
+            let _ = self.members();
+        }
+    }
+
+    /// A read at the end closes the node's file.
+    fn discard_backup(&mut self, id: u64, begun: &BackupResponse) {
+        let BackupResponse { backup_id, total_bytes, .. } = *begun;
+        let _ =
+            self.fetch_chunk(id, &BackupRequest { backup_id, offset: total_bytes, any_node: true });
     }
 
     fn begin_backup(
@@ -204,4 +249,15 @@ impl AdminClient {
             }
         }
     }
+}
+
+/// Returns the nodes that have a seat in a partition, those that join last. There are none without
+/// a layout, when every node has the partition.
+pub(super) fn holders(report: &NodeReport, group: GroupId) -> Vec<u64> {
+    let mut partitions = report.map.splits.iter().flat_map(|split| &split.children);
+    let partition = partitions.find(|partition| partition.group == group);
+    let seats = partition.and_then(|partition| report.layout.seats(group, partition.parent));
+    let mut seats = seats.unwrap_or_default().to_vec();
+    seats.sort_by_key(|seat| seat.state == SeatState::Joining);
+    seats.iter().map(|seat| seat.node).collect()
 }

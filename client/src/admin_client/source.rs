@@ -3,26 +3,32 @@
 //! Entries come from the leader, which has them first. Snapshots come from a follower, because
 //! writing one takes CPU time. A partition that has split may have no leader, because the nodes
 //! delete it; any node that still has its last entries serves them.
+//!
+//! A node knows only the seals of its own partitions and of their ancestors. The root's source
+//! collects all, so that the backup process finds every partition.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use squall_api::partitions::{GroupId, SealPoint};
+use squall_api::partitions::{GroupId, SealPoint, Stage};
 use squall_archive::{ArchiveError, LogPiece, LogRequest, Snapshot, Source};
 use squall_raft::snapshot::FileChecksum;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CommittedRequest, CommittedResponse};
 use squall_rpc::{Method, RpcError, StatusCode};
 
-use super::snapshots::SNAPSHOT_TIMEOUT;
-use super::{AdminClient, AdminError};
+use super::snapshots::{SNAPSHOT_TIMEOUT, holders};
+use super::{AdminClient, AdminError, MemberInfo};
 use crate::{ClusterConfig, explain};
 
 /// Short, because the next leader may compact the entries while a frozen one is being called.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for a node that does not respond, and may have the last entries of a partition.
 const LAST_ENTRIES_TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests no entries, so any member responds at once.
+const PROBE: LogRequest = LogRequest { confirm: false, ..LogRequest::END };
 
 /// A group of a cluster as the [`Source`] of an archive.
 pub struct ClusterSource {
@@ -34,6 +40,12 @@ pub struct ClusterSource {
     stalled_since: Option<Instant>,
     /// The leader, as of the last response.
     leader: Option<u64>,
+    /// The nodes with a seat in the partition, as of the last search for its leader.
+    holders: Vec<u64>,
+    /// Those that any node has reported.
+    seals: BTreeSet<SealPoint>,
+    /// The root's entry up to which `seals` is complete.
+    seals_complete_at: u64,
     /// The snapshots that have failed in a row. Each attempt uses the next node.
     attempts: usize,
 }
@@ -49,7 +61,17 @@ impl ClusterSource {
     #[must_use]
     pub fn of_group(config: &ClusterConfig, timeout: Duration, group: GroupId) -> Self {
         let admin = AdminClient::new(config, timeout);
-        Self { admin, group, has_split: false, stalled_since: None, leader: None, attempts: 0 }
+        Self {
+            admin,
+            group,
+            has_split: false,
+            stalled_since: None,
+            leader: None,
+            holders: Vec::new(),
+            seals: BTreeSet::new(),
+            seals_complete_at: 0,
+            attempts: 0,
+        }
     }
 
     fn call_group(
@@ -90,34 +112,78 @@ impl ClusterSource {
         if self.group.is_root() {
             return of_root.map(Some);
         }
-        let probe = LogRequest { confirm: false, ..LogRequest::END };
-        for id in self.admin.nodes.ids() {
-            let Ok(root) = self.call_group(id, GroupId::ROOT, probe) else { continue };
+        if let Ok(id) = of_root
+            && let Ok(report) = self.admin.partition_report(id)
+        {
+            self.holders = holders(&report, self.group);
+        }
+        for id in self.ids() {
+            let Ok(root) = self.call_group(id, GroupId::ROOT, PROBE) else { continue };
             self.has_split = seals(&root)?.iter().any(|seal| seal.parent == self.group);
             if self.has_split {
                 return Ok(None);
             }
-            if self.call(id, probe).is_ok_and(|response| response.leads) {
+            if self.call(id, PROBE).is_ok_and(|response| response.leads) {
                 return Ok(Some(id));
             }
         }
         of_root.and(Err(no_leader()))
     }
 
+    /// Returns all nodes, the holders first. The group may have moved since those were known.
+    fn ids(&self) -> Vec<u64> {
+        let mut ids = self.admin.nodes.ids();
+        ids.sort_by_key(|id| !self.holders.contains(id));
+        ids
+    }
+
     fn read_anywhere(&mut self, request: LogRequest) -> Result<CommittedResponse, ArchiveError> {
-        let leader = match self.leader.take() {
-            Some(leader) => Some(leader),
-            None => self.find_leader()?,
-        };
-        let Some(leader) = leader else { return self.read_last_entries(request) };
-        let mut response = self.call(leader, request)?;
+        if let Some(leader) = self.leader.take() {
+            match self.call_group(leader, self.group, request) {
+                Ok(response) => return Ok(self.accept(leader, request, response)),
+                // It no longer leads, or its replica has moved.
+                Err(RpcError::Remote(_)) => {}
+                Err(error) => return Err(node_failed(leader, error)),
+            }
+        }
+        let Some(leader) = self.find_leader()? else { return self.read_last_entries(request) };
+        let response = self.call(leader, request)?;
+        Ok(self.accept(leader, request, response))
+    }
+
+    /// Returns the leader's response, or that of a node which has the entries that it lacks.
+    fn accept(
+        &mut self,
+        leader: u64,
+        request: LogRequest,
+        mut response: CommittedResponse,
+    ) -> CommittedResponse {
         self.leader = response.leads.then_some(leader);
         if response.is_compacted
             && let Some(other) = self.read_elsewhere(leader, request)
         {
             response = CommittedResponse { committed: response.committed, ..other };
         }
-        Ok(response)
+        response
+    }
+
+    /// Collects the seals of all splits that the root has recorded up to entry `committed`. After a
+    /// failure, the next call tries again.
+    fn collect_seals(&mut self, committed: u64) -> Option<()> {
+        if self.seals.is_empty() || committed <= self.seals_complete_at {
+            return Some(());
+        }
+        let report = self.admin.partition_report(self.leader?).ok()?;
+        let mut untried = self.admin.nodes.ids().into_iter();
+        for split in report.map.splits.iter().filter(|split| split.stage > Stage::Planned) {
+            while !self.seals.iter().any(|seal| seal.parent == split.parent) {
+                if let Ok(response) = self.call_group(untried.next()?, GroupId::ROOT, PROBE) {
+                    self.seals.extend(seals(&response).ok()?);
+                }
+            }
+        }
+        self.seals_complete_at = report.replica(GroupId::ROOT)?.applied;
+        Some(())
     }
 
     /// Reads from any node that has further entries of a partition that has split.
@@ -126,7 +192,7 @@ impl ClusterSource {
         request: LogRequest,
     ) -> Result<CommittedResponse, ArchiveError> {
         let mut failure = None;
-        for id in self.admin.nodes.ids() {
+        for id in self.ids() {
             match self.call_group(id, self.group, LogRequest { confirm: false, ..request }) {
                 Ok(response) if Some(response.last) > request.after => {
                     self.stalled_since = None;
@@ -141,9 +207,9 @@ impl ClusterSource {
         Err(failure.unwrap_or(ArchiveError::Retired))
     }
 
-    /// The nodes compact their logs at different times.
+    /// The nodes compact their logs at different times, and a moved replica begins with a snapshot.
     fn read_elsewhere(&mut self, leader: u64, request: LogRequest) -> Option<CommittedResponse> {
-        let others = self.admin.nodes.ids().into_iter().filter(|id| *id != leader);
+        let others = self.ids().into_iter().filter(|id| *id != leader);
         let mut responses =
             others.filter_map(|id| self.call(id, LogRequest { confirm: false, ..request }).ok());
         responses.find(|response| Some(response.last) > request.after)
@@ -152,14 +218,19 @@ impl ClusterSource {
     /// Prefers an active voter that does not lead. A learner may be at another site.
     fn choose_node(&mut self, index_min: u64) -> Result<u64, ArchiveError> {
         let members = self.admin.members().map_err(source_failed)?;
-        // A partition has the root's members, but its own leader and log.
-        let (leader, matched_min) = match self.group.is_root() {
-            true => (members.iter().find(|it| it.leads).map(|it| it.id), index_min),
-            false => (self.find_leader()?, 0),
+        let is_active = |it: &&MemberInfo| it.recently_active || it.leads;
+        let mut followers = Vec::from_iter(members.iter().filter(is_active));
+        let leader = if self.group.is_root() {
+            followers.retain(|it| it.part == "voter" && it.matched >= index_min);
+            members.iter().find(|it| it.leads).map(|it| it.id)
+        } else {
+            let leader = self.find_leader()?.ok_or_else(no_leader)?;
+            let report = self.admin.partition_report(leader).map_err(source_failed)?;
+            let voters = &report.replica(self.group).ok_or_else(no_leader)?.voters;
+            followers.retain(|it| voters.contains(&it.id));
+            Some(leader)
         };
-        let mut followers = Vec::from_iter(members.iter().filter(|it| Some(it.id) != leader));
-        followers.retain(|it| it.part == "voter" && (it.recently_active || it.leads));
-        followers.retain(|it| it.matched >= matched_min);
+        followers.retain(|it| Some(it.id) != leader);
         let turn = self.attempts % (followers.len() + 1);
         followers.get(turn).map(|member| member.id).or(leader).ok_or_else(no_leader)
     }
@@ -170,9 +241,13 @@ impl Source for ClusterSource {
         let response = self.read_anywhere(request)?;
         let cluster_id = <[u8; 16]>::try_from(&response.cluster_id[..]);
         let malformed = |_| ArchiveError::Source("a response has no cluster id".into());
+        self.seals.extend(seals(&response)?);
+        if self.group.is_root() {
+            self.collect_seals(response.committed);
+        }
         Ok(LogPiece {
             cluster_id: u128::from_be_bytes(cluster_id.map_err(malformed)?),
-            seals: seals(&response)?,
+            seals: self.seals.iter().copied().collect(),
             committed: response.committed,
             confirmed: response.confirmed,
             is_compacted: response.is_compacted,

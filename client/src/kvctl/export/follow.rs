@@ -13,7 +13,7 @@ use serde_json::json;
 use super::fence::{Fence, UNDO};
 use super::node::{Node, View};
 use super::target::{Target, check_fit};
-use super::{OUTAGE_MAX, RETRY_PAUSE, Setback, Unfit, verify};
+use super::{OUTAGE_MAX, RETRY_PAUSE, Setback, Unfit, choice, verify};
 use crate::Reply;
 use crate::kvctl::Cluster;
 use crate::kvctl::cluster::RoundRobin;
@@ -69,6 +69,8 @@ struct Follower<'a> {
     progress: &'a Progress,
     switch: SwitchRequest,
     nodes: RoundRobin,
+    /// The connections that were begun.
+    attempts: usize,
     copy: Option<Replica>,
     /// The first failure since the last complete round.
     failing_since: Option<Instant>,
@@ -91,6 +93,7 @@ pub fn run(
         options,
         progress,
         nodes: RoundRobin::default(),
+        attempts: 0,
         copy: None,
         failing_since: None,
         writes: 0,
@@ -129,7 +132,8 @@ impl Follower<'_> {
 
     /// Connects, and follows up to the end of the switch-over or an error.
     fn follow(&mut self) -> Result<()> {
-        let node = Node::connect_to_follower(self.cluster, &mut self.nodes)?;
+        let node = choice::connect(self.cluster, &mut self.nodes, self.attempts)?;
+        self.attempts += 1;
         let target = Target::connect(self.remote, self.cluster.timeout)?;
         let link = &mut Link { node, target, functions: None };
         let view = match self.claim_target(link)? {

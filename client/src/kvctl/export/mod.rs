@@ -2,10 +2,11 @@
 //!
 //! `file.rs` writes an RDB file; with `--url`, `download.rs` receives one.
 //!
-//! `follow.rs` directs the export to a running server: `node.rs`
-//! receives commands from the cluster, and `target.rs` sends them on. `verify.rs` compares both
-//! sides, and `fence.rs` stops the cluster's writes.
+//! `follow.rs` directs the export to a running server: `choice.rs` selects a node, `node.rs`
+//! receives commands from it, and `target.rs` sends them on. `verify.rs` compares both sides, and
+//! `fence.rs` stops the cluster's writes.
 
+mod choice;
 mod download;
 mod fence;
 mod file;
@@ -47,7 +48,7 @@ enum Setback {
     Compacted(String),
 }
 
-/// Why the target is not fit for a copy.
+/// Why the target or the cluster is not fit for a copy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unfit(String);
@@ -55,8 +56,8 @@ struct Unfit(String);
 const HELP: &str = "\
 FILE has the keys and functions of one moment, with every write that was acknowledged before. It
 replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
-if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs as much memory
-as a node, and disk space for a temporary backup next to the file. With --url, the server
+if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs memory for
+all keys, and disk space for a temporary backup next to the file. With --url, the server
 writes the file instead, for SYNC. If the store has partitions, each has its own moment.
 
 With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`
@@ -72,8 +73,9 @@ Examples:
   kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
 
 Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, or is a replica,
-a shard or this cluster; 2 failed or interrupted. A type that the target lacks is found only during
-the copy, after --flush has emptied the target, and gives 2.";
+a shard or this cluster, or because no node has every partition; 2 failed or interrupted. A type
+that the target lacks is found only during the copy, after --flush has emptied the target, and
+gives 2.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP, group = clap::ArgGroup::new("destination").required(true))]

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 
 use super::{Setback, TIMEOUT_MIN};
+use crate::config::NodeConfig;
 use crate::kvctl::cluster::RoundRobin;
 use crate::kvctl::replies::{self, Info, integer};
 use crate::kvctl::{Cluster, Command};
@@ -41,6 +42,14 @@ impl Node {
     pub fn connect(cluster: &Cluster, nodes: &mut RoundRobin) -> Result<Self> {
         let client = nodes.connect(cluster, cluster.timeout.max(TIMEOUT_MIN));
         nodes.advance();
+        Self::new(client)
+    }
+
+    pub fn connect_to(cluster: &Cluster, node: &NodeConfig) -> Result<Self> {
+        Self::new(cluster.connect(node, cluster.timeout.max(TIMEOUT_MIN)))
+    }
+
+    fn new(client: Result<RespClient>) -> Result<Self> {
         let failed = |error| Setback::Cluster(io::Error::other(format!("{error:#}")));
         Ok(Self(client.map_err(failed)?))
     }

@@ -36,10 +36,15 @@ impl Memory {
             let bytes_max = maxmemory.saturating_sub(MAXMEMORY_OVERHEAD_BYTES);
             limits.push(Limit { bytes_max, setting: "maxmemory" });
         }
-        if target.memory_bytes_max > 0 {
-            limits.push(Limit { bytes_max: target.memory_bytes_max, setting: "memory_bytes_max" });
-        }
         let of_partitions = target.bytes_of_partitions()?;
+        if target.memory_bytes_max > 0 {
+            // It limits each node, which may have only some partitions.
+            let bytes_max = match of_partitions {
+                Some(_) => target.capacity_of_partitions()?,
+                None => target.memory_bytes_max,
+            };
+            limits.push(Limit { bytes_max, setting: "memory_bytes_max" });
+        }
         Ok(Self {
             used_bytes: of_partitions.map_or_else(|| number("used_memory"), Ok)?,
             has_partitions: of_partitions.is_some(),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use bytes::Bytes;
-use squall_api::partitions::Stage;
+use squall_api::partitions::{NodeState, NodeView, Stage};
 
 use super::Command;
 use super::words::keyword;
@@ -21,6 +21,8 @@ pub fn used_bytes(admin: &mut AdminClient) -> Result<Option<u64>> {
     if !admin.any_node_knows_split()? {
         return Ok(None);
     }
+    // A partition may be only at members that the file lacks.
+    admin.members()?;
     let reports = admin.partition_reports()?;
     let splits = || reports.values().flat_map(|report| &report.map.splits);
     // A node that lags may still have the keys in a parent.
@@ -32,6 +34,22 @@ pub fn used_bytes(admin: &mut AdminClient) -> Result<Option<u64>> {
     replicas.sort_by_key(|replica| replica.applied);
     let bytes = replicas.iter().map(|replica| (replica.partition.group, replica.bytes));
     Ok(splits().next().map(|_| BTreeMap::from_iter(bytes).values().sum()))
+}
+
+/// Returns the most memory that all partitions can have, if each node holds `node_bytes_max`.
+pub fn capacity_bytes(admin: &mut AdminClient, node_bytes_max: u64) -> Result<u64> {
+    let overview = admin.overview()?;
+    let takes_replicas =
+        |node: &&NodeView| !node.is_standby && !node.is_draining && node.state != NodeState::Lost;
+    let nodes = overview.nodes.iter().filter(takes_replicas).count();
+    let replicas = overview.partitions.iter().map(|partition| partition.replicas_wanted).min();
+    Ok(spread_bytes(node_bytes_max, nodes, replicas.unwrap_or(nodes), overview.partitions.len()))
+}
+
+/// Assumes an even spread. No partition can be larger than a node.
+fn spread_bytes(node_bytes_max: u64, nodes: usize, replicas: usize, partitions: usize) -> u64 {
+    let times = |count: usize| node_bytes_max.saturating_mul(count as u64);
+    (times(nodes) / replicas.max(1) as u64).min(times(partitions)).max(node_bytes_max)
 }
 
 /// Returns commands of one key each, if they have the effect of `command`. A primary sends only

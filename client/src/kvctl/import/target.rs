@@ -129,6 +129,12 @@ impl Target {
         partitions::used_bytes(&mut self.admin.lock().expect("a request does not panic"))
     }
 
+    /// See [`partitions::capacity_bytes`].
+    pub(super) fn capacity_of_partitions(&self) -> Result<u64> {
+        let admin = &mut self.admin.lock().expect("a request does not panic");
+        partitions::capacity_bytes(admin, self.memory_bytes_max)
+    }
+
     /// Runs commands outside the batch.
     pub fn execute(&self, commands: &[Command]) -> Result<Vec<Reply>> {
         execute(&self.client, commands)
