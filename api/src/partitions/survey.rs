@@ -31,7 +31,12 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the partitions that are not known to have the root's members, and a voter as leader.
+    /// With a layout they need only some of those members, and their voters at the active site.
     pub fn behind_root(&self) -> Vec<GroupId> {
+        if let Some(newest) = self.newest().filter(|newest| newest.layout.exists()) {
+            let groups = self.partitions().into_iter().map(|partition| partition.group);
+            return groups.filter(|group| !self.fits_root(*group, newest)).collect();
+        }
         let members = |group| {
             let leader = self.leader(group).filter(|leader| !leader.is_changing_members)?;
             leader.voters.contains(&leader.leader?).then_some((&leader.voters, &leader.learners))
@@ -39,5 +44,20 @@ impl<'a> Survey<'a> {
         let wanted = members(GroupId::ROOT);
         let groups = self.partitions().into_iter().map(|partition| partition.group);
         groups.filter(|group| wanted.is_none() || members(*group) != wanted).collect()
+    }
+
+    fn fits_root(&self, group: GroupId, newest: &NodeReport) -> bool {
+        let (Some(root), Some(own)) = (self.leader(GroupId::ROOT), self.leader(group)) else {
+            return false;
+        };
+        let site = |id: &u64| newest.layout.nodes.get(id)?.site.as_deref();
+        let active_site = root.voters.first().and_then(site);
+        let active_site =
+            active_site.filter(|_| root.voters.iter().all(|id| site(id) == active_site));
+        let is_standby = |id| site(id).zip(active_site).is_some_and(|(own, active)| own != active);
+        let is_member = |id| root.voters.contains(id) || root.learners.contains(id);
+        own.leader.is_some_and(|id| own.voters.contains(&id))
+            && own.voters.iter().chain(&own.learners).all(is_member)
+            && !own.voters.iter().any(is_standby)
     }
 }

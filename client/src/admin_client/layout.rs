@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::{Operation, OperationResponse, Overview, PartitionsRequest};
+use serde::de::DeserializeOwned;
+use squall_api::partitions::{
+    NodeReport, Operation, OperationResponse, Overview, PartitionsRequest,
+};
 
 use super::partitions::call;
 use super::{AdminClient, AdminError, RETRY_PAUSE};
@@ -14,22 +17,19 @@ impl AdminClient {
     /// Returns the balancer's view or, if no node reaches it, that of any node.
     #[doc(hidden)]
     pub fn overview(&mut self) -> Result<Overview, AdminError> {
-        let mut best = Err(AdminError::Refused("the file has no node".into()));
-        for id in self.nodes.ids() {
-            match call::<Overview>(
-                self.nodes.client(id)?,
-                id,
-                &PartitionsRequest::Overview,
-                TIMEOUT,
-            ) {
+        let (mut partial, mut failure) = (None, None);
+        for (id, report) in self.request_reports(&self.nodes.ids())? {
+            match self.call_if_reported::<Overview>(id, report, &PartitionsRequest::Overview) {
                 Ok(overview) if overview.balancer.is_some() => return Ok(overview),
-                Ok(overview) if !overview.nodes.is_empty() => best = best.or(Ok(overview)),
+                Ok(overview) if !overview.nodes.is_empty() => partial = partial.or(Some(overview)),
                 // The node has not joined.
                 Ok(_) => {}
-                Err(error) => best = best.or(Err(error)),
+                // A refusal explains more than the silence of another node.
+                Err(_) if matches!(failure, Some(AdminError::Refused(_))) => {}
+                Err(error) => failure = Some(error),
             }
         }
-        best
+        partial.ok_or_else(|| failure.unwrap_or_else(no_member))
     }
 
     /// Has the root record a change, which the cluster then carries out by itself. Returns a
@@ -40,21 +40,39 @@ impl AdminClient {
         let request = PartitionsRequest::Operate(operation);
         // That of a node which has responded explains more than that of one which is down.
         let (mut reason, mut failure) = (None, None);
-        for id in self.nodes.ids().into_iter().cycle() {
-            match call(self.nodes.client(id)?, id, &request, TIMEOUT) {
-                Ok(OperationResponse::Done { version }) => return Ok(version),
-                Ok(OperationResponse::Refused(reason)) => return Err(AdminError::Refused(reason)),
-                Ok(OperationResponse::NotNow(text)) => reason = Some(AdminError::NotNow(text)),
-                Err(refusal @ AdminError::Refused(_)) => return Err(refusal),
-                Err(error) => failure = Some(error),
+        loop {
+            for (id, report) in self.request_reports(&self.nodes.ids())? {
+                match self.call_if_reported(id, report, &request) {
+                    Ok(OperationResponse::Done { version }) => return Ok(version),
+                    Ok(OperationResponse::Refused(text)) => return Err(AdminError::Refused(text)),
+                    Ok(OperationResponse::NotNow(text)) => reason = Some(AdminError::NotNow(text)),
+                    Err(refusal @ AdminError::Refused(_)) => return Err(refusal),
+                    Err(error) => failure = Some(error),
+                }
+                if started.elapsed() >= self.timeout {
+                    break;
+                }
             }
             if started.elapsed() >= self.timeout {
-                break;
+                return Err(reason.or(failure).unwrap_or_else(no_member));
             }
             std::thread::sleep(RETRY_PAUSE);
         }
-        Err(reason
-            .or(failure)
-            .unwrap_or_else(|| AdminError::Refused("the file has no node".into())))
     }
+
+    /// Calls only a node that has just sent a report: one that is cut off would take the whole
+    /// timeout, and these requests often concern such a node.
+    fn call_if_reported<R: DeserializeOwned>(
+        &mut self,
+        id: u64,
+        report: Result<NodeReport, AdminError>,
+        request: &PartitionsRequest,
+    ) -> Result<R, AdminError> {
+        self.learn_members_of(&report?);
+        call(self.nodes.client(id)?, id, request, TIMEOUT)
+    }
+}
+
+fn no_member() -> AdminError {
+    AdminError::NotNow("no node of the file is a member".into())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use squall_api::status::PeerRole;
 use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{Member, MembersRequest, MembersResponse};
@@ -78,7 +79,7 @@ impl AdminClient {
         from_follower.as_ref().map(member_infos).ok_or(no_leader)
     }
 
-    /// Adds a node as a learner.
+    /// Adds a node as a learner. In a store with partitions, the balancer then gives it replicas.
     pub fn add(&mut self, node: &NodeConfig) -> Result<Vec<MemberInfo>, AdminError> {
         let known = self.nodes.address(node.id).filter(|known| known.node.ip == node.ip);
         self.add_named(node, known.and_then(|known| known.name.clone()))
@@ -97,11 +98,7 @@ impl AdminClient {
         let list = MembersRequest::default();
         let response = self.nodes.call(node.id, Method::KV_MEMBERS, &list, JOIN_TIMEOUT);
         let incarnation = response.map_or(0, |response: MembersResponse| response.incarnation);
-        self.change_members(&MembersRequest {
-            address,
-            incarnation,
-            ..request(Action::Add, node.id)
-        })
+        self.grow(&MembersRequest { address, incarnation, ..request(Action::Add, node.id) })
     }
 
     /// Adds the node at `HOST:PORT` as a learner. Its other ports default to those in the
@@ -131,15 +128,29 @@ impl AdminClient {
         self.add_named(&node, host_name(address).map(str::to_owned))
     }
 
-    /// Makes a learner a voter, once it has caught up.
+    /// Makes a learner a voter, once it has caught up. Where the balancer chooses the voters, it
+    /// is no error if the node is one already.
     pub fn promote(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
-        self.change_members(&request(Action::Promote, id))
+        match self.grow(&request(Action::Promote, id)) {
+            Err(refusal @ AdminError::Refused(_)) if self.has_layout() => {
+                let members = self.members()?;
+                let votes = |member: &MemberInfo| {
+                    member.id == id
+                        && [PeerRole::Voter.name(), PeerRole::Incoming.name()]
+                            .contains(&member.part.as_str())
+                };
+                if members.iter().any(votes) { Ok(members) } else { Err(refusal) }
+            }
+            result => result,
+        }
     }
 
     /// Removes a member, unless no majority of the other voters responds. A leader that is removed
     /// transfers leadership.
     pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
-        self.change_members(&request(Action::Remove, id))
+        let members = self.change(&request(Action::Remove, id))?;
+        self.wait_for_partitions(leader_of(&members))?;
+        Ok(members)
     }
 
     /// Transfers leadership to a voter, by default to the most up-to-date one. In a store with
@@ -157,10 +168,14 @@ impl AdminClient {
         Ok(members)
     }
 
-    fn change_members(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
+    /// Adds or promotes a node. With a layout, the partitions do not repeat that.
+    fn grow(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
         let members = self.change(request)?;
-        let leader = members.iter().find(|member| member.leads).map(|member| member.id);
-        self.wait_for_partitions(leader)?;
+        let leader = leader_of(&members);
+        let report = leader.and_then(|id| self.partition_report(id).ok());
+        if !report.is_some_and(|report| report.layout.exists() || report.map.splits.is_empty()) {
+            self.wait_for_partitions(leader)?;
+        }
         Ok(members)
     }
 
@@ -235,6 +250,10 @@ impl AdminClient {
 
 fn request(action: Action, node_id: u64) -> MembersRequest {
     MembersRequest { action: action.into(), node_id, ..MembersRequest::default() }
+}
+
+fn leader_of(members: &[MemberInfo]) -> Option<u64> {
+    members.iter().find(|member| member.leads).map(|member| member.id)
 }
 
 fn member_infos(response: &MembersResponse) -> Vec<MemberInfo> {

@@ -9,6 +9,8 @@ mod nodes;
 mod partition_members;
 mod partitions;
 #[cfg(feature = "kvctl")]
+mod seats;
+#[cfg(feature = "kvctl")]
 mod sites;
 mod snapshots;
 #[cfg(feature = "kvctl")]
@@ -23,6 +25,8 @@ use crate::config::{ClusterConfig, MemberAddress};
 use crate::runtime::Rounded;
 pub use members::MemberInfo;
 use nodes::Nodes;
+#[cfg(feature = "kvctl")]
+pub(crate) use seats::Seats;
 pub use snapshots::{BackupProgress, Compaction};
 #[cfg(feature = "kvctl")]
 #[doc(hidden)]
@@ -62,7 +66,8 @@ pub enum AdminError {
 ///
 /// # Blocking
 /// Each request suspends the calling fiber or thread until it completes or times out. A change of
-/// members then waits, for up to the timeout again, until every partition has it.
+/// members then waits, for up to the timeout again, until every partition has it. Where the
+/// balancer places the replicas, an addition or promotion concerns only the root.
 pub struct AdminClient {
     nodes: Nodes,
     timeout: Duration,

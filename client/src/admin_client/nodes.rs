@@ -79,6 +79,13 @@ impl Nodes {
         }
     }
 
+    /// As [`Self::learn`], for a list that may be out of date: known nodes keep their addresses.
+    pub fn learn_new(&mut self, response: &MembersResponse) {
+        for address in response.members.iter().filter_map(MemberAddress::of_member) {
+            self.addresses.entry(address.node.id).or_insert(address);
+        }
+    }
+
     /// Returns the first leader that a node names.
     pub fn find_leader(&mut self) -> Result<u64, LastError> {
         let mut last = LastError::default();

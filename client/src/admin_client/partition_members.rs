@@ -24,7 +24,13 @@ impl AdminClient {
         }
     }
 
-    /// Returns once each partition has the members that the root has just got.
+    /// Whether the balancer manages the members, according to the root's leader or else to any
+    /// member.
+    pub(super) fn has_layout(&mut self) -> bool {
+        self.root_report().is_some_and(|report| report.layout.exists())
+    }
+
+    /// Returns once each partition has followed the change that the root has just got.
     pub(super) fn wait_for_partitions(&mut self, leader: Option<u64>) -> Result<(), AdminError> {
         let started = Instant::now();
         let mut shown = String::new();

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use squall_api::partitions::{
-    NodeReport, PartitionMap, PartitionsRequest, SplitRequest, SplitResponse,
+    GroupId, NodeReport, PartitionMap, PartitionsRequest, SplitRequest, SplitResponse,
 };
 use squall_rpc::{Client, Method, RpcError, StatusCode, UNTRACED};
 
+use super::nodes::LastError;
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,25 +20,60 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 type Reported = Result<NodeReport, AdminError>;
 
 impl AdminClient {
-    /// Returns the report of each node that responds: at least one.
+    /// Returns the report of each node that responds: at least one. That includes the members that
+    /// the file lacks.
     #[doc(hidden)]
     pub fn partition_reports(&mut self) -> Result<BTreeMap<u64, NodeReport>, AdminError> {
         let (mut reports, mut failure) = (BTreeMap::new(), None);
-        for (id, response) in self.request_reports()? {
-            match response {
-                Ok(report) => drop(reports.insert(id, report)),
-                // A refusal explains more than the silence of another node.
-                Err(_) if matches!(failure, Some(AdminError::Refused(_))) => {}
-                Err(error) => failure = Some(error),
+        let mut requested = Vec::new();
+        loop {
+            let mut ids = self.nodes.ids();
+            ids.retain(|id| !requested.contains(id));
+            if ids.is_empty() {
+                break;
             }
+            for (id, response) in self.request_reports(&ids)? {
+                match response {
+                    Ok(report) => {
+                        self.learn_members_of(&report);
+                        reports.insert(id, report);
+                    }
+                    // A refusal explains more than the silence of another node.
+                    Err(_) if matches!(failure, Some(AdminError::Refused(_))) => {}
+                    Err(error) => failure = Some(error),
+                }
+            }
+            requested.extend(ids);
         }
         failure.filter(|_| reports.is_empty()).map_or(Ok(reports), Err)
     }
 
-    /// Returns the responses of all nodes, as they arrive.
-    fn request_reports(&mut self) -> Result<mpsc::Receiver<(u64, Reported)>, AdminError> {
+    /// Returns the report of the root's leader or, without one, that of any member.
+    pub(crate) fn root_report(&mut self) -> Option<NodeReport> {
+        let responses = self.request_reports(&self.nodes.ids()).ok()?;
+        let mut reports = responses.into_iter().filter_map(|(_, response)| response.ok());
+        let first = reports.find(|report| root_members(report).next().is_some())?;
+        self.learn_members_of(&first);
+        let leader = first.replica(GroupId::ROOT)?.leader.filter(|id| *id != first.node_id);
+        Some(leader.and_then(|id| self.partition_report(id).ok()).unwrap_or(first))
+    }
+
+    /// Requests the members' addresses from the report's node, if any of them is unknown.
+    pub(super) fn learn_members_of(&mut self, report: &NodeReport) {
+        if root_members(report).any(|id| self.nodes.address(id).is_none())
+            && let Some(list) = self.nodes.list_members(report.node_id, &mut LastError::default())
+        {
+            self.nodes.learn_new(&list);
+        }
+    }
+
+    /// Returns the responses of the nodes, as they arrive.
+    pub(super) fn request_reports(
+        &mut self,
+        ids: &[u64],
+    ) -> Result<mpsc::Receiver<(u64, Reported)>, AdminError> {
         let (sender, responses) = mpsc::channel();
-        for id in self.nodes.ids() {
+        for &id in ids {
             let (client, sender) = (self.nodes.client(id)?.clone(), sender.clone());
             // In parallel, because a node that is cut off takes the whole timeout.
             std::thread::spawn(move || {
@@ -51,7 +87,7 @@ impl AdminClient {
     /// Returns whether the first node that responds knows of a split.
     pub(crate) fn any_node_knows_split(&mut self) -> Result<bool, AdminError> {
         let mut failure = None;
-        for (_, response) in self.request_reports()? {
+        for (_, response) in self.request_reports(&self.nodes.ids())? {
             match response {
                 Ok(report) => return Ok(!report.map.splits.is_empty()),
                 // Its release has no partitions.
@@ -91,6 +127,11 @@ impl AdminClient {
             .or(failure)
             .unwrap_or_else(|| AdminError::Refused("the file has no node".into())))
     }
+}
+
+fn root_members(report: &NodeReport) -> impl Iterator<Item = u64> {
+    let root = report.replica(GroupId::ROOT).into_iter();
+    root.flat_map(|root| root.voters.iter().chain(&root.learners)).copied()
 }
 
 pub(super) fn call<R: DeserializeOwned>(

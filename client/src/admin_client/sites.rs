@@ -62,6 +62,8 @@ impl AdminClient {
     ) -> Result<SiteStatus, AdminError> {
         let started = Instant::now();
         let mut may_have_begun = false;
+        // The leader may be a member that the file lacks. A failure shows again below.
+        let _ = self.root_report();
         loop {
             let status = self.sites()?;
             if is_switched(&status, &request.site) {

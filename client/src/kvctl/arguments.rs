@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::admin::{compact, log_level, members, partitions, site, snapshot, wal};
+use super::admin::{compact, log_level, members, partitions, placement, site, snapshot, wal};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
@@ -26,6 +26,8 @@ Examples:
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
   kvctl backup run --to s3://bucket/shop kvctl backup --help
   kvctl database split 0 --into 8        kvctl partition list
+  kvctl node list                        kvctl node drain 2 --wait
+  kvctl balance plan                     kvctl partition move 3 --from 1 --to 4
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
 With the nodes' file, writes are applied exactly once, even across failovers. With --url, --user or
@@ -91,13 +93,19 @@ pub enum Action {
     /// Show the sites, add a standby site, or switch to it.
     #[command(subcommand)]
     Site(site::Site),
-    /// Show the databases, or split one into partitions.
+    /// Show the databases, split one into partitions, or set their numbers of replicas.
     #[command(subcommand)]
     Database(partitions::Database),
-    /// Show the partitions, or find that of a key.
+    /// Show the partitions, find that of a key, or move a replica.
     #[command(subcommand)]
     Partition(partitions::Partition),
-    /// Compare the checksums of all nodes' states at the same log entry.
+    /// Show what each node holds, set its rack or weight, empty it, or give it up.
+    #[command(subcommand)]
+    Node(placement::Node),
+    /// Show, pause or await the moves by which the cluster spreads its replicas.
+    #[command(subcommand, after_help = placement::BALANCE_HELP)]
+    Balance(placement::Balance),
+    /// Compare the checksums of all replicas at the same log entry.
     Check,
     /// Save, verify or restore a backup.
     #[command(subcommand)]

@@ -171,6 +171,8 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
             ensure!(target.user.is_none(), "this subcommand takes no --user");
             partition.run(&cluster_of_file()?, target.db)
         }
+        Action::Node(node) => node.run(&running_cluster()?),
+        Action::Balance(balance) => balance.run(&running_cluster()?),
         Action::Check => inspect::check::run(&running_cluster()?),
         Action::Snapshot(Snapshot::Save { output, node }) => {
             snapshot::save(&running_cluster()?, &output, node)

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use squall_api::partitions::NodeReport;
 
+use crate::AdminClient;
 use crate::admin_client::MemberInfo;
 use crate::config::NodeConfig;
 use crate::kvctl::Cluster;
@@ -27,6 +29,9 @@ pub enum Member {
     /// Show the members, as the leader knows them.
     List,
     /// Add a node as a learner: it gets the data and does not vote yet.
+    ///
+    /// Once a database is split, this is all that growth needs: the cluster moves replicas to the
+    /// node, and chooses the voters. `kvctl balance wait` shows the progress.
     Add {
         /// An unused node id.
         id: u64,
@@ -51,6 +56,9 @@ pub enum Member {
     ///
     /// The cluster refuses if no majority of the remaining voters responds. If the majority is
     /// lost already, see `kvserver recover --help`.
+    ///
+    /// Once a database is split, first empty the node with `kvctl node drain ID --wait`. Otherwise
+    /// its partitions lack a replica until the cluster has made it again.
     Remove {
         /// The member's id, as in `kvctl member list`. Node 2 has the lines node1… in the file.
         id: u64,
@@ -65,9 +73,13 @@ impl Member {
         let mut admin = cluster.admin().with_progress(show_progress);
         let members = match self {
             Member::List => admin.members()?,
-            Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
-            Member::Add { id, address: Some(address), redis_port, admin_port } => {
-                admin.add_at(id, &address, redis_port, admin_port)?
+            Member::Add { id, address, redis_port, admin_port } => {
+                let members = match address {
+                    Some(address) => admin.add_at(id, &address, redis_port, admin_port)?,
+                    None => admin.add(cluster.config.node(id)?)?,
+                };
+                explain_growth(&mut admin, id);
+                members
             }
             Member::Promote { id, force } => admin.with_force(force).promote(id)?,
             Member::Remove { id, force } => {
@@ -104,6 +116,19 @@ impl Transfer {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Says what the cluster does next, if the balancer places its replicas.
+fn explain_growth(admin: &mut AdminClient, id: u64) {
+    let Some(NodeReport { layout, map, .. }) = admin.root_report() else { return };
+    if !layout.exists() || map.splits.is_empty() {
+        return;
+    }
+    let when = if layout.is_paused { "after `kvctl balance resume`" } else { "by themselves" };
+    eprintln!(
+        "kvctl: node {id} is a member, and needs no promotion. The data follow {when}; `kvctl \
+         balance wait` shows the progress"
+    );
 }
 
 /// Shows how many partitions have followed a change.

@@ -1,9 +1,10 @@
-//! The subcommands for members, backups and the nodes' files.
+//! The subcommands for members, partitions, backups and the nodes' files.
 
 pub mod compact;
 pub mod log_level;
 pub mod members;
 pub mod partitions;
+pub mod placement;
 pub mod site;
 pub mod snapshot;
 pub mod staging;

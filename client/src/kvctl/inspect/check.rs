@@ -1,4 +1,4 @@
-//! `kvctl check`: compares the checksums of all nodes' states at the same log entry, in each group.
+//! `kvctl check`: compares the checksums of each group's replicas at the same log entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Reply;
+use crate::admin_client::Seats;
 use crate::config::NodeConfig;
 use crate::kvctl::output::{Column, OutputFormat, Table, reply_text, say};
 use crate::kvctl::{Cluster, FAILED, NOT_DONE};
@@ -30,16 +31,30 @@ struct Member {
     checks: BTreeMap<u8, Check>,
 }
 
+/// The partitions, and the nodes that must report a check of each.
+struct Expected {
+    partitions: BTreeSet<u8>,
+    /// `None` if every node has every partition.
+    seats: Option<Seats>,
+}
+
+impl Expected {
+    fn includes(&self, node: u64, group: u8) -> bool {
+        group == ROOT || self.seats.as_ref().is_none_or(|seats| seats.has(node, group))
+    }
+}
+
 /// The result of one group.
 struct Group<'a> {
     number: u8,
-    /// For each member.
+    /// For each replica.
     checks: Vec<(u64, Option<&'a Check>)>,
 }
 
 impl<'a> Group<'a> {
-    fn of(number: u8, members: &'a [Member]) -> Self {
+    fn of(number: u8, members: &'a [Member], expected: &Expected) -> Self {
         let checks = members.iter().map(|member| (member.node.id, member.checks.get(&number)));
+        let checks = checks.filter(|(id, check)| check.is_some() || expected.includes(*id, number));
         Self { number, checks: checks.collect() }
     }
 
@@ -72,16 +87,20 @@ impl<'a> Group<'a> {
 }
 
 pub fn run(cluster: &Cluster) -> Result<ExitCode> {
+    // Before the command: a replica that joins later may get a snapshot in its place.
+    let seats = cluster.admin().seats();
+    let mut expected =
+        Expected { partitions: seats.iter().flat_map(Seats::groups).collect(), seats };
     // Each node computes its checksum when it applies the command, and reports it by this number.
     let number = u64::from(fastrand::u32(1..));
     let reply = cluster.execute(command!["CHECK", number.to_string()])?;
     ensure!(reply == Reply::OK, "{}", reply_text(&reply));
 
-    let (members, partitions) = collect_checks(cluster, number)?;
-    let root = Group::of(ROOT, &members);
-    let groups = Vec::from_iter(partitions.iter().map(|group| Group::of(*group, &members)));
+    let members = collect_checks(cluster, number, &mut expected)?;
+    let group = |number: &u8| Group::of(*number, &members, &expected);
+    let (root, groups) = (group(&ROOT), Vec::from_iter(expected.partitions.iter().map(group)));
     let agree = root.agrees() && groups.iter().all(Group::agrees);
-    let complete = members.iter().filter(|member| member.has_all(&partitions)).count();
+    let complete = members.iter().filter(|member| member.has_all(&expected)).count();
     let is_complete = complete == members.len();
     match cluster.format {
         OutputFormat::Text => {
@@ -124,37 +143,45 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Polls the members until all have reported the check `number` of each group, or up to the
-/// timeout. Also returns the partitions that any member has.
-fn collect_checks(cluster: &Cluster, number: u64) -> Result<(Vec<Member>, BTreeSet<u8>)> {
+/// Polls the members until all have reported the check `number` of their groups, or up to the
+/// timeout. Keeps `expected` up to date.
+fn collect_checks(cluster: &Cluster, number: u64, expected: &mut Expected) -> Result<Vec<Member>> {
     // Not `Cluster::members`, which falls back on the file: that may lack current members.
-    let nodes = cluster.admin().members()?.into_iter().filter_map(|member| member.node);
+    let mut admin = cluster.admin();
+    let nodes = admin.members()?.into_iter().filter_map(|member| member.node);
     let mut members: Vec<_> = nodes.map(|node| Member { node, checks: BTreeMap::new() }).collect();
-    let mut partitions = BTreeSet::new();
     let started = Instant::now();
-    while !members.iter().all(|member| member.has_all(&partitions))
+    while !members.iter().all(|member| member.has_all(expected))
         && started.elapsed() < cluster.timeout
     {
         for member in &mut members {
-            if !member.has_all(&partitions) {
-                member.poll(cluster, number, &mut partitions);
+            if !member.has_all(expected) {
+                member.poll(cluster, number, expected);
             }
+        }
+        // A replica that has moved away reports nothing.
+        if let Some(seats) = &mut expected.seats
+            && let Some(later) = admin.seats()
+        {
+            seats.retain(&later);
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Ok((members, partitions))
+    Ok(members)
 }
 
 impl Member {
-    fn has_all(&self, partitions: &BTreeSet<u8>) -> bool {
-        partitions.iter().chain([&ROOT]).all(|group| self.checks.contains_key(group))
+    fn has_all(&self, expected: &Expected) -> bool {
+        let groups = expected.partitions.iter().chain([&ROOT]);
+        let mut own = groups.filter(|group| expected.includes(self.node.id, **group));
+        own.all(|group| self.checks.contains_key(group))
     }
 
     /// Records the node's checks with `number`, and adds its partitions to the known ones.
-    fn poll(&mut self, cluster: &Cluster, number: u64, partitions: &mut BTreeSet<u8>) {
+    fn poll(&mut self, cluster: &Cluster, number: u64, expected: &mut Expected) {
         let page = cluster.get_json(&self.node, "/status").ok();
         let Some(status) = page.and_then(|page| NodeStatus::deserialize(page).ok()) else { return };
-        partitions.extend(status.partitions.iter().map(|partition| partition.group));
+        expected.partitions.extend(status.partitions.iter().map(|partition| partition.group));
         let of_partitions = status.partitions.into_iter().map(|own| (own.group, own.check));
         for (group, check) in of_partitions.chain([(ROOT, status.check)]) {
             let current = check.filter(|check| check.number == number);

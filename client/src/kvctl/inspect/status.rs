@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use squall_health::{latest_archives, rough_period, standby_lag_ms};
 
+use crate::admin_client::Seats;
 use crate::config::{NodeConfig, Settings};
 use crate::explain;
 use crate::http::{self, StatusError};
@@ -87,20 +88,24 @@ impl Status {
         if let Some(period) = self.since {
             return super::availability::run(cluster, period.into());
         }
-        let (members, is_healthy) = if self.wait {
+        let (members, partitions, is_healthy) = if self.wait {
             wait_until_caught_up(cluster)
         } else {
             let members = fetch_members(cluster);
-            let has_leader = leader(&members).is_some() && leaderless(&members).is_empty();
-            (members, has_leader)
+            let partitions = partitions(&members, fetch_seats(cluster, &members).as_ref());
+            let has_leaders =
+                leader(&members).is_some() && leaderless(&members, &partitions).is_empty();
+            (members, partitions, has_leaders)
         };
         match cluster.format {
             OutputFormat::Text => {
                 print_table(&members);
-                print_partitions(&members);
+                if !partitions.is_empty() {
+                    print_partitions(&members);
+                }
                 print_sites(&members);
                 print_archives(&members);
-                print_warnings(&members);
+                print_warnings(&members, &partitions);
             }
             OutputFormat::Json => {
                 say!("{:#}", members.iter().map(Member::to_json).collect::<Value>());
@@ -116,8 +121,9 @@ impl Status {
     }
 }
 
-/// Returns the last responses, and whether all members had caught up before the timeout.
-fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
+/// Returns the last responses, the partitions, and whether all members had caught up before the
+/// timeout. A replica that joins does not count, because its copy may take long.
+fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, BTreeSet<u8>, bool) {
     let started = Instant::now();
     // The first commit index that a leader reports: under load, followers never reach the latest.
     let mut goal = None;
@@ -132,12 +138,17 @@ fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, bool) {
         for led in members.iter().filter_map(Member::status).flat_map(NodeStatus::led_partitions) {
             partition_goals.entry(led.group).or_insert(led.commit);
         }
-        have_caught_up &= partitions(&members).into_iter().all(|group| {
-            let follow = |goal: &u64| members.iter().all(|own| own.follows_in(group, *goal));
+        let seats = fetch_seats(cluster, &members);
+        let partitions = partitions(&members, seats.as_ref());
+        have_caught_up &= partitions.iter().all(|&group| {
+            let holds =
+                |own: &&Member| seats.as_ref().is_none_or(|all| all.has(own.node.id, group));
+            let follow =
+                |goal: &u64| members.iter().filter(holds).all(|own| own.follows_in(group, *goal));
             partition_goals.get(&group).is_some_and(follow)
         });
         if have_caught_up || started.elapsed() >= cluster.timeout {
-            return (members, have_caught_up);
+            return (members, partitions, have_caught_up);
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -152,6 +163,15 @@ fn fetch_members(cluster: &Cluster) -> Vec<Member> {
         let results = threads.into_iter().map(|thread| thread.join());
         results.map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
     })
+}
+
+/// Sends no request if the pages show that the cluster was never split, or that no node runs.
+fn fetch_seats(cluster: &Cluster, members: &[Member]) -> Option<Seats> {
+    let statuses = Vec::from_iter(members.iter().filter_map(Member::status));
+    // The nodes that do not respond may have all replicas.
+    let may_be_split = statuses.iter().any(|status| !status.partitions.is_empty())
+        || (1..members.len()).contains(&statuses.len());
+    may_be_split.then(|| cluster.admin().seats())?
 }
 
 fn fetch_page(settings: &Settings, node: &NodeConfig) -> Result<Page, StatusError> {
@@ -172,16 +192,20 @@ fn leader(members: &[Member]) -> Option<&RaftStatus> {
     members.iter().filter_map(Member::status).find(|status| status.is_leader())?.raft.as_ref()
 }
 
-/// Returns the partitions that the root's leader has or, without one, that any member has.
-fn partitions(members: &[Member]) -> BTreeSet<u8> {
+/// Returns the partitions that have seats. If every node has all, those are the ones that the
+/// root's leader has or, without one, that any member has.
+fn partitions(members: &[Member], seats: Option<&Seats>) -> BTreeSet<u8> {
+    if let Some(seats) = seats {
+        return seats.groups().collect();
+    }
     let statuses = members.iter().filter_map(Member::status);
     let best = statuses.max_by_key(|status| (status.is_leader(), status.partitions.len()));
     best.iter().flat_map(|status| &status.partitions).map(|partition| partition.group).collect()
 }
 
-fn leaderless(members: &[Member]) -> BTreeSet<u8> {
+fn leaderless(members: &[Member], partitions: &BTreeSet<u8>) -> BTreeSet<u8> {
     let led = members.iter().filter_map(Member::status).flat_map(NodeStatus::led_partitions);
-    &partitions(members) - &BTreeSet::from_iter(led.map(|partition| partition.group))
+    partitions - &BTreeSet::from_iter(led.map(|partition| partition.group))
 }
 
 fn list(groups: impl IntoIterator<Item = u8>) -> String {
@@ -247,9 +271,6 @@ fn print_table(members: &[Member]) {
 }
 
 fn print_partitions(members: &[Member]) {
-    if partitions(members).is_empty() {
-        return;
-    }
     say!("\n{}", LEADERS.header());
     for status in members.iter().filter_map(Member::status) {
         let led = Vec::from_iter(status.led_partitions().map(|partition| partition.group));
@@ -294,7 +315,7 @@ fn print_archives(members: &[Member]) {
     }
 }
 
-fn print_warnings(members: &[Member]) {
+fn print_warnings(members: &[Member], partitions: &BTreeSet<u8>) {
     for member in members {
         if let Err(error) = &member.page {
             warn_about_node(member.node.id, error);
@@ -312,7 +333,7 @@ fn print_warnings(members: &[Member]) {
     if members.iter().filter_map(Member::status).any(|each| each.is_leader() && each.read_only) {
         eprintln!("kvctl: the cluster is read-only; `CONFIG SET read-only no` allows writes");
     }
-    let leaderless = leaderless(members);
+    let leaderless = leaderless(members, partitions);
     if !leaderless.is_empty() {
         eprintln!("kvctl: partitions without a leader: {}", list(leaderless));
     }

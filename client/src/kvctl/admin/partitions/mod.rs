@@ -1,18 +1,21 @@
 //! `kvctl database` and `kvctl partition`: show how the keys are divided, and divide them.
 
-mod layout;
 mod split;
+mod view;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
-use clap::Subcommand;
+use clap::{Subcommand, value_parser};
 use serde_json::json;
-use squall_api::partitions::{DATABASES, key_slot};
+use squall_api::partitions::{
+    DATABASES, GroupId, Operation, REPLICAS_MAX, Seat, SeatState, key_slot,
+};
 
-use self::layout::{Layout, PartitionRow};
+use self::view::{DatabaseRow, PartitionRow, View};
+use super::placement::{MOVE_HELP, Move, describe_change, operate, parse_group};
 use crate::kvctl::output::{Column, OutputFormat, Table, bytes_json, mib, or_dash, say};
 use crate::kvctl::{Cluster, FAILED};
 
@@ -34,6 +37,29 @@ const PARTITION_TABLE: Table<6> = Table([
     Column::last("scope").gap(2),
 ]);
 
+/// These two take the place of the above once the balancer chooses the nodes.
+const PLACED_DATABASE_TABLE: Table<7> = {
+    let [database, keys, size, crossings, state, partitions] = DATABASE_TABLE.0;
+    Table([database, keys, size, crossings, state, Column::left("replicas", 9), partitions])
+};
+
+const PLACED_PARTITION_TABLE: Table<7> = {
+    let [partition, leader, replicas, keys, size, scope] = PARTITION_TABLE.0;
+    Table([partition, leader, replicas, keys, size, Column::left("nodes", 14).gap(2), scope])
+};
+
+const SET_HELP: &str = "\
+A partition works while a majority of its replicas does: 3 survive the loss of one node, and 5 that
+of two. Each site gets the full number, as far as it has nodes. Databases that share a partition get
+the highest of their numbers. Until the first split, every node has all data.
+
+  kvctl database set 0 --replicas 5
+  kvctl database set --all --replicas 3 && kvctl balance wait";
+
+const LIST_HELP: &str = "\
+`replicas` counts those that respond with the data, of all. Among the `nodes`, +4 joins, -1 leaves,
+and 2* is pinned by `kvctl partition move`.";
+
 #[derive(Subcommand)]
 pub enum Database {
     /// Show the databases that have keys or partitions of their own, and how many commands with
@@ -42,26 +68,57 @@ pub enum Database {
     /// Give a database its own partitions, while it serves.
     #[command(after_help = split::HELP)]
     Split(split::Split),
+    /// Set the number of replicas. The balancer then adds or removes some.
+    #[command(after_help = SET_HELP)]
+    Set {
+        /// The number of the database.
+        #[arg(required_unless_present = "all")]
+        #[arg(value_parser = value_parser!(u8).range(0..i64::from(DATABASES)))]
+        database: Option<u8>,
+        /// For all databases.
+        #[arg(long, conflicts_with = "database")]
+        all: bool,
+        /// The replicas of each partition, at each site.
+        #[arg(long, value_parser = value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
+        replicas: u8,
+    },
 }
 
 #[derive(Subcommand)]
 pub enum Partition {
-    /// Show each partition with its leader and its size. Exit code 2: one has no leader.
+    /// Show each partition with its leader, its size and its nodes. Exit code 2: one has no leader.
+    #[command(after_help = LIST_HELP)]
     List,
-    /// Show the slot, the partition and the leader of a key; --db selects the database.
+    /// Show the slot, the partition, the leader and the nodes of a key; --db selects the database.
     Where {
         /// It need not exist.
         key: OsString,
+    },
+    /// Move a replica to another node, while the partition serves.
+    #[command(after_help = MOVE_HELP)]
+    Move(Move),
+    /// Let the balancer move the replicas that `kvctl partition move` has placed.
+    Unpin {
+        /// The partition's number, as in `kvctl partition list`.
+        #[arg(value_parser = parse_group)]
+        group: GroupId,
     },
 }
 
 impl Database {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         match self {
-            Database::List => list_databases(&Layout::read(cluster)?, cluster.format)?,
+            Database::List => list_databases(&View::read(cluster)?, cluster.format)?,
             Database::Split(split) => {
-                let layout = split.run(cluster)?;
-                list_partitions(&layout, cluster.format)?;
+                let view = split.run(cluster)?;
+                list_partitions(&view, cluster.format)?;
+            }
+            Database::Set { database, replicas, .. } => {
+                let which = database.map_or("Every database".into(), |n| format!("Database {n}"));
+                let text = format_args!(
+                    "{which} now has replicas={replicas}; `kvctl balance wait` shows the progress."
+                );
+                return operate(cluster, Operation::SetReplicas { database, replicas }, text);
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -70,77 +127,119 @@ impl Database {
 
 impl Partition {
     pub fn run(self, cluster: &Cluster, database: Option<u64>) -> Result<ExitCode> {
-        let layout = Layout::read(cluster)?;
+        let takes_database = matches!(self, Partition::Where { .. });
+        ensure!(takes_database || database.is_none(), "this subcommand takes no --db");
         match self {
             Partition::List => {
-                ensure!(database.is_none(), "this subcommand takes no --db");
-                list_partitions(&layout, cluster.format)?;
-                let has_leaders = layout.partitions().iter().all(|row| row.leader.is_some());
+                let view = View::read(cluster)?;
+                list_partitions(&view, cluster.format)?;
+                let has_leaders = view.partitions().iter().all(|row| row.leader.is_some());
                 Ok(if has_leaders { ExitCode::SUCCESS } else { FAILED.into() })
             }
             Partition::Where { key } => {
-                locate(&layout, database.unwrap_or(0), key.as_bytes(), cluster.format)?;
+                let view = View::read(cluster)?;
+                locate(&view, database.unwrap_or(0), key.as_bytes(), cluster.format)?;
                 Ok(ExitCode::SUCCESS)
+            }
+            Partition::Move(request) => request.run(cluster),
+            Partition::Unpin { group } => {
+                let text = format_args!("The balancer may move all replicas of partition {group}.");
+                operate(cluster, Operation::Unpin { group }, text)
             }
         }
     }
 }
 
-fn list_databases(layout: &Layout, format: OutputFormat) -> Result<()> {
-    let rows = layout.databases();
+fn list_databases(view: &View, format: OutputFormat) -> Result<()> {
+    let rows = view.databases();
     if format == OutputFormat::Json {
         say!("{}", serde_json::to_string_pretty(&json!({ "databases": rows }))?);
         return Ok(());
     }
-    say!("{}", DATABASE_TABLE.header());
+    let header =
+        if view.has_seats() { PLACED_DATABASE_TABLE.header() } else { DATABASE_TABLE.header() };
+    say!("{header}");
     for row in &rows {
         let state = if row.is_divided { "divided" } else { "whole" };
         let groups = Vec::from_iter(row.partitions.iter().map(ToString::to_string)).join(" ");
-        let size = mib(row.bytes);
-        say!(
-            "{}",
-            DATABASE_TABLE.row([
-                &row.database,
-                &row.keys,
-                &size,
-                &row.cross_slot_commands,
-                &state,
-                &groups
-            ])
-        );
+        let DatabaseRow { database, keys, cross_slot_commands: crossings, .. } = row;
+        let size = &mib(row.bytes);
+        let line = match &row.replicas {
+            Some(replicas) => PLACED_DATABASE_TABLE
+                .row([database, keys, size, crossings, &state, replicas, &groups]),
+            None => DATABASE_TABLE.row([database, keys, size, crossings, &state, &groups]),
+        };
+        say!("{line}");
     }
     Ok(())
 }
 
-fn list_partitions(layout: &Layout, format: OutputFormat) -> Result<()> {
-    let (rows, split) = (layout.partitions(), layout.split_in_progress());
+fn list_partitions(view: &View, format: OutputFormat) -> Result<()> {
+    let (rows, split) = (view.partitions(), view.split_in_progress());
     if format == OutputFormat::Json {
         say!("{}", serde_json::to_string_pretty(&json!({ "partitions": rows, "split": split }))?);
         return Ok(());
     }
-    say!("{}", PARTITION_TABLE.header());
+    let header =
+        if view.has_seats() { PLACED_PARTITION_TABLE.header() } else { PARTITION_TABLE.header() };
+    say!("{header}");
     for row in &rows {
-        let replicas =
-            format!("{}/{}", row.responding.len(), row.voters.len() + row.learners.len());
-        let (leader, size) = (or_dash(row.leader), mib(row.bytes));
-        say!(
-            "{}",
-            PARTITION_TABLE.row([&row.partition, &leader, &replicas, &row.keys, &size, &row.scope])
-        );
+        let PartitionRow { partition, keys, scope, .. } = row;
+        let members = row.voters.len() + row.learners.len();
+        let all = if row.seats.is_empty() { members } else { row.seats.len() };
+        let replicas = &format!("{}/{all}", row.responding.len());
+        let (leader, size) = (&or_dash(row.leader), &mib(row.bytes));
+        let line = if view.has_seats() {
+            let nodes = &list_seats(&row.seats);
+            PLACED_PARTITION_TABLE.row([partition, leader, replicas, keys, size, nodes, scope])
+        } else {
+            PARTITION_TABLE.row([partition, leader, replicas, keys, size, scope])
+        };
+        say!("{line}");
     }
+    rows.iter().for_each(print_move);
     if let Some(split) = split {
         say!("A split is in progress: {split}.");
     }
     Ok(())
 }
 
-fn locate(layout: &Layout, database: u64, key: &[u8], format: OutputFormat) -> Result<()> {
+fn list_seats(seats: &[Seat]) -> String {
+    let name = |seat: &Seat| {
+        let sign = match seat.state {
+            SeatState::Joining => "+",
+            SeatState::Settled => "",
+            SeatState::Leaving => "-",
+        };
+        format!("{sign}{}{}", seat.node, if seat.is_pinned { "*" } else { "" })
+    };
+    Vec::from_iter(seats.iter().map(name)).join(" ")
+}
+
+fn print_move(row: &PartitionRow) {
+    let change = |seat: &Seat| {
+        let transfer = row.transfers.iter().find(|transfer| transfer.to == seat.node);
+        describe_change(seat.node, seat.state, transfer.copied())
+    };
+    let changes = Vec::from_iter(row.seats.iter().filter_map(change));
+    if !changes.is_empty() {
+        say!("In partition {}, {}.", row.partition, changes.join(", "));
+    }
+}
+
+fn locate(view: &View, database: u64, key: &[u8], format: OutputFormat) -> Result<()> {
     ensure!(database < DATABASES.into(), "--db takes a number from 0 to {}", DATABASES - 1);
     let slot = key_slot(key);
-    let row = layout.partitions().into_iter().find(|row| row.scope.has(database as u8, slot));
-    let PartitionRow { partition, leader, scope, .. } = row.context("the map lacks that slot")?;
-    match (format, leader) {
-        (OutputFormat::Json, _) => say!(
+    let row = view.partitions().into_iter().find(|row| row.scope.has(database as u8, slot));
+    let PartitionRow { partition, leader, scope, seats, voters, learners, .. } =
+        row.context("the map lacks that slot")?;
+    if format == OutputFormat::Json {
+        let mut nodes = match seats.is_empty() {
+            true => [voters, learners].concat(),
+            false => seats.iter().map(|seat| seat.node).collect(),
+        };
+        nodes.sort_unstable();
+        say!(
             "{}",
             json!({
                 "key": bytes_json(key),
@@ -148,10 +247,16 @@ fn locate(layout: &Layout, database: u64, key: &[u8], format: OutputFormat) -> R
                 "slot": slot,
                 "partition": partition,
                 "leader": leader,
+                "nodes": nodes,
             })
-        ),
-        (_, Some(id)) => say!("slot {slot} is in partition {partition} ({scope}); node {id} leads"),
-        (_, None) => say!("slot {slot} is in partition {partition} ({scope}), which has no leader"),
+        );
+        return Ok(());
     }
+    let leader = leader.map_or(", which has no leader".into(), |id| format!("; node {id} leads"));
+    let nodes = match seats.is_empty() {
+        true => String::new(),
+        false => format!("; its nodes are {}", list_seats(&seats)),
+    };
+    say!("slot {slot} is in partition {partition} ({scope}){leader}{nodes}");
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use squall_api::partitions::{NodeReport, PartitionMap, SplitRequest, Stage};
 
-use super::layout::Layout;
+use super::view::View;
 use crate::AdminClient;
 use crate::kvctl::Cluster;
 use crate::kvctl::output::Progress;
@@ -22,6 +22,9 @@ busy, other cores are idle, and there are hundreds of clients. Partitions never 
                                      must then have its keys in one slot, or fails with CROSSSLOT.
                                      Keys with the same {tag} have the same slot.
   kvctl database split 3             gives database 3 one partition. It stays whole.
+
+From the first split on, a partition has 3 replicas unless `replicas` or `kvctl database set` says
+otherwise, and no longer one on every node. Further nodes then add capacity.
 
 Clients stay connected, and wait for less than a second. It is safe to interrupt the command, and to
 repeat it. Afterwards restart the nodes one by one, so that they start more workers.";
@@ -39,20 +42,44 @@ pub struct Split {
 }
 
 impl Split {
-    /// Returns the layout after the split.
-    pub fn run(self, cluster: &Cluster) -> Result<Layout> {
+    /// Returns the view after the split.
+    pub fn run(self, cluster: &Cluster) -> Result<View> {
         let Self { database, into: count, force } = self;
         let mut admin = cluster.admin();
         let planned = admin.split(SplitRequest { database, count, force })?;
         let progress = Progress::interruptible(cluster.format)?;
-        let layout = wait(&mut admin, &planned, &progress, cluster.timeout)?;
-        let partitions = layout.partitions().len();
-        if layout.reports.values().all(|report| report.workers == 1) && partitions > 1 {
+        let view = wait(&mut admin, &planned, &progress, cluster.timeout)?;
+        let partitions = view.partitions().len();
+        if view.reports.values().all(|report| report.workers == 1) && partitions > 1 {
             progress.warn(format_args!(
                 "the nodes have one worker each. To use more cores, restart them one by one"
             ));
         }
-        Ok(layout)
+        explain_replicas(&mut admin, database, &progress, cluster.timeout);
+        // The layout comes a moment after the first split.
+        Ok(admin.partition_reports().map_or(view, View::of))
+    }
+}
+
+/// Waits for the layout, and says so if it keeps the database on only some of the nodes.
+fn explain_replicas(admin: &mut AdminClient, database: u8, progress: &Progress, timeout: Duration) {
+    let started = Instant::now();
+    let overview = loop {
+        match admin.overview() {
+            Ok(overview) if overview.version > 0 => break overview,
+            _ if started.elapsed() >= timeout || progress.check_interrupted().is_err() => return,
+            _ => std::thread::sleep(POLL_INTERVAL),
+        }
+    };
+    let nodes = overview.nodes.iter().filter(|node| !node.is_standby).count();
+    if let Some(&replicas) = overview.replicas.get(usize::from(database))
+        && usize::from(replicas) < nodes
+    {
+        progress.warn(format_args!(
+            "the partitions of database {database} keep {replicas} replicas on the {nodes} nodes, \
+             so each node has only a part of the data. `kvctl database set --all --replicas N` \
+             changes the number"
+        ));
     }
 }
 
@@ -63,28 +90,27 @@ fn wait(
     planned: &PartitionMap,
     progress: &Progress,
     timeout: Duration,
-) -> Result<Layout> {
+) -> Result<View> {
     let mut led_at = Instant::now();
     loop {
-        let layout = Layout::of(admin.partition_reports().unwrap_or_default());
+        let view = View::of(admin.partition_reports().unwrap_or_default());
         let has_ended = planned
             .splits
             .iter()
-            .all(|split| layout.map.stage_of(split.parent) == Some(Stage::Retired));
-        if has_ended && layout.partitions().iter().all(|row| row.leader.is_some()) {
-            return Ok(layout);
+            .all(|split| view.map.stage_of(split.parent) == Some(Stage::Retired));
+        if has_ended && view.partitions().iter().all(|row| row.leader.is_some()) {
+            return Ok(view);
         }
         let leads_root = |(id, report): (&u64, &NodeReport)| {
             report.replicas.first().is_some_and(|root| root.leader == Some(*id))
         };
-        if !has_ended && layout.reports.iter().any(leads_root) {
+        if !has_ended && view.reports.iter().any(leads_root) {
             led_at = Instant::now();
         } else if led_at.elapsed() >= timeout {
             bail!("no leader responds. Once a majority of the nodes runs, {CONTINUES}");
         }
-        let state = layout
-            .split_in_progress()
-            .unwrap_or_else(|| "the partitions elect their leaders".into());
+        let state =
+            view.split_in_progress().unwrap_or_else(|| "the partitions elect their leaders".into());
         if progress.show(format_args!("{state}")).is_err() {
             bail!("interrupted; {CONTINUES}");
         }

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use serde::Serialize;
 use squall_api::partitions::{
-    DATABASES, DatabaseSet, GroupId, NodeReport, Partition, PartitionMap, ReplicaReport, Scope,
-    Stage,
+    DATABASES, DatabaseSet, GroupId, Layout, NodeReport, Partition, PartitionMap, ReplicaReport,
+    Scope, Seat, Stage, Transfer,
 };
 
 use crate::kvctl::Cluster;
 
-pub struct Layout {
-    /// The newest that any node has.
+pub struct View {
+    /// The newest that any node has, as is `layout`.
     pub map: PartitionMap,
+    layout: Layout,
     pub reports: BTreeMap<u64, NodeReport>,
 }
 
@@ -30,8 +31,14 @@ pub struct PartitionRow {
     pub leader: Option<u64>,
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
-    /// The nodes that have reported a replica.
+    /// The nodes that have reported a replica with the data.
     pub responding: Vec<u64>,
+    /// By node. Empty if every node has every partition.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub seats: Vec<Seat>,
+    /// The snapshots that the leader sends.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<Transfer>,
     pub keys: u64,
     pub bytes: u64,
 }
@@ -42,20 +49,30 @@ pub struct DatabaseRow {
     #[serde(rename = "divided")]
     pub is_divided: bool,
     pub partitions: Vec<GroupId>,
+    /// At each site. `None` if every node has all data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
     pub keys: u64,
     pub bytes: u64,
     /// Since the nodes have started. They fail in a divided database.
     pub cross_slot_commands: u64,
 }
 
-impl Layout {
+impl View {
     pub fn read(cluster: &Cluster) -> Result<Self> {
         Ok(Self::of(cluster.admin().partition_reports()?))
     }
 
     pub fn of(reports: BTreeMap<u64, NodeReport>) -> Self {
         let map = reports.values().map(|report| &report.map).max_by_key(|map| map.version());
-        Self { map: map.cloned().unwrap_or_default(), reports }
+        let layout = reports.values().map(|report| &report.layout).max_by_key(|own| own.version);
+        let (map, layout) = (map.cloned().unwrap_or_default(), layout.cloned().unwrap_or_default());
+        Self { map, layout, reports }
+    }
+
+    /// Whether the balancer chooses the nodes of each partition.
+    pub fn has_seats(&self) -> bool {
+        self.layout.exists() && !self.map.splits.is_empty()
     }
 
     fn replicas(&self, group: GroupId) -> impl Iterator<Item = (u64, &ReplicaReport)> {
@@ -78,19 +95,28 @@ impl Layout {
     }
 
     pub fn partitions(&self) -> Vec<PartitionRow> {
-        let row = |Partition { group, scope, .. }| {
+        let row = |Partition { group, parent, scope, .. }| {
             let leaders = self.replicas(group).filter(|(id, replica)| replica.leader == Some(*id));
+            let leader = leaders.max_by_key(|(_, replica)| replica.term);
             let furthest = self.furthest(group);
+            let mut seats = self.layout.seats(group, parent).unwrap_or_default().to_vec();
+            seats.sort_by_key(|seat| seat.node);
+            // A node keeps a replica for a moment after it has lost the seat.
+            let has_seat = |id| seats.is_empty() || seats.iter().any(|seat| seat.node == id);
+            let with_data =
+                self.replicas(group).filter(|(id, replica)| !replica.is_joining && has_seat(*id));
             PartitionRow {
                 partition: group,
                 scope,
                 databases: scope.databases().iter().collect(),
                 first_slot: scope.slots().0,
                 last_slot: scope.slots().1,
-                leader: leaders.max_by_key(|(_, replica)| replica.term).map(|(id, _)| id),
+                leader: leader.map(|(id, _)| id),
                 voters: furthest.map(|replica| replica.voters.clone()).unwrap_or_default(),
                 learners: furthest.map(|replica| replica.learners.clone()).unwrap_or_default(),
-                responding: self.replicas(group).map(|(id, _)| id).collect(),
+                responding: with_data.map(|(id, _)| id).collect(),
+                seats,
+                transfers: leader.map(|(_, own)| own.transfers.clone()).unwrap_or_default(),
                 keys: furthest
                     .iter()
                     .flat_map(|replica| &replica.databases)
@@ -122,6 +148,7 @@ impl Layout {
                 database,
                 is_divided: partitions.len() > 1,
                 partitions: partitions.iter().map(|partition| partition.group).collect(),
+                replicas: self.has_seats().then(|| self.layout.replicas[usize::from(database)]),
                 keys: sizes().map(|size| size.keys).sum(),
                 bytes: sizes().map(|size| size.bytes).sum(),
                 cross_slot_commands: crossings
@@ -139,7 +166,10 @@ impl Layout {
     /// Says what the current split waits for.
     pub fn split_in_progress(&self) -> Option<String> {
         let split = self.map.current()?;
-        let (parent, nodes) = (split.parent, self.reports.len());
+        let parent = split.parent;
+        // The children have the nodes of their parent, which may be gone already.
+        let nodes = split.children.first().and_then(|child| self.layout.seats(child.group, parent));
+        let nodes = nodes.map_or(self.reports.len(), <[Seat]>::len);
         let later =
             self.map.splits.iter().filter(|split| split.stage != Stage::Retired).count() - 1;
         let rest =

@@ -1,0 +1,103 @@
+//! `kvctl partition move`: moves one replica to a node of the operator's choice.
+
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use serde_json::json;
+use squall_api::partitions::{GroupId, Operation, Overview, SeatState, Transfer};
+
+use super::operate;
+use super::watch::{Watch, describe_move};
+use crate::kvctl::Cluster;
+use crate::kvctl::output::mib;
+
+pub const HELP: &str = "\
+The balancer spreads the replicas by itself. Move one to keep two busy partitions apart.
+
+  kvctl partition list                              shows the nodes of each partition
+  kvctl partition move 3 --from 1 --to 4 --wait
+
+The new node receives a copy, at up to move_bytes_per_second. Only when it has everything does it
+take the old node's place, and the old node deletes its copy. Clients stay connected. If the new
+node fails meanwhile, the cluster undoes the move. It is safe to interrupt the command, and to
+repeat it.
+
+The replica is then pinned: it moves again only if its node is drained or lost, or after
+`kvctl partition unpin 3`.";
+
+#[derive(Args)]
+pub struct Move {
+    /// The partition's number, as in `kvctl partition list`.
+    #[arg(value_parser = parse_group)]
+    group: GroupId,
+    /// A node that has a replica.
+    #[arg(long, value_name = "NODE")]
+    from: u64,
+    /// A node that has none.
+    #[arg(long, value_name = "NODE")]
+    to: u64,
+    /// Show the progress until the move has ended, however long that takes.
+    #[arg(long)]
+    wait: bool,
+}
+
+pub fn parse_group(text: &str) -> Result<GroupId, String> {
+    text.parse::<u8>().map_err(|error| error.to_string())?.try_into()
+}
+
+impl Move {
+    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
+        let Self { group, from, to, wait } = self;
+        let operation = Operation::Move { group, from, to };
+        if !wait {
+            let text = format_args!(
+                "Partition {group} moves from node {from} to node {to}; `kvctl partition list` \
+                 shows the progress."
+            );
+            return operate(cluster, operation, text);
+        }
+        let mut admin = cluster.admin();
+        let version = admin.operate(operation)?;
+        let mut watch = Watch::new(cluster, admin)?;
+        let afterwards = "the cluster continues the move by itself; see `kvctl partition list`";
+        watch.until(version, afterwards, |overview| self.examine(overview))?;
+        watch.progress.report(
+            json!({ "version": version, "moved": true }),
+            format_args!("Partition {group} has moved from node {from} to node {to}."),
+        );
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn examine(&self, overview: &Overview) -> Result<ControlFlow<(), String>> {
+        let Self { group, from, to, .. } = *self;
+        let view = overview.partitions.iter().find(|view| view.partition.group == group);
+        let view = view.with_context(|| {
+            format!("partition {group} was split meanwhile; see `kvctl partition list`")
+        })?;
+        let state = |id| view.seats.iter().find(|seat| seat.node == id).map(|seat| seat.state);
+        Ok(match (state(from), state(to)) {
+            (_, None | Some(SeatState::Leaving)) => bail!(
+                "the cluster has undone the move of partition {group} to node {to}; `kvctl node \
+                 list` shows whether that node is up"
+            ),
+            (Some(SeatState::Leaving), _) | (_, Some(SeatState::Joining)) => {
+                ControlFlow::Continue(describe_move(view))
+            }
+            _ => ControlFlow::Break(()),
+        })
+    }
+}
+
+/// Says how a node joins or leaves a partition, if it does.
+pub fn describe_change(node: u64, state: SeatState, transfer: Option<Transfer>) -> Option<String> {
+    Some(match (state, transfer) {
+        (SeatState::Settled, _) => return None,
+        (SeatState::Leaving, _) => format!("node {node} leaves"),
+        (SeatState::Joining, None) => format!("node {node} joins"),
+        (SeatState::Joining, Some(Transfer { sent_bytes, total_bytes, .. })) => {
+            format!("node {node} joins ({} of {} MiB)", mib(sent_bytes), mib(total_bytes))
+        }
+    })
+}
