@@ -52,6 +52,11 @@ impl Method {
     pub const KV_SITE_SWITCH: Method = Method(38);
     /// A request for the state of the node's replicas, or for a split → its response, as JSON.
     pub const KV_PARTITIONS: Method = Method(39);
+    /// From a node without a replica of the group: its position → the leader, the figures and the
+    /// events after that, in protobuf.
+    pub const KV_RELAY: Method = Method(40);
+    /// From a node without a replica of the group: a watcher's request → its page, in protobuf.
+    pub const KV_CHANGES: Method = Method(41);
 
     /// Returns the method for the replica of Raft group `group`, whose number is the upper byte.
     /// The constants are those for group 0.
@@ -91,6 +96,8 @@ impl Method {
             Method::KV_SITES => "kv_sites",
             Method::KV_SITE_SWITCH => "kv_site_switch",
             Method::KV_PARTITIONS => "kv_partitions",
+            Method::KV_RELAY => "kv_relay",
+            Method::KV_CHANGES => "kv_changes",
             _ => "unknown",
         }
     }

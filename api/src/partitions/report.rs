@@ -43,6 +43,8 @@ pub enum SplitResponse {
 #[serde(default)]
 pub struct NodeReport {
     pub node_id: u64,
+    /// Identifies its disk.
+    pub incarnation: u64,
     pub workers: usize,
     pub is_stopping: bool,
     /// As this node's replica of the root has it.

@@ -114,7 +114,7 @@ pub(crate) enum LeaderLoss {
 /// The members that have an entry of the log on their disks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SyncedCopies {
-    /// This node is among them.
+    /// This node is among them or, for a partition that it lacks, the leader.
     pub is_local: bool,
     pub others: usize,
 }
@@ -254,6 +254,17 @@ pub(crate) trait Cluster: Send + Sync {
     /// Returns all changes after `seen` in a group that an export view names, without waiting.
     fn changes_of_group(&self, _: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
         self.changes(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)
+    }
+
+    /// Has the partitions that this node lacks report their reads and changes to its tracking.
+    /// Returns whether it has received all from before the call.
+    fn follow_keys(&self) -> bool {
+        true
+    }
+
+    /// Whether some member lacks a partition.
+    fn is_spread(&self) -> bool {
+        false
     }
 
     /// Waits, for a limited time, until this node has applied the writes of its clients.

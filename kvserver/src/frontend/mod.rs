@@ -50,7 +50,8 @@ pub(crate) use self::server_info::{PartitionInfo, StoreStats};
 pub use self::settings::FrontEndOptions;
 pub(crate) use self::settings::NodeLimits;
 pub(crate) use self::shared::{
-    ApplyObserver, BroadcastRequest, Completed, Outcomes, SharedState, VACANCY_RELIED_ON,
+    ApplyObserver, Backlog, BroadcastRequest, Completed, KeyPage, KeyRequest, KeyStep, Notice,
+    NoticePage, Outcomes, SharedState, VACANCY_RELIED_ON,
 };
 pub(crate) use self::topology::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
 pub(crate) use self::unix_socket::UnixSocket;

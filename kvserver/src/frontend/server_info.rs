@@ -75,18 +75,26 @@ impl StoreStats {
         (super::unix_time().as_millis() as u64).saturating_add_signed(self.skew_ms)
     }
 
+    /// Keeps only what all partitions have in common.
+    pub fn without_keys(self) -> Self {
+        let Self { has_users, settings, scripts, skew_ms, .. } = self;
+        let peak_bytes = Self::OVERHEAD_BYTES;
+        Self { has_users, settings, scripts, skew_ms, peak_bytes, ..Self::default() }
+    }
+
     /// Adds the keys of another partition. Revisions then count the changes of all.
     pub fn add(&mut self, other: &Self) {
         for (stats, other) in self.databases.iter_mut().zip(&other.databases) {
             stats.add(other);
         }
         self.bytes += other.bytes;
-        self.peak_bytes += other.peak_bytes.saturating_sub(Self::OVERHEAD_BYTES);
+        self.peak_bytes += other.peak_bytes.saturating_sub(Self::OVERHEAD_BYTES).max(other.bytes);
         self.revision = self.revision.saturating_add(other.revision);
         self.expired_keys += other.expired_keys;
         self.evicted_keys += other.evicted_keys;
         self.has_cleared |= other.has_cleared;
         self.scripts.scripts = self.scripts.scripts.max(other.scripts.scripts);
+        self.scripts.bytes = self.scripts.bytes.max(other.scripts.bytes);
     }
 
     /// Follows an entry, which has `removed` keys.

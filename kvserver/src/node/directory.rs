@@ -17,6 +17,7 @@ use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
+use super::request::Router;
 use super::routing::Replicas;
 use super::shared::Shared;
 use crate::frontend::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
@@ -85,15 +86,15 @@ impl Directory {
         let is_up = |id: &NodeId| members.iter().any(|member| member.id == *id && member.is_up);
         let is_named = |id: &NodeId| is_up(id) && is_fit(*id);
         let partitions = self.replicas.routes().slot_ranges(0).map(|(slots, group)| {
-            let state = self.replicas.of(group).shared.group.soft_state();
-            LedSlots { slots, term: state.term, leader_id: state.leader.filter(is_named) }
+            let (term, leader) = self.replicas.of(group).leadership();
+            LedSlots { slots, term, leader_id: leader.filter(is_named) }
         });
         Topology {
             cluster_id: self.cluster_id.clone(),
             sentinel_name: self.sentinel_name.clone(),
             own_id: self.shared.id,
             term: self.shared.group.soft_state().term,
-            leader_id: self.groups().filter_map(Shared::leader).find(is_named),
+            leader_id: self.groups().filter_map(Router::leader).find(is_named),
             partitions: partitions.collect(),
             quorum: membership.ids().filter(|id| membership.is_voter(*id)).count() / 2 + 1,
             members,
@@ -101,9 +102,9 @@ impl Directory {
     }
 
     /// Returns the root, and then the partitions.
-    fn groups(&self) -> impl Iterator<Item = &Shared> {
-        let partitions = self.replicas.serving().filter(|replica| !replica.group_id().is_root());
-        std::iter::once(&*self.shared).chain(partitions.map(|replica| &*replica.shared))
+    fn groups(&self) -> impl Iterator<Item = &Router> {
+        let partitions = self.replicas.serving().filter(|router| !router.group_id().is_root());
+        std::iter::once(self.replicas.root_router()).chain(partitions)
     }
 
     /// Returns a view whose leaders have responded after `since`. It lacks some of `leaders` only
@@ -139,8 +140,8 @@ impl Directory {
     /// Returns those of `leaders` that have responded after `since`. It probes each at most once.
     fn confirm(&self, leaders: Leaders, since: Instant) -> Vec<NodeId> {
         let routes = self.replicas.routes();
-        let of_group = |group| &*self.replicas.of(group).shared;
-        let groups: Vec<&Shared> = match leaders {
+        let of_group = |group| self.replicas.of(group);
+        let groups: Vec<&Router> = match leaders {
             Leaders::Any => self.groups().collect(),
             Leaders::OfSlot(slot) => vec![of_group(routes.partition(0, slot).group)],
             Leaders::OfAllSlots => {
@@ -148,10 +149,9 @@ impl Directory {
             }
         };
         let (mut asked, mut confirmed) = (BTreeSet::new(), Vec::new());
-        for shared in groups {
-            // A quiesced group would notice late that its leader has failed.
-            shared.group.unquiesce();
-            if let Some(leader) = shared.leader()
+        for router in groups {
+            router.unquiesce();
+            if let Some(leader) = router.leader()
                 && asked.insert(leader)
                 // After a switch it leads only until the new site has taken over.
                 && !self.shared.sites.is_standby(leader)
@@ -251,8 +251,8 @@ impl Directory {
         let began = Instant::now();
         let report = self.request_report(id);
         if report.is_none() {
-            let led = self.groups().filter(|shared| shared.leader() == Some(id));
-            led.for_each(|shared| shared.group.unquiesce());
+            let led = self.groups().filter(|router| router.leader() == Some(id));
+            led.for_each(Router::unquiesce);
         }
         self.record(id, report, began);
     }

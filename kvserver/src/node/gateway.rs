@@ -1,6 +1,5 @@
 //! Connects the Redis front end to the cluster: implements [`Cluster`] with the request path.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +9,7 @@ use squall_api::features;
 use squall_api::partitions::GroupId;
 use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Internal, Merge};
+use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::hash::key_slot;
@@ -23,10 +22,10 @@ use super::cluster::{Broadcast, MajorityCheck};
 use super::directory::Directory;
 use super::oneshot;
 use super::replica::Query;
-use super::request::{Messages, Router, SpanQueue};
-use super::routing::{Dispatcher, Replica, Replicas, in_parallel};
+use super::request::{Messages, Replica, Router, SpanQueue};
+use super::routing::{Dispatcher, Replicas, in_parallel};
 use super::shared::{Shared, reported_role};
-use crate::change_feed::{Compacted, Filter, Page, Selection, SlotRange};
+use crate::change_feed::{ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange};
 use crate::frontend::{
     BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders,
     LogIndexes, Part, PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
@@ -39,9 +38,8 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 const VIEW_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Gateway {
-    /// This and `router` are those of the root.
+    /// That of the root.
     pub shared: Arc<Shared>,
-    pub router: Arc<Router>,
     pub replicas: Arc<Replicas>,
     pub dispatcher: Arc<Dispatcher>,
     /// `None` unless traces are exported.
@@ -58,18 +56,20 @@ pub(super) struct Gateway {
 impl Gateway {
     /// Has a group's leader serve a request of `kvctl member`. Returns the members as it sees them.
     fn call_leader(
-        shared: &Shared,
+        router: &Router,
         action: Action,
         node_id: u64,
     ) -> Result<Vec<Member>, BackendError> {
         let request = MembersRequest { action: action.into(), node_id, ..Default::default() };
-        let leader = shared.leader().ok_or(BackendError::NoLeader)?;
-        let response: MembersResponse = if leader == shared.id {
-            shared.new_member_changes().serve(&request, MajorityCheck::Required)
+        let (root, leader) = (router.root(), router.leader().ok_or(BackendError::NoLeader)?);
+        let response: MembersResponse = if leader == root.id {
+            let own = router.replica().ok_or(BackendError::NoLeader)?;
+            own.shared.new_member_changes().serve(&request, MajorityCheck::Required)
         } else {
-            let client = shared.peers.client(leader).ok_or(BackendError::NoLeader)?;
-            let (method, body) = (shared.method(Method::KV_MEMBERS), proto::encode(&request));
-            let is_leader = || action == Action::Transfer || shared.leader() == Some(leader);
+            let client = root.peers.client(leader).ok_or(BackendError::NoLeader)?;
+            let method = Method::KV_MEMBERS.of_group(router.group_id().into());
+            let body = proto::encode(&request);
+            let is_leader = || action == Action::Transfer || router.leader() == Some(leader);
             let uncertain = |cause: &dyn Display| BackendError::Uncertain(cause.to_string());
             let body = client
                 .call_while(method, body, MEMBERS_TIMEOUT, UNTRACED, &is_leader)
@@ -82,27 +82,25 @@ impl Gateway {
         }
     }
 
-    /// Returns a group's last committed index, or `None` without a leader.
-    fn committed_index_of(replica: &Replica) -> Option<u64> {
-        let index = if replica.shared.is_leader() {
-            replica.shared.group.read_index().ok()
-        } else {
-            replica.router.follower.leaders_committed_index()
-        };
-        if index.is_none() {
-            // A quiesced group would not notice that its leader has failed.
-            replica.shared.group.unquiesce();
-        }
-        index
+    /// For a copy of the whole store.
+    fn own_replica(router: &Router) -> Result<Arc<Replica>, BackendError> {
+        router.serving().ok_or_else(|| {
+            BackendError::Refused(format!(
+                "a live copy needs a node with all partitions, and this one lacks partition {}: \
+                 export to a file with `kvctl export`, or raise the replicas to the number of nodes",
+                router.group_id()
+            ))
+        })
     }
 
     /// Returns a group's keys with all that it has committed; `None` if it has split.
-    fn view_of(replica: &Replica) -> Result<Option<ExportView>, BackendError> {
-        let index = Self::committed_index_of(replica).ok_or(BackendError::NoLeader)?;
+    fn view_of(router: &Router) -> Result<Option<ExportView>, BackendError> {
+        let replica = Self::own_replica(router)?;
+        let index = router.committed_index().ok_or(BackendError::NoLeader)?;
         let (sender, receiver) = oneshot::pair();
         let query = Query { wants_export_view: true, ..Query::barrier() };
         replica.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
-        let output = receiver.wait_until(Instant::now() + replica.router.leader_wait_timeout);
+        let output = receiver.wait_until(Instant::now() + router.leader_wait_timeout);
         let view = output.flatten().and_then(|output| output.export_view);
         let view = view.ok_or(BackendError::Overloaded("it lags behind the leader".into()))?;
         let has_keys = view.revisions().iter().all(|(own, _)| *own == replica.shared.partition);
@@ -111,17 +109,14 @@ impl Gateway {
 
     /// Whether a group may have split at or before `index`, so that its children have later
     /// entries.
-    fn may_have_split(replica: &Replica, index: u64) -> bool {
-        let shared = &replica.shared;
-        if shared.group.applied() >= index || shared.gauges.level() < features::PARTITIONS {
-            return shared.gauges.placement().is_sealed();
+    fn may_have_split(router: &Router, index: u64) -> bool {
+        let gauges = router.gauges().current();
+        if router.applied() >= index || gauges.level() < features::PARTITIONS {
+            return gauges.placement().is_sealed();
         }
         let batch = Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() };
         let read = Request { read_only: true, ..Request::of(None, batch) };
-        replica
-            .router
-            .route(&read, &|| false)
-            .map_or(true, |read| BatchOutcome::is_moved(&read.replies))
+        router.route(&read, &|| false).map_or(true, |read| BatchOutcome::is_moved(&read.replies))
     }
 }
 
@@ -236,14 +231,11 @@ impl Cluster for Gateway {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        let mut footprint = Footprint::default();
-        match filter {
-            Filter::Key(key) => footprint.add_key(database, key),
-            Filter::Prefix(prefix) => footprint.add_prefix(database, prefix),
-            Filter::Everything => {}
-        }
-        let replica = self.replicas.of(self.replicas.routes().home(&footprint, database).group);
-        replica.shared.change_feed.read_in(database, seen, filter, count_max, wait)
+        self.replicas.changes(
+            &Selection { database, slots: ALL_SLOTS, filter, count_max },
+            seen,
+            wait,
+        )
     }
 
     fn selected_changes(
@@ -270,8 +262,8 @@ impl Cluster for Gateway {
     fn export_view(&self) -> Result<ExportView, BackendError> {
         let started = Instant::now();
         loop {
-            let replicas = self.replicas.serving().collect();
-            let views = in_parallel(replicas, &|| true, |replica, _| Self::view_of(replica));
+            let routers = self.replicas.serving().collect();
+            let views = in_parallel(routers, &|| true, |router, _| Self::view_of(router));
             let failure = match views.into_iter().collect::<Result<Option<Vec<_>>, _>>() {
                 Ok(Some(views)) => {
                     let joined = views.into_iter().reduce(ExportView::join);
@@ -281,7 +273,7 @@ impl Cluster for Gateway {
                 Err(BackendError::NoLeader) if self.is_split() => BackendError::NoLeader,
                 Err(failure) => return Err(failure),
             };
-            if started.elapsed() >= self.router.leader_wait_timeout {
+            if started.elapsed() >= self.replicas.root_router().leader_wait_timeout {
                 return Err(failure);
             }
             std::thread::sleep(VIEW_RETRY_PAUSE);
@@ -289,41 +281,58 @@ impl Cluster for Gateway {
     }
 
     fn changes_of_group(&self, group: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
-        let feed = &self.replicas.of(group).shared.change_feed;
+        // The replica may have left since its view was taken.
+        let own = self.replicas.of(group).serving().ok_or(Compacted { seen, first_after: seen })?;
+        let feed = &own.shared.change_feed;
         feed.read_in(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)
     }
 
+    fn follow_keys(&self) -> bool {
+        let remotes = self.replicas.serving().filter_map(Router::remote).collect();
+        !in_parallel(remotes, &|| true, |remote, _| remote.follow_keys()).contains(&false)
+    }
+
+    fn is_spread(&self) -> bool {
+        let members = self.shared.members.get().ids().count();
+        self.shared.gauges.layout().groups.values().any(|seats| seats.len() < members)
+    }
+
     fn catch_up(&self) {
-        self.replicas.all().for_each(|replica| replica.router.follower.catch_up());
+        self.replicas.routers().for_each(Router::catch_up);
     }
 
     fn committed_index(&self) -> Option<u64> {
-        Self::committed_index_of(self.replicas.root())
+        self.replicas.root_router().committed_index()
     }
 
     fn committed_indexes(&self) -> Option<LogIndexes> {
-        let entries = in_parallel(self.replicas.serving().collect(), &|| true, |replica, _| {
-            let index = Self::committed_index_of(replica)?;
-            (!Self::may_have_split(replica, index))
-                .then(|| EntryId { group: replica.group_id(), index })
+        let entries = in_parallel(self.replicas.serving().collect(), &|| true, |router, _| {
+            let index = router.committed_index()?;
+            (!Self::may_have_split(router, index))
+                .then(|| EntryId { group: router.group_id(), index })
         });
         entries.into_iter().collect::<Option<_>>().map(LogIndexes::new)
     }
 
     fn synced_copies(&self, entries: &[EntryId]) -> SyncedCopies {
         let by_entry = in_parallel(entries.to_vec(), &|| true, |EntryId { group, index }, _| {
-            let members = Self::call_leader(&self.replicas.of(group).shared, Action::List, 0);
-            let synced = members.into_iter().flatten().filter(|member| member.matched >= index);
-            BTreeSet::from_iter(synced.map(|member| member.node_id))
+            let router = self.replicas.of(group);
+            let local =
+                if router.remote().is_some() { router.leader() } else { Some(self.shared.id) };
+            let mut synced = Self::call_leader(router, Action::List, 0).unwrap_or_default();
+            synced.retain(|member| member.matched >= index);
+            let is_local = synced.iter().any(|member| Some(member.node_id) == local);
+            SyncedCopies { is_local, others: synced.len() - usize::from(is_local) }
         });
-        let synced = by_entry.into_iter().reduce(|all, next| &all & &next).unwrap_or_default();
-        let is_local = synced.contains(&self.shared.id);
-        SyncedCopies { is_local, others: synced.len() - usize::from(is_local) }
+        let fewest = |all: SyncedCopies, next: SyncedCopies| SyncedCopies {
+            is_local: all.is_local && next.is_local,
+            others: all.others.min(next.others),
+        };
+        by_entry.into_iter().reduce(fewest).unwrap_or_default()
     }
 
     fn standby_copies(&self, entries: &[EntryId]) -> usize {
-        let located =
-            |entry: &EntryId| (self.replicas.of(entry.group).shared.partition, entry.index);
+        let located = |entry: &EntryId| (self.replicas.of(entry.group).partition, entry.index);
         let entries = Vec::from_iter(entries.iter().map(located));
         if self.is_standby() { 0 } else { self.shared.sites.standbys_with(&entries) }
     }
@@ -344,7 +353,7 @@ impl Cluster for Gateway {
     fn transfer_leadership(&self, to: Option<u64>) -> Result<(), BackendError> {
         let await_leader = || self.shared.group.wait_for_leader(MEMBERS_TIMEOUT);
         await_leader().map_err(|_| BackendError::NoLeader)?;
-        Self::call_leader(&self.shared, Action::Transfer, to.unwrap_or(0))?;
+        Self::call_leader(self.replicas.root_router(), Action::Transfer, to.unwrap_or(0))?;
         // The old leader responds when it has stepped down, which precedes the election's end.
         await_leader().map(drop).map_err(|error| BackendError::Uncertain(error.to_string()))
     }
@@ -354,7 +363,8 @@ impl Cluster for Gateway {
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        let memory = &self.replicas.nearest().router.leader.memory;
+        let own = self.replicas.nearest().serving();
+        let memory = &own.as_ref().unwrap_or(self.replicas.root()).leader.memory;
         memory.refusal().filter(|_| memory.eviction_order().is_none())
     }
 
@@ -399,7 +409,7 @@ impl Cluster for Gateway {
     }
 
     fn has_leader(&self) -> bool {
-        self.replicas.serving().all(|replica| replica.shared.leader().is_some())
+        self.replicas.serving().all(|router| router.leader().is_some())
     }
 
     fn leader_loss(&self) -> Option<LeaderLoss> {
@@ -409,7 +419,7 @@ impl Cluster for Gateway {
     fn leads_key(&self, key: &[u8]) -> bool {
         let routes = self.replicas.routes();
         let slot = if routes.is_split() { key_slot(key) as u16 } else { 0 };
-        self.replicas.of(routes.partition(0, slot).group).shared.is_leader()
+        self.replicas.of(routes.partition(0, slot).group).is_leader()
     }
 
     fn topology(&self) -> Topology {
@@ -421,21 +431,21 @@ impl Cluster for Gateway {
     }
 
     fn save(&self) -> Result<(), String> {
-        let save = |replica: &Arc<Replica>| replica.shared.group.take_snapshot().map(drop);
         // The root has the users, settings and functions.
-        let root = self.is_split().then(|| self.replicas.root());
-        self.replicas.serving().chain(root).try_for_each(save).map_err(|error| error.to_string())
+        let mut own = self.replicas.root_and_partitions();
+        own.try_for_each(|replica| replica.shared.group.take_snapshot().map(drop))
+            .map_err(|error| error.to_string())
     }
 
     fn partitions(&self) -> Vec<PartitionInfo> {
-        let describe = |replica: &Arc<Replica>| {
-            let shared = &replica.shared;
-            let (state, stats) = (shared.group.soft_state(), shared.gauges.store_stats());
+        let describe = |router: &Router| {
+            let ((term, leader), stats) =
+                (router.leadership(), router.gauges().current().store_stats());
             PartitionInfo {
-                partition: shared.partition,
-                leader: state.leader,
-                term: state.term,
-                applied_index: shared.group.applied(),
+                partition: router.partition,
+                leader,
+                term,
+                applied_index: router.applied(),
                 revision: stats.revision,
                 keys: stats.databases.iter().map(|database| database.keys).sum(),
                 bytes: stats.bytes,

@@ -9,11 +9,12 @@
 //   admin       the admin port: console, status, metrics, history and the export of traces
 //   gateway     what the Redis front end calls
 //   directory   where clients reach the members
-//   partitions  starts, splits and deletes the replicas
+//   partitions  starts, splits, moves and deletes the replicas
 //   options     the configuration of each layer
 //   routing     takes a request to the groups that have its keys
 //   upkeep      background tasks of a replica
 //   request     the path of a request within a group, to the leader and into the log
+//   relay       the leader, events and figures of a partition that the node lacks
 //   shared      the handles that all parts above use
 //   cluster     the other members: connections, clocks, disks and feature levels
 //   replica     this node's state machine, and what its applier publishes
@@ -28,6 +29,7 @@ mod marker;
 mod oneshot;
 mod options;
 mod partitions;
+mod relay;
 mod replica;
 mod request;
 mod routing;

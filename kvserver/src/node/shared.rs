@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
-use squall_api::partitions::Partition;
+use squall_api::partitions::{GroupId, Partition};
 use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
-use squall_kvserver_core::command::{Batch, Reach};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
@@ -20,7 +19,7 @@ use super::cluster::{
 };
 use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Traces};
 use crate::change_feed::ChangeFeed;
-use crate::frontend::{LeaderLoss, SharedState};
+use crate::frontend::{Backlog, LeaderLoss, SharedState};
 
 pub(super) struct Shared {
     pub id: NodeId,
@@ -31,6 +30,8 @@ pub(super) struct Shared {
     pub group: RaftGroup,
     pub gauges: Arc<Gauges>,
     pub change_feed: Arc<ChangeFeed>,
+    /// Unused in the root.
+    pub backlog: Arc<Backlog>,
     pub timeline: Arc<Timeline>,
     pub traces: Arc<Traces>,
     pub repair: Repair,
@@ -43,6 +44,9 @@ pub(super) struct Shared {
     pub disks: Arc<DiskAdmission>,
 
     // The same for all groups of the node.
+    /// Those of the root, which has all nodes as members.
+    pub node_peers: Arc<Peers>,
+    pub node_members: Arc<Members>,
     pub front_state: Arc<SharedState>,
     pub node_gauges: Arc<NodeGauges>,
     pub sites: Arc<Sites>,
@@ -71,14 +75,9 @@ impl Shared {
         self.gauges.has_children.load(Relaxed)
     }
 
-    /// Whether `batch` belongs to a child of this group now. The root keeps the shared state.
-    pub fn has_passed_on(&self, batch: &Batch) -> bool {
-        let is_for_root = || {
-            let mut reaches = batch.calls.iter().map(|call| call.spec.action.reach);
-            self.partition.group.is_root()
-                && reaches.all(|reach| matches!(reach, Reach::Shared | Reach::Group))
-        };
-        self.has_children() && !is_for_root()
+    /// Whether the node's clients depend on this replica: it has neither split, nor is it joining.
+    pub fn serves_keys(&self) -> bool {
+        !self.has_children() && !self.node_gauges.of(self.partition.group).is_remote.load(Relaxed)
     }
 
     /// Returns the log time of the latest entry of any group.
@@ -189,26 +188,31 @@ impl Shared {
         if level >= self.levels.own() {
             return None;
         }
-        self.levels.usable(&self.members.get()).filter(|usable| *usable > level)
+        // A partition may move to any node, and only the root's leader knows all their levels.
+        let usable = match self.partition.group.is_root() {
+            true => self.levels.usable(&self.members.get()),
+            false => Some(self.node_gauges.of(GroupId::ROOT).own.level()),
+        };
+        usable.filter(|usable| *usable > level)
     }
 
-    /// Creates what serves requests about the members. Only one may add or remove members, because
-    /// it must not overlap with another.
+    /// Creates what serves requests about the members.
     pub fn new_member_changes(&self) -> MemberChanges {
-        MemberChanges::new(MemberChecks {
+        let checks = MemberChecks {
             group: self.group.clone(),
             gauges: self.gauges.clone(),
             peers: self.peers.clone(),
             clock: self.clock.clone(),
             sites: self.sites.clone(),
             partitions: None,
-        })
+        };
+        MemberChanges::new(checks, self.members.clone())
     }
 
     /// Creates a sender with its own record of the members that do not respond.
     pub fn new_broadcast(&self) -> Broadcast {
-        let Self { peers, members, sites, front_state, .. } = self;
-        Broadcast::new(front_state.owner, peers.clone(), members.clone(), sites.clone())
+        let Self { node_peers, node_members, sites, front_state, .. } = self;
+        Broadcast::new(front_state.owner, node_peers.clone(), node_members.clone(), sites.clone())
     }
 }
 

@@ -187,7 +187,7 @@ impl<'a> Startup<'a> {
         let file = self.file;
         let settings = &self.config.settings;
         let replicas = &partitions.replicas;
-        let (shared, router) = (&replicas.root().shared, replicas.root().router.clone());
+        let shared = &replicas.root().shared;
         let starts_split = file.server.partitions > 1;
         let dispatcher = Arc::new(Dispatcher { replicas: replicas.clone(), starts_split });
         let spans = SpanQueue::new(settings).map(Arc::new);
@@ -196,7 +196,6 @@ impl<'a> Startup<'a> {
             Arc::new(Directory::new(replicas.clone(), file, &self.config.address(self.node)));
         let gateway = Gateway {
             shared: shared.clone(),
-            router: router.clone(),
             replicas: replicas.clone(),
             dispatcher: dispatcher.clone(),
             spans: spans.clone(),
@@ -217,10 +216,8 @@ impl<'a> Startup<'a> {
             config: self.config.clone(),
             transition: self.transition.clone(),
             node: self.node.clone(),
-            dir: self.dir.clone(),
             started,
             shared: shared.clone(),
-            router,
             partitions: partitions.clone(),
             dispatcher,
             directory,

@@ -404,6 +404,7 @@ fn log_start(core: &Raft, name: MemberName, is_new: bool) {
     match (is_new, membership.is_empty()) {
         (true, false) if name.group != 0 => log::info!("{name} starts after entry {last_index}"),
         (true, false) => log::info!("{name} has no data, and creates a cluster: {membership}"),
+        (true, true) if name.group != 0 => log::info!("{name} waits for the data"),
         (true, true) => log::info!("{name} has no data, and joins an existing cluster"),
         (false, _) => {
             log::info!("{name} restarts from its data: term {term}, last entry {last_index}");
@@ -432,8 +433,11 @@ impl Drop for End {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.incoming.close();
         let cause = self.cause.take();
-        if let Some(error) = &cause {
-            log::error!("the raft group stops: {error}");
+        match (&cause, self.shared.name) {
+            (None, _) => {}
+            // The process goes on with its other groups.
+            (Some(RaftError::Evicted), name) if name.group != 0 => log::info!("{name} has left"),
+            (Some(error), _) => log::error!("the raft group stops: {error}"),
         }
         self.shared.publish_end(cause);
     }

@@ -75,7 +75,7 @@ pub use keyspace::revision::SEVERAL_REVISIONS;
 pub use keyspace::slots::merge_slot_stats;
 pub use local::{ClusterCommand, Local, SentinelCommand, Topic};
 pub use lookup::NUMBERS;
-pub use partition::Seal;
+pub use partition::{Seal, encode_layout};
 pub use random::Random;
 pub use reach::{Elsewhere, Footprint, Merge, Reach, Slots};
 pub(crate) use receipt::attach_receipt;

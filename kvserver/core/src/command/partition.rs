@@ -1,8 +1,9 @@
-//! The commands that nodes send to a group to split it, and to copy the shared state.
+//! The commands that nodes send to a group to split it, to copy the shared state, and to record the
+//! layout.
 
 use alloc::sync::Arc;
 
-use squall_api::partitions::{PartitionMap, Split};
+use squall_api::partitions::{Layout, PartitionMap, Split};
 use squall_raft_core::Membership;
 use squall_raft_core::types::NodeId;
 
@@ -67,6 +68,28 @@ pub fn remap(args: &[Bytes]) -> Parsed<impl Update> {
             placement.map = Arc::new(new);
         }
         Ok(Frame::Integer(is_current.into()))
+    })
+}
+
+/// Returns the argument of `relayout`.
+pub fn encode_layout(layout: &Layout) -> Bytes {
+    serde_json::to_vec(layout).expect("the keys of its maps are numbers").into()
+}
+
+/// `relayout map-version layout` replaces the root's layout if the new one has the next version,
+/// and the map still has this one. It replies whether it has.
+pub fn relayout(args: &[Bytes]) -> Parsed<impl Update> {
+    let map_version = count(&args[1])?;
+    let version = serde_json::from_slice::<Layout>(&args[2]).map_err(|_| MALFORMED)?.version;
+    Ok(move |db: &mut Writer| {
+        let placement = &mut db.store.placement;
+        let is_next = placement.partition.group.is_root()
+            && placement.map.version() == map_version
+            && placement.layout_version.checked_add(1) == Some(version);
+        if is_next {
+            placement.set_layout(&args[2]).ok_or(MALFORMED)?;
+        }
+        Ok(Frame::Integer(is_next.into()))
     })
 }
 

@@ -184,9 +184,10 @@ mod tests {
     #[test]
     fn internal_commands_name_their_rows() {
         use Internal::*;
-        for command in
-            [Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop, Seal, Remap, Shared, Share]
-        {
+        for command in [
+            Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop, Seal, Remap, Shared, Share,
+            Relayout,
+        ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }
     }

@@ -1392,6 +1392,7 @@ pub enum Internal {
     Remap,
     Shared,
     Share,
+    Relayout,
 }
 
 impl Internal {
@@ -1414,4 +1415,5 @@ pub(super) static INTERNAL: &[Spec] = table! {
     545 @6 "remap" 3 "server" [] [] reach(Group) write(partition::remap) => "" "";
     546 @6 "shared" 1 "server" [AT_LEADER] [] reach(Group) read(partition::shared) => "" "";
     547 @6 "share" 3 "server" [] [] reach(Cluster(Merge::Same)) write(partition::share) => "" "";
+    548 @6 "relayout" 3 "server" [] [] reach(Group) write(partition::relayout) => "" "";
 };

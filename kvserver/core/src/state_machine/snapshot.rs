@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement
+//! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement;
+//!            9 with a layout
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
-//! placement  in version 8, once a split was planned: see store/placement.rs
+//! placement  from version 8 on: see store/placement.rs
 //! records    see store/snapshot/
 //! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
@@ -17,7 +18,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use squall_api::features::{LEVEL_FIRST, PARTITIONS, TYPES};
+use squall_api::features::{LAYOUT, LEVEL_FIRST, PARTITIONS, TYPES};
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::checksum::{ChecksumReader, ChecksumWriter};
@@ -32,7 +33,8 @@ const MAGIC: [u8; 8] = *b"SQUALLKV";
 /// The version of releases without feature levels.
 const VERSION_FIRST: u32 = 2;
 const VERSION_UNSPLIT: u32 = 7;
-const VERSION: u32 = 8;
+const VERSION_SPLIT: u32 = 8;
+const VERSION: u32 = 9;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].
@@ -155,13 +157,17 @@ struct Header {
 impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        let version = if self.placement.is_default() { version_at(self.level) } else { VERSION };
+        let version = match &self.placement {
+            placement if placement.is_default() => version_at(self.level),
+            placement if placement.layout_version == 0 => VERSION_SPLIT,
+            _ => VERSION,
+        };
         out.extend(version.to_le_bytes());
         if self.level != LEVEL_FIRST {
             codec::put_varint(&mut out, self.level.into());
         }
         codec::put_varint(&mut out, self.log_time_ms);
-        if version == VERSION {
+        if version >= VERSION_SPLIT {
             out.extend(self.placement.encode());
         }
         out
@@ -180,13 +186,17 @@ impl Header {
         } else {
             match u32::try_from(codec::read_varint(input)?) {
                 Ok(level) if version_at(level) == found => level,
-                Ok(level @ PARTITIONS..) if found == VERSION => level,
+                Ok(level @ PARTITIONS..) if found == VERSION_SPLIT => level,
+                Ok(level @ LAYOUT..) if found == VERSION => level,
                 _ => return Err(SnapshotError::Damaged("a level out of range")),
             }
         };
         let log_time_ms = codec::read_varint(input)?;
-        let placement =
-            if found == VERSION { Placement::read(input)? } else { Placement::default() };
+        let mut placement =
+            if found >= VERSION_SPLIT { Placement::read(input)? } else { Placement::default() };
+        if found == VERSION {
+            placement.read_layout(input)?;
+        }
         Ok(Self { level, log_time_ms, placement })
     }
 }

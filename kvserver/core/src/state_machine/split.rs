@@ -6,13 +6,13 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::partitions::{Partition, PartitionMap, SealPoint, Split, Stage};
+use squall_api::partitions::{Layout, Partition, PartitionMap, SealPoint, Split, Stage};
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::Engine;
 
 use super::sessions::Sessions;
 use super::{KvStateMachine, LogPosition};
-use crate::command::{Seal, acl};
+use crate::command::{Seal, acl, encode_layout};
 
 /// The result of a seal, for the node to start the children with.
 #[derive(Debug)]
@@ -60,6 +60,12 @@ impl KvStateMachine {
         placement.partition = partition;
         placement.seals = Arc::new(seals.collect());
         placement.map = if is_root { Arc::new(map.clone()) } else { Arc::default() };
+    }
+
+    /// Replaces the layout in the root of a backup.
+    #[doc(hidden)]
+    pub fn set_layout(&mut self, layout: &Layout) {
+        self.store.placement.set_layout(&encode_layout(layout)).expect("it was just encoded");
     }
 
     /// Takes what [`Store::encode_shared`](crate::store::Store::encode_shared) has returned for

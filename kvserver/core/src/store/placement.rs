@@ -5,14 +5,15 @@
 //!
 //! ```text
 //! placement      the partition, the version of the shared state, then map and seals after their
-//!                lengths
+//!                lengths; from state format 9 on also the layout, as JSON after its length
 //! shared state   skew (i64, little-endian), settings, then users and libraries after their lengths
 //! ```
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::partitions::{Partition, PartitionMap, Scope, SealPoint};
+use bytes::Bytes;
+use squall_api::partitions::{Layout, Partition, PartitionMap, Scope, SealPoint};
 use squall_script::Catalog;
 
 use super::users::{FindCommands, Users};
@@ -32,12 +33,23 @@ pub struct Placement {
     pub map: Arc<PartitionMap>,
     /// Those of its ancestors, and then its own if it has split.
     pub seals: Arc<Vec<SealPoint>>,
+    /// 0 except in a root that has a layout.
+    pub layout_version: u64,
+    /// As it was proposed, so that all releases store the same bytes. Invariant: it decodes, unless
+    /// `layout_version` is 0.
+    encoded_layout: Bytes,
 }
 
 impl Default for Placement {
     fn default() -> Self {
-        let (map, seals) = (Arc::default(), Arc::default());
-        Self { partition: Partition::UNSPLIT, shared_version: 0, map, seals }
+        Self {
+            partition: Partition::UNSPLIT,
+            shared_version: 0,
+            map: Arc::default(),
+            seals: Arc::default(),
+            layout_version: 0,
+            encoded_layout: Bytes::new(),
+        }
     }
 }
 
@@ -56,8 +68,27 @@ impl Placement {
 
     /// Whether no split was ever planned.
     #[inline]
-    pub fn is_default(&self) -> bool {
+    pub fn is_unsplit(&self) -> bool {
         self.has_everything() && self.map.splits.is_empty()
+    }
+
+    /// Whether it is unsplit, and has no layout.
+    #[inline]
+    pub fn is_default(&self) -> bool {
+        self.is_unsplit() && self.layout_version == 0
+    }
+
+    /// Decodes the layout. Without one, returns the default.
+    pub fn layout(&self) -> Layout {
+        serde_json::from_slice(&self.encoded_layout).unwrap_or_default()
+    }
+
+    /// Returns `None`, without effect, if the layout is malformed.
+    pub(crate) fn set_layout(&mut self, encoded: &[u8]) -> Option<()> {
+        let layout: Layout = serde_json::from_slice(encoded).ok()?;
+        self.layout_version = layout.version;
+        self.encoded_layout = Bytes::copy_from_slice(if layout.exists() { encoded } else { &[] });
+        Some(())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -65,6 +96,9 @@ impl Placement {
         codec::put_varint(&mut out, self.shared_version);
         codec::put_bytes(&mut out, &self.map.encode());
         codec::put_bytes(&mut out, &SealPoint::encode_all(&self.seals));
+        if self.layout_version > 0 {
+            codec::put_bytes(&mut out, &self.encoded_layout);
+        }
         out
     }
 
@@ -74,7 +108,15 @@ impl Placement {
         let shared_version = codec::read_varint(input)?;
         let map = PartitionMap::decode(&codec::read_bytes(input, u64::MAX)?).ok_or(DAMAGED)?;
         let seals = SealPoint::decode_all(&codec::read_bytes(input, u64::MAX)?).ok_or(DAMAGED)?;
-        Ok(Self { partition, shared_version, map: Arc::new(map), seals: Arc::new(seals) })
+        let (map, seals) = (Arc::new(map), Arc::new(seals));
+        Ok(Self { partition, shared_version, map, seals, ..Self::default() })
+    }
+
+    /// Reads what follows [`Self::read`] in a placement with a layout.
+    pub(crate) fn read_layout(&mut self, input: &mut impl Read) -> Result<(), SnapshotError> {
+        self.set_layout(&codec::read_bytes(input, u64::MAX)?)
+            .filter(|()| self.layout_version > 0)
+            .ok_or(SnapshotError::Damaged("the layout cannot be understood"))
     }
 }
 

@@ -56,7 +56,10 @@ impl Store {
     }
 
     fn empty_child(&self, partition: Partition) -> Store {
-        let (shared_version, seals) = (self.placement.shared_version, self.placement.seals.clone());
+        let mut placement = Placement::default();
+        placement.partition = partition;
+        placement.shared_version = self.placement.shared_version;
+        placement.seals = self.placement.seals.clone();
         Store {
             revision: self.revision,
             skew_ms: self.skew_ms,
@@ -65,7 +68,7 @@ impl Store {
             users: self.users.clone(),
             ids: self.ids.clone(),
             put_backs: self.put_backs.clone(),
-            placement: Placement { partition, shared_version, seals, ..Placement::default() },
+            placement,
             string_layout: self.string_layout,
             ..Store::at_level(self.hash_key(), self.level)
         }

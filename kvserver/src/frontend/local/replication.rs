@@ -30,13 +30,19 @@ const REPLICA_COUNT_LIFETIME: Duration = Duration::from_secs(1);
 /// `WAIT replicas milliseconds`
 ///
 /// Counts the nodes, except one, that have applied what the furthest had when the wait began.
+/// Where nodes lack partitions, it counts the replicas of the partition that has the fewest.
 pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let wanted = integer(&args[1])?;
-    let mut goal = Goal::default();
+    let (mut applied, mut committed) = (Goal::default(), None);
     poll(connection, &args[2], |front| {
-        let nodes = goal.poll(front, &[]).iter().filter(|node| node.has_reached_goal).count();
-        let replicas =
-            (nodes.saturating_sub(1) + front.cluster.standby_copies(goal.entries())) as i64;
+        let replicas = if front.cluster.is_spread() {
+            let SyncedCopies { is_local, others } = synced_copies(front, &mut committed);
+            (others + usize::from(is_local)).saturating_sub(1)
+        } else {
+            let nodes = applied.poll(front, &[]);
+            let nodes = nodes.iter().filter(|node| node.has_reached_goal).count();
+            nodes.saturating_sub(1) + front.cluster.standby_copies(applied.entries())
+        } as i64;
         (replicas.into(), replicas >= wanted)
     })
 }
@@ -49,17 +55,21 @@ pub fn wait_aof(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let local = integer(&args[1])?;
     ensure!((0..=1).contains(&local), "ERR value is out of range, value must between 0 and 1");
     let replicas = at_least(0, &args[2], "ERR value is out of range, must be positive")?;
-    let mut goal: Option<LogIndexes> = None;
+    let mut goal = None;
     poll(connection, &args[3], |front| {
-        let cluster = &front.cluster;
-        // A group that has split retires, and its children have all its writes.
-        goal.take_if(|goal| !has_groups(goal.entries(), &cluster.groups()));
-        goal = goal.take().or_else(|| cluster.committed_indexes());
-        let SyncedCopies { is_local, others } =
-            goal.as_ref().map(|goal| cluster.synced_copies(goal.entries())).unwrap_or_default();
+        let SyncedCopies { is_local, others } = synced_copies(front, &mut goal);
         let own = i64::from(is_local);
         (array![own, others], own >= local && others >= replicas)
     })
+}
+
+/// Counts the copies of the entries `goal`. The first call sets it to the last committed ones.
+fn synced_copies(front: &FrontEnd, goal: &mut Option<LogIndexes>) -> SyncedCopies {
+    let cluster = &front.cluster;
+    // A group that has split retires, and its children have all its writes.
+    goal.take_if(|goal| !has_groups(goal.entries(), &cluster.groups()));
+    *goal = goal.take().or_else(|| cluster.committed_indexes());
+    goal.as_ref().map(|goal| cluster.synced_copies(goal.entries())).unwrap_or_default()
 }
 
 /// Repeats `count` until it reports that its reply is enough, or until the timeout.

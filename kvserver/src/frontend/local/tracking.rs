@@ -111,6 +111,8 @@ fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
         // An empty write of that level waits for it, or explains its lack.
         connection.execute_call(Call::internal(Internal::Evict, []))?;
     }
+    // After a failure, the clients drop their caches once it succeeds.
+    front.cluster.follow_keys();
     let client = Arc::clone(&connection.client);
     // As in Redis, 0 stands for tracking without a redirection.
     client.state().redirect = Some(redirect.as_ref().map_or(0, |target| target.id));

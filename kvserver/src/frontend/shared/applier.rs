@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::acl::Denial;
-use squall_kvserver_core::command::{Batch, Call, Caller, Footprint, ScriptObserver, Spec, Topic};
+use squall_kvserver_core::command::{Batch, Call, Caller, Footprint, ScriptObserver, Spec};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::state_machine::{Notifications, Observer};
+use squall_kvserver_core::store::Store;
 use squall_kvserver_core::store::users::Limit;
-use squall_kvserver_core::store::{Message, Store};
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
-use super::{DenialContext, SharedState, monitor_line};
+use super::{Backlog, DenialContext, KeyStep, Notice, SharedState, monitor_line};
 use crate::frontend::EntryId;
 use crate::frontend::clients::Client;
 
@@ -23,11 +24,39 @@ use crate::frontend::clients::Client;
 pub(crate) struct ApplyObserver {
     shared: Arc<SharedState>,
     group: GroupId,
+    /// `None` for the root, which every node has.
+    backlog: Option<Arc<Backlog>>,
 }
 
 impl ApplyObserver {
-    pub fn new(shared: Arc<SharedState>, group: GroupId) -> Self {
-        Self { shared, group }
+    pub fn new(shared: Arc<SharedState>, group: GroupId, backlog: Option<Arc<Backlog>>) -> Self {
+        Self { shared, group, backlog }
+    }
+
+    /// Whether this node's clients get the notices of an entry from this replica.
+    #[inline]
+    fn delivers(&self, index: u64) -> bool {
+        self.backlog.as_ref().is_none_or(|backlog| backlog.delivers(index))
+    }
+
+    /// Whether they get anything from it. Otherwise it joins, and they are served by other nodes.
+    #[inline]
+    fn serves(&self) -> bool {
+        self.delivers(u64::MAX)
+    }
+
+    /// Passes the reads and the changes of the last request to the nodes that track keys.
+    #[inline]
+    fn report_keys(&self, caller: Option<&Caller>, is_only_writer: bool, store: &Store) {
+        let is_untracked = planted(Bug::PartitionsUntracked) && !self.group.is_root();
+        if self.shared.tracking.is_used() && self.serves() && !is_untracked {
+            let reader = caller.and_then(|caller| self.local_client_id(caller));
+            let writer = reader.filter(|_| is_only_writer);
+            self.shared.tracking.replay(KeyStep::all_of(store), store.users(), reader, writer);
+        }
+        if let Some(backlog) = self.backlog.as_ref().filter(|backlog| backlog.records_keys()) {
+            backlog.record_keys(caller, is_only_writer, paced(KeyStep::all_of(store)).collect());
+        }
     }
 
     /// Returns the id of a caller that is connected to this run of this node.
@@ -39,17 +68,16 @@ impl ApplyObserver {
         self.shared.clients.get(self.local_client_id(caller)?)
     }
 
-    /// Delivers the messages and wakeups of the entry at `index`.
+    /// Delivers the messages and wakeups of the entry at `index`, and keeps them for other nodes.
     fn deliver(&self, index: u64, notifications: Notifications) {
-        let shared = &*self.shared;
-        for Message { is_sharded, channel, payload, .. } in paced(notifications.messages) {
-            let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
-            let entry = EntryId { group: self.group, index };
-            shared.subscribers.lock().publish(topic, &channel, &payload, Some(entry));
-        }
-        for wakeup in notifications.wakeups {
-            if wakeup.owner == shared.owner {
-                shared.blocked.wake(wakeup.token, wakeup.cause);
+        let messages = notifications.messages.into_iter().map(Notice::Message);
+        let is_delivered = self.delivers(index) || planted(Bug::RelayRepeatsMessages);
+        for notice in paced(messages.chain(notifications.wakeups.into_iter().map(Notice::from))) {
+            if let Some(backlog) = &self.backlog {
+                backlog.record_notice(index, notice.clone());
+            }
+            if is_delivered {
+                self.shared.deliver(EntryId { group: self.group, index }, notice);
             }
         }
     }
@@ -72,19 +100,21 @@ impl Observer for ApplyObserver {
         store: &Store,
     ) {
         let has_served_waiters = !notifications.wakeups.is_empty();
-        self.deliver(index, notifications);
-        let is_untracked = planted(Bug::PartitionsUntracked) && !self.group.is_root();
-        if self.shared.tracking.is_used() && !is_untracked {
-            let reader = caller.and_then(|caller| self.local_client_id(caller));
-            // Blocked clients that an entry serves make some of its changes.
-            let writer = if has_served_waiters { None } else { reader };
-            self.shared.tracking.replay_entry(store, reader, writer);
+        if has_served_waiters || !notifications.messages.is_empty() {
+            self.deliver(index, notifications);
         }
+        // Blocked clients that an entry serves make some of its changes.
+        self.report_keys(caller, !has_served_waiters, store);
     }
 
     #[inline]
     fn entry_applied(&self, index: u64, store: &Store) {
-        self.shared.applied_indexes[self.group.index()].0.store(index, Relaxed);
+        if self.delivers(index) {
+            self.shared.applied_indexes[self.group.index()].0.store(index, Relaxed);
+        }
+        if let Some(backlog) = &self.backlog {
+            backlog.end_entry(index);
+        }
         self.follow(store);
     }
 
@@ -95,24 +125,31 @@ impl Observer for ApplyObserver {
 
     #[inline]
     fn reads_starting(&self, batch: &Batch) {
-        if let Some(caller) = batch.caller.as_deref()
-            && caller.tracks_reads
-            && let Some(reader) = self.local_client_id(caller)
-        {
+        let Some(caller) = batch.caller.as_deref().filter(|caller| caller.tracks_reads) else {
+            return;
+        };
+        if let Some(reader) = self.local_client_id(caller) {
             self.shared.tracking.remember_reads(&batch.calls, reader);
+        } else if let Some(backlog) = self.backlog.as_ref().filter(|own| own.records_keys()) {
+            let keys = batch.calls.iter().flat_map(Call::keys);
+            // A key may be a small part of a large buffer.
+            let steps = keys.map(|key| KeyStep::Read(Bytes::copy_from_slice(key)));
+            backlog.record_keys(Some(caller), true, steps.collect());
         }
     }
 
     fn scripts_read(&self, caller: Option<&Caller>, store: &Store) {
-        if self.shared.tracking.is_used() {
-            let client = caller.and_then(|caller| self.local_client_id(caller));
-            self.shared.tracking.replay_entry(store, client, client);
-        }
+        self.report_keys(caller, true, store);
     }
 
     fn state_restored(&self, store: &Store) {
-        self.shared.tracking.lock().invalidate_all();
-        self.shared.blocked.wake_all();
+        if self.serves() {
+            self.shared.tracking.lock().invalidate_all();
+            self.shared.blocked.wake_all();
+        }
+        if let Some(backlog) = &self.backlog {
+            backlog.record_gap();
+        }
         self.follow(store);
     }
 }
@@ -145,7 +182,7 @@ impl ScriptObserver for ApplyObserver {
         shared.stats.count_scripted(call.spec, reply);
         shared.key_use.touch_requested(call, Instant::now());
         shared.key_use.touch_executed(std::slice::from_ref(call), store);
-        if shared.is_monitored() {
+        if shared.is_monitored() && self.serves() {
             let subscribers = shared.subscribers.lock();
             subscribers.show_to_monitors(monitor_line(store.selected_index(), &"lua", call));
         }

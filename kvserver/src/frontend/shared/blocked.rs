@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use squall_kvserver_core::state_machine::WakeupCause;
 use squall_resp::Frame;
 
 use crate::frontend::clients::Client;
@@ -35,14 +34,11 @@ impl BlockedClients {
     }
 
     /// Hands a client its reply, or makes it repeat its command.
-    pub fn wake(&self, token: u64, cause: WakeupCause) {
+    pub fn wake(&self, token: u64, reply: Option<Frame>) {
         if let Some(client) = self.by_token.lock().get(&token) {
             client.mailbox.post(|mail| {
                 mail.blocked.must_repeat = true;
-                mail.blocked.reply = match cause {
-                    WakeupCause::Reply(reply) => Some(reply),
-                    WakeupCause::Suspended => None,
-                };
+                mail.blocked.reply = reply;
             });
         }
     }

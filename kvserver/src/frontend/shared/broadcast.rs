@@ -140,7 +140,7 @@ impl<'a> BroadcastRequest<'a> {
                 }
                 Frame::Nil
             }
-            Self::AppliedIndex(group) => shared.applied_index(group).into(),
+            Self::AppliedIndex(group) => shared.request_progress(group).into(),
             Self::CountMonitors => subscribers().monitors.len().into(),
             Self::RenewMonitorLease { duration_ms } => {
                 shared.monitor_lease.extend(duration_ms);

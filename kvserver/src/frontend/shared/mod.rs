@@ -8,6 +8,7 @@
 mod access;
 mod activity;
 mod applier;
+mod backlog;
 mod blocked;
 mod broadcast;
 mod command_log;
@@ -30,7 +31,7 @@ mod vacancy;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_kvserver_core::command::{Owner, Topic};
@@ -40,6 +41,7 @@ use self::access::Access;
 pub(crate) use self::access::{Identity, NO_AUTH, WRONG_PASSWORD};
 pub(crate) use self::activity::{Completed, Outcomes};
 pub(crate) use self::applier::ApplyObserver;
+pub(crate) use self::backlog::{Backlog, KeyPage, KeyRequest, Notice, NoticePage};
 use self::blocked::BlockedClients;
 pub(crate) use self::broadcast::{BroadcastRequest, integers, sums};
 pub(crate) use self::command_log::{CommandLogKind, CommandLogs, request_bytes};
@@ -59,12 +61,12 @@ use self::stats::Stats;
 pub(crate) use self::stats::{Baseline, CommandCounters, Spike};
 use self::subscribers::Subscribers;
 use self::tracking::Tracking;
-pub(crate) use self::tracking::{Tracker, for_resp2};
+pub(crate) use self::tracking::{KeyStep, Tracker, for_resp2};
 pub(crate) use self::vacancy::VACANCY_RELIED_ON;
 use super::Port;
 use super::clients::Clients;
 use crate::config::{Password, Transition};
-use crate::sync::StdMutex;
+use crate::sync::{Condvar, StdMutex};
 
 /// Holds the parts that the node needs, too. It exists before the front end does, because the
 /// applier starts first.
@@ -88,6 +90,9 @@ pub(crate) struct SharedState {
     pub log_filter: LogFilter,
     /// By group: the last entry whose messages and wakeups are delivered, or being delivered.
     applied_indexes: Box<[AppliedIndex; GROUPS_MAX]>,
+    /// A node has requested one of those since [`Self::wait_for_progress_request`] last returned.
+    is_progress_requested: StdMutex<bool>,
+    progress_requested: Condvar,
     is_stopping: AtomicBool,
 }
 
@@ -120,6 +125,8 @@ impl SharedState {
             crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
             applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),
+            is_progress_requested: StdMutex::default(),
+            progress_requested: Condvar::default(),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -136,6 +143,22 @@ impl SharedState {
 
     pub fn applied_index(&self, group: GroupId) -> u64 {
         self.applied_indexes[group.index()].0.load(Relaxed)
+    }
+
+    /// As [`Self::applied_index`], for a node that waits until this one has caught up.
+    fn request_progress(&self, group: GroupId) -> u64 {
+        *self.is_progress_requested.lock() = true;
+        self.progress_requested.notify_one();
+        self.applied_index(group)
+    }
+
+    /// Returns whether a node has requested an applied index since the last call, or within
+    /// `timeout`. That of a partition which this node lacks advances only when it polls.
+    pub fn wait_for_progress_request(&self, timeout: Duration) -> bool {
+        let is_requested = self.is_progress_requested.lock();
+        let (mut is_requested, _) =
+            self.progress_requested.wait_timeout_while(is_requested, timeout, |is_set| !*is_set);
+        std::mem::take(&mut is_requested)
     }
 
     /// Counts what a group has applied without a request: a snapshot, or a new leader's entry.

@@ -44,7 +44,7 @@ impl TestCluster {
         let replica = Replica { machine: KvStateMachine::new(options), applied_index: 0 };
         let cluster = Self {
             replica: Mutex::new(replica),
-            observer: ApplyObserver::new(shared, Default::default()),
+            observer: ApplyObserver::new(shared, Default::default(), None),
             change_feed: ChangeFeed::new(1 << 20),
             batches: Mutex::default(),
             failure: Mutex::default(),

@@ -25,7 +25,8 @@ use super::http::{MetricsFormat, Response, Status};
 use super::parts::Admin;
 use super::totals::{self, Groups};
 use crate::frontend::SharedState;
-use crate::node::routing::{Replica, Replicas};
+use crate::node::request::{Replica, Router};
+use crate::node::routing::Replicas;
 use crate::node::shared::Shared;
 
 const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -144,7 +145,7 @@ fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Gr
     let label = |replica: &Replica| vec![("group", replica.group_id().to_string())];
     let mut gauge = |name, help, value: fn(&Shared, &GroupStatus) -> u64| {
         let samples = replicas.root_and_partitions().filter_map(|replica| {
-            Some((label(replica), value(&replica.shared, groups.status_of(replica)?) as f64))
+            Some((label(&replica), value(&replica.shared, groups.status_of(&replica)?) as f64))
         });
         register_family(registry, name, help, samples);
     };
@@ -161,7 +162,9 @@ fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Gr
 
     let writes = Family::<Labels, Counter>::default();
     for replica in replicas.root_and_partitions() {
-        writes.get_or_create(&label(replica)).inc_by(totals::writes_of(replica));
+        writes
+            .get_or_create(&label(&replica))
+            .inc_by(totals::writes_of(replicas.of(replica.group_id())));
     }
     registry.register("partition_writes", "Writes that this node led in the group", writes);
 }
@@ -197,7 +200,7 @@ fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, p
 
 fn register_node_counters(registry: &mut Registry, admin: &Admin) {
     let clock = &admin.shared.clock;
-    let sum = |counter: &dyn Fn(&Shared) -> u64| totals::sum(&admin.partitions.replicas, counter);
+    let sum = |counter: &dyn Fn(&Router) -> u64| totals::sum(&admin.partitions.replicas, counter);
     let totals = admin.history.totals();
     let unavailable = ConstCounter::new(totals.unavailable_ms as f64 / 1000.0);
     registry.register("unavailable_seconds", "Time in which it did not serve", unavailable);
@@ -210,15 +213,11 @@ fn register_node_counters(registry: &mut Registry, admin: &Admin) {
     counter(
         "evicted_keys",
         "Keys that were evicted",
-        sum(&|own| own.gauges.store_stats().evicted_keys),
+        sum(&|own| own.gauges().own.store_stats().evicted_keys),
     );
-    counter("command_panics", "Commands that panicked", sum(&|own| own.gauges.panics()));
-    counter("scrubs", "Passes that verified all files", sum(&|own| own.group.scrubs()));
-    counter(
-        "damaged_files",
-        "Damaged files found while running",
-        sum(&|own| own.group.damaged_files()),
-    );
+    counter("command_panics", "Commands that panicked", sum(&|own| own.gauges().own.panics()));
+    counter("scrubs", "Passes that verified all files", sum(&totals::scrubs));
+    counter("damaged_files", "Damaged files found while running", sum(&totals::damaged_files));
     counter(
         "replica_comparisons",
         "Comparisons with the other nodes",

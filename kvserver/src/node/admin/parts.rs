@@ -1,7 +1,6 @@
 //! The parts of a node that its pages and reports describe.
 
 use std::num::NonZeroU64;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +12,7 @@ use crate::frontend::FrontEnd;
 use crate::node::directory::Directory;
 use crate::node::partitions::Partitions;
 use crate::node::replica::TraceReport;
-use crate::node::request::{Router, SpanQueue};
+use crate::node::request::SpanQueue;
 use crate::node::routing::Dispatcher;
 use crate::node::shared::Shared;
 
@@ -22,12 +21,9 @@ pub(crate) struct Admin {
     pub transition: Transition,
     /// This node's line in `config`.
     pub node: NodeConfig,
-    /// The node's own directory.
-    pub dir: PathBuf,
     pub started: Instant,
-    /// This and `router` are those of the root.
+    /// That of the root.
     pub shared: Arc<Shared>,
-    pub router: Arc<Router>,
     pub partitions: Arc<Partitions>,
     pub dispatcher: Arc<Dispatcher>,
     pub directory: Arc<Directory>,
@@ -41,7 +37,7 @@ pub(crate) struct Admin {
 impl Admin {
     /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
     pub(super) fn memory_limit_bytes(&self) -> u64 {
-        self.router.leader.memory.refusal_bytes_min().unwrap_or(0)
+        self.partitions.replicas.root().leader.memory.refusal_bytes_min().unwrap_or(0)
     }
 
     /// Reports a trace from the first group that knows it. Partitions precede the root.
@@ -53,8 +49,6 @@ impl Admin {
 
     /// Returns the space that the node may still use. Blocks for the file system.
     pub(super) fn disk_free_bytes(&self) -> Option<u64> {
-        let dir = self.dir.clone();
-        let space = squall_fiber::run_blocking(move || nix::sys::statvfs::statvfs(&dir)).ok()?;
-        Some(space.blocks_available().saturating_mul(space.fragment_size()))
+        self.partitions.disk_free_bytes()
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::http::{Response, Status};
 use super::query::Query;
 use crate::node::replica::Query as Read;
-use crate::node::request::Stale;
-use crate::node::routing::{Replica, Replicas, in_parallel};
+use crate::node::request::{Router, Stale};
+use crate::node::routing::{Replicas, in_parallel};
 use crate::node::shared::Shared;
 
 /// The time for all checks of one request.
@@ -89,7 +89,10 @@ impl Check {
     /// Fails with the reason.
     fn run(self, replicas: &Replicas, deadline: Instant) -> Result<(), String> {
         let root = &replicas.root().shared;
-        let mut groups = replicas.root_and_partitions().map(|replica| &replica.shared);
+        // A replica that joins or leaves does not serve, and may take long or have stopped.
+        let partitions = replicas.serving().filter(|router| !router.group_id().is_root());
+        let serving = partitions.filter_map(Router::serving).map(|own| own.shared.clone());
+        let mut groups = std::iter::once(root.clone()).chain(serving);
         let (passes, reason) = match self {
             Self::RaftLoop => {
                 let time_left = || deadline.saturating_duration_since(Instant::now());
@@ -97,13 +100,18 @@ impl Check {
                 (responds, "Raft has stopped or does not respond")
             }
             Self::SerializableRead => {
-                (groups.all(|own| reads_own_state(own, deadline)), "the store is busy")
+                (groups.all(|own| reads_own_state(&own, deadline)), "the store is busy")
             }
             Self::LinearizableRead => {
                 return read_partitions(replicas, deadline).map_err(|why| why.to_string());
             }
             Self::NonLearner => {
-                (groups.all(|own| own.members.get().is_voter(own.id)), "the node does not vote")
+                // With a layout, each member that votes nowhere yet serves as well as the others.
+                let serves = root.gauges.layout().exists()
+                    && root.members.get().contains(root.id)
+                    && !root.sites.is_standby(root.id);
+                let votes = groups.all(|own| own.members.get().is_voter(own.id));
+                (serves || votes, "the node does not vote")
             }
             Self::Shutdown => (!root.front_state.is_stopping(), "the node is stopping"),
         };
@@ -121,11 +129,10 @@ fn reads_own_state(shared: &Shared, deadline: Instant) -> bool {
 fn read_partitions(replicas: &Replicas, deadline: Instant) -> Result<(), Stale> {
     loop {
         let serving = Vec::from_iter(replicas.serving());
-        let results = in_parallel(serving.clone(), &|| true, |replica, _| {
-            read_linearizably(replica, deadline)
-        });
+        let results =
+            in_parallel(serving.clone(), &|| true, |router, _| read_linearizably(router, deadline));
         // A group that has split has no keys, and this node has yet to start its children.
-        if !serving.iter().any(|replica| replica.shared.gauges.placement().is_sealed()) {
+        if !serving.iter().any(|router| router.gauges().current().placement().is_sealed()) {
             return results.into_iter().collect();
         }
         if Instant::now() + 2 * RETRY_PAUSE >= deadline {
@@ -136,12 +143,10 @@ fn read_partitions(replicas: &Replicas, deadline: Instant) -> Result<(), Stale> 
 }
 
 /// Waits for an ordinary election, as a client's read does.
-fn read_linearizably(replica: &Replica, deadline: Instant) -> Result<(), Stale> {
-    let Replica { shared, router, .. } = replica;
-    while shared.leader_loss().is_none() {
-        let Err(stale) = router.follower.wait_until_current(deadline) else { return Ok(()) };
-        // A quiesced group would not notice that its leader has failed.
-        shared.group.unquiesce();
+fn read_linearizably(router: &Router, deadline: Instant) -> Result<(), Stale> {
+    while router.leader_loss().is_none() {
+        let Err(stale) = router.wait_until_current(deadline) else { return Ok(()) };
+        router.unquiesce();
         if Instant::now() + 2 * RETRY_PAUSE >= deadline {
             return Err(stale);
         }

@@ -12,7 +12,7 @@ use squall_raft::group::GroupStatus;
 use super::parts::Admin;
 use super::totals::{self, Groups};
 use crate::node::cluster::{is_clock_off, reported_peer_role};
-use crate::node::routing::Replica;
+use crate::node::request::Replica;
 use crate::node::shared::{Shared, reported_role};
 
 pub(super) fn collect(admin: &Admin) -> NodeStatus {
@@ -50,8 +50,8 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         clock_offset_ms,
         clock_is_off: is_clock_off(clock_offset_ms),
         clock_jumps: clock.jumps(),
-        scrubs: totals::sum(replicas, |own| own.group.scrubs()),
-        damaged_files: totals::sum(replicas, |own| own.group.damaged_files()),
+        scrubs: totals::sum(replicas, totals::scrubs),
+        damaged_files: totals::sum(replicas, totals::damaged_files),
         check: gauges.checks.requested(),
         comparison: admin.partitions.comparisons(GroupId::ROOT).latest(),
         repaired: totals::was_repaired(replicas),
@@ -68,7 +68,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
     NodeStatus {
         role: reported_role(root),
         raft: root.map(|status| raft_status(shared, status, &groups)),
-        partitions: partitions.filter_map(|replica| describe(replica)).collect(),
+        partitions: partitions.filter_map(|replica| describe(&replica)).collect(),
         ..status
     }
 }

@@ -1,20 +1,24 @@
 //! The figures of a whole node, from those of its groups.
 //!
-//! Counters include the groups that have retired, so that they never decrease.
+//! Counters include the groups that have retired or moved away, so that they never decrease.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use squall_client::latency::Counted;
 use squall_raft::group::GroupStatus;
 
-use crate::node::routing::{Replica, Replicas};
-use crate::node::shared::Shared;
+use crate::node::request::{Replica, Router};
+use crate::node::routing::Replicas;
 
 /// The running groups at one moment, the root first.
-pub(super) struct Groups<'a>(Vec<(&'a Replica, GroupStatus)>);
+pub(super) struct Groups(Vec<(Arc<Replica>, GroupStatus)>);
 
-impl<'a> Groups<'a> {
+impl Groups {
     /// Blocks for their Raft loops.
-    pub fn read(replicas: &'a Replicas) -> Self {
-        let running = replicas.all().filter_map(|own| Some((&**own, own.shared.group.status()?)));
+    pub fn read(replicas: &Replicas) -> Self {
+        let running =
+            replicas.all().filter_map(|own| own.shared.group.status().map(|status| (own, status)));
         Self(running.collect())
     }
 
@@ -45,13 +49,23 @@ impl<'a> Groups<'a> {
     }
 }
 
-pub(super) fn sum(replicas: &Replicas, counter: impl Fn(&Shared) -> u64) -> u64 {
-    replicas.all().map(|replica| counter(&replica.shared)).sum()
+pub(super) fn sum(replicas: &Replicas, counter: impl Fn(&Router) -> u64) -> u64 {
+    replicas.routers().map(counter).sum()
+}
+
+pub(super) fn scrubs(router: &Router) -> u64 {
+    let present = router.replica().map_or(0, |own| own.shared.group.scrubs());
+    router.gauges().past_scrubs.load(Relaxed) + present
+}
+
+pub(super) fn damaged_files(router: &Router) -> u64 {
+    let present = router.replica().map_or(0, |own| own.shared.group.damaged_files());
+    router.gauges().past_damaged_files.load(Relaxed) + present
 }
 
 /// Whether the node knows a leader of each group that has keys.
 pub(super) fn has_leaders(replicas: &Replicas) -> bool {
-    replicas.serving().all(|replica| replica.shared.unless_lost(replica.shared.leader()).is_some())
+    replicas.serving().all(Router::has_leader)
 }
 
 /// Whether this run of the node began by discarding a wrong state of any group.
@@ -61,12 +75,10 @@ pub(super) fn was_repaired(replicas: &Replicas) -> bool {
 
 /// Returns the durations of the writes that this node has led: each stage by name, then the total.
 pub(super) fn write_latencies(replicas: &Replicas) -> Vec<(&'static str, Counted)> {
-    let root = replicas.root().router.leader.latencies.iter();
+    let root = replicas.root_router().gauges().latencies.iter();
     let mut sums = Vec::from_iter(root.map(|(name, histogram)| (name, histogram.counted())));
-    for replica in replicas.all().filter(|replica| !replica.group_id().is_root()) {
-        for ((_, sum), (_, histogram)) in
-            sums.iter_mut().zip(replica.router.leader.latencies.iter())
-        {
+    for router in replicas.routers().filter(|router| !router.group_id().is_root()) {
+        for ((_, sum), (_, histogram)) in sums.iter_mut().zip(router.gauges().latencies.iter()) {
             *sum = sum.plus(&histogram.counted());
         }
     }
@@ -74,7 +86,7 @@ pub(super) fn write_latencies(replicas: &Replicas) -> Vec<(&'static str, Counted
 }
 
 /// Counts the writes that this node has led in one group.
-pub(super) fn writes_of(replica: &Replica) -> u64 {
-    let total = replica.router.leader.latencies.iter().last();
+pub(super) fn writes_of(router: &Router) -> u64 {
+    let total = router.gauges().latencies.iter().last();
     total.map_or(0, |(_, histogram)| histogram.counted().count())
 }

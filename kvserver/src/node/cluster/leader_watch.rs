@@ -43,7 +43,12 @@ impl LeaderWatch {
         }
     }
 
-    pub(super) fn record_message_of_leader(&self) {
+    /// Returns a new one with the same limits.
+    pub fn for_other_group(&self) -> Self {
+        Self { silent_ms: AtomicU64::new(0), lost_ms: AtomicU64::new(0), ..*self }
+    }
+
+    pub fn record_message_of_leader(&self) {
         self.silent_ms.store(0, Relaxed);
     }
 

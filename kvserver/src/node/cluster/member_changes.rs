@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use squall_api::sites::SwitchRequest;
 use squall_client::config::MemberAddress;
 use squall_raft::core::types::NodeId;
@@ -13,7 +12,7 @@ use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{Member, MembersError, MembersRequest, MembersResponse};
 
 use super::member_checks::{MemberChecks, PartitionChecks, Refusal};
-use super::members::reported_peer_role;
+use super::members::{Members, reported_peer_role};
 use super::peers::Peers;
 use crate::node::replica::RaftGroup;
 
@@ -29,16 +28,14 @@ pub(crate) struct MemberChanges {
     group: RaftGroup,
     peers: Arc<Peers>,
     checks: MemberChecks,
-    /// Held from the check of a change to its end: two changes may be safe only one by one. Its
-    /// holder sleeps, which `parking_lot` allows here: others only try the lock, and never wait.
-    changing: Mutex<()>,
+    members: Arc<Members>,
 }
 
 impl MemberChanges {
-    pub fn new(checks: MemberChecks) -> Self {
+    pub fn new(checks: MemberChecks, members: Arc<Members>) -> Self {
         let group = checks.group.clone();
         let peers = checks.peers.clone();
-        Self { group, peers, checks, changing: Mutex::default() }
+        Self { group, peers, checks, members }
     }
 
     /// Allows only changes that the partitions can follow.
@@ -58,7 +55,7 @@ impl MemberChanges {
     }
 
     fn switch(&self, request: &SwitchRequest) -> Result<(), Refusal> {
-        let _changing = self.changing.try_lock().ok_or(ChangeError::UnderWay)?;
+        let _changing = self.members.changing.try_lock().ok_or(ChangeError::UnderWay)?;
         if let Some(voters) = self.checks.check_switch(request)? {
             log::info!("node {} switches to site {}", self.group.id(), request.site);
             self.group.replace_voters(voters)?;
@@ -108,7 +105,7 @@ impl MemberChanges {
     }
 
     fn change(&self, change: MemberChange, majority: MajorityCheck) -> Result<(), Refusal> {
-        let Some(_changing) = self.changing.try_lock() else {
+        let Some(_changing) = self.members.changing.try_lock() else {
             return Err(ChangeError::UnderWay.into());
         };
         if majority == MajorityCheck::Required {

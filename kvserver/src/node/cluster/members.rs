@@ -9,20 +9,25 @@ use squall_raft::core::{Membership, PeerRole};
 
 /// The members as Raft last reported them to its transport; none before that.
 #[derive(Default)]
-pub(crate) struct Members(Mutex<Arc<Membership>>);
+pub(crate) struct Members {
+    current: Mutex<Arc<Membership>>,
+    /// Held from the check of a change to its end: two changes may be safe only one by one. Its
+    /// holder sleeps, which `parking_lot` allows here: others only try the lock, and never wait.
+    pub changing: Mutex<()>,
+}
 
 impl Members {
     pub fn get(&self) -> Arc<Membership> {
-        self.0.lock().clone()
+        self.current.lock().clone()
     }
 
     /// Whether `id` is a member whose disk no leader has seen yet.
     pub(super) fn is_unbound(&self, id: NodeId) -> bool {
-        self.0.lock().get(id).is_some_and(|member| member.incarnation == 0)
+        self.current.lock().get(id).is_some_and(|member| member.incarnation == 0)
     }
 
     pub(super) fn set(&self, members: &Membership) {
-        *self.0.lock() = Arc::new(members.clone());
+        *self.current.lock() = Arc::new(members.clone());
     }
 }
 

@@ -36,6 +36,10 @@ pub(super) struct Peer {
     method: Method,
     /// Raft's messages take its first connection, calls its second.
     pub client: Arc<Client>,
+    /// For the requests to partitions that this node lacks, and for their watchers. Either could
+    /// fill a connection. Only the root's are used, so a pair of nodes has one of each.
+    pub forwarding: Arc<Client>,
+    pub watching: Arc<Client>,
     /// For the messages that must not wait behind large entries.
     bypass: Client,
     /// The holder sends.
@@ -88,19 +92,23 @@ impl Peer {
             id,
             method,
             client: Arc::new(client(2)?),
+            forwarding: Arc::new(client(1)?),
+            watching: Arc::new(client(1)?),
             bypass: client(1)?,
             bulk: StdMutex::default(),
         })
     }
 
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
-        self.client.set_endpoints(endpoints.clone());
-        self.bypass.set_endpoints(endpoints);
+        self.clients().into_iter().for_each(|client| client.set_endpoints(endpoints.clone()));
     }
 
     pub fn close(&self) {
-        self.client.close();
-        self.bypass.close();
+        self.clients().into_iter().for_each(Client::close);
+    }
+
+    fn clients(&self) -> [&Client; 4] {
+        [&self.client, &self.forwarding, &self.watching, &self.bypass]
     }
 
     /// Sends messages in batches that have the other fields of `header`.

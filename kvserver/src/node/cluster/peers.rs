@@ -77,6 +77,16 @@ impl Peers {
         self.read(id, |known| known.peer.client.clone())
     }
 
+    /// As [`Self::client`], for the requests to a partition that this node lacks.
+    pub fn forwarding_client(&self, id: NodeId) -> Option<Arc<Client>> {
+        self.read(id, |known| known.peer.forwarding.clone())
+    }
+
+    /// As [`Self::client`], for the watchers of such a partition.
+    pub fn watching_client(&self, id: NodeId) -> Option<Arc<Client>> {
+        self.read(id, |known| known.peer.watching.clone())
+    }
+
     pub(super) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.read(id, |known| known.peer.clone())
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use squall_api::partitions::{GroupId, Partition};
+use squall_api::partitions::{GroupId, Layout, Partition};
 use squall_client::config::ConfigFile;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
@@ -87,10 +87,34 @@ impl Sites {
         self.0.lock().names.get(&id).cloned()
     }
 
+    /// Records the site that a node has reported.
+    pub fn record(&self, id: NodeId, site: &str) {
+        self.0.lock().set_name(id, site);
+    }
+
+    /// Adds the sites that the layout records. A node's file may lack the later members.
+    pub fn learn(&self, layout: &Layout) {
+        let mut state = self.0.lock();
+        let before = state.names.len();
+        for (id, record) in &layout.nodes {
+            if let Some(site) = &record.site {
+                state.names.entry(*id).or_insert_with(|| site.clone());
+            }
+        }
+        if state.names.len() > before {
+            state.find_standbys();
+        }
+    }
+
+    /// Returns the standby nodes that a root with these members would have.
+    pub fn standbys_among(&self, members: &Membership) -> BTreeSet<NodeId> {
+        standbys_among(members, &self.0.lock().names)
+    }
+
     /// Returns the site of the voters, if they have one and the same.
     pub fn active(&self) -> Option<String> {
         let state = self.0.lock();
-        let mut sites = state.sites_of_voters();
+        let mut sites = sites_of_voters(&state.members, &state.names);
         sites.pop_first().filter(|_| sites.is_empty()).cloned()
     }
 
@@ -135,10 +159,7 @@ impl Sites {
         let Report { site, applied, log_time_ms, partitions: mut groups } = report;
         groups.push(GroupProgress { partition: Partition::UNSPLIT, applied, log_time_ms });
         let mut state = self.0.lock();
-        if state.names.get(&from) != Some(&site) {
-            state.names.insert(from, site);
-            state.find_standbys();
-        }
+        state.set_name(from, &site);
         let node = state.standbys.get_mut(&from)?;
         let now = Instant::now();
         node.groups = groups;
@@ -172,20 +193,32 @@ impl Sites {
     }
 }
 
+/// Leaves out the voters without a site, whose files may precede the standby.
+fn sites_of_voters<'a>(
+    members: &Membership,
+    names: &'a BTreeMap<NodeId, String>,
+) -> BTreeSet<&'a String> {
+    members.ids().filter(|id| members.is_voter(*id)).filter_map(|id| names.get(&id)).collect()
+}
+
+fn standbys_among(members: &Membership, names: &BTreeMap<NodeId, String>) -> BTreeSet<NodeId> {
+    let active = sites_of_voters(members, names);
+    // Voters at several sites make every learner a future voter.
+    let is_standby =
+        |id: &NodeId| active.len() <= 1 && names.get(id).is_some_and(|site| !active.contains(site));
+    members.ids().filter(is_standby).collect()
+}
+
 impl State {
-    /// Leaves out the voters without a site, whose files may precede the standby.
-    fn sites_of_voters(&self) -> BTreeSet<&String> {
-        let voters = self.members.ids().filter(|id| self.members.is_voter(*id));
-        voters.filter_map(|id| self.names.get(&id)).collect()
+    fn set_name(&mut self, id: NodeId, site: &str) {
+        if self.names.get(&id).is_none_or(|known| known != site) {
+            self.names.insert(id, site.to_owned());
+            self.find_standbys();
+        }
     }
 
     fn find_standbys(&mut self) {
-        let active = self.sites_of_voters();
-        // Voters at several sites make every learner a future voter.
-        let is_standby = |id: &NodeId| {
-            active.len() <= 1 && self.names.get(id).is_some_and(|site| !active.contains(site))
-        };
-        let ids: BTreeSet<_> = self.members.ids().filter(is_standby).collect();
+        let ids = standbys_among(&self.members, &self.names);
         self.standbys.retain(|id, _| ids.contains(id));
         let since = Instant::now();
         for id in ids {

@@ -16,6 +16,7 @@ use squall_raft::group::{IncomingError, SnapshotHeader, SnapshotTransfer};
 use squall_rpc::proto::raft::{SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{Client, Method, RpcError, Status, StatusCode, UNTRACED, proto};
 
+use super::pace::Copying;
 use super::wire;
 use crate::node::replica::RaftGroup;
 
@@ -110,19 +111,21 @@ impl Retries {
     }
 }
 
-/// Sends the snapshot in a task of its own. The transfer reports its end to the group.
+/// Sends the snapshot in a task of its own. The transfer reports its end to the group. That for
+/// a new replica keeps to the pace of its `copy`.
 pub(super) fn start_sending(
     client: Arc<Client>,
     group: GroupId,
     to: NodeId,
     transfer: SnapshotTransfer,
     chunk_bytes: u64,
+    copy: Option<Copying>,
 ) {
     spawn_named(format!("snapshot-to-{to}"), move || {
         let index = transfer.header.snapshot.index;
         let bytes = transfer.header.total_bytes;
         log::info!("sending the snapshot at {index} to node {to}");
-        match send(&client, group, transfer, chunk_bytes) {
+        match send(&client, group, transfer, chunk_bytes, copy) {
             Ok(()) => log::info!("node {to} has the snapshot at {index} ({bytes} bytes)"),
             Err(error) => log::warn!("the snapshot at {index} did not reach node {to}: {error}"),
         }
@@ -134,7 +137,9 @@ fn send(
     group: GroupId,
     transfer: SnapshotTransfer,
     chunk_bytes: u64,
+    mut copy: Option<Copying>,
 ) -> Result<(), SendError> {
+    let chunk_bytes = copy.as_ref().map_or(chunk_bytes, |copy| copy.chunk_bytes(chunk_bytes));
     let header = transfer.header;
     let total = header.total_bytes;
     let mut chunk = Chunk::default();
@@ -157,6 +162,7 @@ fn send(
             return Err(SendError::Superseded(term));
         }
         if accepted {
+            copy.into_iter().for_each(Copying::finish);
             transfer.finish();
             return Ok(());
         }
@@ -164,6 +170,9 @@ fn send(
             return Err(SendError::OutOfRange { wanted: offset, total });
         }
         retries.record_offset(offset);
+        if let Some(copy) = &mut copy {
+            copy.wait_for_turn(offset, chunk_bytes.min(total - offset));
+        }
         let mut data = BytesMut::zeroed(chunk_bytes.min(total - offset) as usize);
         transfer.file.read_exact_at(&mut data, offset)?;
         chunk = Chunk { offset, data: data.freeze() };

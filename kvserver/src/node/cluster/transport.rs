@@ -16,6 +16,7 @@ use super::disk_admission::DiskAdmission;
 use super::leader_watch::LeaderWatch;
 use super::members::Members;
 use super::origin::{Lineage, Origins, is_second_bootstrap};
+use super::pace::Copies;
 use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
@@ -34,6 +35,7 @@ pub(crate) struct RaftTransport {
     pub origins: Arc<Origins>,
     pub leader_watch: LeaderWatch,
     pub chunk_sizes: ChunkSizes,
+    pub copies: Arc<Copies>,
 }
 
 impl RaftTransport {
@@ -104,6 +106,7 @@ impl Transport for RaftTransport {
             self.sites.set_members(self.members.get());
         }
         self.peers.learn_members(members);
+        self.copies.keep_learners(members);
     }
 
     fn is_disk_full(&self, peer: NodeId) -> bool {
@@ -130,7 +133,10 @@ impl Transport for RaftTransport {
         if let Some(client) = self.peers.client(to) {
             let ChunkSizes { local_bytes, remote_bytes } = self.chunk_sizes;
             let chunk_bytes = if self.sites.is_standby(to) { remote_bytes } else { local_bytes };
-            snapshots::start_sending(client, self.group, to, transfer, chunk_bytes);
+            // A voter that lags may be needed for the next commit.
+            let is_copy = !self.group.is_root() && !self.members.get().is_voter(to);
+            let copy = is_copy.then(|| self.copies.begin(to, transfer.header.total_bytes));
+            snapshots::start_sending(client, self.group, to, transfer, chunk_bytes, copy);
         }
     }
 }

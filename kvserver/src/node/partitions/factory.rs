@@ -1,5 +1,6 @@
 //! Opens a group's files, and assembles its replica with the parts that all groups of a node share.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -16,17 +17,17 @@ use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Stor
 use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
+use super::roster;
 use crate::change_feed::ChangeFeed;
-use crate::frontend::{ApplyObserver, SharedState};
+use crate::frontend::{ApplyObserver, Backlog, SharedState};
 use crate::node::cluster::{
-    ChunkSizes, Clock, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Peers,
-    RaftTransport, Sites,
+    ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Pace,
+    Peers, RaftTransport, Sites,
 };
 use crate::node::error::NodeError;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Traces};
-use crate::node::request::{Router, SessionPool};
-use crate::node::routing::Replica;
+use crate::node::request::Replica;
 use crate::node::shared::Shared;
 
 /// What a node knows before it opens any file.
@@ -78,8 +79,9 @@ pub(super) struct Factory {
     pub startup: Startup,
     options: NodeOptions,
     /// That of the root's log.
-    incarnation: u64,
+    pub incarnation: u64,
     root_members: Arc<Members>,
+    root_peers: Arc<Peers>,
     offspring: mpsc::Sender<Offspring>,
     front_state: Arc<SharedState>,
     node_gauges: Arc<NodeGauges>,
@@ -88,6 +90,18 @@ pub(super) struct Factory {
     clock: Arc<Clock>,
     levels: Arc<FeatureLevels>,
     snapshot_turns: Arc<Semaphore>,
+    pace: Arc<Pace>,
+}
+
+/// The partitions in a node's directory.
+#[derive(Default)]
+pub(super) struct Inventory {
+    pub stored: Vec<Stored>,
+    /// The epoch of each group that has files, also if its log was lost.
+    pub epochs: BTreeMap<GroupId, u64>,
+    pub retired: Vec<GroupId>,
+    /// The epoch of the last seat whose files were deleted or lost.
+    pub vacated: BTreeMap<GroupId, u64>,
 }
 
 impl Factory {
@@ -99,7 +113,7 @@ impl Factory {
     ) -> Result<(Self, Stored), NodeError> {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
-        startup.create_peers(GroupId::ROOT)?.close();
+        let root_peers = Arc::new(startup.create_peers(GroupId::ROOT)?);
         let mut storage = startup.open_storage(GroupId::ROOT, 1)?;
         let origins = Origins::load(id, &startup.dir, &storage, options.join)
             .map_err(|source| startup.system_error(source))?;
@@ -115,6 +129,8 @@ impl Factory {
             levels = levels.assuming(features::PARTITIONS);
         }
         let factory = Self {
+            pace: Arc::new(Pace::new(file.server.move_bytes_per_second)),
+            root_peers,
             file,
             startup,
             options,
@@ -129,48 +145,64 @@ impl Factory {
             levels: Arc::new(levels),
             snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
-        Ok((factory, Stored { partition: Partition::UNSPLIT, storage, repair }))
+        Ok((factory, Stored { partition: Partition::UNSPLIT, epoch: 0, storage, repair }))
     }
 
     /// Opens the partitions that the node has, and completes a deletion that was interrupted.
-    /// Also returns the groups that it has deleted.
-    pub fn open_partitions(&self) -> Result<(Vec<Stored>, Vec<GroupId>), NodeError> {
+    pub fn open_partitions(&self) -> Result<Inventory, NodeError> {
         let Startup { dir, .. } = &self.startup;
         let system_error = |source| self.startup.system_error(source);
-        let retired = files::retired_groups(dir).map_err(system_error)?;
-        let mut stored = Vec::new();
-        for Marker { partition, .. } in Marker::list(dir).map_err(system_error)? {
-            if retired.contains(&partition.group) {
-                files::retire(dir, partition.group).map_err(system_error)?;
-            } else {
-                stored.push(self.open_partition(partition)?);
+        let mut found = Inventory {
+            retired: files::retired_groups(dir).map_err(system_error)?,
+            vacated: files::vacated_seats(dir).map_err(system_error)?,
+            ..Inventory::default()
+        };
+        for Marker { partition, epoch, .. } in Marker::list(dir).map_err(system_error)? {
+            let group = partition.group;
+            if found.retired.contains(&group) {
+                files::retire(dir, group).map_err(system_error)?;
+            } else if found.vacated.get(&group).is_none_or(|vacated| *vacated < epoch) {
+                found.epochs.insert(group, epoch);
+                match self.open_partition(partition, epoch)? {
+                    Some(stored) => found.stored.push(stored),
+                    None => drop(found.vacated.insert(group, epoch)),
+                }
             }
         }
-        Ok((stored, retired))
+        for (group, epoch) in &found.vacated {
+            if !found.epochs.contains_key(group) {
+                files::vacate(dir, *group, *epoch).map_err(system_error)?;
+            }
+        }
+        Ok(found)
     }
 
-    /// Opens the files of a partition that the node has not deleted, or creates them.
-    pub fn open_partition(&self, partition: Partition) -> Result<Stored, NodeError> {
+    /// Opens the files of a seat that the node has not vacated, or creates them. Returns `None` if
+    /// its log was lost.
+    pub fn open_partition(
+        &self,
+        partition: Partition,
+        epoch: u64,
+    ) -> Result<Option<Stored>, NodeError> {
         let Startup { dir, .. } = &self.startup;
         let (id, group) = (self.startup.id(), partition.group);
         let system_error = |source| self.startup.system_error(source);
         let mut storage = self.startup.open_storage(group, options::share_of(partition))?;
-        let found = Marker { partition, incarnation: storage.recovered.incarnation };
+        let found = Marker { partition, incarnation: storage.recovered.incarnation, epoch };
         let markers = Marker::list(dir).map_err(system_error)?;
-        match markers.iter().find(|marker| marker.partition.group == group) {
-            Some(marker) if marker.incarnation != found.incarnation => log::error!(
-                "node {id} has lost the log of group {group}, so that group refuses it: remove the \
-                 member, empty its directory, and add it again"
-            ),
-            known => {
-                if known.is_none() {
-                    found.create(dir).map_err(system_error)?;
-                }
-                storage.recovered.incarnation = self.incarnation;
+        match markers.iter().find(|it| it.partition.group == group && it.epoch == epoch) {
+            Some(marker) if marker.incarnation != found.incarnation => {
+                log::warn!(
+                    "node {id} has lost the log of group {group}; its replica is made again"
+                );
+                return Ok(None);
             }
+            Some(_) => {}
+            None => found.create(dir).map_err(system_error)?,
         }
+        storage.recovered.incarnation = roster::incarnation(self.incarnation, epoch);
         let repair = Repair::start(id, &files::group_dir(dir, group), &mut storage)?;
-        Ok(Stored { partition, storage, repair })
+        Ok(Some(Stored { partition, epoch, storage, repair }))
     }
 
     /// Starts Raft with the state on disk, or else with the child of a split.
@@ -178,20 +210,22 @@ impl Factory {
         &self,
         stored: Stored,
         child: Option<(KvStateMachine, Seed)>,
+        backlog: Backlog,
     ) -> Result<Replica, NodeError> {
         // A partition gets its first members from its parent. Those of a restore have no
         // incarnations yet, so they elect their first leader as the root's do.
         let inherits_members = !stored.partition.group.is_root() && !stored.is_restored();
         let mut node_options = self.options.clone();
         node_options.join |= inherits_members;
-        let Stored { partition, storage, repair } = stored;
+        let Stored { partition, epoch, storage, repair } = stored;
+        let backlog = Arc::new(backlog);
         let (id, group_id) = (self.startup.id(), partition.group);
         let settings = &self.file.cluster.settings;
         let disk_space = Arc::<DiskSpace>::default();
         let transport =
             Arc::new(self.create_transport(group_id, inherits_members, disk_space.clone())?);
 
-        let gauges = self.node_gauges.of(group_id).clone();
+        let gauges = self.node_gauges.of(group_id).own.clone();
         let feed_bytes_max = settings.watch_history_bytes / options::share_of(partition);
         let change_feed =
             Arc::new(ChangeFeed::new(feed_bytes_max.try_into().unwrap_or(usize::MAX)));
@@ -210,7 +244,11 @@ impl Factory {
             state.unwrap_or_else(|| KvStateMachine::new(machine_options)),
             self.startup.identity.feature_level,
             outlets,
-            ApplyObserver::new(self.front_state.clone(), group_id),
+            ApplyObserver::new(
+                self.front_state.clone(),
+                group_id,
+                (!group_id.is_root()).then(|| backlog.clone()),
+            ),
             self.front_state.owner.run ^ u64::from(u8::from(group_id)),
         );
 
@@ -237,6 +275,7 @@ impl Factory {
             group,
             gauges,
             change_feed,
+            backlog,
             timeline,
             traces,
             repair,
@@ -245,6 +284,8 @@ impl Factory {
             members: transport.members.clone(),
             disks: transport.disks.clone(),
             transport,
+            node_peers: self.root_peers.clone(),
+            node_members: self.root_members.clone(),
             front_state: self.front_state.clone(),
             node_gauges: self.node_gauges.clone(),
             sites: self.sites.clone(),
@@ -252,9 +293,7 @@ impl Factory {
             clock: self.clock.clone(),
             levels: self.levels.clone(),
         });
-        let router = Arc::new(Router::start(shared.clone(), settings));
-        let sessions = SessionPool::new(router.clone(), options::proposal_bytes_max(settings));
-        Ok(Replica { shared, router, sessions })
+        Ok(Replica::start(shared, epoch, settings))
     }
 
     fn create_transport(
@@ -268,7 +307,10 @@ impl Factory {
         Ok(RaftTransport {
             group,
             votes_by_incarnation,
-            peers: Arc::new(self.startup.create_peers(group)?),
+            peers: match group.is_root() {
+                true => self.root_peers.clone(),
+                false => Arc::new(self.startup.create_peers(group)?),
+            },
             disks: Arc::new(DiskAdmission::new(
                 id,
                 disk_space,
@@ -281,6 +323,7 @@ impl Factory {
             origins: self.origins.clone(),
             leader_watch: LeaderWatch::new(id, settings),
             chunk_sizes: ChunkSizes::new(settings),
+            copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }
 }

@@ -3,15 +3,18 @@
 //! ```text
 //! node-<id>/wal/, snapshots/            the root
 //! node-<id>/group-<g>/wal/, snapshots/  a partition; its files have the cluster id XOR g
-//! node-<id>/partition-<hex>-<hex>       a marker: the partition, and the incarnation of its log
-//! node-<id>/retired-<g>                 a marker: the group was deleted
+//! node-<id>/partition-<hex>-<hex>       a marker: the partition, and the incarnation of its log;
+//!                                       then `-<hex>` with the epoch of its seat, unless that is 0
+//! node-<id>/retired-<g>                 a marker: the group has split, and was deleted
+//! node-<id>/vacated-<g>-<epoch>         a marker: the replica of this seat was deleted
 //! ```
 //!
-//! A node has one incarnation in all groups, that of its root, so a partition's members can follow
-//! the root's. A log that was lost must not vote under it again. So the marker precedes the first
-//! vote, a log that differs from its marker keeps its own incarnation, and a group that was deleted
-//! is never created again.
+//! A replica's incarnation follows from that of the node's root and from its seat, so a partition's
+//! leader knows it. A log that was lost must not vote under it again. So the marker precedes the
+//! first vote, a log that differs from its marker never starts, and the replica of a seat that was
+//! deleted is never created again.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -27,6 +30,7 @@ use crate::node::{marker, options};
 
 const PARTITION_MARKER: &str = "partition-";
 const RETIRED_MARKER: &str = "retired-";
+const VACATED_MARKER: &str = "vacated-";
 
 /// Returns the file of a group in a backup's directory.
 pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
@@ -36,6 +40,8 @@ pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
 /// The open files of a group that does not run yet.
 pub(super) struct Stored {
     pub partition: Partition,
+    /// That of its seat.
+    pub epoch: u64,
     pub storage: Storage,
     pub repair: Repair,
 }
@@ -74,19 +80,23 @@ pub(crate) fn identity(cluster_id: u128, group: GroupId, node_id: NodeId) -> Ide
 pub(crate) struct Marker {
     pub partition: Partition,
     pub incarnation: u64,
+    /// That of its seat.
+    pub epoch: u64,
 }
 
 impl Marker {
     fn name(&self) -> String {
         let partition = u64::from_be_bytes(self.partition.encode());
-        format!("{PARTITION_MARKER}{partition:016x}-{:016x}", self.incarnation)
+        let epoch = if self.epoch == 0 { String::new() } else { format!("-{:x}", self.epoch) };
+        format!("{PARTITION_MARKER}{partition:016x}-{:016x}{epoch}", self.incarnation)
     }
 
     fn parse(name: &str) -> Option<Self> {
-        let (partition, incarnation) = name.strip_prefix(PARTITION_MARKER)?.split_once('-')?;
-        let number = |digits| u64::from_str_radix(digits, 16).ok();
-        let partition = Partition::decode(number(partition)?.to_be_bytes())?;
-        Some(Self { partition, incarnation: number(incarnation)? })
+        let parts = name.strip_prefix(PARTITION_MARKER)?.split('-');
+        let mut numbers = parts.map(|digits| u64::from_str_radix(digits, 16).ok());
+        let partition = Partition::decode(numbers.next()??.to_be_bytes())?;
+        let (incarnation, epoch) = (numbers.next()??, numbers.next().unwrap_or(Some(0))?);
+        Some(Self { partition, incarnation, epoch })
     }
 
     /// Returns the markers in a node's directory, by group.
@@ -112,7 +122,7 @@ pub(crate) fn create_log(
     let wal = options::wal(settings, options::share_of(partition));
     let storage =
         Storage::open_replica(&group_dir(node_dir, partition.group), identity, wal, false)?;
-    Ok(Marker { partition, incarnation: storage.recovered.incarnation })
+    Ok(Marker { partition, incarnation: storage.recovered.incarnation, epoch: 0 })
 }
 
 /// Returns the groups that the node has deleted.
@@ -125,6 +135,31 @@ pub(crate) fn retired_groups(node_dir: &Path) -> io::Result<Vec<GroupId>> {
 pub(super) fn retire(node_dir: &Path, group: GroupId) -> io::Result<()> {
     debug_assert!(!group.is_root());
     marker::create(node_dir, &format!("{RETIRED_MARKER}{group}"))?;
+    delete(node_dir, group)
+}
+
+/// Returns, by group, the epoch of the last seat whose replica the node has deleted or begun to.
+pub(crate) fn vacated_seats(node_dir: &Path) -> io::Result<BTreeMap<GroupId, u64>> {
+    let seat = |name: &String| {
+        let (group, epoch) = name[VACATED_MARKER.len()..].split_once('-')?;
+        Some((GroupId::new(group.parse().ok()?)?, epoch.parse().ok()?))
+    };
+    let mut seats = Vec::from_iter(marker::list(node_dir, VACATED_MARKER)?.iter().filter_map(seat));
+    seats.sort_unstable();
+    Ok(seats.into_iter().collect())
+}
+
+/// As [`retire`], for the replica of a seat. A later seat may create the group again.
+pub(super) fn vacate(node_dir: &Path, group: GroupId, epoch: u64) -> io::Result<()> {
+    let prefix = format!("{VACATED_MARKER}{group}-");
+    let name = format!("{prefix}{epoch}");
+    marker::create(node_dir, &name)?;
+    delete(node_dir, group)?;
+    let earlier = marker::list(node_dir, &prefix)?.into_iter().filter(|other| *other != name);
+    earlier.into_iter().try_for_each(|other| marker::remove(node_dir, &other))
+}
+
+fn delete(node_dir: &Path, group: GroupId) -> io::Result<()> {
     let dir = group_dir(node_dir, group);
     match squall_fiber::run_blocking(move || fs::remove_dir_all(dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -1,4 +1,4 @@
-//! The life of a node's replicas, and the splits that create them.
+//! The life of a node's replicas, and the splits and moves that create them.
 //!
 //! A split takes four steps, and the root records how far it has come:
 //!
@@ -13,24 +13,32 @@
 //!
 //! A member that misses the seal starts the children empty, and their leaders send it snapshots.
 //!
+//! The root's *layout* gives each partition its *seats*. A move adds one that joins, and marks one
+//! as leaving. The partition's leader changes its members accordingly, and the old node deletes its
+//! replica once the balancer has removed the seat.
+//!
 //! | file | job |
 //! |---|---|
 //! | `files.rs`, `factory.rs` | The directories of the groups; assembles a replica from one. |
-//! | `keeper.rs` | On each node: prepares, starts and deletes replicas. |
+//! | `keeper/` | On each node: prepares, starts and deletes replicas. |
 //! | `splitter.rs`, `plan.rs` | On the root's leader: advances a split; on any node: plans one. |
-//! | `steward.rs` | On a partition's leader: follows the root, and spreads the leaders. |
+//! | `steward.rs`, `roster.rs` | On a partition's leader: follows its seats. |
+//! | `balance/` | On the root's leader: decides the seats and the leaders. |
 //! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
+mod balance;
 mod factory;
 pub(crate) mod files;
 mod keeper;
 mod member_checks;
 mod plan;
 mod report;
+mod roster;
 mod splitter;
 mod steward;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -41,20 +49,27 @@ use squall_hook::spawn_named;
 use squall_raft::RaftError;
 use squall_raft::core::Role;
 
+use self::balance::Balancer;
 use self::factory::Factory;
 pub(super) use self::factory::Startup;
 use self::files::Stored;
 use self::keeper::Keeper;
 use super::error::NodeError;
-use super::options::NodeOptions;
+use super::options::{self, NodeOptions};
 use super::replica::stop_group;
-use super::routing::{Replica, Replicas, in_parallel};
+use super::request::{Replica, Router};
+use super::routing::{Replicas, in_parallel};
 use super::upkeep::{self, Comparisons};
+use crate::frontend::Backlog;
 use crate::sync::StdMutex;
 
 /// How long a node that the root has removed waits until the partitions have removed it, too.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const REMOVAL_POLL: Duration = Duration::from_millis(50);
+/// How long the connections of a replica that has left stay open, for the calls in progress.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// How often the idle task `progress` checks whether the node has stopped.
+const PROGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All groups of a node.
 pub(super) struct Partitions {
@@ -64,6 +79,9 @@ pub(super) struct Partitions {
     comparisons: Box<[Comparisons; GROUPS_MAX]>,
     /// The group whose split this node has prepared.
     prepared: Mutex<Option<GroupId>>,
+    /// By group, the epoch of the last seat whose files this node has deleted or lost.
+    vacated: Mutex<BTreeMap<GroupId, u64>>,
+    balancer: Balancer,
     /// Held while replicas are started or deleted. None is once it is true.
     is_stopped: StdMutex<bool>,
     /// Why a partition has stopped the node.
@@ -81,36 +99,44 @@ impl Partitions {
     ) -> Result<(Arc<Self>, Pending), NodeError> {
         let (offspring, seals) = mpsc::channel();
         let (factory, mut root) = Factory::open(startup, options, offspring)?;
-        let (mut stored, retired) = factory.open_partitions()?;
-        files::note_committed_seals(&mut root, &mut stored);
-        let replicas = Arc::new(Replicas::new(Arc::new(factory.start(root, None)?)));
+        let mut inventory = factory.open_partitions()?;
+        files::note_committed_seals(&mut root, &mut inventory.stored);
+        let root = Arc::new(factory.start(root, None, Backlog::serving())?);
+        let settings = &factory.file.cluster.settings;
+        let router = Router::of_root(root.clone(), settings, options::proposal_bytes_max(settings));
+        let replicas = Arc::new(Replicas::new(root, router));
         let partitions = Arc::new(Self {
             replicas,
             factory,
             comparisons: Box::new(std::array::from_fn(|_| Comparisons::default())),
             prepared: Mutex::default(),
+            vacated: Mutex::new(std::mem::take(&mut inventory.vacated)),
+            balancer: Balancer::default(),
             is_stopped: StdMutex::default(),
             failure: OnceLock::new(),
         });
         // The partitions need the root's members, which its Raft loop reports first of all.
         let _ = partitions.replicas.root().shared.group.status();
-        let (saved, unsaved) = stored.into_iter().partition(Stored::has_snapshot);
-        let start = |stored| partitions.factory.start(stored, None);
+        let saved;
+        (saved, inventory.stored) = inventory.stored.into_iter().partition(Stored::has_snapshot);
+        let start = |stored| partitions.factory.start(stored, None, Backlog::serving());
         let mut result = Ok(());
         for started in in_parallel(saved, &|| true, |stored, _| start(stored)) {
             match started {
-                Ok(replica) => partitions.replicas.add(Arc::new(replica)),
+                Ok(replica) => {
+                    partitions.replicas.add(replica.shared.partition, Some(Arc::new(replica)))
+                }
                 Err(error) => result = result.and(Err(error)),
             }
         }
         result.inspect_err(|_| partitions.stop())?;
-        let keeper = Keeper::new(partitions.clone(), seals, unsaved, retired);
+        let keeper = Keeper::new(partitions.clone(), seals, inventory);
         Ok((partitions, Pending(keeper)))
     }
 
     /// Starts the background tasks. Each ends by itself once its groups have stopped.
     pub fn start_tasks(self: &Arc<Self>, Pending(keeper): Pending) {
-        self.replicas.all().for_each(|replica| self.start_tasks_of(replica));
+        self.replicas.all().for_each(|replica| self.start_tasks_of(&replica));
         let root = &self.replicas.root().shared;
         let spawn = |name: &str, task: fn(&Self)| {
             let partitions = self.clone();
@@ -118,20 +144,22 @@ impl Partitions {
         };
         spawn("splitter", splitter::run);
         spawn("steward", steward::run);
+        spawn("balancer", balance::run);
+        spawn("progress", Self::report_progress);
         spawn_named(root.task_name("keeper"), move || keeper.run());
     }
 
     fn start_tasks_of(self: &Arc<Self>, replica: &Arc<Replica>) {
-        let spawn = |name: &str, task: fn(&Self, &Replica)| {
+        let spawn = |name: &str, task: fn(&Self, &Arc<Replica>)| {
             let (partitions, own) = (self.clone(), replica.clone());
             spawn_named(replica.shared.task_name(name), move || task(&partitions, &own));
         };
-        spawn("upkeep", |_, replica| upkeep::run_rounds(&replica.shared, &replica.router));
+        spawn("upkeep", |_, replica| upkeep::run_rounds(replica));
         spawn("free-space", |_, replica| upkeep::free_space(&replica.shared));
         spawn("comparison", |all, replica| {
             all.comparisons(replica.group_id()).run(
                 &replica.shared,
-                &replica.router.leader,
+                &replica.leader,
                 all.settings(),
             );
         });
@@ -148,12 +176,45 @@ impl Partitions {
         &self.comparisons[group.index()]
     }
 
-    /// Stops the node when a partition's group fails.
-    fn watch_end(&self, replica: &Replica) {
-        let ended = replica.shared.group.wait();
-        if let Err(cause) = replica.shared.repair.outcome().map_err(Arc::new).and(ended) {
-            self.fail(cause);
+    /// Returns the space that the node may still use. Blocks for the file system.
+    pub fn disk_free_bytes(&self) -> Option<u64> {
+        let dir = self.factory.startup.dir.clone();
+        let space = squall_fiber::run_blocking(move || nix::sys::statvfs::statvfs(&dir)).ok()?;
+        Some(space.blocks_available().saturating_mul(space.fragment_size()))
+    }
+
+    /// Polls the partitions that this node lacks whenever another node waits for its progress.
+    fn report_progress(&self) {
+        let root = &self.replicas.root().shared;
+        while root.is_running() {
+            if root.front_state.wait_for_progress_request(PROGRESS_IDLE_TIMEOUT) {
+                let remotes = self.replicas.serving().filter_map(Router::remote).collect();
+                in_parallel(remotes, &|| true, |remote, _| remote.refresh());
+            }
         }
+    }
+
+    /// Stops the node when a partition's group fails. A replica that was removed only goes.
+    fn watch_end(&self, replica: &Arc<Replica>) {
+        let ended = replica.shared.group.wait();
+        match replica.shared.repair.outcome().map_err(Arc::new).and(ended) {
+            Ok(()) => {}
+            Err(cause) if matches!(*cause, RaftError::Evicted) => self.forget(replica),
+            Err(cause) => self.fail(cause),
+        }
+    }
+
+    /// Sends the requests of a replica that has stopped to the other nodes. Its files stay.
+    fn forget(&self, replica: &Arc<Replica>) {
+        if let Some(access) = self.replicas.of(replica.group_id()).access() {
+            access.remove(replica);
+        }
+        // A leader that has removed itself has yet to send its last messages.
+        let peers = replica.shared.peers.clone();
+        spawn_named(replica.shared.task_name("farewell"), move || {
+            std::thread::sleep(FAREWELL);
+            peers.close();
+        });
     }
 
     /// Ends [`Self::wait`] with `cause`, unless it has one.
@@ -173,14 +234,15 @@ impl Partitions {
         let ended = root.group.wait();
         let result = root.repair.outcome().map_err(Arc::new).and(ended);
         let result = result.and_then(|()| self.failure.get().cloned().map_or(Ok(()), Err));
-        // A partition may learn of the removal before the root does.
         if result.as_ref().is_err_and(|cause| matches!(**cause, RaftError::Evicted)) {
             // The partitions may need this node's vote for its own removal.
             let started = Instant::now();
-            let is_member = |replica: &Arc<Replica>| {
+            let is_member = |replica: Arc<Replica>| {
                 replica.shared.is_running() && replica.shared.members.get().contains(root.id)
             };
-            while self.replicas.serving().any(is_member) && started.elapsed() < REMOVAL_TIMEOUT {
+            while self.replicas.root_and_partitions().any(is_member)
+                && started.elapsed() < REMOVAL_TIMEOUT
+            {
                 std::thread::sleep(REMOVAL_POLL);
             }
         }
@@ -189,8 +251,7 @@ impl Partitions {
 
     /// Spares the other nodes an election timeout in each group that this node leads.
     pub fn hand_over(&self) {
-        let leads =
-            |replica: &&Arc<Replica>| replica.shared.group.soft_state().role == Role::Leader;
+        let leads = |replica: &Arc<Replica>| replica.shared.group.soft_state().role == Role::Leader;
         in_parallel(self.replicas.all().filter(leads).collect(), &|| true, |replica, _| {
             let (id, group) = (replica.shared.id, replica.group_id());
             let place = if group.is_root() { String::new() } else { format!(" in group {group}") };

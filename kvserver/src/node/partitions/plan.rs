@@ -24,7 +24,7 @@ impl Partitions {
     fn try_plan(&self, request: SplitRequest) -> Result<PartitionMap, SplitResponse> {
         use SplitResponse::{NotNow, Refused};
         let root = self.replicas.root();
-        let is_current = root.router.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
+        let is_current = root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
         is_current.map_err(|stale| NotNow(stale.to_string()))?;
         if root.shared.gauges.level() < features::PARTITIONS {
             // A cluster that has just started, or was just upgraded, is about to raise its level.
@@ -57,7 +57,7 @@ impl Partitions {
     ) -> Result<bool, ExecuteFailure> {
         let call = Call::internal(Internal::Remap, [old.encode().into(), new.encode().into()]);
         let request = Request::of(None, Batch { calls: vec![call], ..Batch::default() });
-        let executed = self.replicas.root().router.route(&request, &|| true)?;
+        let executed = self.replicas.root_router().route(&request, &|| true)?;
         Ok(executed.replies == [Frame::Integer(1)])
     }
 }

@@ -1,55 +1,69 @@
 //! Both sides of the RPC `KV_PARTITIONS`.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::partitions::{
-    DatabaseSize, NodeReport, Overview, PartitionsRequest, ReplicaReport,
-};
+use serde::de::DeserializeOwned;
+use squall_api::partitions::{DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, UNTRACED};
 
 use super::Partitions;
-use crate::node::routing::{Replica, in_parallel};
+use crate::node::request::Replica;
+use crate::node::routing::in_parallel;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Partitions {
-    /// Serves a request. Blocks for the replicas, and for a split until the root has the plan.
-    pub fn serve(&self, request: &[u8]) -> serde_json::Result<Bytes> {
-        let response = match serde_json::from_slice(request)? {
-            PartitionsRequest::Report => serde_json::to_vec(&self.report()),
-            PartitionsRequest::Split(split) => serde_json::to_vec(&self.plan(split)),
-            PartitionsRequest::Overview => serde_json::to_vec(&self.overview()),
-            PartitionsRequest::Operate(_) => serde_json::to_vec(&()),
+    /// Serves a request. Blocks for the replicas, and for a change until the root has it. That of
+    /// a `peer` is for the root's leader, and is not passed on.
+    pub fn serve(&self, request: &[u8], peer: Option<NodeId>) -> serde_json::Result<Bytes> {
+        let response = match (serde_json::from_slice(request)?, peer) {
+            (PartitionsRequest::Report, _) => serde_json::to_vec(&self.report()),
+            (PartitionsRequest::Split(split), _) => serde_json::to_vec(&self.plan(split)),
+            (PartitionsRequest::Overview, None) => serde_json::to_vec(&self.overview()),
+            (PartitionsRequest::Overview, Some(_)) => serde_json::to_vec(&self.own_overview()),
+            (PartitionsRequest::Operate(change), None) => serde_json::to_vec(&self.operate(change)),
+            (PartitionsRequest::Operate(change), Some(_)) => {
+                serde_json::to_vec(&self.operate_as_leader(&change))
+            }
         };
         response.map(Bytes::from)
-    }
-
-    /// Returns the balancer's view. Blocks for the root's leader, or else for the other nodes.
-    pub fn overview(&self) -> Overview {
-        Overview::default()
-    }
-
-    /// Returns the view of the balancer's last round, if this node runs it. Does not block.
-    #[allow(dead_code)]
-    pub fn latest_overview(&self) -> Option<std::sync::Arc<Overview>> {
-        None
     }
 
     /// Describes this node's replicas. Blocks for their Raft loops, and for the disk.
     pub fn report(&self) -> NodeReport {
         let root = &self.replicas.root().shared;
+        let own = self.settings().nodes.get(&root.id).cloned().unwrap_or_default();
+        let (map, layout) = root.gauges.map_and_layout();
+        let vacated = self.vacated.lock().clone();
         NodeReport {
             node_id: root.id,
+            incarnation: self.factory.incarnation,
             workers: squall_fiber::current_metrics().workers.len(),
             is_stopping: root.front_state.is_stopping(),
-            map: (*root.gauges.placement().map).clone(),
-            replicas: self.replicas.all().filter_map(|replica| self.describe(replica)).collect(),
+            capacity_bytes: self.capacity_bytes(),
+            map: (*map).clone(),
+            layout: (*layout).clone(),
+            rack: own.rack,
+            site: own.site,
+            vacated,
+            replicas: self.replicas.all().filter_map(|replica| self.describe(&replica)).collect(),
             crossings: root.front_state.crossings.report(),
-            ..NodeReport::default()
         }
+    }
+
+    fn capacity_bytes(&self) -> Option<u64> {
+        let memory = &self.replicas.root().leader.memory;
+        // A cache makes room by itself.
+        let by_memory = memory.configured_bytes_max().filter(|_| memory.eviction_order().is_none());
+        // A replica needs space for two snapshots.
+        let held_bytes = self.replicas.machine_stats().store_bytes;
+        let by_disk = self.disk_free_bytes().map(|free_bytes| held_bytes + free_bytes / 2);
+        by_disk.into_iter().chain(by_memory.map(NonZeroU64::get)).min()
     }
 
     /// Returns `None` for a replica that has stopped.
@@ -84,8 +98,8 @@ impl Partitions {
             is_sealed: placement.is_sealed(),
             is_saved: replica.is_saved(),
             is_disk_full: status.disk_full,
-            is_joining: false,
-            transfers: Vec::new(),
+            is_joining: shared.node_gauges.of(replica.group_id()).is_remote.load(Relaxed),
+            transfers: shared.transport.copies.transfers(),
         })
     }
 
@@ -102,10 +116,30 @@ impl Partitions {
         if id == root.id {
             return Some(self.report());
         }
-        let request = serde_json::to_vec(&PartitionsRequest::Report).ok()?.into();
-        let client = root.peers.client(id)?;
+        self.call(id, &PartitionsRequest::Report, TIMEOUT)
+    }
+
+    /// Returns `None` if this node leads the root, or reaches no other that does.
+    pub(super) fn call_root_leader<R: DeserializeOwned>(
+        &self,
+        request: &PartitionsRequest,
+        timeout: Duration,
+    ) -> Option<R> {
+        let root = &self.replicas.root().shared;
+        root.group.unquiesce();
+        self.call(root.unless_lost(root.leader())?, request, timeout)
+    }
+
+    fn call<R: DeserializeOwned>(
+        &self,
+        id: NodeId,
+        request: &PartitionsRequest,
+        timeout: Duration,
+    ) -> Option<R> {
+        let client = self.replicas.root().shared.peers.client(id)?;
+        let request = serde_json::to_vec(request).ok()?.into();
         let response =
-            client.call_while(Method::KV_PARTITIONS, request, TIMEOUT, UNTRACED, &|| true);
+            client.call_while(Method::KV_PARTITIONS, request, timeout, UNTRACED, &|| true);
         serde_json::from_slice(&response.ok()?).ok()
     }
 }

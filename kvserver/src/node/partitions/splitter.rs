@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::features;
-use squall_api::partitions::{NodeReport, PartitionMap, Split, Stage};
+use squall_api::partitions::{NodeReport, Partition, PartitionMap, Split, Stage, Survey};
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Seal};
 use squall_raft::core::Membership;
@@ -14,7 +14,7 @@ use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use super::Partitions;
-use super::steward::preferred_leaders;
+use super::roster::Roster;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
@@ -33,7 +33,8 @@ pub(super) fn run(partitions: &Partitions) {
         let is_new = starts_split(partitions, &map);
         let result = match map.current() {
             _ if !root.is_leader() => Ok(()),
-            Some(split) => Splitter::new(partitions, &map, known.1).advance(split),
+            Some(split) => Splitter::new(partitions, &map, split, known.1)
+                .map_or(Ok(()), |splitter| splitter.advance(split)),
             None if is_new => plan_first_split(partitions, &map),
             None => Ok(()),
         };
@@ -59,8 +60,7 @@ fn starts_split(partitions: &Partitions, map: &PartitionMap) -> bool {
 fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), ExecuteFailure> {
     let root = partitions.replicas.root();
     // A leader that replays its log has no keys yet, either.
-    let is_current =
-        root.router.follower.wait_until_current(Instant::now() + IDLE_INTERVAL).is_ok();
+    let is_current = root.follower.wait_until_current(Instant::now() + IDLE_INTERVAL).is_ok();
     if is_current
         && starts_split(partitions, map)
         && root.shared.gauges.level() >= features::PARTITIONS
@@ -75,20 +75,40 @@ fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), E
 struct Splitter<'a> {
     partitions: &'a Partitions,
     map: &'a PartitionMap,
+    /// Those that the children begin with.
     members: Arc<Membership>,
+    /// They are the parent's members now, and no change is in progress.
+    is_settled: bool,
+    /// Of `members`.
     reports: BTreeMap<NodeId, NodeReport>,
     waits_for_all: bool,
 }
 
 impl<'a> Splitter<'a> {
-    fn new(partitions: &'a Partitions, map: &'a PartitionMap, since: Instant) -> Self {
-        Self {
-            partitions,
-            map,
-            members: partitions.replicas.root().shared.members.get(),
-            reports: partitions.reports(),
-            waits_for_all: since.elapsed() < LAGGARD_TIMEOUT,
+    /// Returns `None` while the members of the parent are not known.
+    fn new(
+        partitions: &'a Partitions,
+        map: &'a PartitionMap,
+        split: &Split,
+        since: Instant,
+    ) -> Option<Self> {
+        let root = &partitions.replicas.root().shared;
+        let (raft, layout) = (root.group.status()?.raft, root.gauges.layout());
+        let mut reports = partitions.reports();
+        let mut members = raft.membership;
+        let mut is_settled = !members.is_joint() && raft.membership_index <= raft.committed;
+        if !split.parent.is_root() {
+            let mut seats = layout.groups.get(&split.parent)?.clone();
+            seats.retain(|seat| members.contains(seat.node));
+            let standbys = root.sites.standbys_among(&members);
+            let roster = Roster::of(&seats, &members, &standbys)?;
+            let leader = Survey::of(reports.values()).leader(split.parent);
+            is_settled &= leader.is_some_and(|leader| roster.is_met_by(leader));
+            members = Arc::new(roster.wanted);
         }
+        reports.retain(|id, _| members.contains(*id));
+        let waits_for_all = since.elapsed() < LAGGARD_TIMEOUT;
+        Some(Self { partitions, map, members, is_settled, reports, waits_for_all })
     }
 
     fn advance(&self, split: &Split) -> Result<(), ExecuteFailure> {
@@ -122,7 +142,7 @@ impl<'a> Splitter<'a> {
 
     /// Proposes the seal if the members are ready for it, and returns whether it is applied.
     fn seal(&self, split: &Split) -> Result<bool, ExecuteFailure> {
-        let Some(parent) = self.partitions.replicas.get(split.parent) else { return Ok(false) };
+        let Some(parent) = self.partitions.replicas.router(split.parent) else { return Ok(false) };
         let is_prepared = |report: &NodeReport| {
             // A member whose incarnation is unknown would not vote in the children.
             self.members.get(report.node_id).is_some_and(|member| member.incarnation != 0)
@@ -130,32 +150,31 @@ impl<'a> Splitter<'a> {
                 // The children could not start their logs.
                 && report.replicas.iter().all(|replica| !replica.is_disk_full)
         };
-        let roles =
-            |members: &Membership| Vec::from_iter(members.iter().map(|(id, _, role)| (id, role)));
-        let root = self.partitions.replicas.root().shared.group.status();
-        let is_settled = root.is_some_and(|root| {
-            root.raft.membership == self.members
-                && root.raft.membership_index <= root.raft.committed
-        });
-        // Only the parent's members have the state.
-        let has_same_members = roles(&parent.shared.members.get()) == roles(&self.members);
-        if !is_settled || self.members.is_joint() || !has_same_members || !self.holds(is_prepared) {
+        if !self.is_settled || !self.holds(is_prepared) {
             return Ok(false);
         }
         let is_ready = |id: &NodeId| {
             self.members.is_voter(*id) && self.reports.get(id).is_some_and(is_prepared)
         };
-        let leaders =
-            preferred_leaders(self.map, &Vec::from_iter(self.members.ids().filter(is_ready)));
-        let own = parent.shared.id;
-        let candidates =
-            split.children.iter().map(|child| *leaders.get(&child.group).unwrap_or(&own));
+        let ready = Vec::from_iter(self.members.ids().filter(is_ready));
         let seal = Seal {
             split: split.clone(),
             members: (*self.members).clone(),
-            candidates: candidates.collect(),
+            candidates: first_candidates(self.map, split, &ready),
         };
         let request = Request::of(None, Batch { calls: vec![seal.to_call()], ..Batch::default() });
-        Ok(parent.router.route(&request, &|| true)?.replies == [Frame::OK])
+        Ok(parent.route(&request, &|| true)?.replies == [Frame::OK])
     }
+}
+
+/// Returns the first candidate of each child: the voters take them in turn. The partitions of a
+/// database are adjacent, so each database is spread evenly, too.
+fn first_candidates(map: &PartitionMap, split: &Split, voters: &[NodeId]) -> Vec<NodeId> {
+    let planned = map.planned_partitions();
+    let candidate = |(at, child): (usize, &Partition)| {
+        // A child that splits again is not among them.
+        let turn = planned.iter().position(|partition| partition == child).unwrap_or(at);
+        voters[turn % voters.len()]
+    };
+    split.children.iter().enumerate().map(candidate).collect()
 }

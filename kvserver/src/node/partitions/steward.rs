@@ -1,220 +1,249 @@
 //! The task that looks after the partitions which this node leads.
 //!
-//! Each gets the root's members and its shared state, and goes to the node that should lead it. No
-//! request depends on this task, so the partitions serve without the root.
+//! Each gets the members of its seats, and the root's shared state. No request depends on this
+//! task, so the partitions serve without the root.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::{GroupId, PartitionMap};
-use squall_raft::core::types::{NodeId, Term};
-use squall_raft::core::{MemberChange, Membership};
-use squall_raft::group::MemberError;
+use squall_api::partitions::{GroupId, Survey};
+use squall_raft::RaftError;
+use squall_raft::bugs::{Bug, planted};
+use squall_raft::core::types::{Index, NodeId};
+use squall_raft::core::{MemberChange, Membership, Status};
 
 use super::Partitions;
-use crate::node::routing::{Replica, in_parallel, share_from_own_root};
+use super::roster::{Roster, seats_of};
+use crate::node::request::{Replica, Router};
+use crate::node::routing::{in_parallel, share_from_own_root};
 
-const INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// While a partition changes its members.
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A partition stays with a new leader for this long, and as long after each attempt to move it. A
-/// node that has just handed it over may be about to stop.
-const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
-/// A successor that has applied fewer entries than this behind the leader would delay requests.
-const LAG_ENTRIES_MAX: u64 = 1000;
-
-/// Returns the node that should lead each partition: the voters take them in turn. The partitions
-/// of a database are adjacent, so each database is spread evenly, too.
-pub(super) fn preferred_leaders(
-    map: &PartitionMap,
-    voters: &[NodeId],
-) -> BTreeMap<GroupId, NodeId> {
-    let groups = map.planned_partitions().into_iter().map(|partition| partition.group);
-    groups.zip(voters.iter().copied().cycle()).collect()
-}
+/// How often a learner of the root without a leader checks that it is still a member.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A replica that has applied fewer entries than this behind the leader would delay requests.
+pub(super) const LAG_ENTRIES_MAX: Index = 1000;
 
 /// Runs until all groups have stopped.
 pub(super) fn run(partitions: &Partitions) {
     let replicas = &partitions.replicas;
     let root = replicas.root();
-    // For each partition: the term in which this node leads it, and when it may move.
-    let mut next_moves: BTreeMap<GroupId, (Term, Instant)> = BTreeMap::new();
+    let (mut pause, mut checked_at) = (IDLE_INTERVAL, Instant::now());
     loop {
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(pause);
         let is_member = root.shared.is_running();
         if !is_member && !replicas.all().any(|replica| replica.shared.is_running()) {
             return;
         }
-        let is_led =
-            |replica: &&Arc<Replica>| !replica.group_id().is_root() && replica.shared.is_leader();
-        let led = Vec::from_iter(replicas.serving().filter(is_led));
+        let is_led = |own: &Arc<Replica>| !own.group_id().is_root() && own.shared.is_leader();
+        let led = Vec::from_iter(replicas.serving().filter_map(Router::replica).filter(is_led));
         if !is_member {
             // Only a node with a root can tell the partitions of this node's removal.
             in_parallel(led, &|| true, |replica, _| replica.shared.group.transfer_leadership(None));
             continue;
         }
         led.iter().for_each(|replica| share_from_own_root(root, replica));
-        follow_members(root, &led);
-        let now = Instant::now();
-        let is_due = |replica: &&Arc<Replica>| {
-            let next = (replica.shared.group.soft_state().term, now + BALANCE_INTERVAL);
-            let known = next_moves.entry(replica.group_id()).or_insert(next);
-            let is_due = known.0 == next.0 && known.1 <= now;
-            if is_due || known.0 != next.0 {
-                *known = next;
+        pause = if follow_seats(partitions, &led) { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        if checked_at.elapsed() >= REMOVAL_CHECK_INTERVAL {
+            if has_missed_removal(partitions) {
+                partitions.fail(Arc::new(RaftError::Evicted));
             }
-            is_due
-        };
-        spread_leaders(partitions, &Vec::from_iter(led.into_iter().filter(is_due)));
+            checked_at = Instant::now();
+        }
     }
 }
 
-/// Takes each partition one step towards the members of the root.
-fn follow_members(root: &Replica, led: &[&Arc<Replica>]) {
-    let differs = |replica: &&&Arc<Replica>, wanted: &Membership| {
-        next_step(&replica.shared.members.get(), wanted).is_some()
+/// Takes each partition one step towards its seats. Returns whether any has needed one.
+fn follow_seats(partitions: &Partitions, led: &[Arc<Replica>]) -> bool {
+    let root = partitions.replicas.root();
+    let step_of = |replica: &Replica, members: &Membership| {
+        let (layout, partition) = (root.shared.gauges.layout(), replica.shared.partition);
+        // Unlisted, it is either new or retired. A joint root is switching the sites.
+        if !layout.groups.contains_key(&partition.group) || members.is_joint() {
+            return None;
+        }
+        root.shared.sites.learn(&layout);
+        let standbys = root.shared.sites.standbys_among(members);
+        let roster = Roster::of(&seats_of(&layout, partition, members), members, &standbys)?;
+        next_step(&replica.shared.members.get(), &roster)
     };
     let known = root.shared.members.get();
+    let behind = Vec::from_iter(led.iter().filter(|own| step_of(own, &known).is_some()));
     // This node's root may lag, or have a change that is not committed.
-    if !led.iter().any(|replica| differs(&replica, &known))
-        || root.router.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT).is_err()
+    if behind.is_empty()
+        || root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT).is_err()
     {
-        return;
+        return false;
     }
-    let Some(status) = root.shared.group.status() else { return };
-    if status.raft.membership_index > status.raft.committed {
-        return;
-    }
-    in_parallel(led.to_vec(), &|| true, |replica, _| {
-        let group = &replica.shared.group;
-        let result: Result<_, MemberError> =
-            match next_step(&replica.shared.members.get(), &status.raft.membership) {
-                Some(Step::Change(change)) => group.change_members(vec![change]),
-                Some(Step::Voters(voters)) => group.replace_voters(voters),
-                None => return,
-            };
-        if let Err(error) = result {
-            log::debug!("group {} keeps its members for now: {error}", replica.group_id());
+    let status = root.shared.group.status().map(|status| status.raft);
+    let Some(status) = status.filter(|raft| raft.membership_index <= raft.committed) else {
+        return true;
+    };
+    in_parallel(behind, &|| true, |replica, _| {
+        let step = step_of(replica, &status.membership);
+        if let Some(Err(reason)) = step.map(|step| take_step(partitions, replica, step)) {
+            log::debug!("group {} keeps its members for now: {reason}", replica.group_id());
         }
     });
+    true
 }
 
 #[derive(Debug, PartialEq)]
 enum Step {
-    Change(MemberChange),
+    Change(Vec<MemberChange>),
+    /// The other voters become learners, in the same joint change.
     Voters(Vec<NodeId>),
 }
 
-/// Returns the next change that leads from `present` to `wanted`.
-fn next_step(present: &Membership, wanted: &Membership) -> Option<Step> {
-    if wanted.is_empty() || wanted.is_joint() || present.is_joint() {
+/// Returns the next change that leads from `present` to the roster.
+fn next_step(present: &Membership, roster: &Roster) -> Option<Step> {
+    let Roster { wanted, leaving, is_joining } = roster;
+    if present.is_joint() {
         return None;
     }
-    let voters =
-        |members: &Membership| Vec::from_iter(members.ids().filter(|id| members.is_voter(*id)));
-    let remove = |id| Step::Change(MemberChange::Remove { id });
-    let leaving =
-        || present.iter().filter(|(id, member, _)| !wanted.admits(*id, member.incarnation));
-    // A member whose disk was replaced leaves before it comes back. Any other leaves last, so that
-    // its successor has the data first.
-    if let Some((replaced, ..)) = leaving().find(|(id, ..)| wanted.contains(*id)) {
-        return Some(remove(replaced));
+    let remove = |is_removed: &dyn Fn(NodeId, u64) -> bool| {
+        let removed = present.iter().filter(|(id, member, _)| is_removed(*id, member.incarnation));
+        let changes = Vec::from_iter(removed.map(|(id, ..)| MemberChange::Remove { id }));
+        (!changes.is_empty() && present.changed(&changes).is_ok()).then_some(Step::Change(changes))
+    };
+    let is_leaving = |id, disk| {
+        let is_same = |own: u64| own == disk || own == 0 || disk == 0;
+        leaving.iter().any(|(node, own)| *node == id && is_same(*own))
+    };
+    // It has no seat, or its files are gone. So there is nothing to wait for.
+    let is_stray = |id, disk| {
+        !wanted.admits(id, disk) && (!is_leaving(id, disk) || planted(Bug::VoterLeavesEarly))
+    };
+    if let Some(step) = remove(&is_stray) {
+        return Some(step);
     }
     if let Some((id, member, _)) = wanted.iter().find(|(id, ..)| !present.contains(*id)) {
         let (address, incarnation) = (member.address.clone(), member.incarnation);
-        return Some(Step::Change(MemberChange::AddLearner { id, address, incarnation }));
+        return Some(Step::Change(vec![MemberChange::AddLearner { id, address, incarnation }]));
     }
-    if wanted.ids().any(|id| wanted.is_voter(id) != present.is_voter(id)) {
-        return Some(Step::Voters(voters(wanted)));
+    if present.ids().any(|id| wanted.is_voter(id) != present.is_voter(id)) {
+        return Some(Step::Voters(roster.voters()));
     }
-    leaving().next().map(|(id, ..)| remove(id))
+    // A learner at a standby site, too, leaves only once its successor has the data.
+    remove(&is_leaving).filter(|_| !is_joining)
 }
 
-/// Hands each of `due` to its preferred leader, among the voters that can take it.
-fn spread_leaders(partitions: &Partitions, due: &[&Arc<Replica>]) {
-    let root = &partitions.replicas.root().shared;
-    let (map, members) = (root.gauges.placement().map, root.members.get());
-    let voters = Vec::from_iter(members.ids().filter(|id| members.stays_voter(*id)));
-    let preferred = preferred_leaders(&map, &voters);
-    let is_misplaced = |replica: &&&Arc<Replica>| {
-        preferred.get(&replica.group_id()).is_some_and(|id| *id != root.id)
+fn take_step(partitions: &Partitions, replica: &Replica, step: Step) -> Result<(), String> {
+    let group = &replica.shared.group;
+    let status = group.status().ok_or("it has stopped")?.raft;
+    let after = match &step {
+        _ if status.membership.is_joint() => return Err("a change is in progress".into()),
+        Step::Change(changes) => status.membership.changed(changes),
+        Step::Voters(voters) => status.membership.with_voters(voters),
     };
-    let misplaced = Vec::from_iter(due.iter().filter(is_misplaced));
-    if misplaced.is_empty() || root.front_state.is_stopping() {
-        return;
+    let after = after.map_err(|error| error.to_string())?;
+    if after.is_joint() {
+        // A quiesced leader has no recent responses.
+        group.unquiesce();
+        check_voters(partitions, replica.group_id(), &status, &after.left())?;
     }
-    let mut reports = partitions.reports();
-    reports.retain(|id, report| voters.contains(id) && !report.is_stopping);
-    let leaders = leaders_among(&map, &voters, &Vec::from_iter(reports.keys().copied()));
-    for replica in misplaced {
-        let group = replica.group_id();
-        let Some(to) = leaders.get(&group).filter(|to| **to != root.id) else { continue };
-        let applied = reports.get(&root.id).and_then(|own| Some(own.replica(group)?.applied));
-        let is_ready =
-            reports.get(to).and_then(|report| report.replica(group)).is_some_and(|theirs| {
-                !theirs.is_disk_full
-                    && theirs.applied + LAG_ENTRIES_MAX >= applied.unwrap_or(0)
-                    && theirs.leader == Some(root.id)
-            });
-        if is_ready && let Err(error) = replica.shared.group.transfer_leadership(Some(*to)) {
-            log::debug!("group {group} stays with this node: {error}");
-        }
-    }
+    let result = match step {
+        Step::Change(changes) => group.change_members(changes),
+        Step::Voters(voters) => group.replace_voters(voters),
+    };
+    result.map(drop).map_err(|error| error.to_string())
 }
 
-/// As [`preferred_leaders`], while only some voters are `up`. The partitions of the others go to
-/// the nodes that have the fewest, and no other partition moves.
-fn leaders_among(
-    map: &PartitionMap,
-    voters: &[NodeId],
-    up: &[NodeId],
-) -> BTreeMap<GroupId, NodeId> {
-    let mut leaders = preferred_leaders(map, voters);
-    for group in Vec::from_iter(leaders.keys().copied()) {
-        let load = |id: &&NodeId| leaders.values().filter(|leader| leader == id).count();
-        if !up.contains(&leaders[&group])
-            && let Some(least_loaded) = up.iter().min_by_key(load)
-        {
-            leaders.insert(group, *least_loaded);
-        }
+/// Checks that the voters `after` a change can commit it, and that each new one could lead at once.
+fn check_voters(
+    partitions: &Partitions,
+    group: GroupId,
+    leader: &Status,
+    after: &Membership,
+) -> Result<(), String> {
+    let peer = |id| leader.peers.iter().find(|peer| peer.id == id);
+    if !after.has_quorum(|id| id == leader.id || peer(id).is_some_and(|peer| peer.recent_active)) {
+        return Err("no majority of the new voters responds".into());
     }
-    leaders
+    // Raft knows what is on its disk. It may still be loading that.
+    let has_applied = |id| {
+        let report =
+            peer(id).filter(|peer| peer.matched > 0).and_then(|_| partitions.report_of(id));
+        let replica = report.as_ref().and_then(|report| report.replica(group));
+        replica.is_some_and(|own| {
+            !own.is_joining && !own.is_disk_full && own.applied + LAG_ENTRIES_MAX >= leader.applied
+        })
+    };
+    let mut new = after.ids().filter(|id| after.is_voter(*id) && !leader.membership.is_voter(*id));
+    new.find(|id| !has_applied(*id)).map_or(Ok(()), |id| Err(format!("node {id} is not ready")))
+}
+
+/// Whether the root has removed this node while that was away. A voter learns it when it
+/// campaigns, but a learner sends nothing by itself.
+fn has_missed_removal(partitions: &Partitions) -> bool {
+    let root = &partitions.replicas.root().shared;
+    let is_stranded = root.leader_loss().is_some() && root.gauges.layout().exists();
+    let Some(own) = is_stranded.then(|| root.group.status()).flatten().map(|it| it.raft) else {
+        return false;
+    };
+    if !own.membership.contains(root.id) || own.membership_index > own.applied {
+        return false;
+    }
+    let reports = partitions.reports();
+    // A leader that has applied as much knows that this node was added.
+    Survey::of(reports.values()).leader(GroupId::ROOT).is_some_and(|leader| {
+        leader.applied > own.applied
+            && !leader.is_changing_members
+            && !leader.voters.contains(&root.id)
+            && !leader.learners.contains(&root.id)
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use squall_api::partitions::{Seat, SeatState};
+
     use super::*;
 
-    #[test]
-    fn leaders_are_spread_evenly_also_without_a_node() {
-        let map = PartitionMap::default().plan(0, 8).unwrap();
-        let loads = |up: &[NodeId]| {
-            let leaders = leaders_among(&map, &[1, 2, 3], up);
-            [1, 2, 3].map(|id| leaders.values().filter(|leader| **leader == id).count())
+    /// Nodes 1 to 5, whose incarnations are 10 times their ids.
+    fn root() -> Membership {
+        Membership::of_voters(1..=5).bound(&Vec::from_iter((1..=5).map(|id| (id, 10 * id))))
+    }
+
+    fn roster(seats: &[(NodeId, u64, SeatState)]) -> Roster {
+        let seat = |&(node, epoch, state)| Seat { node, epoch, state, is_pinned: false };
+        Roster::of(&Vec::from_iter(seats.iter().map(seat)), &root(), &BTreeSet::new()).unwrap()
+    }
+
+    /// Takes all steps, and returns the number of voters after each.
+    fn follow(present: &mut Membership, roster: &Roster) -> Vec<usize> {
+        let step = || {
+            *present = match next_step(present, roster)? {
+                Step::Change(changes) => present.changed(&changes).unwrap().left(),
+                Step::Voters(voters) => present.with_voters(&voters).unwrap().left(),
+            };
+            Some(present.ids().filter(|id| present.is_voter(*id)).count())
         };
-        assert_eq!(loads(&[1, 2, 3]), [3, 3, 3]);
-        assert_eq!(loads(&[1, 3]), [5, 0, 4]);
+        std::iter::from_fn(step).take(10).collect()
     }
 
     #[test]
-    fn members_reach_those_of_the_root_step_by_step() {
-        let bound = |voters: &[(NodeId, u64)]| {
-            Membership::of_voters(voters.iter().map(|(id, _)| *id)).bound(voters)
-        };
-        let first = bound(&[(1, 11), (2, 12), (3, 13)]);
-        for (mut present, wanted) in [
-            (first.clone(), bound(&[(1, 11), (2, 12), (3, 99), (4, 14)])),
-            (first, bound(&[(2, 12)])),
-            (bound(&[(1, 11)]), bound(&[(2, 12)])),
-        ] {
-            for _ in 0..10 {
-                present = match next_step(&present, &wanted) {
-                    Some(Step::Change(change)) => present.changed(&[change]).unwrap().left(),
-                    Some(Step::Voters(voters)) => present.with_voters(&voters).unwrap().left(),
-                    None => break,
-                };
-            }
-            assert_eq!(present, wanted);
-        }
+    fn move_keeps_its_voters_and_the_old_member_until_the_root_knows_the_new_one() {
+        use SeatState::{Joining, Leaving, Settled};
+        let mut present = roster(&[(1, 0, Settled), (2, 0, Settled), (3, 0, Settled)]).wanted;
+        let moving =
+            |state| roster(&[(1, 0, Leaving), (2, 0, Settled), (3, 0, Settled), (4, 7, state)]);
+        assert_eq!(follow(&mut present, &moving(Joining)), [3, 3]);
+        assert_eq!(present.to_string(), "voters 2 3 4, learners 1");
+        assert_eq!(follow(&mut present, &moving(Settled)), [3]);
+        assert_eq!(present, moving(Settled).wanted);
+    }
+
+    #[test]
+    fn member_whose_files_are_gone_leaves_before_it_returns() {
+        use SeatState::{Joining, Settled};
+        let mut present = roster(&[(1, 0, Settled), (2, 0, Settled), (3, 0, Settled)]).wanted;
+        let again = roster(&[(1, 0, Settled), (2, 0, Settled), (3, 7, Joining)]);
+        assert_eq!(follow(&mut present, &again), [2, 2, 3]);
+        assert_eq!(present.get(3).unwrap().incarnation, 37);
     }
 }

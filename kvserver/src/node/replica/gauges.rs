@@ -1,18 +1,19 @@
 //! What the applier publishes about the state after each entry, for tasks that must not wait for
 //! it. Two values that a task reads may come from different entries.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use squall_api::partitions::{DATABASES, GROUPS_MAX, GroupId};
+use squall_api::partitions::{DATABASES, Layout, Partition, PartitionMap, SealPoint};
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineStats, Presence, RemovalCounts};
 use squall_kvserver_core::store::users::Limit;
-use squall_kvserver_core::store::{Placement, Setting, Store};
+use squall_kvserver_core::store::{DatabaseStats, Placement, Setting, Store};
 
 use super::checks::Checks;
+use super::figures::Figures;
 use crate::frontend::StoreStats;
 
 /// Returning less memory is not worth the pause of the allocator.
@@ -46,43 +47,9 @@ pub(crate) struct Gauges {
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
     pub has_unsaved_children: AtomicBool,
-    /// This node runs one of the group's descendants, so the group has split. Its replica may still
+    /// This node routes to one of the group's descendants, so the group has split. Its replica may still
     /// have the keys, if it lags or replays its log.
     pub has_children: AtomicBool,
-}
-
-/// The gauges of all replicas that a node has started. Those of a group that has split count no
-/// keys.
-pub(crate) struct NodeGauges {
-    by_group: [OnceLock<Arc<Gauges>>; GROUPS_MAX],
-    /// Above the number of each group that has gauges.
-    end: AtomicUsize,
-}
-
-impl Default for NodeGauges {
-    fn default() -> Self {
-        Self { by_group: std::array::from_fn(|_| OnceLock::new()), end: AtomicUsize::new(0) }
-    }
-}
-
-impl NodeGauges {
-    pub fn of(&self, group: GroupId) -> &Arc<Gauges> {
-        self.end.fetch_max(group.index() + 1, Relaxed);
-        self.by_group[group.index()].get_or_init(Arc::default)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Gauges>> {
-        self.by_group[..self.end.load(Relaxed)].iter().filter_map(OnceLock::get)
-    }
-
-    /// Returns the gauges of the other groups that have keys.
-    #[inline]
-    pub fn except(&self, own: GroupId) -> impl Iterator<Item = &Arc<Gauges>> {
-        let all = self.by_group[..self.end.load(Relaxed)].iter().enumerate();
-        let others = all.filter(move |(index, _)| *index != own.index());
-        let started = others.filter_map(|(_, gauges)| gauges.get());
-        started.filter(|gauges| !gauges.has_children.load(Relaxed))
-    }
 }
 
 /// What no atomic can hold. One lock covers it, because every entry takes it.
@@ -91,6 +58,8 @@ struct Details {
     store_stats: StoreStats,
     presence: Presence,
     placement: Placement,
+    /// That of `placement`.
+    layout: Arc<Layout>,
     database_bytes: [u64; DATABASES as usize],
     /// Only in a partition: the memory of each user that has a limit on it.
     user_bytes: Vec<(Bytes, u64)>,
@@ -101,6 +70,9 @@ impl Details {
     #[inline(never)]
     fn update_placement(&mut self, store: &Store) {
         if self.placement != *store.placement() {
+            if self.placement.layout_version != store.placement().layout_version {
+                self.layout = Arc::new(store.placement().layout());
+            }
             self.placement.clone_from(store.placement());
         }
         let limited = store.users().iter().filter(|user| user.limit(Limit::Memory).is_some());
@@ -115,6 +87,16 @@ impl Details {
 impl Gauges {
     pub fn placement(&self) -> Placement {
         self.details.lock().placement.clone()
+    }
+
+    pub fn layout(&self) -> Arc<Layout> {
+        self.details.lock().layout.clone()
+    }
+
+    /// Returns the map and the layout of one moment.
+    pub fn map_and_layout(&self) -> (Arc<PartitionMap>, Arc<Layout>) {
+        let details = self.details.lock();
+        (details.placement.map.clone(), details.layout.clone())
     }
 
     /// Returns the memory of each database's keys and values.
@@ -208,6 +190,58 @@ impl Gauges {
         self.tick_due_ms.load(Relaxed) <= now_ms
     }
 
+    pub fn figures(&self) -> Figures {
+        let MachineStats { keys, expiring_keys, store_bytes, log_time_ms, level, .. } =
+            self.stats();
+        let Details { store_stats: stats, placement, user_bytes, .. } = &*self.details.lock();
+        let (users, user_bytes) = user_bytes.iter().cloned().unzip();
+        Figures {
+            keys,
+            expiring_keys,
+            bytes: store_bytes,
+            revision: stats.revision,
+            log_time_ms,
+            level,
+            keyspace: DatabaseStats::describe_all(stats.databases.into_iter(), 0),
+            users,
+            user_bytes,
+            partition: placement.partition.encode().into(),
+            seals: SealPoint::encode_all(&placement.seals),
+            expired_keys: stats.expired_keys,
+            evicted_keys: stats.evicted_keys,
+        }
+    }
+
+    /// Shows the figures of another replica. All else keeps its default.
+    pub fn adopt(&self, figures: Figures) {
+        let Figures { bytes, revision, expired_keys, evicted_keys, .. } = figures;
+        let details = &mut *self.details.lock();
+        details.store_stats =
+            StoreStats { bytes, revision, expired_keys, evicted_keys, ..StoreStats::default() };
+        for line in figures.keyspace.lines() {
+            let parse = || {
+                let (index, stats) = line.strip_prefix("db")?.split_once(':')?;
+                Some((index.parse::<usize>().ok()?, DatabaseStats::parse(stats, 0)?))
+            };
+            if let Some((index, stats)) = parse().filter(|(index, _)| *index < DATABASES.into()) {
+                details.store_stats.databases[index] = stats;
+            }
+        }
+        if let Some(partition) = figures.partition.try_into().ok().and_then(Partition::decode) {
+            details.placement.partition = partition;
+        }
+        details.placement.seals = SealPoint::decode_all(&figures.seals).unwrap_or_default().into();
+        // The names may be small parts of a large response.
+        let names = figures.users.iter().map(|name| Bytes::copy_from_slice(name));
+        details.user_bytes = names.zip(figures.user_bytes).collect();
+        self.has_user_bytes.store(!details.user_bytes.is_empty(), Relaxed);
+        self.keys.store(figures.keys, Relaxed);
+        self.expiring_keys.store(figures.expiring_keys, Relaxed);
+        self.store_bytes.store(bytes, Relaxed);
+        self.log_time_ms.store(figures.log_time_ms, Relaxed);
+        self.level.store(figures.level, Relaxed);
+    }
+
     pub(super) fn count_panics(&self, panics: u64) {
         if panics > 0 {
             self.panics.fetch_add(panics, Relaxed);
@@ -225,7 +259,8 @@ impl Gauges {
         for (bytes, database) in details.database_bytes.iter_mut().zip(store.used_databases()) {
             *bytes = database.bytes();
         }
-        if !store.placement().is_default() {
+        // A replica that is created again begins with an empty store.
+        if !store.placement().is_default() || !details.placement.is_default() {
             details.update_placement(store);
             self.has_user_bytes.store(!details.user_bytes.is_empty(), Relaxed);
         }

@@ -3,15 +3,19 @@
 //! Nothing here sends to another node.
 
 mod checks;
+mod figures;
 mod gauges;
 mod last_entries;
+mod node_gauges;
 mod raft_adapter;
 mod repair;
 mod traces;
 
 pub(super) use self::checks::PERIODIC_CHECK;
-pub(super) use self::gauges::{Gauges, NodeGauges};
+pub(super) use self::figures::Figures;
+pub(super) use self::gauges::Gauges;
 pub(super) use self::last_entries::{Excerpt, LastEntries};
+pub(super) use self::node_gauges::{GroupGauges, NodeGauges};
 pub(super) use self::raft_adapter::{
     Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
     visit,

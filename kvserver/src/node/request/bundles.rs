@@ -25,7 +25,7 @@ pub(super) fn joining_bytes(shared: &Shared, request: &Request<Batch>) -> Option
 }
 
 /// Returns the size of a write that a bundle may have in a cluster at `level`.
-fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
+pub(super) fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
     let batch = &*request.commands;
     let is_supported =
         level >= features::SAFEGUARDS && (level >= features::LEVEL || batch.level() <= level);

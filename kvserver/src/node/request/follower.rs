@@ -1,63 +1,28 @@
 //! Executes a request while another node leads: reads this node's state, or forwards the request.
-//!
-//! The leader's response to a forwarded write usually arrives before the commit does. The write
-//! only counts itself here; the commands that need its effect on this node wait for it in
-//! [`Follower::catch_up`].
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use bytes::Bytes;
-use squall_api::features;
-use squall_client::execute::{
-    ExecuteFailure, Executed, Origin, Request, by_names, decode_response, needs_upgrade,
-    session_to_wire,
-};
-use squall_fiber::offload_if;
-use squall_kvserver_core::command::{Batch, LONG_COST, flag};
+use squall_client::execute::{ExecuteFailure, Executed, Request, needs_upgrade};
+use squall_kvserver_core::command::{Batch, flag};
 use squall_raft::core::types::{Index, NodeId};
 use squall_resp::Frame;
-use squall_rpc::proto::kv::BatchRequest;
-use squall_rpc::{Method, proto};
 
 use super::bundles;
-use super::failure::{self, NO_LEADER, from_read_error, from_unserved};
-use super::read_index::{self, LEADER_TIMEOUT, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
-use super::rpc::{Forwarded, send, send_bundle};
+use super::failure::{NO_LEADER, from_read_error, from_unserved};
+use super::forward::{Destination, Forwarder, Stale};
+use super::read_index::{self, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
 use crate::node::bundler::Bundler;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
 use crate::node::shared::Shared;
-
-/// Short, because a node that lags or is cut off must stay diagnosable.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// What the encoding of a batch usually needs beyond its arguments.
-const BATCH_HEAD_BYTES: usize = 32;
-
-/// Why this node's state may lack acknowledged writes.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Stale {
-    #[error("the node has no leader")]
-    NoLeader,
-    #[error("no majority has confirmed the leader in time")]
-    Unconfirmed,
-    #[error("the node has not caught up with its leader")]
-    Lagging,
-}
 
 pub(crate) struct Follower {
     shared: Arc<Shared>,
     value_bytes_max: u64,
     read_indexes: ReadIndexes,
     reads: Bundler<Arc<Batch>, Result<Option<Served>, ExecuteFailure>>,
-    /// Of encoded requests.
-    writes: Bundler<Bytes, Result<Forwarded, ExecuteFailure>>,
-    /// The forwarded writes that have succeeded.
-    writes_completed: AtomicU64,
-    /// How many of them [`Self::catch_up`] has waited for. At most `writes_completed`.
-    writes_awaited: AtomicU64,
+    forwarder: Forwarder,
 }
 
 impl Follower {
@@ -66,9 +31,7 @@ impl Follower {
             value_bytes_max,
             read_indexes: ReadIndexes::start(shared.clone()),
             reads: Bundler::default(),
-            writes: Bundler::default(),
-            writes_completed: AtomicU64::new(0),
-            writes_awaited: AtomicU64::new(0),
+            forwarder: Forwarder::default(),
             shared,
         }
     }
@@ -126,21 +89,14 @@ impl Follower {
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let Some(client) = self.shared.peers.client(leader) else { return Err(NO_LEADER) };
         let batch = &*request.commands;
-        let message = offload_if(batch.cost() >= LONG_COST, || self.encode(request));
-        let is_wanted = &may_still_lead(&self.shared, leader);
-        let result = match bundles::joining_bytes(&self.shared, request) {
-            Some(bytes) => {
-                let method = self.shared.method(Method::KV_EXECUTE_BUNDLE);
-                let send_all =
-                    |requests| send_bundle(&client, (method, requests), LEADER_TIMEOUT, is_wanted);
-                let forwarded = self.writes.execute(message.1.clone(), bytes, send_all);
-                finish_forwarded(forwarded, message, is_wanted)
-            }
-            None => send(&client, message, request.trace, LEADER_TIMEOUT, is_wanted),
+        let to = Destination {
+            client,
+            group: self.shared.partition.group,
+            level: self.shared.gauges.level(),
+            may_still_lead: &may_still_lead(&self.shared, leader),
         };
-        if result.is_ok() && !request.read_only {
-            self.writes_completed.fetch_add(1, Relaxed);
-        }
+        let bundled_bytes = bundles::joining_bytes(&self.shared, request);
+        let result = self.forwarder.forward(&to, request, bundled_bytes);
         let leader_lacks_level =
             || self.shared.levels.common([leader]).is_some_and(|level| level < batch.level());
         match result {
@@ -152,31 +108,9 @@ impl Follower {
         }
     }
 
-    /// Encodes a request for the RPC that every member has, if it can be.
-    fn encode(&self, request: &Request<Batch>) -> (Method, Bytes) {
-        let batch = &*request.commands;
-        let level = self.shared.gauges.level().max(batch.level());
-        if level < features::TYPES && self.shared.partition.group.is_root() {
-            return by_names(request, batch.flatten(), Origin::Follower);
-        }
-        let (client_id, seq) = session_to_wire(request.session);
-        let mut encoded = Vec::with_capacity(BATCH_HEAD_BYTES + batch.bytes());
-        batch.encode(&mut encoded);
-        let read_only = request.read_only;
-        let message = BatchRequest { client_id, seq, batch: encoded.into(), read_only };
-        (self.shared.method(Method::KV_EXECUTE_BATCH), proto::encode(&message))
-    }
-
-    /// Waits until this node has applied the writes that it has acknowledged to its clients. Gives
-    /// up without a leader, and after [`CATCH_UP_TIMEOUT`].
-    pub fn catch_up(&self) {
-        let completed = self.writes_completed.load(Relaxed);
-        if self.writes_awaited.load(Relaxed) >= completed {
-            return;
-        }
-        if self.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT) != Err(Stale::NoLeader) {
-            self.writes_awaited.fetch_max(completed, Relaxed);
-        }
+    /// Waits, for a limited time, until this node has applied the writes that it has forwarded.
+    pub(super) fn catch_up(&self) {
+        self.forwarder.catch_up(|deadline| self.wait_until_current(deadline));
     }
 
     /// Waits until this node has applied all that was committed before the call.
@@ -200,21 +134,6 @@ impl Follower {
     pub fn leaders_committed_index(&self) -> Option<Index> {
         let point = read_index::fetch(&self.shared).ok()?;
         Some(point.map_or(0, |point| point.index))
-    }
-}
-
-/// Returns the result of a write that was forwarded in a bundle.
-#[inline(never)] // Its frame would deepen the stack of every connection.
-fn finish_forwarded(
-    forwarded: Option<Result<Forwarded, ExecuteFailure>>,
-    message: (Method, Bytes),
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<Executed<Frame>, ExecuteFailure> {
-    match forwarded.ok_or_else(failure::lost_bundle)?? {
-        Forwarded::Response(response) => decode_response(response),
-        // The write has run, so no failure of this call may say otherwise.
-        Forwarded::Held(holder) => send(&holder, message, None, LEADER_TIMEOUT, is_wanted)
-            .map_err(|failure| ExecuteFailure::Indefinite(failure.to_string())),
     }
 }
 

@@ -3,7 +3,8 @@
 //! `memory_bytes_max` is in the node's configuration. `maxmemory` is a replicated setting, and
 //! also counts a fixed overhead, as Redis's `used_memory` does. For both, 0 means no limit.
 //!
-//! They apply to the sum of all partitions, each of which has a replica on this node.
+//! `maxmemory` applies to the sum of all partitions, and `memory_bytes_max` to those of one node.
+//! So a partition is full if any node with a replica of it is.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -14,6 +15,14 @@ use squall_kvserver_core::store::EvictionOrder;
 use crate::frontend::StoreStats;
 use crate::node::replica::{Gauges, NodeGauges};
 use crate::node::shared::Shared;
+
+/// The partitions that share a limit with this one.
+#[derive(Clone, Copy)]
+enum Among {
+    /// Those on its fullest node.
+    Neighbours,
+    All,
+}
 
 pub(crate) struct MemoryLimits {
     group: GroupId,
@@ -29,28 +38,36 @@ impl MemoryLimits {
         Self { group: shared.partition.group, gauges, node_gauges, configured_bytes_max }
     }
 
-    /// Returns the size that the limits apply to; without a limit, only this group's.
+    /// Returns the gauges of the other partitions.
     #[inline]
-    fn counted_bytes(&self) -> u64 {
-        let has_limit = self.configured_bytes_max > 0 || self.gauges.maxmemory_bytes() > 0;
-        self.gauges.counted_bytes() + if has_limit { self.bytes_elsewhere() } else { 0 }
+    fn others(&self, among: Among) -> impl Iterator<Item = &Gauges> {
+        let own = self.node_gauges.of(self.group);
+        let counts = move |group| matches!(among, Among::All) || own.is_neighbour(group);
+        let others = self.node_gauges.except(self.group);
+        others.filter_map(move |(group, gauges)| counts(group).then_some(gauges))
     }
 
-    /// Returns the memory of the other partitions' keys.
-    pub fn bytes_elsewhere(&self) -> u64 {
-        self.node_gauges.except(self.group).map(|gauges| gauges.store_bytes()).sum()
+    #[inline]
+    fn counted_bytes(&self, among: Among) -> u64 {
+        self.gauges.counted_bytes() + self.others(among).map(Gauges::store_bytes).sum::<u64>()
+    }
+
+    /// Returns the partitions that share the limit which is exceeded most.
+    fn sharers(&self) -> impl Iterator<Item = &Gauges> {
+        let is_own_limit = self.excess_over_configured() > self.excess_over_maxmemory();
+        self.others(if is_own_limit { Among::Neighbours } else { Among::All })
     }
 
     /// Whether another partition has keys that the policy lets go.
     pub fn has_victims_elsewhere(&self) -> bool {
-        self.node_gauges.except(self.group).any(|gauges| self.evictable_bytes(gauges) > 0)
+        self.sharers().any(|gauges| self.evictable_bytes(gauges) > 0)
     }
 
     /// Returns the part of `excess_bytes` that this partition must free: its share of the keys
     /// that the policy lets go.
     pub fn own_share(&self, excess_bytes: u64) -> u64 {
         let own = u128::from(self.evictable_bytes(&self.gauges));
-        let others = self.node_gauges.except(self.group).map(|gauges| self.evictable_bytes(gauges));
+        let others = self.sharers().map(|gauges| self.evictable_bytes(gauges));
         let all = own + u128::from(others.sum::<u64>());
         (u128::from(excess_bytes) * own).div_ceil(all.max(1)) as u64
     }
@@ -73,14 +90,14 @@ impl MemoryLimits {
 
     /// Returns why the store is full, if it is.
     pub fn refusal(&self) -> Option<String> {
-        let bytes = self.counted_bytes();
-        let bytes_max = self.configured_bytes_max;
-        if excess(bytes, bytes_max) > 0 {
+        if self.excess_over_configured() > 0 {
+            let bytes = self.counted_bytes(Among::Neighbours);
+            let bytes_max = self.configured_bytes_max;
             Some(format!(
                 "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete \
                  keys, or raise it on every node"
             ))
-        } else if self.excess_over_maxmemory(bytes) > 0 {
+        } else if self.excess_over_maxmemory() > 0 {
             Some("command not allowed when used memory > 'maxmemory'.".into())
         } else {
             None
@@ -89,8 +106,7 @@ impl MemoryLimits {
 
     /// Returns by how much the store exceeds the lower of its limits.
     pub fn excess_bytes(&self) -> u64 {
-        let bytes = self.counted_bytes();
-        excess(bytes, self.configured_bytes_max).max(self.excess_over_maxmemory(bytes))
+        self.excess_over_configured().max(self.excess_over_maxmemory())
     }
 
     /// Returns the store size from which writes fail; `None` without a limit, or with eviction.
@@ -107,11 +123,19 @@ impl MemoryLimits {
         self.gauges.store_stats().settings.eviction().map(|policy| policy.order)
     }
 
-    fn excess_over_maxmemory(&self, bytes: u64) -> u64 {
-        excess(bytes + StoreStats::OVERHEAD_BYTES, self.gauges.maxmemory_bytes())
+    #[inline]
+    fn excess_over_configured(&self) -> u64 {
+        excess(|| self.counted_bytes(Among::Neighbours), self.configured_bytes_max)
+    }
+
+    #[inline]
+    fn excess_over_maxmemory(&self) -> u64 {
+        let bytes = || self.counted_bytes(Among::All) + StoreStats::OVERHEAD_BYTES;
+        excess(bytes, self.gauges.maxmemory_bytes())
     }
 }
 
-fn excess(bytes: u64, limit: u64) -> u64 {
-    if limit == 0 { 0 } else { bytes.saturating_sub(limit) }
+#[inline]
+fn excess(bytes: impl FnOnce() -> u64, limit: u64) -> u64 {
+    if limit == 0 { 0 } else { bytes().saturating_sub(limit) }
 }

@@ -1,22 +1,26 @@
 //! The path of a request from its arrival at a node to its replies.
 //!
-//! 1. [`SessionPool::write`] numbers the write of a Redis client, so that it runs once.
+//! 1. [`Router::write`] numbers the write of a Redis client, so that it runs once.
 //! 2. [`Router::route`] finds the leader, and repeats attempts.
 //! 3. An attempt is `Follower::read` on this node, `Follower::forward`, or [`Leader::execute`].
-//!    Small requests make their attempts in bundles, and each retries by itself.
+//!    A node without a replica always forwards (`access.rs`). Small requests make their attempts in
+//!    bundles, and each retries by itself.
 //!
 //! A request on the RPC port starts at [`Leader::execute`]: its sender has done the steps before.
 
+mod access;
 mod admission;
 mod bundles;
 mod eviction;
 mod failure;
 mod follower;
+mod forward;
 mod leader;
 mod memory;
 mod messages;
 mod placeholders;
 mod read_index;
+mod replica;
 mod router;
 mod rpc;
 mod sessions;
@@ -26,14 +30,15 @@ use squall_client::execute::{ExecuteFailure, Executed};
 use squall_resp::Frame;
 
 pub(super) use self::failure::{NO_LEADER, lost_bundle};
-pub(super) use self::follower::Stale;
+pub(super) use self::forward::Stale;
 pub(super) use self::leader::{Leader, Write};
 pub(super) use self::messages::Messages;
 pub(super) use self::placeholders::execute_admitted;
 pub(super) use self::read_index::serve_read_index;
+pub(super) use self::replica::Replica;
 pub(super) use self::router::Router;
 pub(super) use self::rpc::response_to_wire;
-pub(super) use self::sessions::{SessionPool, group_of_session};
+pub(super) use self::sessions::group_of_session;
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
 
 pub(super) type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;

@@ -1,44 +1,75 @@
 //! Routes a request to the node that can execute it, and repeats it across a change of leaders.
 //!
 //! A request keeps its session and sequence number across attempts, and the session table runs it
-//! once. So attempts with an unknown outcome are retried, which hides a failover from clients.
+//! once. So attempts with an unknown outcome are retried, which hides a failover from clients, and
+//! also a replica that comes or goes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::{GroupId, Partition};
 use squall_client::config::Settings;
-use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, flag};
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Reach};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_raft::bugs::{Bug, planted};
-use squall_raft::core::types::NodeId;
-use squall_resp::Frame;
+use squall_raft::core::types::{Index, NodeId, Term};
 
+use super::ExecuteResult;
+use super::access::Access;
 use super::failure::{NO_LEADER, without_doubt};
-use super::follower::Follower;
-use super::leader::{Leader, opens_session};
-use crate::frontend::IsWanted;
+use super::forward::Stale;
+use super::leader::opens_session;
+use super::replica::Replica;
+use super::sessions::SessionPool;
+use crate::frontend::{IsWanted, LeaderLoss};
+use crate::node::relay::Remote;
+use crate::node::replica::GroupGauges;
 use crate::node::shared::Shared;
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A node has one for each group that it knows, with or without a replica, until it stops.
 pub(crate) struct Router {
-    pub shared: Arc<Shared>,
-    pub leader: Leader,
-    pub follower: Follower,
+    /// With the scope that it had at its start.
+    pub partition: Partition,
     /// How long a request waits for a leader.
     pub leader_wait_timeout: Duration,
+    pub sessions: SessionPool,
+    root: Arc<Replica>,
+    /// `None` for the root, whose replica never changes.
+    access: Option<Access>,
+}
+
+/// What knows the group's leader on this node now.
+enum Source<'a> {
+    Own(Arc<Replica>),
+    Remote(&'a Remote),
 }
 
 impl Router {
-    pub fn start(shared: Arc<Shared>, settings: &Settings) -> Self {
+    pub fn of_root(root: Arc<Replica>, settings: &Settings, proposal_bytes_max: usize) -> Self {
         Self {
-            follower: Follower::start(shared.clone(), settings.value_bytes_max),
-            leader: Leader::new(shared.clone(), settings),
+            partition: root.shared.partition,
             leader_wait_timeout: Duration::from_millis(settings.no_leader_wait_ms),
-            shared,
+            sessions: SessionPool::new(proposal_bytes_max),
+            root,
+            access: None,
+        }
+    }
+
+    /// Returns a router like this one for a partition; see [`Access::new`].
+    pub fn for_partition(&self, partition: Partition, serving: Option<Arc<Replica>>) -> Self {
+        Self {
+            partition,
+            leader_wait_timeout: self.leader_wait_timeout,
+            sessions: SessionPool::new(self.sessions.proposal_bytes_max),
+            access: Some(Access::new(partition, self.root.shared.clone(), serving)),
+            root: self.root.clone(),
         }
     }
 
@@ -48,11 +79,7 @@ impl Router {
     /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader, or when the
     /// request is no longer wanted, or belongs to a child of the group now. `Indefinite` if a
     /// write may have run. Refusals are final.
-    pub fn route(
-        &self,
-        request: &Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
+    pub fn route(&self, request: &Request<Batch>, is_wanted: IsWanted) -> ExecuteResult {
         let may_repeat =
             request.read_only || (request.session.is_some() && !opens_session(request));
         let received = request.received;
@@ -62,8 +89,8 @@ impl Router {
         // The leader that the latest attempt was referred to.
         let mut hint = None;
         let last_failure = loop {
-            let leader = hint.take().or(self.shared.leader());
-            let failure = match self.attempt(leader, &request) {
+            let (leader, result) = self.attempt(hint.take(), &request);
+            let failure = match result {
                 // Only the group's children can tell whether the earlier attempt has run.
                 Ok(executed) if in_doubt.is_some() && BatchOutcome::is_moved(&executed.replies) => {
                     NO_LEADER
@@ -75,10 +102,11 @@ impl Router {
                 ExecuteFailure::NotLeader { leader: other } if *other != leader => hint = *other,
                 ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => {}
                 ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
+                ExecuteFailure::Stopped if self.outlives_replica() => {}
                 _ => break failure,
             }
             if received.elapsed() >= self.leader_wait_timeout
-                || self.shared.has_passed_on(&request.commands)
+                || self.has_passed_on(&request.commands)
             {
                 break failure;
             }
@@ -86,8 +114,7 @@ impl Router {
                 request.to_mut().session = None;
             }
             if hint.is_none() {
-                // A quiesced group would not notice that its leader has failed.
-                self.shared.group.unquiesce();
+                self.unquiesce();
                 std::thread::sleep(RETRY_PAUSE);
             }
             if !is_wanted() {
@@ -105,16 +132,161 @@ impl Router {
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     fn attempt(
         &self,
-        leader: Option<NodeId>,
+        hint: Option<NodeId>,
         request: &Request<Batch>,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
-        match leader {
-            Some(id) if id == self.shared.id => self.leader.execute(request),
-            Some(id) if request.read_only && !request.commands.has(flag::AT_LEADER) => {
-                self.follower.read(id, request)
-            }
-            Some(id) => self.follower.forward(id, request),
-            None => Err(NO_LEADER),
+    ) -> (Option<NodeId>, ExecuteResult) {
+        if let Some(access) = &self.access {
+            return access.attempt(hint, request);
         }
+        let leader = hint.or(self.root.shared.leader());
+        (leader, self.root.attempt(leader, request))
+    }
+
+    /// Whether a replica that has stopped has only left this node, which goes on.
+    #[cold]
+    fn outlives_replica(&self) -> bool {
+        let root = &self.root.shared;
+        self.access.is_some() && !root.front_state.is_stopping() && root.is_running()
+    }
+
+    #[inline]
+    pub fn group_id(&self) -> GroupId {
+        self.partition.group
+    }
+
+    #[inline]
+    pub fn gauges(&self) -> &GroupGauges {
+        self.root.shared.node_gauges.of(self.partition.group)
+    }
+
+    /// See [`Gauges::has_children`](crate::node::replica::Gauges::has_children).
+    pub fn has_children(&self) -> bool {
+        self.gauges().own.has_children.load(Relaxed)
+    }
+
+    /// Whether `batch` belongs to a child of this group now. The root keeps the shared state.
+    pub fn has_passed_on(&self, batch: &Batch) -> bool {
+        let is_for_root = || {
+            let mut reaches = batch.calls.iter().map(|call| call.spec.action.reach);
+            self.partition.group.is_root()
+                && reaches.all(|reach| matches!(reach, Reach::Shared | Reach::Group))
+        };
+        self.has_children() && !is_for_root()
+    }
+
+    /// Returns `None` for the root.
+    pub fn access(&self) -> Option<&Access> {
+        self.access.as_ref()
+    }
+
+    /// Returns the node's replica, also if it joins or has stopped.
+    pub fn replica(&self) -> Option<Arc<Replica>> {
+        self.access.as_ref().map_or_else(|| Some(self.root.clone()), Access::replica)
+    }
+
+    /// Returns the node's replica, if that serves the node's clients.
+    pub fn serving(&self) -> Option<Arc<Replica>> {
+        self.access.as_ref().map_or_else(|| Some(self.root.clone()), Access::serving)
+    }
+
+    /// Returns the node's view of the partition, unless its own replica serves.
+    pub fn remote(&self) -> Option<&Remote> {
+        self.access.as_ref().filter(|access| access.serving().is_none()).map(|it| &*it.remote)
+    }
+
+    fn source(&self) -> Source<'_> {
+        match &self.access {
+            Some(access) => access.serving().map_or(Source::Remote(&access.remote), Source::Own),
+            None => Source::Own(self.root.clone()),
+        }
+    }
+
+    /// Returns the latest term that this node knows, and its leader, which may have been replaced.
+    pub fn leadership(&self) -> (Term, Option<NodeId>) {
+        match self.source() {
+            Source::Own(own) => {
+                let state = own.shared.group.soft_state();
+                (state.term, state.leader)
+            }
+            Source::Remote(remote) => remote.leadership(),
+        }
+    }
+
+    pub fn leader(&self) -> Option<NodeId> {
+        match self.source() {
+            Source::Own(own) => own.shared.leader(),
+            Source::Remote(remote) => remote.leader(),
+        }
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.leader() == Some(self.root.shared.id)
+    }
+
+    /// See [`Shared::leader_loss`].
+    pub fn leader_loss(&self) -> Option<LeaderLoss> {
+        match self.source() {
+            Source::Own(own) => own.shared.leader_loss(),
+            Source::Remote(remote) => remote.leader_loss(),
+        }
+    }
+
+    /// Whether it knows a leader that is not long silent.
+    pub fn has_leader(&self) -> bool {
+        self.leader().is_some() && self.leader_loss().is_none()
+    }
+
+    /// Makes a quiesced group notice that its leader has failed. The relay does that by itself.
+    pub fn unquiesce(&self) {
+        if let Source::Own(own) = self.source() {
+            own.shared.group.unquiesce();
+        }
+    }
+
+    /// Returns the last entry whose effects this node has.
+    pub fn applied(&self) -> Index {
+        match self.source() {
+            Source::Own(own) => own.shared.group.applied(),
+            Source::Remote(remote) => remote.index(),
+        }
+    }
+
+    /// Returns the last committed index, or `None` without a leader.
+    pub fn committed_index(&self) -> Option<Index> {
+        let index = match self.source() {
+            Source::Own(own) if own.shared.is_leader() => own.shared.group.read_index().ok(),
+            Source::Own(own) => own.follower.leaders_committed_index(),
+            Source::Remote(remote) => remote.catch_up(Instant::now() + COMMITTED_INDEX_TIMEOUT),
+        };
+        if index.is_none() {
+            self.unquiesce();
+        }
+        index
+    }
+
+    /// Waits until this node has the effects of all that was committed before the call.
+    pub fn wait_until_current(&self, deadline: Instant) -> Result<(), Stale> {
+        match self.source() {
+            Source::Own(own) => own.follower.wait_until_current(deadline),
+            Source::Remote(remote) if remote.leader().is_none() => Err(Stale::NoLeader),
+            Source::Remote(remote) => remote.catch_up(deadline).map(drop).ok_or(Stale::Unconfirmed),
+        }
+    }
+
+    /// Waits, for a limited time, until this node has the effects of the writes that it has
+    /// acknowledged to its clients.
+    pub fn catch_up(&self) {
+        if let Some(access) = &self.access {
+            access.forwarder.catch_up(|deadline| self.wait_until_current(deadline));
+        }
+        if let Source::Own(own) = self.source() {
+            own.follower.catch_up();
+        }
+    }
+
+    /// Returns the root's handles, with what all groups of the node share.
+    #[inline]
+    pub fn root(&self) -> &Shared {
+        &self.root.shared
     }
 }

@@ -7,7 +7,6 @@
 //! Each group has its own sessions, and so its own pool. The lowest byte of an id names the group.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -35,11 +34,10 @@ pub(crate) fn group_of_session(connection: &ClientSession) -> Option<GroupId> {
 }
 
 pub(crate) struct SessionPool {
-    router: Arc<Router>,
     idle: Mutex<Idle>,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
     waiting_bytes: AtomicUsize,
-    proposal_bytes_max: usize,
+    pub(super) proposal_bytes_max: usize,
 }
 
 /// The open sessions that no connection has.
@@ -74,50 +72,8 @@ impl Session {
 }
 
 impl SessionPool {
-    pub fn new(router: Arc<Router>, proposal_bytes_max: usize) -> Self {
-        Self { router, idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
-    }
-
-    /// Routes a write as the next request of the connection's session, or of a borrowed one.
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    pub fn write(
-        &self,
-        connection: &mut ClientSession,
-        request: &mut Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<BatchOutcome, ExecuteFailure> {
-        if connection.client_id == NO_SESSION
-            && let Some(session) = self.idle.lock().take_for(connection)
-        {
-            session.lend_to(connection);
-        }
-        loop {
-            let is_new = connection.client_id == NO_SESSION;
-            if is_new {
-                self.open_for(&request.commands, is_wanted)?.lend_to(connection);
-                request.received = Instant::now();
-            }
-            connection.seq += 1;
-            request.session = Some((connection.client_id, connection.seq));
-            match self.router.route(request, is_wanted) {
-                Ok(executed) => {
-                    connection.times = executed.times;
-                    let outcome = BatchOutcome::decode(executed.replies, &request.commands);
-                    // A waiter keeps its session until it has its reply.
-                    if outcome.stop != Some(Stop::Blocked) {
-                        self.release(connection);
-                    }
-                    return Ok(outcome);
-                }
-                // The session was idle for too long, and the request was not executed.
-                Err(ExecuteFailure::Session(_)) if !is_new => connection.client_id = NO_SESSION,
-                Err(ExecuteFailure::Session(error)) => {
-                    return Err(ExecuteFailure::Overloaded(error.to_string()));
-                }
-                // The connection keeps the session: its next write makes a late attempt stale.
-                Err(failure) => return Err(failure),
-            }
-        }
+    pub(super) fn new(proposal_bytes_max: usize) -> Self {
+        Self { idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
     }
 
     /// Returns a connection's session to the pool.
@@ -141,23 +97,68 @@ impl SessionPool {
             reserved.insert(connection.id, Session { id, seq: connection.seq });
         }
     }
+}
+
+impl Router {
+    /// Routes a write as the next request of the connection's session, or of a borrowed one.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    pub fn write(
+        &self,
+        connection: &mut ClientSession,
+        request: &mut Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<BatchOutcome, ExecuteFailure> {
+        if connection.client_id == NO_SESSION
+            && let Some(session) = self.sessions.idle.lock().take_for(connection)
+        {
+            session.lend_to(connection);
+        }
+        loop {
+            let is_new = connection.client_id == NO_SESSION;
+            if is_new {
+                self.open_for(&request.commands, is_wanted)?.lend_to(connection);
+                request.received = Instant::now();
+            }
+            connection.seq += 1;
+            request.session = Some((connection.client_id, connection.seq));
+            match self.route(request, is_wanted) {
+                Ok(executed) => {
+                    connection.times = executed.times;
+                    let outcome = BatchOutcome::decode(executed.replies, &request.commands);
+                    // A waiter keeps its session until it has its reply.
+                    if outcome.stop != Some(Stop::Blocked) {
+                        self.sessions.release(connection);
+                    }
+                    return Ok(outcome);
+                }
+                // The session was idle for too long, and the request was not executed.
+                Err(ExecuteFailure::Session(_)) if !is_new => connection.client_id = NO_SESSION,
+                Err(ExecuteFailure::Session(error)) => {
+                    return Err(ExecuteFailure::Overloaded(error.to_string()));
+                }
+                // The connection keeps the session: its next write makes a late attempt stale.
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
 
     /// Opens a session for a write, unless the write would be refused anyway.
     #[cold]
     fn open_for(&self, write: &Batch, is_wanted: IsWanted) -> Result<Session, ExecuteFailure> {
-        let shared = &self.router.shared;
+        let own = self.serving();
         // On full disks the session may never open, and the refusal must not wait for that.
-        check_disk_space(shared, write)?;
+        own.iter().try_for_each(|own| check_disk_space(&own.shared, write))?;
         let bytes = write.bytes();
-        let limit = self.proposal_bytes_max;
-        let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let in_flight_bytes = waiting_bytes + shared.group.proposal_bytes();
+        let limit = self.sessions.proposal_bytes_max;
+        let waiting_bytes = self.sessions.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let in_flight_bytes =
+            waiting_bytes + own.map_or(0, |own| own.shared.group.proposal_bytes());
         let opened = if in_flight_bytes + bytes <= limit {
             self.open(is_wanted)
         } else {
             Err(failure::from_propose_error(ProposeError::Overloaded { in_flight_bytes, limit }))
         };
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.sessions.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         opened
     }
 
@@ -167,13 +168,12 @@ impl SessionPool {
         let mut request = Request::of(None, Batch::default());
         loop {
             // Each attempt needs another id; see `Request::opens_session`.
-            let session =
-                Session { id: random_session_id(self.router.shared.partition.group)?, seq: 1 };
+            let session = Session { id: random_session_id(self.partition.group)?, seq: 1 };
             request.session = Some((session.id, session.seq));
-            let Err(failure) = self.router.route(&request, is_wanted) else { return Ok(session) };
+            let Err(failure) = self.route(&request, is_wanted) else { return Ok(session) };
             let tries_again = matches!(failure, ExecuteFailure::Indefinite(_))
-                && request.received.elapsed() < self.router.leader_wait_timeout
-                && !self.router.shared.has_passed_on(&request.commands)
+                && request.received.elapsed() < self.leader_wait_timeout
+                && !self.has_passed_on(&request.commands)
                 && is_wanted();
             if !tries_again {
                 return Err(failure::without_doubt(failure));

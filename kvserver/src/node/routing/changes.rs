@@ -9,6 +9,8 @@ use squall_api::partitions::Partition;
 
 use super::replicas::Replicas;
 use crate::change_feed::{Compacted, Page, Selection};
+use crate::node::request::{Replica, Router};
+use crate::node::shared::Shared;
 
 impl Replicas {
     /// As [`ChangeFeed::read_selected`](crate::change_feed::ChangeFeed::read_selected). The wait
@@ -27,22 +29,73 @@ impl Replicas {
             else {
                 return Ok(Page { seen, changes: Vec::new() });
             };
-            let shared = &self.of(partition.group).shared;
-            let (page, has_more) = match shared.change_feed.read_selected(selection, seen, left()) {
-                Err(compacted) => {
-                    (self.inherited_changes(partition, selection, seen).ok_or(compacted)?, true)
-                }
+            let router = self.of(partition.group);
+            let (page, has_more) = match Self::changes_in(router, selection, seen, left()) {
+                Err(compacted) => (self.earlier_changes(router, selection, seen, compacted)?, true),
                 Ok(page) => (page, false),
             };
             let has_child = || {
-                shared.has_children()
+                router.has_children()
                     && self.wait_for_routes(routes, Instant::now(), &|| !left().is_zero())
             };
-            if !page.changes.is_empty() || !(has_more || has_child()) {
+            // The wait at another node is short, and a replica that leaves ends all waits.
+            let is_cut_short = || {
+                router.remote().is_some()
+                    && !left().is_zero()
+                    && !router.root().front_state.is_stopping()
+            };
+            if !page.changes.is_empty() || !(has_more || has_child() || is_cut_short()) {
                 return Ok(page);
             }
             seen = page.seen;
         }
+    }
+
+    /// Reads the feed of one group, at this node if it has a replica.
+    fn changes_in(
+        router: &Router,
+        selection: &Selection,
+        seen: u64,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        match (router.serving(), router.access()) {
+            (Some(own), _) => own.shared.change_feed.read_selected(selection, seen, wait),
+            (None, Some(access)) => access.remote.changes(selection, seen, wait),
+            (None, None) => unreachable!("every node has the root"),
+        }
+    }
+
+    /// Reads the feed of this node's replica, for the watcher of another node.
+    pub fn own_changes(
+        &self,
+        own: &Replica,
+        selection: &Selection,
+        seen: u64,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
+        let Shared { change_feed, partition, .. } = &*own.shared;
+        change_feed.read_selected(selection, seen, wait).or_else(|compacted| {
+            self.inherited_changes(partition, selection, seen).ok_or(compacted)
+        })
+    }
+
+    /// Returns a page that ends after `seen`, for a watcher that is behind the feed of a group.
+    fn earlier_changes(
+        &self,
+        router: &Router,
+        selection: &Selection,
+        seen: u64,
+        compacted: Compacted,
+    ) -> Result<Page, Compacted> {
+        // A replica that has just joined lacks what the others still have.
+        let elsewhere = || {
+            let has_joined = router.serving().is_some_and(|own| own.epoch > 0);
+            let remote = &router.access().filter(|_| has_joined)?.remote;
+            remote.changes(selection, seen, Duration::ZERO).ok().filter(|page| page.seen > seen)
+        };
+        self.inherited_changes(&router.partition, selection, seen)
+            .or_else(elsewhere)
+            .ok_or(compacted)
     }
 
     /// Returns a page that ends after `seen`, if an ancestor of `partition` still has one.
@@ -52,12 +105,13 @@ impl Replicas {
         selection: &Selection,
         seen: u64,
     ) -> Option<Page> {
+        let is_ancestor = |other: &Partition| {
+            other.group < partition.group && other.scope.includes(partition.scope)
+        };
         self.all()
-            .map(|replica| &replica.shared)
-            .filter(|other| other.partition.group < partition.group)
-            .filter(|other| other.partition.scope.includes(partition.scope))
+            .filter(|other| is_ancestor(&other.shared.partition))
             .filter_map(|ancestor| {
-                ancestor.change_feed.read_selected(selection, seen, Duration::ZERO).ok()
+                ancestor.shared.change_feed.read_selected(selection, seen, Duration::ZERO).ok()
             })
             .find(|page| page.seen > seen)
     }

@@ -120,7 +120,7 @@ impl Dispatcher {
         }
         let steps = Steps::of(&request.commands);
         let routes = self.replicas.routes();
-        let partitions = routes.groups().map(|group| &self.replicas.of(group).shared.partition);
+        let partitions = routes.groups().map(|group| &self.replicas.of(group).partition);
         let is_divided =
             partitions.filter(|partition| steps.concern(routes, partition)).count() > 1;
         if is_divided {
@@ -238,17 +238,17 @@ impl Dispatcher {
         calls: Vec<Call>,
     ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
         use ExecuteFailure::{NotLeader, Stopped, Unreachable};
-        let replica = self.replicas.of(partition.group);
+        let router = self.replicas.of(partition.group);
         // A group that had all keys has run the batch without a signature.
         let replies_min = calls.len().min(request.commands.calls.len());
         let batch = Batch { calls, has_sought_scripts: true, ..Batch::default() };
         let part = Request { session, commands: Arc::new(batch), ..request.clone() };
-        match replica.router.route(&part, ALWAYS) {
+        match router.route(&part, ALWAYS) {
             Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
             Ok(executed) if executed.replies.len() < replies_min => Err(lost_bundle()),
             Ok(executed) => Ok(Some(executed.replies)),
             Err(NotLeader { .. } | Unreachable(_) | Stopped)
-                if replica.shared.has_passed_on(&part.commands) =>
+                if router.has_passed_on(&part.commands) =>
             {
                 Ok(None)
             }

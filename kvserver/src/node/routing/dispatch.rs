@@ -15,10 +15,10 @@ use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
-use super::replicas::{Replica, Replicas};
+use super::replicas::Replicas;
 use super::routes::{Routes, Target};
 use crate::frontend::{ClientSession, IsWanted};
-use crate::node::request::{NO_LEADER, group_of_session};
+use crate::node::request::{NO_LEADER, Router, group_of_session};
 
 /// How often a request checks whether a new cluster has made its first split.
 const FIRST_SPLIT_POLL: Duration = Duration::from_millis(5);
@@ -54,8 +54,8 @@ impl Dispatcher {
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
-        let root = self.replicas.root();
-        root.shared.front_state.crossings.count_batch(&request.commands);
+        let root = self.replicas.root_router();
+        root.root().front_state.crossings.count_batch(&request.commands);
         if self.starts_split || self.replicas.routes().is_split() {
             return self.execute_split(session, request, is_wanted);
         }
@@ -78,7 +78,7 @@ impl Dispatcher {
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
-        let (root, since) = (self.replicas.root(), request.received);
+        let (root, since) = (self.replicas.root_router(), request.received);
         match self.settle(result, root, session, request, None, is_wanted)? {
             // A script in doubt was repeated at a child, which lacks its text or its first key.
             Some(outcome)
@@ -166,7 +166,7 @@ impl Dispatcher {
             && !self.replicas.routes().is_split()
             && root.shared.gauges.store_stats().revision == 0
         {
-            if since.elapsed() >= root.router.leader_wait_timeout || !is_wanted() {
+            if since.elapsed() >= self.replicas.root_router().leader_wait_timeout || !is_wanted() {
                 return Err(NO_LEADER);
             }
             std::thread::sleep(FIRST_SPLIT_POLL);
@@ -183,30 +183,30 @@ impl Dispatcher {
         pin: Option<Pin>,
         is_wanted: IsWanted,
     ) -> Result<Option<BatchOutcome>, ExecuteFailure> {
-        let replica = self.replicas.of(group);
+        let router = self.replicas.of(group);
         if !request.read_only {
-            count_bytes_elsewhere(replica, request);
+            count_bytes_elsewhere(router, request);
         }
-        let result = self.attempt(replica, session, request, is_wanted);
-        self.settle(result, replica, session, request, pin, is_wanted)
+        let result = self.attempt(router, session, request, is_wanted);
+        self.settle(result, router, session, request, pin, is_wanted)
     }
 
     /// Routes a read as it is, and a write within a session.
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     fn attempt(
         &self,
-        replica: &Replica,
+        router: &Router,
         session: &mut ClientSession,
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
         if !request.read_only {
-            if group_of_session(session).is_some_and(|group| group != replica.group_id()) {
+            if group_of_session(session).is_some_and(|group| group != router.group_id()) {
                 self.reserve(session);
             }
-            return replica.sessions.write(session, request, is_wanted);
+            return router.write(session, request, is_wanted);
         }
-        let executed = replica.router.route(request, is_wanted)?;
+        let executed = router.route(request, is_wanted)?;
         session.times = executed.times;
         Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
     }
@@ -216,7 +216,7 @@ impl Dispatcher {
     fn settle(
         &self,
         result: Dispatched,
-        replica: &Replica,
+        router: &Router,
         session: &mut ClientSession,
         request: &Request<Batch>,
         pin: Option<Pin>,
@@ -225,7 +225,7 @@ impl Dispatcher {
         use ExecuteFailure::{Indefinite, NotLeader, Stopped, Unreachable};
         match result {
             Ok(outcome) => Ok((outcome.stop != Some(Stop::Moved)).then_some(outcome)),
-            Err(failure) if !replica.shared.has_passed_on(&request.commands) => Err(failure),
+            Err(failure) if !router.has_passed_on(&request.commands) => Err(failure),
             Err(NotLeader { .. } | Unreachable(_) | Stopped) => Ok(None),
             Err(doubt @ Indefinite(_)) => {
                 let outcome = self.repeat_pinned(request, pin, is_wanted).map_err(|_| doubt)?;
@@ -267,9 +267,9 @@ impl Dispatcher {
                     (routes.home(&first, batch.database).group, placeholders(batch))
                 }
             };
-            let replica = self.replicas.of(group);
+            let router = self.replicas.of(group);
             let repetition = Request { commands, received: since, ..request.clone() };
-            match replica.router.route(&repetition, is_wanted) {
+            match router.route(&repetition, is_wanted) {
                 Ok(executed) if BatchOutcome::is_moved(&executed.replies) => {}
                 Ok(executed)
                     if executed.replies.first().is_some_and(Shortage::is_placeholder_reply) =>
@@ -277,9 +277,7 @@ impl Dispatcher {
                     return Ok(None);
                 }
                 Ok(executed) => return Ok(Some(BatchOutcome::decode(executed.replies, batch))),
-                Err(failure) if replica.shared.has_passed_on(&repetition.commands) => {
-                    doubt = Some(failure)
-                }
+                Err(failure) if router.has_passed_on(&repetition.commands) => doubt = Some(failure),
                 Err(failure) => return Err(failure),
             }
             if !self.replicas.wait_for_routes(routes, since, is_wanted) {
@@ -295,12 +293,12 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Result<Vec<Frame>, ExecuteFailure> {
         loop {
-            let (routes, replica) = (self.replicas.routes(), self.replicas.nearest());
-            match replica.router.route(request, is_wanted) {
+            let (routes, router) = (self.replicas.routes(), self.replicas.nearest());
+            match router.route(request, is_wanted) {
                 Ok(executed) if !BatchOutcome::is_moved(&executed.replies) => {
                     return Ok(executed.replies);
                 }
-                Err(failure) if !replica.shared.has_passed_on(&request.commands) => {
+                Err(failure) if !router.has_passed_on(&request.commands) => {
                     return Err(failure);
                 }
                 _ if self.replicas.wait_for_routes(routes, request.received, is_wanted) => {}
@@ -311,18 +309,20 @@ impl Dispatcher {
 
     /// Returns the connection's session to the pool that it came from.
     pub fn release(&self, session: &mut ClientSession) {
-        if let Some(replica) = group_of_session(session).and_then(|group| self.replicas.get(group))
+        if let Some(router) =
+            group_of_session(session).and_then(|group| self.replicas.router(group))
         {
-            replica.sessions.release(session);
+            router.sessions.release(session);
         }
     }
 
-    /// See [`SessionPool::reserve`](crate::node::request::SessionPool::reserve).
+    /// Keeps the session of a failed write for this connection, which goes to another group.
     #[cold]
     pub(super) fn reserve(&self, session: &mut ClientSession) {
-        if let Some(replica) = group_of_session(session).and_then(|group| self.replicas.get(group))
+        if let Some(router) =
+            group_of_session(session).and_then(|group| self.replicas.router(group))
         {
-            replica.sessions.reserve(session);
+            router.sessions.reserve(session);
         }
     }
 }
@@ -366,10 +366,10 @@ fn placeholders(batch: &Batch) -> Arc<Batch> {
 
 /// Tells a partition what the user of a write has in the others, if that has a limit.
 #[inline]
-fn count_bytes_elsewhere(replica: &Replica, request: &mut Request<Batch>) {
+fn count_bytes_elsewhere(router: &Router, request: &mut Request<Batch>) {
     let Some(caller) = &request.commands.caller else { return };
-    let others = replica.shared.node_gauges.except(replica.group_id());
-    let bytes_elsewhere = others.map(|gauges| gauges.user_bytes(&caller.user)).sum();
+    let others = router.root().node_gauges.except(router.group_id());
+    let bytes_elsewhere = others.map(|(_, gauges)| gauges.user_bytes(&caller.user)).sum();
     if bytes_elsewhere != caller.bytes_elsewhere {
         let caller = Arc::new(Caller { bytes_elsewhere, ..Caller::clone(caller) });
         Arc::make_mut(&mut request.commands).caller = Some(caller);

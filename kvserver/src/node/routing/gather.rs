@@ -147,7 +147,7 @@ impl Dispatcher {
             return Ok(());
         }
         let request = Request::of(None, Batch { calls, ..Batch::default() });
-        match self.replicas.root().router.route(&request, is_wanted) {
+        match self.replicas.root_router().route(&request, is_wanted) {
             Ok(_) => Ok(()),
             Err(failure) => {
                 Err(ExecuteFailure::Indefinite(format!("the root has not run it: {failure}")))
@@ -175,7 +175,7 @@ impl Dispatcher {
                 is_needed(routes, partition)
                     && !done.iter().any(|(served, _)| served.scope.includes(partition.scope))
             };
-            let partitions = routes.groups().map(|group| self.replicas.of(group).shared.partition);
+            let partitions = routes.groups().map(|group| self.replicas.of(group).partition);
             let open = Vec::from_iter(partitions.filter(is_open));
             let results = in_parallel(open, is_wanted, |partition, is_wanted| {
                 (partition, run(routes, &partition, is_wanted))

@@ -1,8 +1,8 @@
-//! Takes each request to the groups that have its keys. Every node has a replica of every group.
+//! Takes each request to the groups that have its keys.
 //!
 //! | file | job |
 //! |---|---|
-//! | `replicas.rs`, `routes.rs` | The node's replicas; which of them has a key. |
+//! | `replicas.rs`, `routes.rs` | The groups and the node's replicas; which group has a key. |
 //! | `dispatch.rs` | Runs a connection's batch, and carries it across a split. |
 //! | `gather.rs`, `merge.rs` | Runs a batch on several partitions; makes one reply of theirs. |
 //! | `shared_state.rs`, `scripts.rs` | Copies users, settings and functions; and loaded scripts. |
@@ -24,5 +24,5 @@ mod shared_state;
 
 pub(super) use self::dispatch::Dispatcher;
 pub(super) use self::gather::in_parallel;
-pub(super) use self::replicas::{Replica, Replicas};
+pub(super) use self::replicas::Replicas;
 pub(super) use self::shared_state::share_from_own_root;

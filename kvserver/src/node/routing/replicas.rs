@@ -1,8 +1,8 @@
-//! The replicas that a node has started, and the routes to them.
+//! The groups that a node knows, with its replicas of them, and the routes to them.
 //!
-//! Both only grow, and the number of groups has a limit. So each replica and each version of the
+//! The groups only grow, and their number has a limit. So each router and each version of the
 //! routes has a place that is set once, and a request reads them without a lock or a count of
-//! references. A replica that has retired keeps its place, and no longer holds any data.
+//! references. A group that has retired keeps its place, and no longer holds any data.
 
 use std::cmp::Reverse;
 use std::sync::atomic::AtomicUsize;
@@ -11,138 +11,140 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use squall_api::partitions::{GROUPS_MAX, GroupId};
+use squall_api::partitions::{GROUPS_MAX, GroupId, Partition};
 use squall_kvserver_core::state_machine::MachineStats;
 
 use super::routes::Routes;
 use crate::frontend::{IsWanted, LeaderLoss, StoreStats};
 use crate::node::cluster::GroupProgress;
-use crate::node::request::{Router, SessionPool};
-use crate::node::shared::Shared;
+use crate::node::request::{Replica, Router};
 
 /// How often a request checks whether the children of a split have started.
 const ROUTES_POLL: Duration = Duration::from_millis(2);
 
-/// One group on this node, with the path of its requests.
-pub(crate) struct Replica {
-    pub shared: Arc<Shared>,
-    pub router: Arc<Router>,
-    pub sessions: SessionPool,
-}
-
-impl Replica {
-    #[inline]
-    pub fn group_id(&self) -> GroupId {
-        self.shared.partition.group
-    }
-
-    /// Whether it has a snapshot on disk. Blocks for the disk.
-    pub fn is_saved(&self) -> bool {
-        self.shared.group.open_snapshot().is_ok()
-    }
-}
-
 pub(crate) struct Replicas {
+    root: Arc<Replica>,
     /// Invariant: has the root, and each group that any routes name.
-    by_group: [OnceLock<Arc<Replica>>; GROUPS_MAX],
-    /// One version for each replica. Invariant: set up to `latest`.
+    by_group: [OnceLock<Box<Router>>; GROUPS_MAX],
+    /// One version for each router. Invariant: set up to `latest`.
     routes: [OnceLock<Box<Routes>>; GROUPS_MAX],
     latest: AtomicUsize,
-    /// Held while a replica is added.
+    /// Held while a router is added.
     adding: Mutex<()>,
 }
 
 impl Replicas {
-    pub fn new(root: Arc<Replica>) -> Self {
+    /// `router` is that of `root`.
+    pub fn new(root: Arc<Replica>, router: Router) -> Self {
         let replicas = Self {
+            root,
             by_group: std::array::from_fn(|_| OnceLock::new()),
             routes: std::array::from_fn(|_| OnceLock::new()),
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
         };
-        replicas.routes[0].get_or_init(|| Box::new(Routes::new(0, &[root.shared.partition])));
-        replicas.by_group[0].get_or_init(|| root);
+        replicas.routes[0].get_or_init(|| Box::new(Routes::new(0, &[router.partition])));
+        replicas.by_group[0].get_or_init(|| Box::new(router));
         replicas
     }
 
-    /// Routes the keys of its scope to a new replica, unless one of its descendants has them.
-    pub fn add(&self, replica: Arc<Replica>) {
+    /// Routes the keys of a partition to it, unless one of its descendants has them. Without a
+    /// replica that is `serving`, the requests go to other nodes.
+    pub fn add(&self, partition: Partition, serving: Option<Arc<Replica>>) {
+        let router = Box::new(self.root_router().for_partition(partition, serving));
         let _adding = self.adding.lock();
-        let was_set = self.by_group[replica.group_id().index()].set(replica).is_err();
-        assert!(!was_set, "a node starts each group once");
-        let partitions = Vec::from_iter(self.all().map(|replica| replica.shared.partition));
+        let was_set = self.by_group[partition.group.index()].set(router).is_err();
+        assert!(!was_set, "a node adds each group once");
+        let partitions = Vec::from_iter(self.routers().map(|router| router.partition));
         let version = partitions.len() - 1;
         self.routes[version].get_or_init(|| Box::new(Routes::new(version, &partitions)));
         self.latest.store(version, Release);
         // After the routes, so that a request which leaves a parent finds the child.
-        for Replica { shared, .. } in self.all().map(Arc::as_ref) {
-            let own = shared.partition;
+        for router in self.routers() {
+            let own = router.partition;
             if partitions
                 .iter()
                 .any(|other| other.group > own.group && own.scope.includes(other.scope))
             {
-                shared.gauges.has_children.store(true, Relaxed);
+                router.gauges().own.has_children.store(true, Relaxed);
             }
         }
     }
 
     #[inline]
     pub fn root(&self) -> &Arc<Replica> {
+        &self.root
+    }
+
+    #[inline]
+    pub fn root_router(&self) -> &Router {
         self.of(GroupId::ROOT)
     }
 
     #[inline]
-    pub fn get(&self, group: GroupId) -> Option<&Arc<Replica>> {
-        self.by_group[group.index()].get()
+    pub fn router(&self, group: GroupId) -> Option<&Router> {
+        self.by_group[group.index()].get().map(Box::as_ref)
     }
 
-    /// Returns the replica of a group that routes name.
+    /// Returns the router of a group that routes name.
     #[inline]
-    pub fn of(&self, group: GroupId) -> &Arc<Replica> {
-        self.get(group).expect("routes name only replicas that have started")
+    pub fn of(&self, group: GroupId) -> &Router {
+        self.router(group).expect("routes name only groups that were added")
     }
 
-    /// Returns all by group, also those that have stopped.
-    pub fn all(&self) -> impl Iterator<Item = &Arc<Replica>> {
-        self.by_group.iter().filter_map(OnceLock::get)
+    /// Returns those of all groups by their numbers, also of those that have split.
+    pub fn routers(&self) -> impl Iterator<Item = &Router> {
+        self.by_group.iter().filter_map(OnceLock::get).map(Box::as_ref)
     }
 
-    /// Returns those that have keys: the root alone, or the partitions.
-    pub fn serving(&self) -> impl Iterator<Item = &Arc<Replica>> {
+    /// Returns those of the groups that have keys: the root alone, or the partitions.
+    pub fn serving(&self) -> impl Iterator<Item = &Router> {
         self.routes().groups().map(|group| self.of(group))
     }
 
-    /// Returns the root, and then the partitions if there are any.
-    pub fn root_and_partitions(&self) -> impl Iterator<Item = &Arc<Replica>> {
-        let partitions = self.serving().filter(|replica| !replica.group_id().is_root());
-        std::iter::once(self.root()).chain(partitions)
+    /// Returns the node's own replica of a group, also if it joins or has stopped.
+    pub fn get(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.router(group)?.replica()
+    }
+
+    /// As [`Self::get`], for all groups by their numbers.
+    pub fn all(&self) -> impl Iterator<Item = Arc<Replica>> {
+        self.routers().filter_map(Router::replica)
+    }
+
+    /// Returns the root, and then the node's own replicas of the partitions that have keys.
+    pub fn root_and_partitions(&self) -> impl Iterator<Item = Arc<Replica>> {
+        let partitions = self.serving().filter(|router| !router.group_id().is_root());
+        std::iter::once(self.root.clone()).chain(partitions.filter_map(Router::replica))
     }
 
     /// Returns the one among [`Self::serving`] that is likely to serve a read soonest.
-    pub fn nearest(&self) -> &Arc<Replica> {
-        let distance = |Replica { shared, .. }: &Replica| {
-            (!shared.is_leader(), shared.unless_lost(shared.leader()).is_none())
+    pub fn nearest(&self) -> &Router {
+        let distance = |router: &&Router| {
+            (!router.is_leader(), !router.has_leader(), router.remote().is_some())
         };
         match self.routes().is_split() {
-            true => self.serving().min_by_key(|replica| distance(replica)).unwrap_or(self.root()),
-            false => self.root(),
+            true => self.serving().min_by_key(distance).unwrap_or(self.root_router()),
+            false => self.root_router(),
         }
     }
 
-    /// Sums up the partitions. The settings are the newest that any has.
+    /// Sums up all partitions. The settings are the newest that this node has.
     pub fn store_stats(&self) -> StoreStats {
-        let mut all = Vec::from_iter(self.serving().map(|replica| &replica.shared.gauges));
-        if all.len() > 1 {
-            all.sort_by_cached_key(|gauges| Reverse(gauges.placement().shared_version));
+        let root = &*self.root.shared.gauges;
+        if !self.routes().is_split() {
+            return root.store_stats();
         }
-        let sum = all.iter().map(|gauges| gauges.store_stats()).reduce(|mut sum, stats| {
-            sum.add(&stats);
-            sum
-        });
-        sum.unwrap_or_default()
+        let mut all = Vec::from_iter(self.serving().map(|router| router.gauges().current()));
+        // The figures of other nodes have no settings, and version 0.
+        all.sort_by_cached_key(|gauges| Reverse(gauges.placement().shared_version));
+        let is_root_newest = root.placement().shared_version >= all[0].placement().shared_version;
+        let mut sum = if is_root_newest { root } else { all[0] }.store_stats().without_keys();
+        all.iter().for_each(|gauges| sum.add(&gauges.store_stats()));
+        sum
     }
 
-    /// As [`Self::store_stats`]. Log time and level are the highest.
+    /// Sums up the node's own replicas. Log time and level are the highest.
     pub fn machine_stats(&self) -> MachineStats {
         let add = |sum: MachineStats, stats: MachineStats| MachineStats {
             keys: sum.keys + stats.keys,
@@ -152,24 +154,26 @@ impl Replicas {
             log_time_ms: sum.log_time_ms.max(stats.log_time_ms),
             level: sum.level.max(stats.level),
         };
-        self.serving()
-            .map(|replica| replica.shared.gauges.stats())
-            .fold(MachineStats::default(), add)
+        let MachineStats { log_time_ms, level, .. } = self.root.shared.gauges.stats();
+        let own = self.serving().filter_map(Router::replica);
+        own.map(|replica| replica.shared.gauges.stats())
+            .fold(MachineStats { log_time_ms, level, ..MachineStats::default() }, add)
     }
 
-    /// Describes [`Self::root_and_partitions`] for the lag of a standby node.
+    /// Describes the root and then each partition, for the lag of a standby node.
     pub fn progress(&self) -> Vec<GroupProgress> {
-        let describe = |Replica { shared, .. }: &Replica| GroupProgress {
-            partition: shared.partition,
-            log_time_ms: shared.gauges.log_time_ms(),
-            applied: shared.group.applied(),
+        let describe = |router: &Router| GroupProgress {
+            partition: router.partition,
+            log_time_ms: router.gauges().current().log_time_ms(),
+            applied: router.applied(),
         };
-        self.root_and_partitions().map(|replica| describe(replica)).collect()
+        let partitions = self.serving().filter(|router| !router.group_id().is_root());
+        std::iter::once(self.root_router()).chain(partitions).map(describe).collect()
     }
 
     /// Returns the worst loss among the partitions. Clients do not need the root's leader.
     pub fn leader_loss(&self) -> Option<LeaderLoss> {
-        let losses = self.serving().filter_map(|replica| replica.shared.leader_loss());
+        let losses = self.serving().filter_map(Router::leader_loss);
         losses.max_by_key(|loss| *loss == LeaderLoss::Lasting)
     }
 
@@ -186,10 +190,10 @@ impl Replicas {
     /// Waits until there are newer routes than `stale`. Returns false if the request gives up.
     #[cold]
     pub fn wait_for_routes(&self, stale: &Routes, since: Instant, is_wanted: IsWanted) -> bool {
-        let root = self.root();
+        let root = self.root_router();
         while self.routes().version() == stale.version() {
-            let has_ended = since.elapsed() >= root.router.leader_wait_timeout
-                || root.shared.front_state.is_stopping();
+            let has_ended = since.elapsed() >= root.leader_wait_timeout
+                || root.root().front_state.is_stopping();
             if has_ended || !is_wanted() {
                 return false;
             }

@@ -18,7 +18,7 @@ use super::dispatch::Dispatcher;
 use super::routes::Routes;
 use crate::frontend::IsWanted;
 use crate::node::replica::visit;
-use crate::node::request::NO_LEADER;
+use crate::node::request::{NO_LEADER, Router};
 
 impl Dispatcher {
     /// Returns the batch with the text of each script that any partition has.
@@ -38,7 +38,7 @@ impl Dispatcher {
             if texts.contains_key(&digest) {
                 continue;
             }
-            // This node's replica may lag behind the load.
+            // This node's replica may lag behind the load, or be missing.
             match self.read_script(&digest, is_wanted) {
                 Ok(text) => texts.extend(text.map(|text| (digest, text))),
                 Err(_) => return Err(NO_LEADER),
@@ -63,8 +63,8 @@ impl Dispatcher {
         let request = Request { read_only: true, ..request };
         let found = OnceLock::new();
         let read = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
-            let replica = self.replicas.of(partition.group);
-            match replica.router.route(&request, &|| found.get().is_none() && is_wanted()) {
+            let router = self.replicas.of(partition.group);
+            match router.route(&request, &|| found.get().is_none() && is_wanted()) {
                 Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
                 Ok(executed) => {
                     if let [Frame::Bulk(text)] = &executed.replies[..] {
@@ -72,7 +72,7 @@ impl Dispatcher {
                     }
                     Ok(Some(()))
                 }
-                Err(_) if replica.shared.has_passed_on(&request.commands) => Ok(None),
+                Err(_) if router.has_passed_on(&request.commands) => Ok(None),
                 Err(failure) => Err(failure),
             }
         };
@@ -86,7 +86,7 @@ impl Dispatcher {
     /// Returns the texts that this node's replicas have, by digest.
     fn find_scripts(&self, digests: &BTreeSet<Bytes>) -> BTreeMap<Bytes, Bytes> {
         let mut texts = BTreeMap::new();
-        for replica in self.replicas.serving() {
+        for replica in self.replicas.serving().filter_map(Router::serving) {
             if texts.len() == digests.len() {
                 break;
             }

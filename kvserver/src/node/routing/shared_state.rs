@@ -12,9 +12,9 @@ use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::dispatch::{Dispatcher, changes_shared};
-use super::replicas::Replica;
 use crate::frontend::{ClientSession, IsWanted};
 use crate::node::replica::visit;
+use crate::node::request::Replica;
 
 impl Dispatcher {
     /// Returns the outcome of a batch that the root has run, once the partitions have its changes.
@@ -37,7 +37,7 @@ impl Dispatcher {
         }
         match self.share(session, is_wanted) {
             Err(failure)
-                if self.replicas.routes().is_split() || !gauges.placement().is_default() =>
+                if self.replicas.routes().is_split() || !gauges.placement().is_unsplit() =>
             {
                 let reason = format!("some partitions may lack the change so far: {failure}");
                 Err(ExecuteFailure::Indefinite(reason))
@@ -52,7 +52,7 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
         let read = Request { read_only: true, ..request_of(Call::internal(Internal::Shared, [])) };
-        let replies = self.replicas.root().router.route(&read, is_wanted)?.replies;
+        let replies = self.replicas.root_router().route(&read, is_wanted)?.replies;
         let [Frame::Array(reply)] = &replies[..] else { return Err(unexpected(&replies)) };
         // Without a state, the root has not split: its children will inherit the change.
         let [Frame::Integer(version), Frame::Bulk(state)] = &reply[..] else { return Ok(()) };
@@ -74,7 +74,7 @@ pub(crate) fn share_from_own_root(root: &Replica, partition: &Replica) {
     }) else {
         return;
     };
-    if let Err(failure) = partition.router.leader.execute(&share_request(version, state.into())) {
+    if let Err(failure) = partition.leader.execute(&share_request(version, state.into())) {
         log::debug!("group {} lacks shared state {version}: {failure}", partition.group_id());
     }
 }

@@ -1,5 +1,6 @@
 //! Serves the admin client's request to compact the logs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use squall_rpc::proto::kv::CompactResponse;
 
 use super::failure::failed;
 use crate::node::replica::RaftGroup;
+use crate::node::request::Replica;
 use crate::node::routing::Replicas;
 
 /// How long the logs may take to shrink after the snapshots.
@@ -23,8 +25,12 @@ pub(super) fn compact(replicas: &Replicas) -> Result<CompactResponse, Status> {
     if replicas.all().any(|replica| replica.shared.gauges.has_unsaved_children.load(Relaxed)) {
         return Err(failed("a split in progress needs the log; repeat this when it has ended"));
     }
-    let groups = Vec::from_iter(replicas.root_and_partitions().map(|own| &own.shared.group));
-    let log_size = |group: &&RaftGroup| match group.status() {
+    // A replica that joins has nothing to compact.
+    let serves = |own: &Arc<Replica>| own.group_id().is_root() || own.shared.serves_keys();
+    let groups = Vec::from_iter(
+        replicas.root_and_partitions().filter(serves).map(|own| own.shared.group.clone()),
+    );
+    let log_size = |group: &RaftGroup| match group.status() {
         Some(status) => Ok(status.log_disk_bytes),
         None => Err(failed("the node is stopping")),
     };

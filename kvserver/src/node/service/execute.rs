@@ -23,8 +23,10 @@ use super::failure::failed;
 use super::held::HeldResponses;
 use crate::frontend::{BackendError, ClientSession, Completed, FrontEnd};
 use crate::node::admin::Admin;
-use crate::node::request::{ExecuteResult, SpanQueue, Write, execute_admitted, response_to_wire};
-use crate::node::routing::{Dispatcher, Replica};
+use crate::node::request::{
+    ExecuteResult, Replica, SpanQueue, Write, execute_admitted, response_to_wire,
+};
+use crate::node::routing::Dispatcher;
 use crate::node::shared::Shared;
 use crate::trace_parent::TraceParent;
 
@@ -96,7 +98,7 @@ impl ExecuteService {
             Ok(Write { request, parsed: received })
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
-        let results = replica.router.leader.write_bundle(&writes);
+        let results = replica.leader.write_bundle(&writes);
 
         let mut bundle = BundleResponse::default();
         let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;
@@ -110,6 +112,18 @@ impl ExecuteService {
             bundle.responses.push(response);
         }
         Ok(proto::encode(&bundle))
+    }
+
+    /// Refers the sender to the `leader` of a group that this node lacks.
+    pub fn refer(&self, method: Method, body: Bytes, leader: Option<u64>) -> Result<Bytes, Status> {
+        let referral = Err(ExecuteFailure::NotLeader { leader });
+        let response = self.encode_response(referral, Method::KV_EXECUTE_BATCH);
+        if method != Method::KV_EXECUTE_BUNDLE {
+            return Ok(response);
+        }
+        let BundleRequest { requests } = proto::decode(body)?;
+        let responses = vec![response; requests.len()];
+        Ok(proto::encode(&BundleResponse { responses, held: Vec::new() }))
     }
 
     /// Decodes commands that are given by their names.
@@ -224,7 +238,7 @@ fn execute_as_leader(
     peer: &PeerIdentity,
     request: &Request<Batch>,
 ) -> ExecuteResult {
-    let leader = &replica.router.leader;
+    let leader = &replica.leader;
     // A node of this level divides a refused batch itself; a client has no level.
     if peer.feature_level >= features::SAFEGUARDS {
         leader.execute(request)

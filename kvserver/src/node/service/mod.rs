@@ -24,8 +24,8 @@ use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
-use super::request::serve_read_index;
-use super::routing::Replica;
+use super::relay::{serve_changes, serve_poll};
+use super::request::{Replica, Router, serve_read_index};
 use super::shared::Shared;
 use super::upkeep::{serve_presence, serve_report};
 
@@ -64,9 +64,44 @@ impl Service {
         self.shared.origins.refused().contains(&node)
     }
 
-    /// Returns the replica that a method addresses, if the node has started it.
-    fn replica_of(&self, method: Method) -> Option<&Arc<Replica>> {
-        self.admin.partitions.replicas.get(GroupId::new(method.group())?)
+    fn router_of(&self, method: Method) -> Option<&Router> {
+        self.admin.partitions.replicas.router(GroupId::new(method.group())?)
+    }
+
+    /// Returns the replica that a method addresses. One that joins takes only Raft's messages.
+    fn replica_of(&self, method: Method) -> Option<Arc<Replica>> {
+        let router = self.router_of(method)?;
+        match method.of_group(0) {
+            Method::RAFT_MESSAGES | Method::RAFT_SNAPSHOT_CHUNK => router.replica(),
+            _ => router.serving(),
+        }
+    }
+
+    /// Serves a node that lacks a partition, whether or not this one has it.
+    fn serve_poll(&self, method: Method, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        let router = self.router_of(method).ok_or_else(|| self.lacks_group(method))?;
+        let access = router.access().ok_or_else(|| failed("every node has the root"))?;
+        let partitions = self.admin.partitions.replicas.routers().map(|other| other.partition);
+        let children = Vec::from_iter(partitions.filter(|it| it.parent == router.group_id()));
+        let own = access.serving();
+        let sources = (own.as_ref().map(|own| &*own.shared), &*access.remote);
+        let bytes_max = self.admin.config.settings.limits().command_bytes_max();
+        serve_poll(sources, &children, from, body, bytes_max)
+    }
+
+    fn serve_without_replica(&self, method: Method, body: Bytes) -> Result<Bytes, Status> {
+        match method.of_group(0) {
+            kind @ (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_BUNDLE) => {
+                let leader = self.router_of(method).and_then(Router::leader);
+                self.execute.refer(kind, body, leader.filter(|id| *id != self.shared.id))
+            }
+            _ => Err(self.lacks_group(method)),
+        }
+    }
+
+    fn lacks_group(&self, method: Method) -> Status {
+        let problem = format!("node {} has no group {}", self.shared.id, method.group());
+        Status::new(StatusCode::Overloaded, problem)
     }
 
     fn serve_members(&self, body: Bytes, majority: MajorityCheck) -> Result<Bytes, Status> {
@@ -85,10 +120,12 @@ impl Service {
     }
 }
 
-/// Lists the members of a partition, or transfers its leadership. They change only with the root's.
+/// Lists the members of a partition, or transfers its leadership. They follow the root's layout.
 fn serve_partition_members(shared: &Shared, request: &MembersRequest) -> Result<Bytes, Status> {
     if !matches!(Action::try_from(request.action), Ok(Action::List | Action::Transfer)) {
-        return Err(failed("the members of a partition follow those of the root"));
+        return Err(failed(
+            "the members of a partition follow the layout; see `kvctl partition move`",
+        ));
     }
     Ok(proto::encode(&shared.new_member_changes().serve(request, MajorityCheck::Required)))
 }
@@ -118,19 +155,20 @@ impl Handler for Service {
     }
 
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
-        let Some(replica) = self.replica_of(context.method) else {
-            let problem =
-                format!("node {} has no group {}", self.shared.id, context.method.group());
-            return Err(Status::new(StatusCode::Overloaded, problem));
-        };
-        let shared = &*replica.shared;
-        let Shared { group, front_state, .. } = shared;
         let method = context.method.of_group(0);
         let node = node_id(&context.peer);
         // Reports stay available, so that the console can show the conflict.
         if method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
             return Err(failed("the nodes started from different states"));
         }
+        if let (Method::KV_RELAY, Some(from)) = (method, node) {
+            return self.serve_poll(context.method, from, body);
+        }
+        let Some(replica) = &self.replica_of(context.method) else {
+            return self.serve_without_replica(context.method, body);
+        };
+        let shared = &*replica.shared;
+        let Shared { group, front_state, .. } = shared;
         match (method, node) {
             (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
                 self.execute.serve(replica, context, body)
@@ -139,6 +177,9 @@ impl Handler for Service {
             (Method::KV_BROADCAST, Some(from)) => {
                 Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
             }
+            (Method::KV_CHANGES, Some(_)) => serve_changes(body, |selection, seen, wait| {
+                self.admin.partitions.replicas.own_changes(replica, selection, seen, wait)
+            }),
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
             (Method::KV_MEMBERS, _) if !replica.group_id().is_root() => {
@@ -171,7 +212,7 @@ impl Handler for Service {
             }
             (Method::KV_INSPECT, _) => self.serve_inspect(&body),
             (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
-            (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body).map_err(failed),
+            (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body, node).map_err(failed),
             (Method::RAFT_SNAPSHOT_CHUNK, _)
                 if shared.gauges.has_unsaved_children.load(Relaxed) =>
             {

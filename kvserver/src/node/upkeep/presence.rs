@@ -21,7 +21,7 @@ use squall_kvserver_core::state_machine::Presence;
 use squall_raft::core::types::Term;
 use squall_rpc::{Method, UNTRACED};
 
-use crate::node::request::Router;
+use crate::node::request::Replica;
 use crate::node::shared::Shared;
 
 /// How long a node holds the open call.
@@ -48,12 +48,13 @@ pub(super) struct OwnerWatch {
 #[derive(Clone)]
 struct Prober {
     shared: Arc<Shared>,
-    router: Arc<Router>,
+    replica: Arc<Replica>,
 }
 
 impl OwnerWatch {
-    pub fn new(shared: Arc<Shared>, router: Arc<Router>) -> Self {
-        Self { prober: Prober { shared, router }, watchers: BTreeMap::new() }
+    pub fn new(replica: Arc<Replica>) -> Self {
+        let shared = replica.shared.clone();
+        Self { prober: Prober { shared, replica }, watchers: BTreeMap::new() }
     }
 
     /// Checks all owners once per term. From the next round on, keeps a watcher for each.
@@ -103,7 +104,7 @@ impl Prober {
         if owner == self.shared.front_state.owner {
             return true;
         }
-        let Some(client) = self.shared.peers.client(owner.node_id) else { return false };
+        let Some(client) = self.shared.node_peers.client(owner.node_id) else { return false };
         let request = [&owner.run.to_le_bytes()[..], &[wait as u8]].concat();
         let timeout = match wait {
             Wait::None => TIMEOUT,
@@ -118,7 +119,7 @@ impl Prober {
         if self.leads(term) {
             let batch = Batch { waiting: Waiting::Absent(absent), ..Batch::default() };
             // After a failure the owners are still listed, and the next round finds them.
-            let _ = self.router.leader.execute(&Request::of(None, batch));
+            let _ = self.replica.leader.execute(&Request::of(None, batch));
         }
     }
 }

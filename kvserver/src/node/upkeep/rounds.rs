@@ -18,7 +18,7 @@ use super::leader_wait::LeaderWait;
 use super::presence::OwnerWatch;
 use crate::frontend::LeaderLoss;
 use crate::node::cluster::is_clock_off;
-use crate::node::request::Router;
+use crate::node::request::Replica;
 use crate::node::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -27,18 +27,19 @@ const TICKS_MAX: usize = 256;
 
 struct Upkeep<'a> {
     shared: &'a Shared,
-    router: &'a Router,
+    replica: &'a Replica,
     owner_watch: OwnerWatch,
     leader_wait: LeaderWait,
     /// Whether the wall clock was off in the previous round.
     was_clock_off: bool,
 }
 
-pub(crate) fn run_rounds(shared: &Arc<Shared>, router: &Arc<Router>) {
+pub(crate) fn run_rounds(replica: &Arc<Replica>) {
+    let shared = &replica.shared;
     let mut upkeep = Upkeep {
         shared,
-        router,
-        owner_watch: OwnerWatch::new(shared.clone(), router.clone()),
+        replica,
+        owner_watch: OwnerWatch::new(replica.clone()),
         leader_wait: LeaderWait::default(),
         was_clock_off: false,
     };
@@ -55,12 +56,14 @@ impl Upkeep<'_> {
         if is_root {
             self.leader_wait.check(self.shared, raft);
             self.watch_wall_clock();
+        } else {
+            self.shared.backlog.expire();
         }
         self.shared.transport.leader_watch.record_round(INTERVAL, raft.leader);
         if self.shared.unless_lost(raft.leader).is_none() {
             self.wait_for_leader(raft);
         }
-        if self.has_keys() && self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
+        if self.shared.serves_keys() && self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
             self.shared.front_state.disconnect_waiting_clients();
         }
         if raft.leader == Some(raft.id) {
@@ -70,13 +73,8 @@ impl Upkeep<'_> {
         }
     }
 
-    /// Clients do not depend on a group that has split.
-    fn has_keys(&self) -> bool {
-        !self.shared.has_children()
-    }
-
     fn wait_for_leader(&self, raft: &Status) {
-        if self.has_keys() {
+        if self.shared.serves_keys() {
             self.shared.front_state.access.expire_confirmation();
         }
         // A learner that has moved would never send a message of its own.
@@ -99,8 +97,8 @@ impl Upkeep<'_> {
             }
             group.propose(Proposal::tick(now_ms).encode())?;
         }
-        let leader = &self.router.leader;
-        if self.has_keys() && leader.memory.excess_bytes() > 0 {
+        let leader = &self.replica.leader;
+        if self.shared.serves_keys() && leader.memory.excess_bytes() > 0 {
             let _ = leader.evict();
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use squall_api::partitions::{Partition, Seat, SeatState};
 use squall_client::config::ClusterConfig;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
@@ -65,7 +66,14 @@ pub(crate) fn serve_report(
     request: &[u8],
 ) -> serde_json::Result<Bytes> {
     let report: Report = serde_json::from_slice(request)?;
-    let lag = shared.sites.record_report(from, report, own, |time_ms| shared.age_of(time_ms));
+    let layout = shared.gauges.layout();
+    let has_seat = |own: &&GroupProgress| {
+        let Partition { group, parent, .. } = own.partition;
+        let is_theirs = |seat: &Seat| seat.node == from && seat.state == SeatState::Settled;
+        group.is_root() || layout.seats(group, parent).is_none_or(|all| all.iter().any(is_theirs))
+    };
+    let own = Vec::from_iter(own.iter().filter(has_seat).copied());
+    let lag = shared.sites.record_report(from, report, &own, |time_ms| shared.age_of(time_ms));
     let lag_ms = lag.filter(|_| shared.is_leader()).map(|lag| lag.as_millis() as u64);
     serde_json::to_vec(&ReportResponse { lag_ms }).map(Bytes::from)
 }

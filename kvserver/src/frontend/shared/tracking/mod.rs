@@ -2,7 +2,8 @@
 //!
 //! The applier reports reads and changes in the order of the log, so each change after a read
 //! invalidates it, whichever node took the write. A node that lags lacks the latest changes:
-//! a watchdog then invalidates everything.
+//! a watchdog then invalidates everything. For a partition that the node lacks, the leader's
+//! backlog has the same steps in the same order.
 
 mod table;
 
@@ -19,6 +20,7 @@ use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::Store;
+use squall_kvserver_core::store::users::Users;
 
 use self::table::Table;
 pub(crate) use self::table::{Tracker, for_resp2};
@@ -28,6 +30,38 @@ use crate::sync::{StdMutex, StdMutexGuard};
 /// The sum of these two stays below the 2 s of staleness that `docs/caching.md` guarantees.
 const LAG_MAX: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// One thing that a request has done to the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum KeyStep {
+    /// Its client tracks the key from now on.
+    Read(Bytes),
+    Changed {
+        key: Bytes,
+        /// Time has caused it, and no client.
+        is_expiry: bool,
+    },
+    ChangedAll,
+}
+
+impl KeyStep {
+    /// Returns the tracked reads and the changes of the store's last request, in their order.
+    pub(super) fn all_of(store: &Store) -> impl Iterator<Item = Self> {
+        let mut reads = store.tracked_reads().iter().peekable();
+        let mut changes = store.changes().iter().enumerate().peekable();
+        std::iter::from_fn(move || {
+            let position = changes.peek().map_or(usize::MAX, |(position, _)| *position);
+            if let Some(read) = reads.next_if(|read| read.changes_before <= position) {
+                return Some(Self::Read(read.key.clone()));
+            }
+            let (_, change) = changes.next()?;
+            Some(match change.key().map(Bytes::copy_from_slice) {
+                Some(key) => Self::Changed { key, is_expiry: change.is_expiry() },
+                None => Self::ChangedAll,
+            })
+        })
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Tracking {
@@ -44,7 +78,7 @@ impl Tracking {
     }
 
     #[inline]
-    pub(super) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.is_used.load(Relaxed)
     }
 
@@ -74,40 +108,40 @@ impl Tracking {
         }
     }
 
-    /// Replays the reads and the changes of the last entry, in their order. `reader` is the entry's
-    /// client, if it is on this node. `writer` is that client if it has made all the changes.
-    pub(super) fn replay_entry(&self, store: &Store, reader: Option<u64>, writer: Option<u64>) {
+    /// Replays the steps of a request. `reader` is its client, if that is on this node. `writer` is
+    /// that client if it has made all the changes.
+    pub(super) fn replay(
+        &self,
+        steps: impl Iterator<Item = KeyStep>,
+        users: &Users,
+        reader: Option<u64>,
+        writer: Option<u64>,
+    ) {
         let mut table = self.lock();
-        let mut reads =
-            paced(store.tracked_reads()).filter_map(|read| Some((read, reader?))).peekable();
         // For broadcast mode: the changed keys, each with its only writer if that is known.
         let mut changed = BTreeMap::new();
         let mut has_changed_all = false;
-        for (position, change) in paced(store.changes().iter()).enumerate() {
-            while let Some((read, reader)) =
-                reads.next_if(|(read, _)| read.changes_before <= position)
-            {
-                table.remember(&read.key, reader);
+        for step in paced(steps) {
+            match step {
+                KeyStep::Read(key) => reader.into_iter().for_each(|id| table.remember(&key, id)),
+                KeyStep::Changed { key, is_expiry } => {
+                    let writer = if is_expiry { None } else { writer };
+                    table.invalidate(&key, writer);
+                    if table.has_broadcast_trackers() {
+                        let only_writer = changed.entry(key).or_insert(writer);
+                        *only_writer = only_writer.and(writer);
+                    }
+                }
+                KeyStep::ChangedAll => {
+                    table.forget_keys();
+                    has_changed_all = true;
+                }
             }
-            let Some(key) = change.key().map(Bytes::copy_from_slice) else {
-                table.forget_keys();
-                has_changed_all = true;
-                continue;
-            };
-            let writer = if change.is_expiry() { None } else { writer };
-            table.invalidate(&key, writer);
-            if table.has_broadcast_trackers() {
-                let only_writer = changed.entry(key).or_insert(writer);
-                *only_writer = only_writer.and(writer);
-            }
-        }
-        for (read, reader) in reads {
-            table.remember(&read.key, reader);
         }
         if has_changed_all {
             table.invalidate_all();
         } else if !changed.is_empty() {
-            table.broadcast(&changed, store.users());
+            table.broadcast(&changed, users);
         }
     }
 
@@ -161,7 +195,7 @@ fn spawn_probe(
             cluster.execute(&mut session, Arc::new(read), BatchKind::Read, ALWAYS_WANTED).is_ok()
         });
         // After a split, the reads may have missed a child.
-        if is_current && cluster.groups() == groups {
+        if is_current && cluster.follow_keys() && cluster.groups() == groups {
             *current_at.lock() = session.received;
         }
     });

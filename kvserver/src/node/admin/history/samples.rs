@@ -74,7 +74,7 @@ impl Counters {
     fn read(replicas: &Replicas) -> Self {
         let shared = &replicas.root().shared;
         let stages = totals::write_latencies(replicas).into_iter().take(Stage::ALL.len());
-        let partitions = replicas.root_and_partitions().skip(1);
+        let partitions = replicas.routers().skip(1);
         Self {
             at: Instant::now(),
             end_ms: shared.cluster_time_ms() / SAMPLE_MS * SAMPLE_MS,

@@ -30,7 +30,7 @@ pub(crate) struct Leader {
     writes: Bundler<Write, ExecuteResult>,
     pub memory: MemoryLimits,
     /// Of the writes that this node has led.
-    pub latencies: Arc<Latencies>,
+    latencies: Arc<Latencies>,
 }
 
 /// As [`Request::opens_session`], for a parsed batch.
@@ -46,7 +46,7 @@ impl Leader {
             reads: Bundler::default(),
             writes: Bundler::default(),
             memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
-            latencies: Arc::default(),
+            latencies: shared.node_gauges.of(shared.partition.group).latencies.clone(),
             shared,
         }
     }

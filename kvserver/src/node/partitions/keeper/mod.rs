@@ -1,17 +1,21 @@
-//! The task that gives a node a replica of each partition, and deletes those that have retired.
+//! The task that gives a node a replica for each of its seats, and a route to each other partition.
+//! It deletes the replicas that have retired or moved away.
 //!
 //! A partition starts from its snapshot, from its parent's seal, or empty. Empty is always safe:
 //! the member is then one that lags. But it costs a transfer of the whole state, and a majority of
 //! such members could not elect a leader. So the keeper waits while an ancestor may still apply the
 //! seal.
 
+mod seats;
+
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use squall_api::partitions::{GroupId, Partition, PartitionMap, Split, Stage};
+use squall_api::partitions::{GroupId, Layout, Partition, PartitionMap, Split, Stage};
 use squall_hook::spawn_named;
 use squall_kvserver_core::state_machine::{KvStateMachine, Offspring};
 use squall_raft::RaftError;
@@ -20,13 +24,17 @@ use squall_raft::core::types::SnapshotMeta;
 use squall_raft::group::Seed;
 
 use super::Partitions;
+use super::factory::Inventory;
 use super::files::{self, Stored};
+use super::roster;
+use crate::frontend::Backlog;
 use crate::node::error::NodeError;
 use crate::node::replica::{stop_group, visit};
-use crate::node::routing::{Replica, in_parallel};
+use crate::node::request::{Replica, Router};
+use crate::node::routing::in_parallel;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// While a split is in progress.
+/// While a split or a move is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 /// The records of one step of a preparation, which takes the applier about 0.3 ms.
 const PREPARED_RECORDS: usize = 1000;
@@ -48,7 +56,13 @@ pub(super) struct Keeper {
     children: BTreeMap<GroupId, Child>,
     /// Of each parent, the children that lack a snapshot.
     unsaved: BTreeMap<GroupId, Vec<GroupId>>,
-    /// The groups that this node has deleted.
+    /// The epoch of each partition that has files.
+    epochs: BTreeMap<GroupId, u64>,
+    /// When each of them was last started.
+    started_at: BTreeMap<GroupId, Instant>,
+    /// See [`Self::has_joined`].
+    has_joined: Cell<bool>,
+    /// The groups that have split, and that this node has deleted.
     retired: BTreeSet<GroupId>,
     /// The latest failure, so that the log has it once.
     failure: Option<String>,
@@ -57,6 +71,7 @@ pub(super) struct Keeper {
 /// The state with which a partition starts after its parent's seal.
 struct Child {
     partition: Partition,
+    epoch: u64,
     machine: KvStateMachine,
     seed: Seed,
     is_candidate: bool,
@@ -66,10 +81,14 @@ impl Keeper {
     pub fn new(
         partitions: Arc<Partitions>,
         seals: Receiver<Offspring>,
-        stored: Vec<Stored>,
-        retired: Vec<GroupId>,
+        inventory: Inventory,
     ) -> Self {
+        let Inventory { stored, epochs, retired, .. } = inventory;
+        let running = partitions.replicas.all().map(|replica| (replica.group_id(), Instant::now()));
         Self {
+            started_at: running.collect(),
+            epochs,
+            has_joined: Cell::new(false),
             partitions,
             seals,
             waiting: stored.into_iter().map(|stored| (stored.partition.group, stored)).collect(),
@@ -94,7 +113,8 @@ impl Keeper {
             for offspring in Vec::from_iter(first.into_iter().chain(self.seals.try_iter())) {
                 self.adopt(offspring);
             }
-            pause = self.run_round(&root.gauges.placement().map).unwrap_or_else(|error| {
+            let (map, layout) = root.gauges.map_and_layout();
+            pause = self.run_round(&map, &layout).unwrap_or_else(|error| {
                 let text = error.to_string();
                 if self.failure.replace(text.clone()).is_none_or(|earlier| earlier != text) {
                     log::warn!("the replicas wait for the disk: {text}");
@@ -105,17 +125,25 @@ impl Keeper {
     }
 
     /// Returns the pause before the next round.
-    fn run_round(&mut self, map: &PartitionMap) -> Result<Duration, NodeError> {
-        self.start_children()?;
+    fn run_round(&mut self, map: &PartitionMap, layout: &Layout) -> Result<Duration, NodeError> {
+        let started = self.start_children();
+        // A full disk must not keep the clients from the other nodes, nor the files from deletion.
+        self.route_to_others(map);
+        let is_joining = self.hand_over();
+        self.leave_seats(layout)?;
+        started?;
         self.release_parents();
-        self.start_orphans(map)?;
+        self.take_seats(map, layout)?;
+        if self.partitions.factory.file.cluster.settings.memory_bytes_max > 0 {
+            self.find_neighbours(layout);
+        }
         self.delete_retired(map)?;
         for replica in self.partitions.replicas.all() {
             replica.shared.last_entries.expire();
             if replica.shared.has_children() {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
-            } else if !replica.group_id().is_root() {
-                publish_progress(replica);
+            } else if !replica.group_id().is_root() && replica.shared.serves_keys() {
+                publish_progress(&replica);
             }
         }
         let split = map.current();
@@ -125,20 +153,28 @@ impl Keeper {
         };
         Ok(match split {
             _ if !is_prepared => Duration::ZERO,
-            None if self.unsaved.is_empty() => IDLE_INTERVAL,
+            None if self.unsaved.is_empty() && !is_joining => IDLE_INTERVAL,
             _ => BUSY_INTERVAL,
         })
     }
 
-    /// Whether the node has neither started nor deleted the group.
-    fn lacks(&self, group: GroupId) -> bool {
-        self.partitions.replicas.get(group).is_none() && !self.retired.contains(&group)
+    /// Whether the node may start the replica of a seat: it has neither started nor deleted it.
+    fn lacks(&self, group: GroupId, epoch: u64) -> bool {
+        self.partitions.replicas.get(group).is_none()
+            && !self.retired.contains(&group)
+            && self.epochs.get(&group).is_none_or(|own| *own == epoch)
+            && self.partitions.vacated.lock().get(&group).is_none_or(|last| *last < epoch)
     }
 
-    fn open(&mut self, partition: Partition) -> Result<(), NodeError> {
-        if self.lacks(partition.group) && !self.waiting.contains_key(&partition.group) {
-            self.waiting
-                .insert(partition.group, self.partitions.factory.open_partition(partition)?);
+    fn open(&mut self, partition: Partition, epoch: u64) -> Result<(), NodeError> {
+        let group = partition.group;
+        if self.lacks(group, epoch) && !self.waiting.contains_key(&group) {
+            // Before the files, so that a part of them is deleted, too.
+            self.epochs.insert(group, epoch);
+            match self.partitions.factory.open_partition(partition, epoch)? {
+                Some(stored) => drop(self.waiting.insert(group, stored)),
+                None => drop(self.partitions.vacated.lock().insert(group, epoch)),
+            }
         }
         Ok(())
     }
@@ -148,7 +184,12 @@ impl Keeper {
     fn prepare(&mut self, split: &Split) -> Result<bool, NodeError> {
         let partitions = self.partitions.clone();
         let Some(parent) = partitions.replicas.get(split.parent) else { return Ok(true) };
-        split.children.iter().try_for_each(|child| self.open(*child))?;
+        // One that still joins may leave again, and a new node may be replaying the root's log.
+        let is_member = parent.shared.members.get().contains(parent.shared.id);
+        if !is_member || !self.has_joined() {
+            return Ok(true);
+        }
+        split.children.iter().try_for_each(|child| self.open(*child, parent.epoch))?;
         if parent.shared.gauges.placement().partition != parent.shared.partition {
             // It is sealed, or has no state yet.
             return Ok(true);
@@ -172,13 +213,18 @@ impl Keeper {
         let Offspring { seal, position, children, .. } = offspring;
         let position = SnapshotMeta { index: position.index, term: position.term };
         let id = self.partitions.replicas.root().shared.id;
+        // The children have the seats of their parent. A node that has joined it later has none.
+        let epoch = self.epochs.get(&seal.split.parent).copied().unwrap_or(0);
+        let incarnation = roster::incarnation(self.partitions.factory.incarnation, epoch);
+        let is_member = seal.members.admits(id, incarnation);
         let mut unsaved = Vec::new();
         for ((partition, candidate), machine) in
             seal.split.children.into_iter().zip(seal.candidates).zip(children)
         {
-            if self.lacks(partition.group) {
+            if is_member && self.lacks(partition.group, epoch) {
                 let seed = Seed::new(position, seal.members.clone());
-                let child = Child { partition, machine, seed, is_candidate: candidate == id };
+                let child =
+                    Child { partition, epoch, machine, seed, is_candidate: candidate == id };
                 self.children.insert(partition.group, child);
                 unsaved.push(partition.group);
             } else {
@@ -190,8 +236,10 @@ impl Keeper {
     }
 
     fn start_children(&mut self) -> Result<(), NodeError> {
-        for partition in Vec::from_iter(self.children.values().map(|child| child.partition)) {
-            self.open(partition)?;
+        let seats = Vec::from_iter(self.children.values().map(|it| (it.partition, it.epoch)));
+        for (partition, epoch) in seats {
+            self.open(partition, epoch)?;
+            self.started_at.insert(partition.group, Instant::now());
         }
         let children = std::mem::take(&mut self.children).into_iter();
         let with_files =
@@ -213,15 +261,16 @@ impl Keeper {
     fn release_parents(&mut self) {
         let replicas = &self.partitions.replicas;
         let is_saved = |group: &GroupId| {
-            self.retired.contains(group)
+            // Without files it has retired, or moved away.
+            !self.epochs.contains_key(group)
                 || replicas.get(*group).is_some_and(|child| child.is_saved())
         };
         let released = self.unsaved.iter().filter(|(_, children)| children.iter().all(is_saved));
         for parent in Vec::from_iter(released.map(|(parent, _)| *parent)) {
             self.unsaved.remove(&parent);
-            let parent = replicas.of(parent).shared.clone();
-            parent.gauges.has_unsaved_children.store(false, Relaxed);
-            if parent.partition.group.is_root() {
+            replicas.of(parent).gauges().own.has_unsaved_children.store(false, Relaxed);
+            if parent.is_root() {
+                let parent = replicas.root().shared.clone();
                 // The group logs a failure, and tries again.
                 spawn_named(parent.task_name("release"), move || {
                     drop(parent.group.take_snapshot())
@@ -230,29 +279,9 @@ impl Keeper {
         }
     }
 
-    /// Starts the partitions whose seal this node has missed, or that have lost their state.
-    fn start_orphans(&mut self, map: &PartitionMap) -> Result<(), NodeError> {
-        let live = map.partitions();
-        live.iter().try_for_each(|partition| self.open(*partition))?;
-        let exists = |stored: &Stored| stored.has_run() || live.contains(&stored.partition);
-        let is_orphan = |stored: &&Stored| {
-            exists(stored)
-                && map.stage_of(stored.partition.group) != Some(Stage::Retired)
-                && !self.may_inherit(stored.partition, map)
-        };
-        for group in Vec::from_iter(
-            self.waiting.values().filter(is_orphan).map(|stored| stored.partition.group),
-        ) {
-            if let Some(stored) = self.waiting.remove(&group) {
-                start(&self.partitions, stored, None);
-            }
-        }
-        Ok(())
-    }
-
     /// Whether an ancestor on this node may still apply the seal that creates `partition`.
     fn may_inherit(&self, partition: Partition, map: &PartitionMap) -> bool {
-        let may_seal = |ancestor: &Arc<Replica>| {
+        let may_seal = |ancestor: Arc<Replica>| {
             let (shared, group) = (&ancestor.shared, ancestor.group_id());
             // The other members may have deleted it, and then it gets no further entry.
             let is_stuck = || {
@@ -264,7 +293,7 @@ impl Keeper {
             let has_state = shared.gauges.placement().partition == shared.partition;
             (has_state && !is_stuck()) || shared.gauges.has_unsaved_children.load(Relaxed)
         };
-        let is_ancestor = |replica: &&Arc<Replica>| {
+        let is_ancestor = |replica: &Arc<Replica>| {
             let own = replica.shared.partition;
             own.group < partition.group && own.scope.includes(partition.scope)
         };
@@ -272,15 +301,19 @@ impl Keeper {
             && self.partitions.replicas.all().filter(is_ancestor).any(may_seal)
     }
 
-    /// Deletes the groups that have retired, once all partitions run here and none needs them.
+    /// Deletes the groups that have retired, once all partitions have routes and none needs them.
     fn delete_retired(&mut self, map: &PartitionMap) -> Result<(), NodeError> {
         let partitions = self.partitions.clone();
-        if map.partitions().iter().any(|partition| self.lacks(partition.group)) {
+        let is_unrouted = |it: &Partition| {
+            partitions.replicas.router(it.group).is_none() && !self.retired.contains(&it.group)
+        };
+        if map.partitions().iter().any(is_unrouted) {
             return Ok(());
         }
         let retired = map.splits.iter().filter(|split| split.stage == Stage::Retired);
         for group in retired.map(|split| split.parent).filter(|group| !group.is_root()) {
-            let replica = partitions.replicas.get(group).map(|replica| &replica.shared);
+            let replica = partitions.replicas.get(group);
+            let replica = replica.as_ref().map(|replica| &replica.shared);
             let is_needed =
                 || replica.is_some_and(|own| own.gauges.has_unsaved_children.load(Relaxed));
             if self.retired.contains(&group) || is_needed() {
@@ -290,24 +323,34 @@ impl Keeper {
                 replica.last_entries.save(&replica.group);
                 stop_group(&replica.group);
                 replica.peers.close();
+                replica.backlog.close();
             }
             self.waiting.remove(&group);
             let startup = &partitions.factory.startup;
             files::retire(&startup.dir, group).map_err(|source| startup.system_error(source))?;
             self.retired.insert(group);
-            log::info!("node {} has deleted group {group}", startup.identity.node_id);
+            if self.epochs.remove(&group).is_some() {
+                log::info!("node {} has deleted group {group}", startup.identity.node_id);
+            }
         }
         Ok(())
     }
 }
 
-/// Starts a replica, and routes requests to it. A failure stops the node.
+/// Starts a replica. One that has inherited its state serves at once, unless the node's requests go
+/// to other nodes already. A failure stops the node.
 fn start(
     partitions: &Arc<Partitions>,
     stored: Stored,
     child: Option<(KvStateMachine, Seed)>,
 ) -> Option<Arc<Replica>> {
-    let replica = match partitions.factory.start(stored, child) {
+    let (replicas, partition) = (&partitions.replicas, stored.partition);
+    if child.is_none() && replicas.router(partition.group).is_none() {
+        replicas.add(partition, None);
+    }
+    let access = replicas.router(partition.group).and_then(Router::access);
+    let backlog = if access.is_some() { Backlog::joining() } else { Backlog::serving() };
+    let replica = match partitions.factory.start(stored, child, backlog) {
         Ok(replica) => Arc::new(replica),
         Err(error) => {
             log::error!("{error}");
@@ -318,17 +361,21 @@ fn start(
             return None;
         }
     };
-    publish_progress(&replica);
-    partitions.replicas.add(replica.clone());
+    if let Some(access) = access {
+        access.add_joining(replica.clone());
+    } else {
+        publish_progress(&replica);
+        replicas.add(partition, Some(replica.clone()));
+    }
     partitions.start_tasks_of(&replica);
-    // Watchers continue at the children.
-    let has_split = |other: &&Arc<Replica>| other.shared.has_children();
-    partitions
-        .replicas
-        .all()
-        .filter(has_split)
-        .for_each(|parent| parent.shared.change_feed.close());
+    close_parents_feeds(partitions);
     Some(replica)
+}
+
+/// Has the watchers of the groups that have split continue at the children.
+fn close_parents_feeds(partitions: &Partitions) {
+    let parents = partitions.replicas.all().filter(|replica| replica.shared.has_children());
+    parents.for_each(|parent| parent.shared.change_feed.close());
 }
 
 /// `WAIT` compares all partitions, also those that have had no request since their snapshot.

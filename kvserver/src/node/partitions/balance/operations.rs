@@ -1,0 +1,235 @@
+//! Checks an operator's change of the layout, and records it in the root.
+
+use std::time::Duration;
+
+use squall_api::features;
+use squall_api::partitions::OperationResponse::{self, Done, NotNow, Refused};
+use squall_api::partitions::{
+    DATABASES, GroupId, NodeRecord, Operation, Partition, PartitionsRequest, RACK_BYTES_MAX,
+    REPLICAS_MAX, Seat, WEIGHT_MAX,
+};
+use squall_balancer::Health;
+use squall_client::execute::needs_upgrade;
+use squall_raft::core::types::NodeId;
+
+use super::settle::settle;
+use super::situation::{Newcomers, Situation};
+use super::steps::{joining_seat, reseat};
+use crate::node::partitions::Partitions;
+
+/// The leader may make several attempts, each of which waits for the reports.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+/// The balancer may change the layout meanwhile.
+const ATTEMPTS_MAX: usize = 4;
+
+type Checked<T = ()> = Result<T, OperationResponse>;
+
+impl Partitions {
+    /// Blocks until the root's leader has recorded or refused the change.
+    pub(in crate::node::partitions) fn operate(&self, operation: Operation) -> OperationResponse {
+        let request = PartitionsRequest::Operate(operation.clone());
+        self.call_root_leader(&request, LEADER_TIMEOUT)
+            .unwrap_or_else(|| self.operate_as_leader(&operation))
+    }
+
+    pub(in crate::node::partitions) fn operate_as_leader(
+        &self,
+        operation: &Operation,
+    ) -> OperationResponse {
+        let recorded = (0..ATTEMPTS_MAX).find_map(|_| self.try_operation(operation).transpose());
+        match recorded {
+            Some(Ok(version)) => Done { version },
+            Some(Err(refusal)) => refusal,
+            None => NotNow("the layout keeps changing".into()),
+        }
+    }
+
+    /// Returns the version that has the change; `None` if the layout has changed meanwhile.
+    fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
+        let no_leader = |_| NotNow("the root has no leader that a majority follows".into());
+        let mut situation = self.observe_as_leader().map_err(no_leader)?;
+        if self.replicas.root().shared.gauges.level() < features::LAYOUT {
+            return Err(NotNow(needs_upgrade(features::LAYOUT)));
+        }
+        if !situation.are_members_settled {
+            return Err(NotNow("the members are changing".into()));
+        }
+        let before = situation.layout.clone();
+        settle(&mut situation);
+        situation.apply(operation)?;
+        if situation.layout != before {
+            if !self.relayout(&mut situation).map_err(|it| NotNow(it.to_string()))? {
+                return Ok(None);
+            }
+            log::info!("an operator has changed the layout: {operation:?}");
+            situation.log_changes_since(&before);
+        }
+        Ok(Some(situation.layout.version))
+    }
+}
+
+fn ensure(holds: bool, reason: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(Refused(reason())) }
+}
+
+impl Situation {
+    fn apply(&mut self, operation: &Operation) -> Checked {
+        match *operation {
+            Operation::Move { group, from, to } => self.begin_move(group, from, to)?,
+            Operation::Unpin { group } => {
+                self.find_partition(group)?;
+                let seats = self.layout.groups.entry(group).or_default();
+                seats.iter_mut().for_each(|seat| seat.is_pinned = false);
+            }
+            Operation::SetNode { node, ref rack, weight } => {
+                set_node(self.record_mut(node)?, rack.as_deref(), weight)?;
+            }
+            Operation::Drain { node } => {
+                if !self.record_mut(node)?.is_draining {
+                    squall_balancer::check_drain(&self.cluster(Newcomers::Count), node)
+                        .map_err(|obstacle| Refused(obstacle.to_string()))?;
+                }
+                self.record_mut(node)?.is_draining = true;
+            }
+            Operation::Undrain { node } => self.record_mut(node)?.is_draining = false,
+            Operation::Forget { node } => self.forget(node)?,
+            Operation::SetReplicas { database, replicas } => {
+                self.set_replicas(database, replicas)?
+            }
+            Operation::Pause => self.layout.is_paused = true,
+            Operation::Resume => self.layout.is_paused = false,
+        }
+        Ok(())
+    }
+
+    fn record_mut(&mut self, id: NodeId) -> Checked<&mut NodeRecord> {
+        let unknown =
+            || Refused(format!("node {id} is not a member; `kvctl node list` shows them"));
+        self.layout.nodes.get_mut(&id).ok_or_else(unknown)
+    }
+
+    fn find_partition(&self, group: GroupId) -> Checked<Partition> {
+        let found = self.partitions().into_iter().find(|partition| partition.group == group);
+        found.ok_or_else(|| {
+            Refused(match group.is_root() {
+                true => "every node has group 0; `kvctl database split` makes partitions".into(),
+                false => {
+                    format!("there is no partition {group}; `kvctl partition list` shows them")
+                }
+            })
+        })
+    }
+
+    fn begin_move(&mut self, group: GroupId, from: NodeId, to: NodeId) -> Checked {
+        let partition = self.find_partition(group)?;
+        self.record_mut(from)?;
+        let is_draining = self.record_mut(to)?.is_draining;
+        let seats = self.seats(partition);
+        let seat_of = |id| seats.iter().find(|seat| seat.node == id && seat.is_wanted());
+        match (seat_of(from), seat_of(to)) {
+            (None, Some(seat)) if seat.is_pinned => return Ok(()),
+            (_, Some(_)) => {
+                return Err(Refused(format!("node {to} has partition {group} already")));
+            }
+            (None, None) => return Err(Refused(format!("node {from} has no partition {group}"))),
+            (Some(_), None) => {}
+        }
+        ensure(!is_draining, || format!("node {to} is draining"))?;
+        ensure(self.health(to, Newcomers::Count) == Health::Up, || {
+            format!("node {to} does not respond, is stopping, or has a full disk")
+        })?;
+        let site_of = |id| self.standbys.contains(&id).then(|| self.record(id).site);
+        ensure(site_of(from) == site_of(to), || {
+            format!(
+                "nodes {from} and {to} are at different sites, and each site keeps its replicas"
+            )
+        })?;
+        self.check_space(partition, to)?;
+        if self.leader(group).is_none() {
+            return Err(NotNow(format!("partition {group} has no leader")));
+        }
+        if self.is_busy(partition) {
+            return Err(NotNow(format!("partition {group} is moving or splitting")));
+        }
+        let joining = Seat { is_pinned: true, ..joining_seat(&self.layout, to) };
+        reseat(&mut self.layout, group, Some(from), Some(joining));
+        Ok(())
+    }
+
+    fn check_space(&self, partition: Partition, id: NodeId) -> Checked {
+        let has =
+            |it: &Partition| *it == partition || self.seats(*it).iter().any(|it| it.node == id);
+        let held = self.partitions().into_iter().filter(has);
+        let bytes: u64 = held.filter_map(|it| Some(self.newest(it.group)?.bytes)).sum();
+        match self.reports.get(&id).and_then(|report| report.capacity_bytes) {
+            Some(capacity) if bytes > capacity => Err(Refused(format!(
+                "node {id} would have {bytes} bytes, and its memory_bytes_max or its disk allows \
+                 {capacity}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn forget(&mut self, id: NodeId) -> Checked {
+        if !self.members.contains(id) {
+            return Ok(());
+        }
+        let is_up = self.reports.contains_key(&id);
+        for partition in self.partitions() {
+            let (group, seats) = (partition.group, self.seats(partition));
+            if seats.iter().any(|seat| seat.node == id) {
+                ensure(!is_up, || {
+                    format!(
+                        "node {id} runs, and has replicas; use `kvctl node drain {id} --wait` first"
+                    )
+                })?;
+                ensure(self.leader(group).is_some(), || {
+                    format!(
+                        "partition {group} has no majority without node {id}; start its nodes, or \
+                         see `kvserver recover`"
+                    )
+                })?;
+            }
+        }
+        self.record_mut(id)?.is_lost = !is_up;
+        Ok(())
+    }
+
+    fn set_replicas(&mut self, database: Option<u8>, replicas: u8) -> Checked {
+        ensure((1..=REPLICAS_MAX).contains(&replicas), || {
+            format!("a database has 1 to {REPLICAS_MAX} replicas, not {replicas}")
+        })?;
+        match database
+            .map(|database| (database, self.layout.replicas.get_mut(usize::from(database))))
+        {
+            None => self.layout.replicas.fill(replicas),
+            Some((_, Some(own))) => *own = replicas,
+            Some((database, None)) => {
+                let last = DATABASES - 1;
+                return Err(Refused(format!(
+                    "there is no database {database}: the numbers are 0 to {last}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn set_node(record: &mut NodeRecord, rack: Option<&str>, weight: Option<u32>) -> Checked {
+    if let Some(weight) = weight {
+        ensure((1..=WEIGHT_MAX).contains(&weight), || {
+            format!(
+                "a weight is 1 to {WEIGHT_MAX}, not {weight}; `kvctl node drain` empties a node"
+            )
+        })?;
+        record.weight = weight;
+    }
+    if let Some(rack) = rack {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        ensure(rack.len() <= RACK_BYTES_MAX && rack.bytes().all(is_plain), || {
+            format!("a rack's name has up to {RACK_BYTES_MAX} letters, digits, `.`, `-` and `_`")
+        })?;
+        record.rack = (!rack.is_empty()).then(|| rack.to_owned());
+    }
+    Ok(())
+}

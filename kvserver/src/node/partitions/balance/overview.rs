@@ -1,0 +1,180 @@
+//! Describes a situation, and the plan for it, to an operator.
+
+use std::time::Duration;
+
+use squall_api::partitions::{
+    GroupId, NodeState, NodeView, Overview, Partition, PartitionView, PartitionsRequest, Seat,
+    SeatView, StepKind, StepView,
+};
+use squall_balancer::{Action, Health, Step};
+use squall_raft::core::types::NodeId;
+
+use super::settle::settle;
+use super::situation::{Newcomers, Situation, group_of};
+use crate::node::partitions::Partitions;
+
+/// The leader confirms that it leads, and waits for the reports.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
+
+impl Partitions {
+    /// Returns the balancer's view. Blocks for the root's leader, or else for the other nodes.
+    pub fn overview(&self) -> Overview {
+        let of_leader = self.call_root_leader(&PartitionsRequest::Overview, LEADER_TIMEOUT);
+        of_leader.unwrap_or_else(|| self.own_overview())
+    }
+
+    /// As [`Self::overview`], without a call to the root's leader.
+    pub(in crate::node::partitions) fn own_overview(&self) -> Overview {
+        let Ok(mut situation) = self.observe_as_leader() else {
+            let situation = self.observe();
+            let mut overview = describe(&situation);
+            overview.obstacles.push("the root has no leader, so the balancer does not run".into());
+            return overview;
+        };
+        if situation.layout.exists() || !situation.map.splits.is_empty() {
+            // The next round would. Seats stay as recorded, since the nodes act only on those.
+            let groups = situation.layout.groups.clone();
+            settle(&mut situation);
+            situation.layout.groups = groups;
+        }
+        self.describe_situation(&situation)
+    }
+
+    /// For the root's leader.
+    pub(super) fn describe_situation(&self, situation: &Situation) -> Overview {
+        let stalled_since = self.balancer.progress.lock().stalled_since;
+        let mut overview = Overview {
+            balancer: Some(self.replicas.root().shared.id),
+            stalled_seconds: stalled_since.map_or(0, |since| since.elapsed().as_secs()),
+            ..describe(situation)
+        };
+        overview.steps.extend(unfinished_steps(situation));
+        if situation.layout.exists() {
+            let plan = squall_balancer::plan(&situation.cluster(Newcomers::Count));
+            overview.steps.extend(plan.steps.iter().map(|step| step_view(situation, step)));
+            overview.obstacles = plan.obstacles.iter().map(ToString::to_string).collect();
+        }
+        overview
+    }
+}
+
+fn describe(situation: &Situation) -> Overview {
+    let layout = &situation.layout;
+    let partitions = situation.partitions().into_iter();
+    let partitions = Vec::from_iter(partitions.map(|it| partition_view(situation, it)));
+    Overview {
+        version: layout.version,
+        is_paused: layout.is_paused,
+        replicas: layout.replicas.into(),
+        nodes: situation.members.ids().map(|id| node_view(situation, id, &partitions)).collect(),
+        partitions,
+        ..Overview::default()
+    }
+}
+
+/// Returns the changes in progress that no seat shows, so that nobody takes them for a balance.
+fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
+    let step = |kind, group, action: String| StepView {
+        kind,
+        group,
+        from: None,
+        to: None,
+        bytes: 0,
+        action,
+        reason: "it has begun".into(),
+    };
+    if let Some(split) = situation.map.current() {
+        let action = format!("finish the split of group {}", split.parent);
+        return vec![step(StepKind::Split, None, action)];
+    }
+    let is_changing = |partition: &Partition| {
+        let is_settled = |seat: &Seat| seat.state == squall_api::partitions::SeatState::Settled;
+        !situation.layout.groups.contains_key(&partition.group)
+            || (situation.is_busy(*partition) && situation.seats(*partition).iter().all(is_settled))
+    };
+    let finish = |Partition { group, .. }| {
+        step(StepKind::Move, Some(group), format!("finish the change of partition {group}"))
+    };
+    situation.partitions().into_iter().filter(is_changing).map(finish).collect()
+}
+
+fn partition_view(situation: &Situation, partition: Partition) -> PartitionView {
+    let group = partition.group;
+    let (leader, newest) = (situation.leader(group), situation.newest(group));
+    let seat_view = |Seat { node, state, is_pinned, .. }| SeatView {
+        node,
+        state,
+        is_pinned,
+        is_voter: leader.or(newest).is_some_and(|replica| replica.voters.contains(&node)),
+        is_up: situation.has_data(node, group),
+        transfer: leader.and_then(|it| it.transfers.iter().copied().find(|it| it.to == node)),
+    };
+    let seats = Vec::from_iter(situation.seats(partition).into_iter().map(seat_view));
+    let takes_replicas =
+        |id: &NodeId| !situation.standbys.contains(id) && !situation.record(*id).is_draining;
+    let nodes = situation.members.ids().filter(takes_replicas).count();
+    PartitionView {
+        partition,
+        leader: leader.and_then(|leader| leader.leader),
+        keys: newest.map_or(0, |replica| replica.databases.iter().map(|it| it.keys).sum()),
+        bytes: newest.map_or(0, |replica| replica.bytes),
+        revision: newest.map_or(0, |replica| replica.revision),
+        replicas_wanted: nodes.min(situation.layout.replicas_of(partition.scope).into()),
+        replicas_up: seats.iter().filter(|seat| seat.is_voter && seat.is_up).count(),
+        seats,
+    }
+}
+
+fn node_view(situation: &Situation, id: NodeId, partitions: &[PartitionView]) -> NodeView {
+    let record = situation.record(id);
+    let held = || partitions.iter().filter(|view| view.seats.iter().any(|seat| seat.node == id));
+    // Before the first split the root has the keys.
+    let root_bytes = situation.replica(id, GroupId::ROOT).map_or(0, |root| root.bytes);
+    NodeView {
+        id,
+        state: match situation.health(id, Newcomers::Count) {
+            Health::Up | Health::Unready => NodeState::Up,
+            Health::Down => NodeState::Down,
+            Health::Lost => NodeState::Lost,
+        },
+        is_draining: record.is_draining,
+        votes_in_root: situation.members.is_voter(id),
+        rack: record.effective_rack().map(str::to_owned),
+        site: record.site,
+        is_standby: situation.standbys.contains(&id),
+        weight: record.weight,
+        replicas: held().count(),
+        leaders: partitions.iter().filter(|view| view.leader == Some(id)).count(),
+        bytes: root_bytes + held().map(|view| view.bytes).sum::<u64>(),
+        capacity_bytes: situation.reports.get(&id).and_then(|report| report.capacity_bytes),
+    }
+}
+
+fn step_view(situation: &Situation, Step { action, reason }: &Step) -> StepView {
+    let of = |partition| Some(group_of(partition));
+    let (kind, group, from, to) = match *action {
+        Action::Copy { partition, to } => (StepKind::Copy, of(partition), None, Some(to)),
+        Action::Move { partition, from, to } => {
+            (StepKind::Move, of(partition), Some(from), Some(to))
+        }
+        Action::Drop { partition, from } => (StepKind::Drop, of(partition), Some(from), None),
+        Action::TransferLeader { partition, from, to } => {
+            (StepKind::TransferLeader, of(partition), Some(from), Some(to))
+        }
+        Action::ChangeRootVoter { from, to } => {
+            (StepKind::ChangeRootVoter, Some(GroupId::ROOT), from, to)
+        }
+        Action::Split { .. } => (StepKind::Split, None, None, None),
+    };
+    let copied = group.filter(|_| matches!(kind, StepKind::Copy | StepKind::Move));
+    let bytes = copied.and_then(|group| situation.newest(group)).map_or(0, |it| it.bytes);
+    StepView {
+        kind,
+        group,
+        from,
+        to,
+        bytes,
+        action: action.to_string(),
+        reason: reason.to_string(),
+    }
+}

@@ -1,0 +1,244 @@
+//! What one round of the balancer knows, and its translation for `squall_balancer`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use squall_api::partitions::{
+    GroupId, Layout, NodeRecord, NodeReport, PARTITIONS_MAX, Partition, PartitionMap,
+    ReplicaReport, Scope, Seat, Stage, Survey,
+};
+use squall_balancer::{self as balancer, Cluster, Health, Holder};
+use squall_client::config::ServerSettings;
+use squall_client::execute::ExecuteFailure;
+use squall_raft::core::Membership;
+use squall_raft::core::types::NodeId;
+
+use crate::node::partitions::Partitions;
+use crate::node::partitions::roster::{Roster, seats_of};
+use crate::node::partitions::steward::LAG_ENTRIES_MAX;
+use crate::node::request::NO_LEADER;
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node gets nothing until it has been up for this long, and a partition stays with a new leader
+/// as long. A node that has just handed it over may be about to stop.
+pub(super) const WARM_UP: Duration = Duration::from_secs(2);
+/// This many voters survive a failure.
+const ROOT_VOTERS_MIN: usize = 3;
+
+pub(super) struct Situation {
+    pub map: Arc<PartitionMap>,
+    /// The root's, with what the round has changed so far.
+    pub layout: Layout,
+    /// Those of the root.
+    pub members: Arc<Membership>,
+    /// The root's members are committed, and not joint.
+    pub are_members_settled: bool,
+    pub standbys: BTreeSet<NodeId>,
+    /// The voters of the root are at several sites.
+    spans_sites: bool,
+    /// Of the members that respond. All were requested after `layout` was read.
+    pub reports: BTreeMap<NodeId, NodeReport>,
+    /// For how long each member has responded, or has not.
+    pub node_ages: BTreeMap<NodeId, Duration>,
+    /// For how long each partition has had its leader.
+    pub leader_ages: BTreeMap<GroupId, Duration>,
+    pub settings: ServerSettings,
+}
+
+/// How a plan treats the nodes that have only just come up.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Newcomers {
+    Wait,
+    /// An operator wants to see what will happen.
+    Count,
+}
+
+impl Partitions {
+    /// Observes with all that the root has committed. Fails unless this node leads it.
+    pub(super) fn observe_as_leader(&self) -> Result<Situation, ExecuteFailure> {
+        let root = self.replicas.root();
+        let is_current = || root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
+        if root.shared.is_leader() && is_current().is_ok() {
+            Ok(self.observe())
+        } else {
+            Err(NO_LEADER)
+        }
+    }
+
+    /// Blocks for the reports of the other nodes.
+    pub(super) fn observe(&self) -> Situation {
+        let root = &self.replicas.root().shared;
+        let (map, layout) = root.gauges.map_and_layout();
+        let status = root.group.status().map(|status| status.raft);
+        let members = status.as_ref().map(|raft| raft.membership.clone()).unwrap_or_default();
+        let mut reports = self.reports();
+        // A node with an empty disk is not the member that had its id.
+        reports.retain(|id, report| members.admits(*id, report.incarnation));
+        let survey = Survey::of(reports.values());
+        let nodes = members.ids().map(|id| (id, reports.contains_key(&id)));
+        let term_of = |partition: Partition| {
+            (partition.group, survey.leader(partition.group).map_or(0, |leader| leader.term))
+        };
+        let (node_ages, leader_ages) = self.balancer.attendance.lock().record(
+            status.as_ref().map_or(0, |raft| raft.term),
+            nodes,
+            map.partitions().into_iter().map(term_of),
+        );
+        for report in reports.values() {
+            report.site.iter().for_each(|site| root.sites.record(report.node_id, site));
+        }
+        root.sites.learn(&layout);
+        Situation {
+            map,
+            layout: Layout::clone(&layout),
+            are_members_settled: !members.is_joint()
+                && status.is_some_and(|raft| raft.membership_index <= raft.committed),
+            standbys: root.sites.standbys_among(&members),
+            spans_sites: root.sites.active().is_none(),
+            members,
+            reports,
+            node_ages,
+            leader_ages,
+            settings: self.settings().clone(),
+        }
+    }
+}
+
+impl Situation {
+    /// Returns the partitions that have the keys; none before the first split.
+    pub fn partitions(&self) -> Vec<Partition> {
+        self.map.partitions().into_iter().filter(|partition| !partition.group.is_root()).collect()
+    }
+
+    pub fn seats(&self, partition: Partition) -> Vec<Seat> {
+        seats_of(&self.layout, partition, &self.members)
+    }
+
+    pub fn record(&self, id: NodeId) -> NodeRecord {
+        self.layout.nodes.get(&id).cloned().unwrap_or_default()
+    }
+
+    pub fn replica(&self, id: NodeId, group: GroupId) -> Option<&ReplicaReport> {
+        self.reports.get(&id)?.replica(group)
+    }
+
+    /// Whether the node responds, and has the data of the group.
+    pub fn has_data(&self, id: NodeId, group: GroupId) -> bool {
+        self.replica(id, group).is_some_and(|replica| !replica.is_joining)
+    }
+
+    /// Returns for how long a member has been silent, if it is.
+    pub fn silence(&self, id: NodeId) -> Option<Duration> {
+        self.node_ages.get(&id).copied().filter(|_| !self.reports.contains_key(&id))
+    }
+
+    /// Returns the report of a group's leader, if a majority of its voters follows it. No later
+    /// leader had then been elected when the round began.
+    pub fn leader(&self, group: GroupId) -> Option<&ReplicaReport> {
+        let leader = Survey::of(self.reports.values()).leader(group)?;
+        let follows =
+            |id: &&NodeId| self.replica(**id, group).is_some_and(|it| it.term == leader.term);
+        (2 * leader.voters.iter().filter(follows).count() > leader.voters.len()).then_some(leader)
+    }
+
+    /// Returns the most recent report of a group, also without a leader.
+    pub fn newest(&self, group: GroupId) -> Option<&ReplicaReport> {
+        let all = self.reports.values().filter_map(|report| report.replica(group));
+        all.filter(|replica| !replica.is_joining).max_by_key(|replica| replica.applied)
+    }
+
+    /// Whether the partition is to split, or its parent has not retired. Its seats stay then.
+    pub fn is_splitting(&self, partition: Partition) -> bool {
+        self.map.stage_of(partition.group).is_some()
+            || self.map.stage_of(partition.parent) != Some(Stage::Retired)
+    }
+
+    /// Whether its members are changing, so that no other change may begin.
+    pub fn is_busy(&self, partition: Partition) -> bool {
+        let roster = Roster::of(&self.seats(partition), &self.members, &self.standbys);
+        self.is_splitting(partition)
+            || roster.is_some_and(|roster| match self.leader(partition.group) {
+                Some(leader) => !roster.is_met_by(leader),
+                None => roster.is_joining || !roster.leaving.is_empty(),
+            })
+    }
+
+    pub fn health(&self, id: NodeId, newcomers: Newcomers) -> Health {
+        let Some(report) = self.reports.get(&id) else {
+            return if self.record(id).is_lost { Health::Lost } else { Health::Down };
+        };
+        let is_new = self.node_ages.get(&id).is_none_or(|age| *age < WARM_UP)
+            || !report.layout.nodes.contains_key(&id);
+        let is_unready = report.is_stopping
+            || report.replicas.iter().any(|replica| replica.is_disk_full)
+            || (is_new && newcomers == Newcomers::Wait);
+        if is_unready { Health::Unready } else { Health::Up }
+    }
+
+    pub fn cluster(&self, newcomers: Newcomers) -> Cluster {
+        let replicas_max = self.layout.replicas.into_iter().max().unwrap_or(0);
+        Cluster {
+            nodes: self.members.ids().map(|id| self.node(id, newcomers)).collect(),
+            partitions: self.partitions().into_iter().map(|it| self.partition(it)).collect(),
+            root_voters_min: ROOT_VOTERS_MIN.max(replicas_max.into()),
+            partition_bytes_max: Some(self.settings.partition_bytes_max).filter(|max| *max > 0),
+            partitions_max: PARTITIONS_MAX,
+        }
+    }
+
+    fn node(&self, id: NodeId, newcomers: Newcomers) -> balancer::Node {
+        let record = self.record(id);
+        // Voters at several sites must survive the loss of one, which is more than a rack.
+        let site = record.site.as_deref().filter(|_| self.spans_sites);
+        balancer::Node {
+            id,
+            standby_site: self
+                .standbys
+                .contains(&id)
+                .then(|| record.site.clone().unwrap_or_default()),
+            rack: site.or(record.effective_rack()).map(str::to_owned),
+            weight: record.weight.max(1),
+            health: self.health(id, newcomers),
+            is_draining: record.is_draining,
+            votes_in_root: self.members.stays_voter(id),
+            capacity_bytes: self.reports.get(&id).and_then(|report| report.capacity_bytes),
+        }
+    }
+
+    fn partition(&self, partition: Partition) -> balancer::Partition {
+        let (group, leader) = (partition.group, self.leader(partition.group));
+        let holder = |seat: Seat| Holder {
+            node: seat.node,
+            is_pinned: seat.is_pinned,
+            is_current: self.replica(seat.node, group).zip(leader).is_some_and(|(own, leader)| {
+                !own.is_joining
+                    && own.leader == leader.leader
+                    && own.applied + LAG_ENTRIES_MAX >= leader.applied
+            }),
+        };
+        balancer::Partition {
+            id: u8::from(group).into(),
+            divided_database: match partition.scope {
+                Scope::Slots { database, .. } => Some(database),
+                Scope::Databases(_) => None,
+            },
+            bytes: self.newest(group).map_or(0, |replica| replica.bytes),
+            replicas: self.layout.replicas_of(partition.scope).max(1).into(),
+            holders: self
+                .seats(partition)
+                .into_iter()
+                .filter(Seat::is_wanted)
+                .map(holder)
+                .collect(),
+            leader: leader.and_then(|leader| leader.leader),
+            is_busy: self.is_busy(partition),
+        }
+    }
+}
+
+/// Returns the group of a partition in a plan.
+pub(super) fn group_of(partition: balancer::PartitionId) -> GroupId {
+    let group = u8::try_from(partition).ok().and_then(GroupId::new);
+    group.expect("a plan names only the partitions of its input")
+}

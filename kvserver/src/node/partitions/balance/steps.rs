@@ -1,0 +1,168 @@
+//! Begins the steps of a plan that may run now. The next round plans again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use squall_api::partitions::{GroupId, Layout, Seat, SeatState, SplitRequest, SplitResponse};
+use squall_balancer::{Action, Plan, Step};
+use squall_raft::core::types::NodeId;
+use squall_rpc::proto::kv::{MembersRequest, MembersResponse, members_request};
+use squall_rpc::{Method, UNTRACED, proto};
+
+use super::situation::{Situation, WARM_UP, group_of};
+use crate::node::partitions::Partitions;
+use crate::node::routing::in_parallel;
+
+/// Longer than a transfer takes with usual election timeouts.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Chooses the first step of each group, as far as each node sends and receives one copy at a time.
+pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
+    if !situation.are_members_settled {
+        return Vec::new();
+    }
+    let sender_of = |group| situation.leader(group).and_then(|leader| leader.leader);
+    let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
+    for (group, seats) in &situation.layout.groups {
+        for seat in seats.iter().filter(|seat| seat.state == SeatState::Joining) {
+            senders.extend(sender_of(*group));
+            receivers.insert(seat.node);
+        }
+    }
+    // The groups that have had a step, chosen or not; and those that have had only drops.
+    let (mut seen, mut dropping) = (BTreeSet::new(), BTreeSet::new());
+    let is_chosen = |step: &Step| match step.action {
+        Action::Copy { partition, to } | Action::Move { partition, to, .. } => {
+            let group = group_of(partition);
+            dropping.remove(&group);
+            let sender = sender_of(group).filter(|sender| !senders.contains(sender));
+            let is_free = seen.insert(group) && sender.is_some() && receivers.insert(to);
+            senders.extend(sender.filter(|_| is_free));
+            is_free
+        }
+        Action::Drop { partition, .. } => {
+            let group = group_of(partition);
+            dropping.extend(seen.insert(group).then_some(group));
+            dropping.contains(&group)
+        }
+        Action::TransferLeader { partition, .. } => {
+            let group = group_of(partition);
+            seen.insert(group)
+                && situation.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP)
+        }
+        // The first split copies the root's members.
+        Action::ChangeRootVoter { .. } => {
+            seen.insert(GroupId::ROOT)
+                && situation.map.current().is_none_or(|split| !split.parent.is_root())
+        }
+        Action::Split { .. } => situation.map.current().is_none() && seen.is_empty(),
+    };
+    plan.steps.into_iter().filter(is_chosen).collect()
+}
+
+/// Records a step that changes seats, for the layout's next version.
+pub(super) fn record(layout: &mut Layout, step: &Step) {
+    let (partition, from, to) = match step.action {
+        Action::Copy { partition, to } => (partition, None, Some(to)),
+        Action::Move { partition, from, to } => (partition, Some(from), Some(to)),
+        Action::Drop { partition, from } => (partition, Some(from), None),
+        _ => return,
+    };
+    let joining = to.map(|node| joining_seat(layout, node));
+    reseat(layout, group_of(partition), from, joining);
+}
+
+pub(super) fn joining_seat(layout: &Layout, node: NodeId) -> Seat {
+    Seat { node, epoch: layout.version + 1, state: SeatState::Joining, is_pinned: false }
+}
+
+/// Has `from` leave a partition, and `joining` take its place.
+pub(super) fn reseat(
+    layout: &mut Layout,
+    group: GroupId,
+    from: Option<NodeId>,
+    joining: Option<Seat>,
+) {
+    let seats = layout.groups.entry(group).or_default();
+    for seat in seats.iter_mut().filter(|seat| Some(seat.node) == from) {
+        seat.state = SeatState::Leaving;
+    }
+    seats.extend(joining);
+    seats.sort_by_key(|seat| seat.node);
+    debug_assert!(seats.is_sorted_by(|seat, next| seat.node < next.node), "a node has one seat");
+}
+
+/// Carries out the steps that need more than the layout. Returns whether any has succeeded.
+pub(super) fn carry_out(partitions: &Partitions, situation: &Situation, steps: Vec<Step>) -> bool {
+    let results = in_parallel(steps, &|| true, |Step { action, reason }, _| {
+        let result = match action {
+            Action::Copy { .. } | Action::Move { .. } => Ok(false),
+            Action::Drop { .. } => Ok(true),
+            Action::TransferLeader { partition, from, to } => {
+                transfer(partitions, group_of(partition), from, to).map(|()| true)
+            }
+            Action::ChangeRootVoter { from, to } => {
+                change_root_voter(partitions, situation, from, to).map(|()| true)
+            }
+            Action::Split { database, count } => {
+                match partitions.plan(SplitRequest { database, count, force: false }) {
+                    SplitResponse::Planned(_) => Ok(true),
+                    SplitResponse::NotNow(why) | SplitResponse::Refused(why) => Err(why),
+                }
+            }
+        };
+        match &result {
+            Ok(_) => log::info!("the balancer: {action}; {reason}"),
+            Err(why) => log::debug!("the balancer cannot {action} now: {why}"),
+        }
+        result == Ok(true)
+    });
+    results.contains(&true)
+}
+
+fn transfer(
+    partitions: &Partitions,
+    group: GroupId,
+    from: NodeId,
+    to: NodeId,
+) -> Result<(), String> {
+    let root = &partitions.replicas.root().shared;
+    if from == root.id {
+        let own = partitions.replicas.get(group).ok_or("the replica has left")?;
+        return own
+            .shared
+            .group
+            .transfer_leadership(Some(to))
+            .map(drop)
+            .map_err(|it| it.to_string());
+    }
+    let action = members_request::Action::Transfer.into();
+    let request = proto::encode(&MembersRequest { action, node_id: to, ..Default::default() });
+    let client = root.peers.client(from).ok_or("the node is stopping")?;
+    let method = Method::KV_MEMBERS.of_group(group.into());
+    let body = client.call(method, request, TRANSFER_TIMEOUT, UNTRACED);
+    let response: MembersResponse =
+        proto::decode(body.map_err(|it| it.to_string())?).map_err(|it| it.to_string())?;
+    response.error.map_or(Ok(()), |error| Err(error.message))
+}
+
+fn change_root_voter(
+    partitions: &Partitions,
+    situation: &Situation,
+    from: Option<NodeId>,
+    to: Option<NodeId>,
+) -> Result<(), String> {
+    let (root, members) = (&partitions.replicas.root().shared, &situation.members);
+    let is_voter = |id: &NodeId| Some(*id) == to || (members.is_voter(*id) && Some(*id) != from);
+    let voters = Vec::from_iter(members.ids().filter(is_voter));
+    if 2 * voters.iter().filter(|id| situation.reports.contains_key(id)).count() <= voters.len() {
+        return Err("no majority of the new voters responds".into());
+    }
+    // An operator's change since the round began must not be undone.
+    let _changing = root.members.changing.try_lock().ok_or("a change is in progress")?;
+    if root.members.get() != *members {
+        return Err("the members have changed".into());
+    }
+    root.group.unquiesce();
+    root.group.replace_voters(voters).map(drop).map_err(|error| error.to_string())
+}

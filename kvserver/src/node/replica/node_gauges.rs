@@ -1,0 +1,90 @@
+//! The gauges of all groups that a node knows. Those of a group that has split count no keys.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+
+use squall_api::partitions::{GROUPS_MAX, GroupId};
+use squall_client::latency::Latencies;
+
+use super::gauges::Gauges;
+
+pub(crate) struct NodeGauges {
+    by_group: [OnceLock<Box<GroupGauges>>; GROUPS_MAX],
+    /// Above the number of each group that has gauges.
+    end: AtomicUsize,
+}
+
+/// They outlast the node's replica of the group.
+#[derive(Default)]
+pub(crate) struct GroupGauges {
+    /// Those of the node's latest replica.
+    pub own: Arc<Gauges>,
+    /// The figures of the leader.
+    pub mirror: Gauges,
+    /// No replica of this node serves, so `mirror` counts.
+    pub is_remote: AtomicBool,
+    /// Of the writes that this node has led.
+    pub latencies: Arc<Latencies>,
+    /// What the replicas that were deleted had counted.
+    pub past_scrubs: AtomicU64,
+    pub past_damaged_files: AtomicU64,
+    /// A bit for each group that has no replica on the fullest node of this one.
+    strangers: [AtomicU64; GROUPS_MAX / u64::BITS as usize],
+}
+
+impl GroupGauges {
+    #[inline]
+    pub fn current(&self) -> &Gauges {
+        if self.is_remote.load(Relaxed) { &self.mirror } else { &self.own }
+    }
+
+    /// Whether `other` competes with this group for `memory_bytes_max`.
+    #[inline]
+    pub fn is_neighbour(&self, other: GroupId) -> bool {
+        let (word, bit) = (other.index() / u64::BITS as usize, other.index() % u64::BITS as usize);
+        self.strangers[word].load(Relaxed) >> bit & 1 == 0
+    }
+
+    /// Makes all groups neighbours but these.
+    pub fn set_strangers(&self, strangers: impl Iterator<Item = GroupId>) {
+        let bits = strangers.fold(0_u128, |bits, group| bits | 1 << group.index());
+        for (word, shift) in self.strangers.iter().zip([0, u64::BITS]) {
+            word.store((bits >> shift) as u64, Relaxed);
+        }
+    }
+}
+
+impl Default for NodeGauges {
+    fn default() -> Self {
+        Self { by_group: std::array::from_fn(|_| OnceLock::new()), end: AtomicUsize::new(0) }
+    }
+}
+
+impl NodeGauges {
+    #[inline]
+    pub fn of(&self, group: GroupId) -> &GroupGauges {
+        self.by_group[group.index()].get_or_init(|| {
+            self.end.fetch_max(group.index() + 1, Relaxed);
+            Box::default()
+        })
+    }
+
+    fn all(&self) -> impl Iterator<Item = (GroupId, &GroupGauges)> {
+        let numbered = (0..).zip(&self.by_group[..self.end.load(Relaxed)]);
+        numbered.filter_map(|(number, gauges)| Some((GroupId::new(number)?, &**gauges.get()?)))
+    }
+
+    /// Returns the current gauges of each group.
+    pub fn iter(&self) -> impl Iterator<Item = &Gauges> {
+        self.all().map(|(_, gauges)| gauges.current())
+    }
+
+    /// Returns the current gauges of the other groups that have keys.
+    #[inline]
+    pub fn except(&self, own: GroupId) -> impl Iterator<Item = (GroupId, &Gauges)> {
+        let others = self.all().filter(move |(group, _)| *group != own);
+        let with_keys = others.filter(|(_, gauges)| !gauges.own.has_children.load(Relaxed));
+        with_keys.map(|(group, gauges)| (group, gauges.current()))
+    }
+}

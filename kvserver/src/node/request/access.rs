@@ -1,0 +1,136 @@
+//! How a node reaches a partition: through its own replica while that serves, and else through the
+//! other nodes. The keeper switches between the two while requests are in progress.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use squall_api::partitions::Partition;
+use squall_client::execute::Request;
+use squall_kvserver_core::command::Batch;
+use squall_raft::core::types::NodeId;
+
+use super::failure::NO_LEADER;
+use super::forward::{Destination, Forwarder};
+use super::replica::Replica;
+use super::{ExecuteResult, bundles};
+use crate::frontend::LeaderLoss;
+use crate::node::relay::Remote;
+use crate::node::shared::Shared;
+use crate::sync::StdMutex;
+
+pub(crate) struct Access {
+    /// Invariant: `remote` polls unless this is `Serving`.
+    own: Mutex<Own>,
+    /// Held while `own` and `remote` change together.
+    switching: StdMutex<()>,
+    pub remote: Arc<Remote>,
+    pub(super) forwarder: Forwarder,
+}
+
+/// The node's replica of the partition.
+enum Own {
+    None,
+    /// It receives the data, and serves no client.
+    Joining(Arc<Replica>),
+    /// After a split it stays here, also once it has stopped.
+    Serving(Arc<Replica>),
+}
+
+impl Access {
+    /// `serving` must have a backlog that delivers.
+    pub fn new(partition: Partition, root: Arc<Shared>, serving: Option<Arc<Replica>>) -> Self {
+        let remote = Arc::new(Remote::new(partition, root));
+        if serving.is_none() {
+            remote.start(None);
+        }
+        let own = Mutex::new(serving.map_or(Own::None, Own::Serving));
+        Self { own, switching: StdMutex::default(), remote, forwarder: Forwarder::default() }
+    }
+
+    pub fn replica(&self) -> Option<Arc<Replica>> {
+        match &*self.own.lock() {
+            Own::Joining(replica) | Own::Serving(replica) => Some(replica.clone()),
+            Own::None => None,
+        }
+    }
+
+    #[inline]
+    pub fn serving(&self) -> Option<Arc<Replica>> {
+        match &*self.own.lock() {
+            Own::Serving(replica) => Some(replica.clone()),
+            Own::Joining(_) | Own::None => None,
+        }
+    }
+
+    /// Adds a replica whose backlog delivers nothing yet. The node must have none.
+    pub fn add_joining(&self, replica: Arc<Replica>) {
+        let before = std::mem::replace(&mut *self.own.lock(), Own::Joining(replica));
+        debug_assert!(matches!(before, Own::None));
+    }
+
+    /// Lets a joining replica serve. Blocks for its applier.
+    pub fn hand_over(&self, replica: &Arc<Replica>) {
+        let _switching = self.switching.lock();
+        if self.has(replica) && self.serving().is_none() && self.remote.hand_over(&replica.shared) {
+            *self.own.lock() = Own::Serving(replica.clone());
+        }
+    }
+
+    fn has(&self, replica: &Arc<Replica>) -> bool {
+        self.replica().is_some_and(|own| Arc::ptr_eq(&own, replica))
+    }
+
+    /// Forgets a replica that has stopped, unless that was done.
+    pub fn remove(&self, replica: &Arc<Replica>) {
+        let _switching = self.switching.lock();
+        if !self.has(replica) {
+            return;
+        }
+        let Shared { group, partition, node_gauges, backlog, change_feed, .. } = &*replica.shared;
+        if self.serving().is_some() {
+            self.remote.start(Some(&replica.shared));
+        }
+        *self.own.lock() = Own::None;
+        backlog.close();
+        change_feed.close();
+        let gauges = node_gauges.of(partition.group);
+        gauges.past_scrubs.fetch_add(group.scrubs(), Relaxed);
+        gauges.past_damaged_files.fetch_add(group.damaged_files(), Relaxed);
+        gauges.own.checks.skip_periodic();
+    }
+
+    /// Makes one attempt at `hint`, or else at the leader that this node knows. Also returns which
+    /// node that was.
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    pub(super) fn attempt(
+        &self,
+        hint: Option<NodeId>,
+        request: &Request<Batch>,
+    ) -> (Option<NodeId>, ExecuteResult) {
+        if let Some(replica) = self.serving() {
+            let leader = hint.or(replica.shared.leader());
+            return (leader, replica.attempt(leader, request));
+        }
+        let leader = hint.or(self.remote.leader());
+        (leader, leader.map_or(Err(NO_LEADER), |leader| self.forward(leader, request)))
+    }
+
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn forward(&self, leader: NodeId, request: &Request<Batch>) -> ExecuteResult {
+        let Remote { root, partition, .. } = &*self.remote;
+        let (term, _) = self.remote.leadership();
+        let may_still_lead = &|| match self.serving() {
+            Some(own) => own.shared.leader() == Some(leader),
+            None => {
+                let (now, current) = self.remote.leadership();
+                (now <= term || current.is_none_or(|current| current == leader))
+                    && self.remote.leader_loss() != Some(LeaderLoss::Lasting)
+            }
+        };
+        let client = root.peers.forwarding_client(leader).ok_or(NO_LEADER)?;
+        let level = root.gauges.level();
+        let to = Destination { client, group: partition.group, level, may_still_lead };
+        self.forwarder.forward(&to, request, bundles::write_bytes(request, level))
+    }
+}
