@@ -3,14 +3,26 @@
 //! A move is judged by the least load of its source and the most of its target. So it lowers the
 //! imbalance of `load.rs` whichever of the earlier steps have run, and moves cannot form a cycle.
 //! It must do so by a margin, so that sizes that fluctuate do not move a replica back.
+//!
+//! Moves that even out the counts come first. A move for the sake of size alone waits until all
+//! replicas are at rest, because the other moves would often make it needless or wrong.
 
 use alloc::collections::{BTreeMap, BinaryHeap};
 use alloc::vec::Vec;
-use core::cmp::Reverse;
+use core::cmp::{Ordering, Reverse};
 
-use crate::load::Demand;
-use crate::site::{Fate, Site, least_by};
+use crate::load::{Demand, Load};
+use crate::site::{Fate, Group, Site, least_by};
 use crate::step::{Plan, Reason};
+
+/// What a move that makes a class less even must gain in addition, in units of the least margin.
+const UNEVEN_MARGIN: f64 = 3.0;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Aim {
+    Counts,
+    Sizes,
+}
 
 /// The replicas of one class that may leave one host.
 struct Source {
@@ -21,6 +33,13 @@ struct Source {
 }
 
 pub fn plan(site: &mut Site, plan: &mut Plan) {
+    pursue(site, Aim::Counts, plan);
+    if site.groups.iter().all(Group::is_at_rest) {
+        pursue(site, Aim::Sizes, plan);
+    }
+}
+
+fn pursue(site: &mut Site, aim: Aim, plan: &mut Plan) {
     let mut sources = sources(site);
     let entry = |(index, source)| (pressure(site, source), Reverse(index));
     let mut queue: BinaryHeap<_> = sources.iter().enumerate().map(entry).collect();
@@ -28,7 +47,7 @@ pub fn plan(site: &mut Site, plan: &mut Plan) {
     while let Some((queued, Reverse(index))) = queue.pop() {
         let source = &mut sources[index];
         if queued == pressure(site, source) {
-            let Some((group, to)) = find_move(site, source) else { continue };
+            let Some((group, to)) = find_move(site, aim, source) else { continue };
             source.groups.retain(|other| *other != group);
             let from = site.hosts[source.host].node.id;
             plan.add(site.relocate(group, from, to), Reason::UnevenReplicas);
@@ -62,16 +81,18 @@ fn pressure(site: &Site, source: &Source) -> u64 {
 }
 
 /// Returns the lightest host to which a move is worthwhile, and the group that should move there.
-fn find_move(site: &Site, source: &Source) -> Option<(usize, usize)> {
+fn find_move(site: &Site, aim: Aim, source: &Source) -> Option<(usize, usize)> {
+    let from = &site.hosts[source.host].least;
     let mut best = None;
     let mut best_cost = f64::INFINITY;
     for (to, target) in site.hosts.iter().enumerate() {
         let cost = target.most.cost(source.typical);
-        if cost >= best_cost {
+        let counts = from.compare_counts(&target.most, source.typical.class);
+        if cost >= best_cost || (aim == Aim::Counts && counts.is_le()) {
             continue;
         }
         let groups = source.groups.iter().copied().filter(|group| {
-            is_worthwhile(site, *group, source.host, to)
+            is_worthwhile(from, &target.most, site.groups[*group].demand, counts)
                 && site.can_take(*group, to)
                 && keeps_racks(site, *group, source.host, to)
         });
@@ -82,11 +103,16 @@ fn find_move(site: &Site, source: &Source) -> Option<(usize, usize)> {
     best
 }
 
-/// Between equal nodes, the margin is half of the smallest gain by count.
-fn is_worthwhile(site: &Site, group: usize, from: usize, to: usize) -> bool {
-    let (from, to) = (&site.hosts[from].least, &site.hosts[to].most);
-    let demand = site.groups[group].demand;
-    from.relief(demand) - to.cost(demand) > 0.5 / from.weight + 0.5 / to.weight
+/// Between equal nodes, the least margin is half of the smallest gain by count. A move for size
+/// alone needs a gap of 1.25 times its size.
+fn is_worthwhile(from: &Load, to: &Load, demand: Demand, counts: Ordering) -> bool {
+    let for_size = (demand.size * demand.size / 2.0).max(1.0);
+    let margin = match counts {
+        Ordering::Greater => 1.0,
+        Ordering::Equal => for_size,
+        Ordering::Less => for_size + UNEVEN_MARGIN,
+    };
+    from.relief(demand) - to.cost(demand) > margin * (0.5 / from.weight + 0.5 / to.weight)
 }
 
 /// Whether the racks get no less even, whichever of the group's other steps have run.

@@ -11,6 +11,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use crate::cluster::Cluster;
 
@@ -82,6 +83,12 @@ impl Load {
     /// Returns by how much the imbalance falls without one of the replicas.
     pub fn relief(&self, Demand { class, size, .. }: Demand) -> f64 {
         (2.0 * self.counts[class] as f64 - 1.0 + size * (2.0 * self.size - size)) / self.weight
+    }
+
+    /// Returns `Greater` if a move from here to `to` makes the counts of `class` more even.
+    pub fn compare_counts(&self, to: &Load, class: usize) -> Ordering {
+        let relief = (2.0 * self.counts[class] as f64 - 1.0) * to.weight;
+        relief.total_cmp(&((2.0 * to.counts[class] as f64 + 1.0) * self.weight))
     }
 
     /// Whether one more replica leaves a tenth of the capacity for growth.

@@ -236,6 +236,11 @@ impl Group<'_> {
         self.planned().count() + self.former_members.len()
     }
 
+    /// Whether none of its replicas is moving, or planned to.
+    pub fn is_at_rest(&self) -> bool {
+        !self.partition.is_busy && self.staying().count() == self.replicas.len()
+    }
+
     pub fn involves(&self, host: usize) -> bool {
         self.replicas.iter().any(|replica| replica.host == host)
     }

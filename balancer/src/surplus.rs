@@ -4,6 +4,7 @@
 //! easier the other way round: the stage chooses the replicas to keep, as if they were new.
 
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use crate::cluster::{Health, NodeId, is_majority};
 use crate::load::Load;
@@ -75,15 +76,19 @@ fn choose_kept(site: &Site, group: usize, loads: &[Load]) -> Vec<usize> {
     kept
 }
 
-/// Drops the least fit first, as long as a majority of the remaining replicas is up.
+/// Drops the least fit and then the heaviest, as long as a majority of the rest is up.
 fn drop_others(site: &mut Site, index: usize, kept: &[usize], plan: &mut Plan) {
     let group = &site.groups[index];
     let (count, wanted) = (group.count(), group.partition.replicas);
     let others = group.staying().filter(|replica| !kept.contains(&replica.host));
     let mut others: Vec<_> = others.map(|replica| &site.hosts[replica.host]).collect();
-    others.sort_by_key(|host| {
-        let is_up = host.node.health == Health::Up;
-        (u8::MAX - unfitness(host), is_up, group.partition.leader == Some(host.node.id))
+    others.sort_by(|a, b| {
+        let rank = |host: &Host| {
+            let is_leader = group.partition.leader == Some(host.node.id);
+            (Reverse(unfitness(host)), host.node.health == Health::Up, is_leader)
+        };
+        let relief = |host: &Host| host.least.relief(group.demand);
+        rank(a).cmp(&rank(b)).then(relief(b).total_cmp(&relief(a)))
     });
     let former = group.former_members.iter().map(|node| (*node, Health::Lost));
     let others = others.iter().map(|host| (host.node.id, host.node.health));

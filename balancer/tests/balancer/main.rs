@@ -1,0 +1,9 @@
+//! Tests the balancer through its public functions, on small maps and on generated ones.
+
+mod executor;
+mod generated;
+mod judge;
+mod maps;
+mod optimum;
+mod random;
+mod rules;
