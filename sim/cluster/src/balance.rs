@@ -122,7 +122,7 @@ fn check(cluster: &Cluster, overview: &Overview) -> Result<(), String> {
     for view in &overview.partitions {
         check_partition(cluster, overview, view)?;
     }
-    for member in cluster.working() {
+    for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
         let id = member.id;
         let node = overview.node(id).ok_or_else(|| format!("the overview lacks node {id}"))?;
         require!(!node.is_draining || node.is_drained(), "the drain of node {id} has not ended");

@@ -261,8 +261,9 @@ impl Cluster {
         self.members.iter().filter(belongs).collect()
     }
 
+    /// Returns whether a node is among the [working](Self::working) ones, and has power.
     pub fn is_working(&self, id: NodeId) -> bool {
-        self.working().iter().any(|member| member.id == id)
+        self.working().iter().any(|member| member.id == id && member.host.is_up())
     }
 
     /// Returns the number of a node's rack, from 1.

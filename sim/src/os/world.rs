@@ -518,6 +518,10 @@ impl World for ProcessOs {
             // As between two file systems. Every caller then reads and writes.
             return Errno(libc::EXDEV);
         }
+        if call.contains("statvfs") {
+            // As on a file system that does not report its size.
+            return Errno(libc::ENOSYS);
+        }
         let mut state = self.gate(current);
         self.trace(&mut state, Call::Refused, digest(call.as_bytes()), Ok(0));
         state.refuse(self.id, call)

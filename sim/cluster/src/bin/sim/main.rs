@@ -80,6 +80,9 @@ struct Arguments {
     /// Writes every event of the replayed run here.
     #[arg(long, value_name = "FILE", requires = "replay")]
     trace: Option<PathBuf>,
+    /// Prints the timeline of a failing replay with all its faults.
+    #[arg(long, requires = "replay")]
+    no_shrink: bool,
     /// Continues after a failed seed.
     #[arg(long)]
     keep_going: bool,
@@ -176,7 +179,7 @@ fn replay(seed: u64, options: &Options, arguments: &Arguments) -> anyhow::Result
         }
         file.flush()?;
         writeln!(out, "{} events are in {}", report.timeline.len(), path.display())?;
-    } else if report.failures.is_empty() {
+    } else if report.failures.is_empty() || arguments.no_shrink {
         show_timeline(&mut out, &report)?;
     }
     writeln!(out, "{}", summary(&report))?;
@@ -184,6 +187,9 @@ fn replay(seed: u64, options: &Options, arguments: &Arguments) -> anyhow::Result
         return Ok(true);
     }
     show_failures(&mut out, &report)?;
+    if arguments.no_shrink {
+        return Ok(false);
+    }
     let still_fails = |steps: &[Step]| {
         !run(seed, &Options { steps: Some(steps.to_vec()), ..options.clone() }).failures.is_empty()
     };
