@@ -5,10 +5,12 @@ ARG BASE=debian:13-slim
 # hadolint ignore=DL3006
 FROM $BASE
 
-# `kvctl backup` verifies the certificate of an S3 service with these.
+# `kvctl backup` verifies the certificate of an S3 service with ca-certificates. `pod` needs curl
+# and jq.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ca-certificates \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        ca-certificates curl jq \
     && apt-get clean \
     && rm -rf /var/lib/apt/lists/*
 
@@ -19,7 +21,7 @@ RUN --mount=from=packages,type=bind,target=/packages \
     && dpkg --install /packages/"$(dpkg --print-architecture)"/squall-*.deb \
     && chmod 0755 /etc/squall \
     && ln -sf /tmp/cluster.conf /etc/squall/cluster.conf
-COPY entrypoint /usr/local/bin/
+COPY entrypoint pod /usr/local/bin/
 
 USER 7379:7379
 VOLUME /var/lib/squall

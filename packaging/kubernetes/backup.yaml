@@ -1,4 +1,4 @@
-# Continuous backups of the cluster of squall.yaml. docs/install.md has the commands.
+# Continuous backups of the cluster of squall.yaml. docs/kubernetes.md has the commands.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

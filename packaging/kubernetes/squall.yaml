@@ -1,4 +1,32 @@
-# Three nodes on Kubernetes 1.28 or later. docs/install.md has the commands.
+# Three or more nodes on Kubernetes 1.28 or later. docs/kubernetes.md has the commands.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: squall
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: squall
+rules:
+  # A pod that stops reads `replicas`, to know whether it will return.
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [squall]
+    verbs: [get]
+  # It reports why it cannot be drained. Its log disappears with it.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: squall
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: squall}
+subjects:
+  - {kind: ServiceAccount, name: squall}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,7 +66,10 @@ metadata:
   name: squall
 spec:
   serviceName: squall-peers
+  # Change only this to grow or shrink. `kubectl apply` undoes a `kubectl scale`.
   replicas: 3
+  # Kubernetes cannot know whether a pod was drained. If not, the cluster needs its volume.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   # Pod squall-1 is node 1.
   ordinals: {start: 1}
   # No node is ready before a majority runs.
@@ -54,9 +85,10 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: squall}
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: squall
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      # The time for a drain. A pod that will return stops within seconds.
+      terminationGracePeriodSeconds: 21600
       securityContext:
         runAsNonRoot: true
         runAsUser: 7379
@@ -71,10 +103,19 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: squall}
+        # DoNotSchedule would exclude all hosts without a zone.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: squall}
       containers:
         - name: squall
           image: registry.example/squall:VERSION
+          args: [pod, run]
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
+            # The initial members. The list stays as it is when the cluster grows.
             - name: SQUALL_NODES
               value: squall-1.squall-peers,squall-2.squall-peers,squall-3.squall-peers
             # Half of the memory limit: a snapshot keeps a copy of what changes meanwhile.
@@ -84,6 +125,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            # The zone is the node's rack. Before Kubernetes 1.35 it needs zones.yaml.
+            - name: SQUALL_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: SQUALL_HOST
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
             - name: SQUALL_PASSWORD
               valueFrom:
                 secretKeyRef: {name: squall, key: password}
@@ -93,7 +142,8 @@ spec:
             - {name: admin, containerPort: 7479}
             - {name: cluster, containerPort: 7579}
             - {name: sentinel, containerPort: 26379}
-          # Recovery reads all data into memory.
+          # Recovery reads all data into memory. With TLS, this probe and the next need
+          # `scheme: HTTPS`.
           startupProbe:
             httpGet: {path: /livez/raft_loop, port: admin}
             periodSeconds: 5
@@ -105,10 +155,11 @@ spec:
             httpGet: {path: /livez/raft_loop, port: admin}
             timeoutSeconds: 10
             failureThreshold: 6
-          # The disruption budget counts ready pods, so a learner must not be ready. With TLS,
-          # each probe needs `scheme: HTTPS`.
+            terminationGracePeriodSeconds: 60
+          # The disruption budget counts ready pods, so a pod that replaces a lost one is not ready
+          # before it has the data.
           readinessProbe:
-            httpGet: {path: /readyz, port: admin}
+            exec: {command: [pod, ready]}
             periodSeconds: 5
             timeoutSeconds: 10
           # The service needs some seconds to stop sending new connections.

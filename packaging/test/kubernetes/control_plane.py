@@ -42,6 +42,7 @@ class ControlPlane:
         subprocess.run(
             [*request.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True
         )
+        self.certificate = certificate
         self.tls = ssl.create_default_context(cafile=certificate)
         config = self.write_kubeconfig(certificate)
         os.environ.update(KUBECONFIG=str(config), KUBECACHEDIR=str(folder / "cache"))

@@ -7,7 +7,9 @@ each new pod has another address, and its name is published only after its start
 import base64
 import contextlib
 import http.client
+import json
 import os
+import signal
 import subprocess
 import threading
 import time
@@ -17,11 +19,17 @@ from pathlib import Path
 from control_plane import ControlPlane, Object
 
 CORE = "/api/v1/namespaces/default"
-# Also the period of the probes, which is shorter than the manifest's.
+# Also the period of the probes until a pod is ready. The manifest's is longer.
 INTERVAL_SECONDS = 0.5
 DNS_DELAY_SECONDS = 2
-ENTER = """mount --bind "$1" /etc && mount -t tmpfs tmpfs /var/lib && mkdir -p "$3" &&
-    mount --bind "$2" "$3" && shift 3 && exec "$@" """
+ZONE = "topology.kubernetes.io/zone"
+ENTER = """mount --bind "$1/etc" /etc && mount --bind "$1/run" /run &&
+    mount -t tmpfs tmpfs /var/lib && mkdir -p "$3" && mount --bind "$2" "$3" &&
+    shift 3 && exec "$@" """
+
+
+def zone_of(pod_name: str) -> str:
+    return "zone-" + "cab"[int(pod_name.rpartition("-")[2]) % 3]
 
 
 class Kubelet:
@@ -44,6 +52,7 @@ class Kubelet:
             for item in self.api.get(f"{CORE}/pods")["items"]:
                 if pod := self.history.get(item["metadata"]["uid"]):
                     pod.is_deleted = "deletionTimestamp" in item["metadata"]
+                    pod.grace_seconds = item["metadata"].get("deletionGracePeriodSeconds", 0)
                 elif item["metadata"]["name"] not in self.broken:
                     self.schedule(item)
             self.publish_names()
@@ -56,7 +65,11 @@ class Kubelet:
         for claim in (claim["metadata"] for claim in claims):
             is_wanted = claim["name"] == volume["persistentVolumeClaim"]["claimName"]
             if is_wanted and "deletionTimestamp" not in claim:
-                binding = {"metadata": {"name": name}, "target": {"name": f"host-of-{name}"}}
+                host = item["spec"]["nodeName"] = f"host-of-{name}"
+                if not self.api.has(f"/api/v1/nodes/{host}"):
+                    node = {"metadata": {"name": host, "labels": {ZONE: zone_of(name)}}}
+                    self.api.send("POST", "/api/v1/nodes", node)
+                binding = {"metadata": {"name": name}, "target": {"name": host}}
                 self.api.send("POST", f"{CORE}/pods/{name}/binding", binding)
                 self.history[uid] = Pod(self, item, volume["name"], self.folder / claim["uid"])
 
@@ -77,20 +90,33 @@ class Pod:
         self.created = time.monotonic()
         self.is_ready = self.is_deleted = self.is_gone = False
         self.process: subprocess.Popen[bytes] | None = None
-        self.starts = 0
+        self.starts = self.grace_seconds = 0
 
         [self.container] = item["spec"]["containers"]
         self.environment = {each["name"]: self.value(each) for each in self.container["env"]}
         # The pods share one network, so each binds only its own address.
         self.environment |= {"PATH": kubelet.search_path, "SQUALL_LISTEN": self.ip}
-        etc = kubelet.folder / item["metadata"]["uid"]
+        root = kubelet.folder / item["metadata"]["uid"]
+        self.mount_account(root / "run/secrets/kubernetes.io/serviceaccount")
+        etc = root / "etc"
         (etc / "squall").mkdir(parents=True)
         (etc / "hosts").hardlink_to(kubelet.hosts)
         (etc / "nsswitch.conf").write_text("hosts: files\n")
         volume.mkdir(exist_ok=True)
         [mount] = [each for each in self.container["volumeMounts"] if each["name"] == volume_name]
-        self.enter = ["unshare", "--mount", "sh", "-c", ENTER, "-", etc, volume, mount["mountPath"]]
+        mounts = [root, volume, mount["mountPath"]]
+        self.enter = ["unshare", "--mount", "sh", "-c", ENTER, "-", *mounts]
         threading.Thread(target=self.run, daemon=True).start()
+
+    def mount_account(self, folder: Path) -> None:
+        api, account = self.kubelet.api, self.item["spec"]["serviceAccountName"]
+        response = api.send("POST", f"{CORE}/serviceaccounts/{account}/token", {"spec": {}})
+        folder.mkdir(parents=True)
+        (folder / "token").write_text(json.loads(response)["status"]["token"])
+        (folder / "ca.crt").write_text(api.certificate.read_text())
+        (folder / "namespace").write_text("default")
+        self.environment["KUBERNETES_SERVICE_HOST"] = "127.0.0.1"
+        self.environment["KUBERNETES_SERVICE_PORT"] = "6443"
 
     def value(self, variable: Object) -> str:
         source = variable.get("valueFrom", {})
@@ -98,8 +124,10 @@ class Pod:
             secret = self.kubelet.api.get(f"{CORE}/secrets/{reference['name']}")
             return base64.b64decode(secret["data"][reference["key"]]).decode()
         if reference := source.get("fieldRef"):
+            if reference["fieldPath"] == "spec.nodeName":
+                return str(self.item["spec"]["nodeName"])
             label = reference["fieldPath"].removeprefix("metadata.labels['").removesuffix("']")
-            return str(self.item["metadata"]["labels"][label])
+            return str(self.item["metadata"]["labels"].get(label, ""))
         return str(variable["value"])
 
     def execute(self, *command: str) -> subprocess.CompletedProcess[str]:
@@ -132,15 +160,21 @@ class Pod:
     def run_container(self) -> None:
         command = [*self.enter, "entrypoint", *self.container.get("args", ["node"])]
         with (self.kubelet.folder / f"{self.name}.log").open("a") as log:
-            self.process = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                command, env=self.environment, stdout=log, stderr=log, start_new_session=True
+            )
         self.starts += 1
         self.report(is_ready=False)
         self.probe_until_stopped()
-        if self.name in self.kubelet.broken:
-            self.process.kill()
-        elif self.is_running():
+        if self.is_running() and self.name not in self.kubelet.broken:
+            started = time.monotonic()
             self.succeeds(self.container["lifecycle"]["preStop"])
             self.process.terminate()
+            while self.is_running() and time.monotonic() < started + self.grace_seconds:
+                time.sleep(INTERVAL_SECONDS)
+        # A container ends with all of its processes.
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
         self.report(is_ready=False)
 
@@ -151,7 +185,7 @@ class Pod:
             failures = 0 if has_started and self.succeeds(probe) else failures + 1
             if failures == (probe["failureThreshold"] if self.is_ready else 0):
                 self.report(is_ready=not self.is_ready)
-            time.sleep(INTERVAL_SECONDS)
+            time.sleep(INTERVAL_SECONDS * (2 if self.is_ready else 1))
 
     def report(self, is_ready: bool) -> None:
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -1,12 +1,9 @@
-"""Follows the procedures of docs/install.md while a client writes. Started by ./run."""
+"""Follows the procedures of docs/kubernetes.md while a client writes. Started by ./run."""
 
 import argparse
 import json
 import os
-import random
-import secrets
 import shutil
-import socket
 import subprocess
 import tempfile
 import threading
@@ -14,105 +11,15 @@ import time
 import traceback
 from pathlib import Path
 
-from control_plane import ControlPlane, Object, eventually, kubectl
-from kubelet import Kubelet, Pod
-
-PACKAGING = Path(__file__).resolve().parents[2]
-STATEFUL_SET = "/apis/apps/v1/namespaces/default/statefulsets/squall"
-# The time for a wrong deletion to happen.
-SETTLE_SECONDS = 8
-
-
-class Client:
-    """Increments a counter at any ready pod, as the service would route it."""
-
-    def __init__(self, kubelet: Kubelet, password: str) -> None:
-        self.kubelet, self.password = kubelet, password
-        self.acknowledged = 0
-        self.pause_seconds_max = 0.0
-        threading.Thread(target=self.run, daemon=True).start()
-
-    def run(self) -> None:
-        last = time.monotonic()
-        while True:
-            pods = [pod for pod in self.kubelet.pods().values() if pod.is_ready]
-            if pods and (counter := self.increment(random.choice(pods))):
-                assert counter > self.acknowledged, "an acknowledged write is lost"
-                self.pause_seconds_max = max(self.pause_seconds_max, time.monotonic() - last)
-                self.acknowledged, last = counter, time.monotonic()
-            time.sleep(0.05)
-
-    def increment(self, pod: Pod) -> int | None:
-        try:
-            with socket.create_connection((pod.ip, 7379), timeout=10) as connection:
-                connection.sendall(f"AUTH {self.password}\r\nINCR counter\r\n".encode())
-                with connection.makefile() as replies:
-                    _, reply = replies.readline(), replies.readline()
-        except OSError:
-            return None
-        return int(reply[1:]) if reply.startswith(":") else None
-
-
-class Installation:
-    def __init__(self, folder: Path, programs: Path, manifest: Path) -> None:
-        self.api = ControlPlane(folder)
-        self.kubelet = Kubelet(self.api, folder, [programs, PACKAGING / "container"])
-        password = secrets.token_hex(16)
-        kubectl("create", "secret", "generic", "squall", f"--from-literal=password={password}")
-        kubectl("apply", "--filename", str(manifest))
-        # The test's DNS has no cache to wait for.
-        self.api.send("PATCH", STATEFUL_SET, {"spec": {"minReadySeconds": 2}})
-        self.wait_until_available(3)
-        self.client = Client(self.kubelet, password)
-        threading.Thread(target=self.check_majority, daemon=True).start()
-
-    def check_majority(self) -> None:
-        while True:
-            pods = self.kubelet.pods().values()
-            serving = [pod.name for pod in pods if pod.is_running() and not pod.is_deleted]
-            assert len(serving) >= 2, f"the majority is gone: only {serving} is left"
-            time.sleep(0.05)
-
-    def status(self) -> Object:
-        """Returns the StatefulSet's status, or nothing while it is outdated."""
-        state = self.api.get(STATEFUL_SET)
-        is_current = state["status"].get("observedGeneration") == state["metadata"]["generation"]
-        return dict(state["status"]) if is_current else {}
-
-    def wait_until_available(self, count: int) -> None:
-        eventually(
-            f"{count} are available", lambda: self.status().get("availableReplicas") == count
-        )
-
-    def wait_for_writes(self) -> None:
-        goal = self.client.acknowledged + 20
-        eventually("writes continue", lambda: self.client.acknowledged >= goal)
-
-    def wait_until_node_runs(self, name: str, other_than: Pod | None = None) -> Pod:
-        def runs() -> bool:
-            pod = self.kubelet.pods().get(name)
-            return pod not in (None, other_than) and pod.succeeds(pod.container["startupProbe"])
-
-        eventually(f"{name} runs", runs)
-        return self.kubelet.pods()[name]
-
-    def kvctl(self, pod: str, *arguments: str) -> str:
-        result = self.kubelet.pods()[pod].execute("kvctl", "--timeout=60", *arguments)
-        assert result.returncode == 0, f"kvctl {arguments}: {result.stderr}"
-        return result.stdout
-
-    def assert_untouched(self, *pods: Pod) -> None:
-        time.sleep(SETTLE_SECONDS)
-        for pod in pods:
-            assert not pod.is_deleted and pod.starts == 1, f"{pod.name} was restarted"
-        self.wait_for_writes()
+from control_plane import eventually, kubectl
+from installation import PACKAGING, SETTLE_SECONDS, Installation
+from kubelet import zone_of
 
 
 def rollout_while_a_pod_is_down(squall: Installation) -> None:
     old = squall.kubelet.pods()
     # The controller's own rollout begins with the highest pod, and ignores those below it.
-    squall.kubelet.broken.add("squall-1")
-    squall.wait_until_available(2)
+    squall.break_host("squall-1")
     kubectl("rollout", "restart", "statefulset", "squall")
     rollout = subprocess.Popen([PACKAGING / "kubernetes/rollout"])
     eventually("the pod that is down is replaced", lambda: old["squall-1"].is_gone)
@@ -127,50 +34,184 @@ def rollout_while_a_pod_is_down(squall: Installation) -> None:
 
 def lost_volume(squall: Installation) -> None:
     old, revision = squall.kubelet.pods(), squall.status()["updateRevision"]
-    lost = old["squall-1"]
-    squall.kvctl("squall-2", "transfer", "1")
-    squall.kubelet.broken.add(lost.name)
-    squall.wait_until_available(2)
-    shutil.rmtree(lost.volume / "node-1")
-    starts = lost.starts
+    squall.kvctl("squall-2", "transfer 1")
+    squall.break_host("squall-1")
+    shutil.rmtree(old["squall-1"].volume / "node-1")
     squall.kubelet.broken.clear()
-    eventually("the cluster refuses the empty node", lambda: lost.starts > starts + 1)
-
-    squall.kvctl("squall-2", "member", "remove", "1")
-    kubectl("delete", "pvc/data-squall-1", "pod/squall-1")
-    new = squall.wait_until_node_runs("squall-1", other_than=lost)
-    squall.kvctl("squall-2", "member", "add", "1")
-    squall.assert_untouched(old["squall-2"], old["squall-3"], new)
-    assert not new.is_ready, "a drain would count the learner towards the majority"
-    squall.kvctl("squall-2", "member", "promote", "1")
-    squall.wait_until_available(3)
-    assert new.volume != lost.volume
+    eventually("the empty node is ready", lambda: old["squall-1"].is_ready)
+    voters = [id for id, node in squall.nodes().items() if node["votes_in_root"]]
+    assert len(voters) == 3, "an eviction would count the learner towards the majority"
+    squall.assert_untouched(old["squall-2"], old["squall-3"])
     assert squall.status()["updateRevision"] == revision
 
 
 def new_pod_that_leads(squall: Installation) -> None:
     old = squall.kubelet.pods()
-    nodes = old["squall-1"].environment["SQUALL_NODES"] + ",squall-4.squall-peers"
-    kubectl("set", "env", "statefulset/squall", f"SQUALL_NODES={nodes}")
-    kubectl("scale", "statefulset/squall", "--replicas=4")
-    squall.wait_until_node_runs("squall-4")
-    for step in "member add 4", "member promote 4", "transfer 4":
-        squall.kvctl("squall-4", *step.split())
-    squall.assert_untouched(*old.values())
-    squall.wait_until_available(4)
-    members = json.loads(squall.kvctl("squall-1", "member", "list", "--json"))["members"]
+    squall.resize(4)
+    for step in "member promote 4", "transfer 4":
+        squall.kvctl("squall-4", step)
+    members = squall.query("member list")["members"]
     pods = squall.kubelet.pods()
     assert [each["rpc"] for each in members] == [f"{pods[name].ip}:7001" for name in sorted(pods)]
+    squall.resize(3)
+    squall.assert_untouched(*old.values())
 
 
+def growth(squall: Installation) -> None:
+    if len(squall.partitions()) == 1:
+        squall.kvctl("squall-1", "database split 0 --into 5")
+    old, count = squall.kubelet.pods(), len(squall.partitions())
+    squall.resize(6)
+    nodes = squall.nodes()
+    assert all(node["rack"] == zone_of(f"squall-{id}") for id, node in nodes.items()), nodes
+    assert all(0 < node["replicas"] < count for node in nodes.values()), nodes
+    for partition in squall.partitions():
+        zones = sorted(nodes[id]["rack"] for id in partition["voters"])
+        assert zones == ["zone-a", "zone-b", "zone-c"], partition
+    squall.assert_untouched(*old.values())
+
+
+def rollout_of_six(squall: Installation) -> None:
+    squall.resize(6)
+    old, disks = squall.kubelet.pods(), squall.incarnations()
+    squall.serving_min = 5
+    kubectl("rollout", "restart", "statefulset", "squall")
+    subprocess.run([PACKAGING / "kubernetes/rollout"], check=True, timeout=600)
+    assert all(pod.is_gone for pod in old.values())
+    assert squall.incarnations() == disks, "a restart has replaced a member"
+
+
+def lost_host(squall: Installation) -> None:
+    squall.resize(6)
+    lost = squall.kubelet.pods()["squall-2"]
+    # So the replicas stay missing after the new pod has joined.
+    squall.kvctl("squall-1", "balance pause")
+    disk = squall.incarnations()[2]
+    squall.break_host(lost.name)
+    kubectl("delete", "pvc/data-squall-2", "pod/squall-2")
+    squall.kubelet.broken.clear()
+    eventually("a new node 2 is a member", lambda: squall.incarnations().get(2, disk) != disk)
+    time.sleep(SETTLE_SECONDS)
+    new = squall.kubelet.pods()[lost.name]
+    assert new.volume != lost.volume
+    assert not new.is_ready, "an eviction would take the second of three replicas"
+    squall.kvctl("squall-1", "balance resume")
+    eventually("the new pod is ready", lambda: new.is_ready)
+    assert all(len(partition["voters"]) >= 3 for partition in squall.partitions())
+    squall.resize(6)
+
+
+def shrinking_while_a_pod_is_down(squall: Installation) -> None:
+    squall.resize(6)
+    old = squall.kubelet.pods()
+    squall.break_host("squall-6")
+    squall.resize(4)
+    assert not (old["squall-5"].volume / "node-5").exists()
+    assert (old["squall-6"].volume / "node-6").exists()
+
+    # One volume is empty now, and the other has the data of a removed member.
+    squall.kubelet.broken.clear()
+    squall.resize(6)
+    assert all(node["replicas"] > 0 for node in squall.nodes().values())
+    assert list(old["squall-6"].volume.glob("removed-*/wal"))
+    assert "DataSetAside" in squall.events("squall-6")
+
+
+def stop_and_start(squall: Installation) -> None:
+    squall.resize(6)
+    disks = squall.incarnations()
+    squall.serving_min = 0
+    squall.scale(0)
+    eventually("all pods are gone", lambda: not squall.kubelet.pods())
+    squall.resize(6)
+    assert squall.incarnations() == disks
+
+
+def shrinking(squall: Installation) -> None:
+    squall.resize(6)
+    old = squall.kubelet.pods()
+    squall.resize(4)
+    assert all(len(partition["voters"]) == 3 for partition in squall.partitions())
+    for id in 5, 6:
+        assert not (old[f"squall-{id}"].volume / f"node-{id}").exists(), "it was not drained"
+    assert not any(old[f"squall-{id}"].is_deleted for id in range(1, 5))
+
+
+def refused_drain(squall: Installation) -> None:
+    squall.resize(4)
+    squall.kvctl("squall-1", "database set 0 --replicas 4")
+    squall.resize(4)
+    pod, disks = squall.kubelet.pods()["squall-4"], squall.incarnations()
+    squall.scale(3)
+    eventually("the pod reports the refusal", lambda: "DrainRefused" in squall.events(pod.name))
+    assert pod.is_running()
+    squall.scale(4)
+    eventually("the pod stops", lambda: pod.is_gone)
+    squall.resize(4)
+    assert squall.incarnations() == disks
+    squall.kvctl("squall-1", "database set 0 --replicas 3")
+    squall.resize(4)
+
+
+def interrupted_drain(squall: Installation) -> None:
+    squall.resize(4)
+    pod, disks = squall.kubelet.pods()["squall-4"], squall.incarnations()
+    squall.kvctl("squall-1", "balance pause")
+    squall.scale(3)
+    eventually("the node drains", lambda: squall.nodes()[4]["is_draining"])
+    kubectl("delete", "pod", pod.name, "--grace-period=1")
+    squall.scale(4)
+    eventually("the next pod ends the drain", lambda: not squall.nodes()[4]["is_draining"])
+    squall.kvctl("squall-1", "balance resume")
+    squall.resize(4)
+    assert squall.incarnations() == disks
+
+
+def shrinking_without_the_api(squall: Installation) -> None:
+    squall.resize(4)
+    pod = squall.kubelet.pods()["squall-4"]
+    role = kubectl("get", "role/squall", "--output=jsonpath={.rules[0]}")
+    kubectl("patch", "role/squall", "--type=json", '-p=[{"op": "remove", "path": "/rules/0"}]')
+    squall.scale(3)
+    eventually("the pod stops", lambda: pod.is_gone)
+    assert "NotDrained" in squall.events(pod.name)
+    assert (pod.volume / "node-4").exists()
+    patch = [{"op": "add", "path": "/rules/0", "value": json.loads(role)}]
+    kubectl("patch", "role/squall", "--type=json", f"-p={json.dumps(patch)}")
+    squall.resize(3)
+
+
+# The first three need three pods. Those after `growth` need partitions.
 SCENARIOS = {
     scenario.__name__: scenario
-    for scenario in (rollout_while_a_pod_is_down, lost_volume, new_pod_that_leads)
+    for scenario in (
+        rollout_while_a_pod_is_down,
+        lost_volume,
+        new_pod_that_leads,
+        growth,
+        rollout_of_six,
+        lost_host,
+        shrinking_while_a_pod_is_down,
+        stop_and_start,
+        shrinking,
+        refused_drain,
+        interrupted_drain,
+        shrinking_without_the_api,
+    )
 }
 
 
-def fail(folder: Path, error: BaseException | None) -> None:
+def keep_logs(folder: Path, target: Path | None) -> None:
+    if target:
+        target.mkdir(parents=True, exist_ok=True)
+        for log in folder.glob("*.log"):
+            shutil.copy(log, target)
+
+
+def fail(folder: Path, logs: Path | None, error: BaseException | None) -> None:
     """Ends the test from any thread."""
+    threading.excepthook = lambda _: None
+    keep_logs(folder, logs)
     for log in sorted(folder.glob("*.log")):
         print(f"-- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
     traceback.print_exception(error)
@@ -182,24 +223,30 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--programs", type=Path, default=Path("bin"))
     parser.add_argument("--manifest", type=Path, default=PACKAGING / "kubernetes/squall.yaml")
+    parser.add_argument("--partitions", type=int, default=1, help="of the new cluster")
+    parser.add_argument("--logs", type=Path, help="a folder in which to keep the logs")
     parser.add_argument("scenarios", nargs="*", default=SCENARIOS, help=", ".join(SCENARIOS))
     arguments = parser.parse_args()
     if os.getpid() != 1:
         parser.error("start this test with packaging/test/kubernetes/run")
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
         folder = Path(temporary)
-        threading.excepthook = lambda thread: fail(folder, thread.exc_value)
+        threading.excepthook = lambda thread: fail(folder, arguments.logs, thread.exc_value)
         try:
-            squall = Installation(folder, arguments.programs.resolve(), arguments.manifest)
+            programs = arguments.programs.resolve()
+            squall = Installation(folder, programs, arguments.manifest, arguments.partitions)
             for name in arguments.scenarios:
                 print(f"-- {name}")
-                squall.client.pause_seconds_max = 0
+                squall.client.pause_seconds_max = squall.client.failures = 0
                 SCENARIOS[name](squall)
+                squall.serving_min = 2
                 squall.wait_for_writes()
                 squall.kvctl("squall-1", "check")
-                print(f"writes paused for at most {squall.client.pause_seconds_max:.1f} s")
+                pause, failures = squall.client.pause_seconds_max, squall.client.failures
+                print(f"writes paused for at most {pause:.1f} s, and {failures} failed")
         except Exception as error:
-            fail(folder, error)
+            fail(folder, arguments.logs, error)
+        keep_logs(folder, arguments.logs)
         # The pods lose their files now.
         threading.excepthook = lambda _: None
 

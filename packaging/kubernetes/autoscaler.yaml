@@ -1,0 +1,49 @@
+# An example for KEDA 2: sizes the StatefulSet of squall.yaml by the memory of its data.
+# Prometheus scrapes all pods as the job `squall`. docs/kubernetes.md has the steps.
+apiVersion: keda.sh/v1alpha1
+kind: ScaledObject
+metadata:
+  name: squall
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: squall}
+  # Not below the number of SQUALL_NODES, nor that of any database's replicas.
+  minReplicaCount: 3
+  maxReplicaCount: 9
+  advanced:
+    horizontalPodAutoscalerConfig:
+      behavior:
+        scaleUp:
+          stabilizationWindowSeconds: 120
+          policies:
+            - {type: Pods, value: 3, periodSeconds: 600}
+        # Each step copies a node's data, so it waits for an hour of low use.
+        scaleDown:
+          stabilizationWindowSeconds: 3600
+          policies:
+            - {type: Pods, value: 1, periodSeconds: 1800}
+  # Without a result, the size stays. So it is without a leader, and in a cluster that was never
+  # split, where each pod has all data.
+  triggers:
+    # One pod for each 600 MiB of all replicas, which is 60% of `memory_bytes_max`. Unlike the sum
+    # of `squall_replica_bytes`, this neither rises during a move nor falls while a pod is down.
+    - name: bytes
+      type: prometheus
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus.monitoring.svc:9090
+        query: >-
+          sum(max by (group) (squall_partition_bytes{job="squall"})
+          * max by (group) (squall_partition_replicas_wanted{job="squall"}))
+        threshold: "629145600"
+        ignoreNullValues: "false"
+    # 1 keeps the present size while replicas move or are missing. 0 has no effect.
+    - name: busy
+      type: prometheus
+      metricType: Value
+      metadata:
+        serverAddress: http://prometheus.monitoring.svc:9090
+        query: >-
+          max(squall_replicas_missing{job="squall"} + squall_moves_in_progress{job="squall"}
+          + squall_balance_steps{job="squall"}) > bool 0
+        threshold: "1"
+        ignoreNullValues: "false"
