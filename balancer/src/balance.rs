@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::cmp::{Ordering, Reverse};
 
 use crate::load::{Demand, Load};
-use crate::site::{Fate, Group, Site, least_by};
+use crate::site::{Fate, Group, Host, Site, least_by};
 use crate::step::{Plan, Reason};
 
 /// What a move that makes a class less even must gain in addition, in units of the least margin.
@@ -41,6 +41,8 @@ pub fn plan(site: &mut Site, plan: &mut Plan) {
 
 fn pursue(site: &mut Site, aim: Aim, plan: &mut Plan) {
     let mut sources = sources(site);
+    let lightest: Vec<_> = (0..site.classes).map(|class| lightest_loads(site, class)).collect();
+    sources.retain(|source| might_move(site, source, &lightest[source.typical.class]));
     let entry = |(index, source)| (pressure(site, source), Reverse(index));
     let mut queue: BinaryHeap<_> = sources.iter().enumerate().map(entry).collect();
     // Sources only get lighter and targets heavier, so a source without a move is finished.
@@ -75,6 +77,25 @@ fn sources(site: &Site) -> Vec<Source> {
     movable.into_iter().map(source).collect()
 }
 
+/// Returns the smallest load for each weight and each count of `class`.
+fn lightest_loads<'a>(site: &'a Site, class: usize) -> Vec<&'a Load> {
+    let mut loads = BTreeMap::new();
+    for Host { node, most, .. } in site.hosts.iter().filter(|host| host.node.is_available()) {
+        let lightest = loads.entry((node.weight, most.counts[class])).or_insert(most);
+        if most.size < lightest.size {
+            *lightest = most;
+        }
+    }
+    loads.into_values().collect()
+}
+
+/// A quick test that spares an even cluster the comparison of each replica with each host.
+fn might_move(site: &Site, source: &Source, lightest: &[&Load]) -> bool {
+    let from = &site.hosts[source.host].least;
+    let mut demands = source.groups.iter().map(|group| site.groups[*group].demand);
+    demands.any(|demand| lightest.iter().any(|to| is_worthwhile(from, to, demand)))
+}
+
 /// Orders the sources by load. The bits of positive floats have the order of their values.
 fn pressure(site: &Site, source: &Source) -> u64 {
     site.hosts[source.host].least.relief(source.typical).max(0.0).to_bits()
@@ -92,7 +113,7 @@ fn find_move(site: &Site, aim: Aim, source: &Source) -> Option<(usize, usize)> {
             continue;
         }
         let groups = source.groups.iter().copied().filter(|group| {
-            is_worthwhile(from, &target.most, site.groups[*group].demand, counts)
+            is_worthwhile(from, &target.most, site.groups[*group].demand)
                 && site.can_take(*group, to)
                 && keeps_racks(site, *group, source.host, to)
         });
@@ -105,9 +126,9 @@ fn find_move(site: &Site, aim: Aim, source: &Source) -> Option<(usize, usize)> {
 
 /// Between equal nodes, the least margin is half of the smallest gain by count. A move for size
 /// alone needs a gap of 1.25 times its size.
-fn is_worthwhile(from: &Load, to: &Load, demand: Demand, counts: Ordering) -> bool {
+fn is_worthwhile(from: &Load, to: &Load, demand: Demand) -> bool {
     let for_size = (demand.size * demand.size / 2.0).max(1.0);
-    let margin = match counts {
+    let margin = match from.compare_counts(to, demand.class) {
         Ordering::Greater => 1.0,
         Ordering::Equal => for_size,
         Ordering::Less => for_size + UNEVEN_MARGIN,

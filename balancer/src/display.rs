@@ -106,6 +106,11 @@ impl Display for Obstacle {
                 "node {node} cannot be drained, because no node can take its replica of partition \
                  {partition}{shortage}"
             ),
+            Obstacle::NeededForDrain { node, other } => write!(
+                f,
+                "node {node} cannot be drained, because the drain of node {other} needs it: add a \
+                 node to that site with `kvctl member add` first"
+            ),
             Obstacle::IrreplaceableRootVoter { node } => write!(
                 f,
                 "no node can take the vote of node {node} in the root: start the nodes that are \
@@ -113,8 +118,8 @@ impl Display for Obstacle {
             ),
             Obstacle::LastRootVoter { node } => write!(
                 f,
-                "node {node} cannot be drained, because it is the only voter of the root: make \
-                 another node a voter first"
+                "node {node} cannot be drained, because it is the only voter of the root: add \
+                 another with `kvctl member add` and `kvctl member promote` first"
             ),
             Obstacle::TooFewNodesForRoot { node, remaining, wanted } => write!(
                 f,

@@ -94,6 +94,11 @@ pub enum Obstacle {
         partition: PartitionId,
         shortage: Shortage,
     },
+    /// A drain of `node` would block that of `other`.
+    NeededForDrain {
+        node: NodeId,
+        other: NodeId,
+    },
     /// The node is lost or draining, and no learner can take its vote.
     IrreplaceableRootVoter {
         node: NodeId,

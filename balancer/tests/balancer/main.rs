@@ -1,5 +1,6 @@
 //! Tests the balancer through its public functions, on small maps and on generated ones.
 
+mod damaged;
 mod executor;
 mod generated;
 mod judge;

@@ -5,7 +5,7 @@ use squall_balancer::Health::{Down, Lost, Unready};
 use squall_balancer::{Action, Cluster, Health, NodeId, Obstacle, Shortage, check_drain, plan};
 
 use crate::executor::{Pace, settle};
-use crate::maps::{GIB, add_node, add_partition, cluster, holds, node_mut};
+use crate::maps::{GIB, add_node, add_partition, cluster, holder, holds, node_mut};
 use crate::random::Random;
 
 fn actions(cluster: &Cluster) -> Vec<Action> {
@@ -171,11 +171,20 @@ fn drain_check_counts_nodes_space_and_other_drains() {
     node_mut(&mut cluster, 4).is_draining = true;
     cluster.partitions[1].is_busy = true;
     assert_eq!(check_drain(&cluster, 5), blocked(Shortage::Space { bytes: GIB }));
-    cluster.partitions[1].holders.push(crate::maps::holder(3));
+    cluster.partitions[1].holders.push(holder(3));
+    node_mut(&mut cluster, 3).capacity_bytes = None;
     assert_eq!(check_drain(&cluster, 5), Ok(()));
     cluster.partitions[1].replicas = 4;
     assert_eq!(check_drain(&cluster, 5), blocked(Shortage::Nodes));
     assert_eq!(check_drain(&cluster, 6), Err(Obstacle::UnknownNode { node: 6 }));
+}
+
+#[test]
+fn drain_check_keeps_the_target_of_another_drain() {
+    let mut cluster = with_partitions(5, &[&[1, 2, 3, 4]]);
+    cluster.partitions[0].replicas = 4;
+    node_mut(&mut cluster, 4).is_draining = true;
+    assert_eq!(check_drain(&cluster, 5), Err(Obstacle::NeededForDrain { node: 5, other: 4 }));
 }
 
 #[test]
