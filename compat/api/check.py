@@ -31,6 +31,7 @@ SEMVER_CHECKS_VERSION = "0.51.0"
 # docs/crates.md calls these internal.
 INTERNAL_CRATES = {
     "squall_archive",
+    "squall_balancer",
     "squall_fiberize_hooks",
     "squall_health",
     "squall_kvserver_core",

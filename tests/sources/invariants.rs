@@ -216,6 +216,12 @@ fn the_core_of_raft_has_no_std() {
 }
 
 #[test]
+fn the_balancer_has_no_std() {
+    assert!(read(&root().join("balancer/src/lib.rs")).contains("\n#![no_std]\n"));
+    assert!(!read(&root().join("balancer/Cargo.toml")).contains("dependencies"));
+}
+
+#[test]
 fn the_client_does_not_depend_on_the_server() {
     let used = &locked()["squall_client"];
     assert!(used.contains("squall_rpc"));

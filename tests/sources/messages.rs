@@ -7,9 +7,10 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 19] = [
+const FOLDERS: [&str; 20] = [
     "api/src",
     "archive/src",
+    "balancer/src",
     "client/src",
     "doctor/src",
     "fiber/src",
