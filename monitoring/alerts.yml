@@ -20,10 +20,12 @@ groups:
           summary: "{{ $labels.instance }} knows no leader"
           description: "Start the stopped nodes, or repair the network."
       # Group 0 is the root. Without a split, SquallNoLeader and SquallNodeLags cover it.
+      # If all replicas of a partition are down, only the root's leader has a sample for it.
       - alert: SquallPartitionWithoutLeader
         expr: >-
-          max by (job, group) (squall_partition_is_leader) == 0
-          and on (job) squall_partitions > 1
+          (max by (job, group) (squall_partition_is_leader) == 0
+          and on (job) squall_partitions > 1)
+          or max by (job, group) (squall_partition_replicas_up) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -33,6 +35,7 @@ groups:
         expr: >-
           max by (job, group) (squall_partition_commit_index{group!="0"} offset 2m)
           > on (job, group) group_right () squall_partition_applied_index
+          unless squall_partition_is_joining == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -187,3 +190,67 @@ groups:
         annotations:
           summary: "The voters are at several sites, but the loss of one stops the cluster"
           description: "Use three sites, or keep all voters at one and make the other a standby."
+      # The root's leader exports what follows. `max by (job)` lets an alert outlast an election.
+      - alert: SquallReplicasMissing
+        expr: >-
+          max by (job, group) (squall_partition_replicas_wanted - squall_partition_replicas_up) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Partition {{ $labels.group }} lacks {{ $value }} of its replicas"
+          description: "Start the stopped nodes. If one is gone for good, run `kvctl node forget`."
+      - alert: SquallBalanceStuck
+        expr: max by (job) (squall_balance_stalled_seconds unless squall_balance_paused == 1) > 600
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The balancer has made no progress for {{ $value | humanizeDuration }}"
+          description: "`kvctl balance plan` shows the steps and the obstacles."
+      - alert: SquallBalancePaused
+        expr: max by (job) (squall_balance_paused) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The balancer of {{ $labels.job }} is paused, and replaces no lost replica"
+          description: "Run `kvctl balance resume`."
+      - alert: SquallNodeNotForgotten
+        expr: max by (job, state) (squall_nodes{state=~"lost|drained"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} still has {{ $labels.state }} members: {{ $value }}"
+          description: "`kvctl doctor` names them. Remove each with `kvctl node forget`."
+      - alert: SquallPartitionsDependOnOneRack
+        expr: max by (job) (squall_rack_dependent_partitions) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Partitions that the loss of one rack would stop: {{ $value }}"
+          description: "`kvctl doctor` names them. Add a node in another rack."
+      - alert: SquallClusterMemoryLimit
+        expr: max by (job) (squall_cluster_bytes / (squall_cluster_memory_limit_bytes > 0)) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The partitions of {{ $labels.job }} together use over 90 % of maxmemory"
+          description: "Delete keys, raise maxmemory, or set maxmemory-policy."
+      # The writes to each partition of a divided database, at any node that has led it.
+      - record: squall:partition_writes:rate5m
+        expr: >-
+          sum by (job, group) (rate(squall_partition_writes_total[5m]))
+          * on (job, group) group_left (database)
+          max by (job, group, database) (squall_partition_database)
+      # With w of the database's W writes in n partitions: w > 3 (W - w) / (n - 1).
+      - alert: SquallHotPartition
+        expr: >-
+          squall:partition_writes:rate5m > 100
+          > on (job, database) group_left ()
+          3 * sum by (job, database) (squall:partition_writes:rate5m)
+          / (count by (job, database) (squall:partition_writes:rate5m) + 2)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Partition {{ $labels.group }} has three times the writes of the others in database
+            {{ $labels.database }}
+          description: "Look for a hot key, or for a hash tag that many keys share."

@@ -219,3 +219,120 @@ tests:
         exp_samples:
           - { labels: '{alertname="SquallPartitionWithoutLeader",job="split",group="2"}', value: 1 }
           - { labels: '{alertname="SquallPartitionLags",job="split",group="3"}', value: 1 }
+
+  # Node 2 receives group 1 for half an hour. Group 2 lacks a replica, and group 3 all of them.
+  - interval: 1m
+    input_series:
+      - series: squall_partition_commit_index{job="squall",instance="1",group="1"}
+        values: "0+900x30"
+      - series: squall_partition_applied_index{job="squall",instance="2",group="1"}
+        values: "0x30"
+      - series: squall_partition_is_joining{job="squall",instance="2",group="1"}
+        values: "1x30"
+      - series: squall_partition_replicas_wanted{job="squall",instance="1",group="1"}
+        values: "3x30"
+      - series: squall_partition_replicas_up{job="squall",instance="1",group="1"}
+        values: "4x30"
+      - series: squall_partition_replicas_wanted{job="squall",instance="1",group="2"}
+        values: "3x30"
+      - series: squall_partition_replicas_up{job="squall",instance="1",group="2"}
+        values: "2x30"
+      - series: squall_partition_replicas_wanted{job="squall",instance="1",group="3"}
+        values: "3x30"
+      - series: squall_partition_replicas_up{job="squall",instance="1",group="3"}
+        values: "0x30"
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallReplicasMissing",group="2"}', value: 1 }
+          - { labels: '{alertname="SquallReplicasMissing",group="3"}', value: 1 }
+          - { labels: '{alertname="SquallPartitionWithoutLeader",group="3"}', value: 1 }
+
+  # Cluster "good" is busy with a drain. In "paused", the root's leader changes after 40 minutes.
+  - interval: 1m
+    input_series:
+      - series: squall_balance_stalled_seconds{job="good",instance="1"}
+        values: "20x70"
+      - series: squall_balance_paused{job="good",instance="1"}
+        values: "0x70"
+      - series: squall_nodes{job="good",instance="1",state="draining"}
+        values: "1x70"
+      - series: squall_nodes{job="good",instance="1",state="lost"}
+        values: "0x70"
+      - series: squall_rack_dependent_partitions{job="good",instance="1"}
+        values: "0x70"
+      - series: squall_cluster_bytes{job="good",instance="1"}
+        values: "95x70"
+      - series: squall_cluster_memory_limit_bytes{job="good",instance="1"}
+        values: "0x70"
+      - series: squall_balance_stalled_seconds{job="bad",instance="1"}
+        values: "0+60x70"
+      - series: squall_balance_paused{job="bad",instance="1"}
+        values: "0x70"
+      - series: squall_nodes{job="bad",instance="1",state="lost"}
+        values: "1x70"
+      - series: squall_nodes{job="drained",instance="1",state="drained"}
+        values: "1x70"
+      - series: squall_rack_dependent_partitions{job="bad",instance="1"}
+        values: "2x70"
+      - series: squall_cluster_bytes{job="bad",instance="1"}
+        values: "95x70"
+      - series: squall_cluster_memory_limit_bytes{job="bad",instance="1"}
+        values: "100x70"
+      - series: squall_balance_paused{job="paused",instance="1"}
+        values: "1x39 stale"
+      - series: squall_balance_paused{job="paused",instance="2"}
+        values: "_x40 1x30"
+      - series: squall_balance_stalled_seconds{job="paused",instance="2"}
+        values: "_x40 0+60x30"
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="SquallBalanceStuck",job="bad"}', value: 1 }
+          - { labels: '{alertname="SquallNodeNotForgotten",job="bad"}', value: 1 }
+          - { labels: '{alertname="SquallNodeNotForgotten",job="drained"}', value: 1 }
+          - { labels: '{alertname="SquallPartitionsDependOnOneRack",job="bad"}', value: 1 }
+          - { labels: '{alertname="SquallClusterMemoryLimit",job="bad"}', value: 1 }
+          - { labels: '{alertname="SquallBalancePaused",job="paused"}', value: 1 }
+
+  # Each partition has another leader. Only group 1 is hot: 4 stays below three times the writes of
+  # 5, 6 has few writes, and 8 has a whole database.
+  - interval: 1m
+    input_series:
+      - series: squall_partition_database{job="squall",instance="1",group="1",database="0"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="1",group="1"}
+        values: "0+18600x30"
+      - series: squall_partition_database{job="squall",instance="1",group="2",database="0"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="2",group="2"}
+        values: "0+6000x30"
+      - series: squall_partition_database{job="squall",instance="1",group="3",database="0"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="3",group="3"}
+        values: "0+6000x30"
+      - series: squall_partition_database{job="squall",instance="1",group="4",database="1"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="1",group="4"}
+        values: "0+17400x30"
+      - series: squall_partition_database{job="squall",instance="1",group="5",database="1"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="2",group="5"}
+        values: "0+6000x30"
+      - series: squall_partition_database{job="squall",instance="1",group="6",database="2"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="1",group="6"}
+        values: "0+5400x30"
+      - series: squall_partition_database{job="squall",instance="1",group="7",database="2"}
+        values: "1x30"
+      - series: squall_partition_writes_total{job="squall",instance="2",group="7"}
+        values: "0+0x30"
+      - series: squall_partition_writes_total{job="squall",instance="3",group="8"}
+        values: "0+900000x30"
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallHotPartition",group="1"}', value: 1 }

@@ -9,7 +9,7 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, archives, partitions, replicas, sites};
+use crate::{SlowRequests, Workload, archives, partitions, placement, replicas, sites};
 
 pub(crate) const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Besides the space for a snapshot of the store.
@@ -54,6 +54,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
                 examination.check_node(id, report, &statuses[&id], leader);
                 workload.merge(&report.workload);
             }
+            Err(_) if placement::is_given_up(reports, id) => {}
             Err(error) => {
                 examination.add(Kind::Unreachable, Some(id), &[("node", &id), ("error", error)]);
             }
@@ -69,6 +70,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
 
     let mut findings = examination.findings;
     findings.extend(of_partitions);
+    findings.extend(placement::examine(reports, language));
     findings.extend(replicas::examine(&statuses, language));
     findings.extend(archives::examine(&statuses, language));
     findings.extend(sites::examine(&statuses, language));
@@ -88,6 +90,11 @@ pub fn examine_own_certificates(tls: Option<&Tls>, reports: &Reports) -> Vec<Fin
         }
     }
     examination.findings
+}
+
+/// Returns the share of a memory limit that is used, if it needs a warning. A limit of 0 is none.
+pub(crate) fn high_percent(bytes: u64, bytes_max: u64) -> Option<u64> {
+    (100 * bytes).checked_div(bytes_max).filter(|percent| *percent >= MEMORY_WARNING_PERCENT)
 }
 
 /// Returns a node's rejection of the caller's credentials, if no node has accepted them.
@@ -166,8 +173,9 @@ impl Examination {
         if status.damaged_files > 0 {
             add(Kind::DamagedFiles, &[("count", &status.damaged_files)]);
         }
-        if let Some(percent) = (100 * status.store_bytes).checked_div(report.memory_bytes_max)
-            && percent >= MEMORY_WARNING_PERCENT
+        // `partitions.rs` has other remedies.
+        if report.partitions.is_none()
+            && let Some(percent) = high_percent(status.store_bytes, report.memory_bytes_max)
         {
             add(Kind::Memory, &[("percent", &percent)]);
         }
@@ -279,6 +287,7 @@ impl SlowThreshold {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use squall_api::partitions::Partition;
     use squall_rpc::{CloseReason, RpcError};
 
     use super::*;
@@ -368,6 +377,16 @@ mod tests {
             Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
         busy.partitions =
             Some(PartitionsReport { split_stage_ms: Some(u64::MAX), ..Default::default() });
+        let view = json!({
+            "partition": Partition::UNSPLIT, "keys": 0, "bytes": 0, "revision": 0,
+            "replicas_wanted": 3, "replicas_up": 2, "seats": [],
+        });
+        let lost = json!({
+            "id": 4, "state": "lost", "is_draining": false, "votes_in_root": false,
+            "is_standby": false, "weight": 100, "replicas": 0, "leaders": 0, "bytes": 0,
+        });
+        let overview = json!({ "nodes": [lost], "partitions": [view], "stalled_seconds": 999 });
+        busy.overview = serde_json::from_value(overview).unwrap();
         busy.status["read_only"] = json!(true);
         busy.status["members"] = json!([
             { "peer_role": "voter", "site": "east" },

@@ -17,11 +17,14 @@ pub enum Kind {
     ReadOnly,
     Unreachable,
     Isolated,
+    MissingReplicas,
     Lag,
     Archive,
     Standby,
     Sites,
     Partitions,
+    Balance,
+    Placement,
     DiskLow,
     DamagedFiles,
     Memory,
@@ -107,6 +110,10 @@ pub fn rough_period(ms: u64) -> String {
     let (length, unit) =
         UNITS.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
     format!("{} {unit}", seconds / length)
+}
+
+pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
 }
 
 /// Replaces the placeholders in one pass, because a value such as a key may look like one.

@@ -1,13 +1,16 @@
-//! The findings about a store with partitions. `partitions.toml` has the wording.
+//! The findings about a store with partitions that follow from the nodes' own reports.
+//! `partitions.toml` has the wording.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use squall_api::partitions::{GroupId, NodeReport, Partition, ReplicaReport, Scope, Survey};
+use squall_api::partitions::{
+    GroupId, NodeReport, Partition, ReplicaReport, Scope, SeatState, Survey,
+};
 use squall_api::status::NodeStatus;
 
-use crate::advice::LAG_ENTRIES_MAX;
-use crate::finding::{Texts, Values, Wording, rough_period};
+use crate::advice::{LAG_ENTRIES_MAX, high_percent};
+use crate::finding::{Texts, Values, Wording, list, rough_period};
 use crate::{Finding, Kind, Language, PartitionsReport, Reports, Severity, Workload};
 
 const SPLIT_STAGE_MS_MAX: u64 = 600_000;
@@ -17,8 +20,6 @@ const PARTITION_BYTES_MAX: u64 = 8 << 30;
 const HOT_WRITES_MIN: u64 = 10_000;
 const HOT_FACTOR: u64 = 3;
 const PARTITIONS_PER_CORE_MAX: usize = 4;
-/// Leaders return to a node within this time after its start.
-const BALANCING_SECONDS: u64 = 60;
 
 /// The tables of `partitions.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -28,11 +29,11 @@ enum Topic {
     NoRootLeader,
     Missing,
     Lag,
-    Members,
     StuckSplit,
     Hot,
     Large,
-    Uneven,
+    NodeMemory,
+    ClusterMemory,
     FewWorkers,
     TooMany,
 }
@@ -73,9 +74,9 @@ pub(crate) fn examine(
     // Replicas come and go during a split.
     if examination.survey.newest().is_some_and(|report| report.map.current().is_none()) {
         examination.check_replicas();
-        examination.check_balance();
     }
     examination.check_load(workload);
+    examination.check_memory(reports);
     examination.check_cores();
     examination.findings
 }
@@ -95,6 +96,7 @@ impl Examination<'_> {
             Topic::NoLeader => (Kind::NoLeader, Severity::Critical),
             Topic::NoRootLeader => (Kind::Partitions, Severity::Critical),
             Topic::Lag => (Kind::Lag, Severity::Warning),
+            Topic::NodeMemory | Topic::ClusterMemory => (Kind::Memory, Severity::Warning),
             _ => (Kind::Partitions, Severity::Warning),
         };
         let Texts { problem, remedy } = self.wording.texts(&topic, values);
@@ -121,17 +123,14 @@ impl Examination<'_> {
             self.add(Topic::NoLeader, None, &[("groups", &leaderless)]);
         }
         if !self.statuses.values().any(NodeStatus::is_leader) {
-            self.add(Topic::NoRootLeader, None, &[]);
+            let root = self.survey.newest().and_then(|report| report.replica(GroupId::ROOT));
+            let voters = list(root.iter().flat_map(|root| &root.voters));
+            self.add(Topic::NoRootLeader, None, &[("voters", &voters)]);
         }
     }
 
     fn check_replicas(&mut self) {
         let Some(root) = self.survey.leader(GroupId::ROOT) else { return };
-        let is_led = |group: &GroupId| self.survey.leader(*group).is_some();
-        let behind = list(self.survey.behind_root().into_iter().filter(is_led));
-        if !behind.is_empty() {
-            self.add(Topic::Members, None, &[("groups", &behind)]);
-        }
         for (id, own) in self.nodes.clone() {
             // `advice.rs` reports a node that is cut off, and `sites.rs` judges a standby by time.
             let status = &self.statuses[&id];
@@ -149,12 +148,21 @@ impl Examination<'_> {
         }
     }
 
-    /// Lists the partitions with a leader that a node takes no part in, and those in which it lags.
+    /// Whether a node is to have a partition's data now, so its replica neither joins nor leaves.
+    fn has_settled(&self, node: u64, partition: &Partition) -> bool {
+        let layout = self.survey.newest().map(|report| &report.layout);
+        let seats = layout.and_then(|layout| layout.seats(partition.group, partition.parent));
+        seats.is_none_or(|seats| {
+            seats.iter().any(|seat| seat.node == node && seat.state == SeatState::Settled)
+        })
+    }
+
+    /// Lists a node's partitions that have a leader without it, and those in which it lags.
     fn find_faulty_replicas(&self, node: &NodeReport) -> (String, String) {
         let (mut missing, mut lagging) = (Vec::new(), Vec::new());
-        for (group, leader) in
-            self.groups().filter_map(|group| Some((group, self.survey.leader(group)?)))
-        {
+        let own = self.partitions.iter().filter(|own| self.has_settled(node.node_id, own));
+        for &Partition { group, .. } in own {
+            let Some(leader) = self.survey.leader(group) else { continue };
             match node.replica(group).filter(|own| own.leader.is_some()) {
                 None => missing.push(group),
                 Some(own) if own.applied + LAG_ENTRIES_MAX < leader.applied => lagging.push(group),
@@ -162,20 +170,6 @@ impl Examination<'_> {
             }
         }
         (list(missing), list(lagging))
-    }
-
-    fn check_balance(&mut self) {
-        let Some(root) = self.survey.leader(GroupId::ROOT) else { return };
-        let voters = Vec::from_iter(root.voters.iter().filter_map(|id| self.statuses.get(id)));
-        let loads = || voters.iter().map(|own| (own.led_partitions().count(), own.node_id));
-        if voters.iter().all(|own| own.uptime_seconds >= BALANCING_SECONDS)
-            && let (Some((most, busiest)), Some((fewest, idlest))) = (loads().max(), loads().min())
-            && most > fewest + 1
-        {
-            let values: Values =
-                &[("busiest", &busiest), ("most", &most), ("idlest", &idlest), ("fewest", &fewest)];
-            self.add(Topic::Uneven, None, values);
-        }
     }
 
     fn check_load(&mut self, workload: &Workload) {
@@ -203,15 +197,36 @@ impl Examination<'_> {
         }
     }
 
+    /// `memory_bytes_max` limits a node's own replicas, and `maxmemory` the sum of all partitions.
+    fn check_memory(&mut self, reports: &Reports) {
+        for id in self.nodes.clone().into_keys() {
+            let bytes_max = reports[&id].as_ref().map_or(0, |report| report.memory_bytes_max);
+            if let Some(percent) = high_percent(self.statuses[&id].store_bytes, bytes_max) {
+                self.add(Topic::NodeMemory, Some(id), &[("node", &id), ("percent", &percent)]);
+            }
+        }
+        let leaders = self.groups().filter_map(|group| self.survey.leader(group));
+        let bytes = leaders.map(|leader| leader.bytes).sum();
+        let newest = self.survey.newest().and_then(|report| self.nodes.get(&report.node_id));
+        if let Some(percent) = high_percent(bytes, newest.map_or(0, |own| own.maxmemory_bytes)) {
+            self.add(Topic::ClusterMemory, None, &[("percent", &percent)]);
+        }
+    }
+
     fn check_cores(&mut self) {
-        let partitions = self.partitions.len();
-        let fewest = self.nodes.values().map(|own| own.cores).min().unwrap_or(0);
-        if partitions > PARTITIONS_PER_CORE_MAX * fewest {
-            self.add(Topic::TooMany, None, &[("partitions", &partitions), ("cores", &fewest)]);
+        let count = |own: &PartitionsReport| {
+            self.groups().filter(|group| own.node.replica(*group).is_some()).count()
+        };
+        let nodes = Vec::from_iter(self.nodes.iter().map(|(id, own)| (*id, *own, count(own))));
+        let crowded = nodes.iter().filter(|(_, own, n)| *n > PARTITIONS_PER_CORE_MAX * own.cores);
+        // Nodes are alike, so the worst stands for all.
+        if let Some((id, own, partitions)) = crowded.max_by_key(|(.., partitions)| *partitions) {
+            let values: Values = &[("node", id), ("partitions", partitions), ("cores", &own.cores)];
+            self.add(Topic::TooMany, Some(*id), values);
         }
         let statuses = self.statuses;
         let host = |status: &NodeStatus| status.addresses.map(|addresses| addresses.rpc.ip());
-        for (id, own) in self.nodes.clone() {
+        for (id, own, partitions) in nodes {
             let neighbours = statuses.values().filter(|other| host(other) == host(&statuses[&id]));
             let (workers, wanted) =
                 (own.node.workers, partitions.min(own.cores / neighbours.count()));
@@ -222,10 +237,6 @@ impl Examination<'_> {
             }
         }
     }
-}
-
-fn list(groups: impl IntoIterator<Item = GroupId>) -> String {
-    Vec::from_iter(groups.into_iter().map(|group| group.to_string())).join(", ")
 }
 
 #[cfg(test)]
@@ -249,15 +260,9 @@ mod tests {
             })
         };
         let replicas = Vec::from_iter(groups().map(replica));
-        let led =
-            groups().skip(1).map(|(own, leader)| json!({ "group": own.group, "leader": leader }));
-        let led = Vec::from_iter(led);
         let report = |(id, role): (u64, &str)| {
             let node = json!({ "node_id": id, "workers": 2, "map": map, "replicas": replicas });
-            let status = json!({
-                "node_id": id, "role": role, "term": 1, "leader": 1, "uptime_seconds": 99,
-                "partitions": led,
-            });
+            let status = json!({ "node_id": id, "role": role, "term": 1, "leader": 1 });
             json!({ "status": status, "partitions": { "node": node, "cores": 4 } })
         };
         json!([(1, "leader"), (2, "follower")].map(report))
@@ -284,19 +289,53 @@ mod tests {
         let writes = json!({ "writes_by_partition": { divided.group.to_string(): 10_000 } });
         for (place, value, expected) in [
             ("/1/partitions/node/replicas/2/leader", json!(null), "without a leader"),
-            ("/0/status/role", json!("candidate"), "The root has no leader"),
+            ("/0/status/role", json!("candidate"), "its voters: 1, 2."),
             ("/1/partitions/node/replicas/1/leader", json!(null), "Node 2 takes no part"),
             ("/1/partitions/node/replicas/1/applied", json!(9), "Node 2 lags"),
-            ("/0/partitions/node/replicas/1/voters", json!([1]), "other members"),
             ("/0/partitions/split_stage_ms", json!(900_000), "for 15 min"),
             ("/0/workload", writes, "100 % of the writes to database 0"),
             ("/0/partitions/node/replicas/1/bytes", json!(9_u64 << 30), "has 9 GiB"),
-            ("/1/status/partitions", json!([]), "Node 1 leads 2 partitions"),
             ("/1/partitions/node/workers", json!(1), "Node 2 could use 2 workers"),
-            ("/1/partitions/cores", json!(0), "3 partitions are too many"),
+            ("/1/partitions/cores", json!(0), "Node 2 has 3 partitions"),
         ] {
             let found = problems(&[(place, value)]);
             assert!(found.len() == 1 && found[0].contains(expected), "{expected}: {found:?}");
         }
+    }
+
+    #[test]
+    fn node_needs_only_the_partitions_in_which_it_has_settled() {
+        let root = healthy()[1]["partitions"]["node"]["replicas"][0].clone();
+        for (state, expected) in [(None, 0), (Some("joining"), 0), (Some("settled"), 1)] {
+            let seat = |node, state| json!({ "node": node, "epoch": 0, "state": state });
+            let seats = [seat(1, "settled")].into_iter().chain(state.map(|state| seat(2, state)));
+            let layout = json!({ "version": 1, "groups": { "0": Vec::from_iter(seats) } });
+            let found = problems(&[
+                ("/0/partitions/node/replicas/2/leader", json!(1)),
+                ("/1/partitions/node/replicas", json!([root])),
+                ("/1/partitions/node/layout", layout),
+                // Without partitions, these are no fault.
+                ("/1/partitions/node/workers", json!(1)),
+                ("/1/partitions/cores", json!(0)),
+            ]);
+            assert_eq!(found.len(), expected, "{state:?}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn each_memory_limit_is_compared_with_its_own_sum() {
+        let with = |limit: (&str, Value)| {
+            problems(&[
+                ("/0/partitions/node/replicas/1/bytes", json!(50)),
+                ("/1/partitions/node/replicas/2/bytes", json!(45)),
+                ("/1/status/store_bytes", json!(45)),
+                limit,
+            ])
+        };
+        assert_eq!(with(("/1/memory_bytes_max", json!(100))), [""; 0]);
+        let found = with(("/1/memory_bytes_max", json!(50)));
+        assert_eq!(found, ["The replicas on node 2 use 90 % of its `memory_bytes_max`."]);
+        let found = with(("/1/partitions/maxmemory_bytes", json!(100)));
+        assert_eq!(found, ["All partitions together use 95 % of `maxmemory`."]);
     }
 }

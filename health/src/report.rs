@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use squall_api::partitions::NodeReport;
+use squall_api::partitions::{NodeReport, Overview};
 use squall_api::status::NodeStatus;
 
 use crate::certificates::Certificate;
@@ -31,7 +31,7 @@ pub struct Report {
     pub status: Value,
     pub now_ms: u64,
     pub resident_bytes: u64,
-    /// 0 without a limit, or if the store evicts.
+    /// For the node's own replicas; 0 without a limit, or if the store evicts.
     pub memory_bytes_max: u64,
     pub disk_free_bytes: Option<u64>,
     pub workload: Workload,
@@ -47,6 +47,12 @@ pub struct Report {
     /// `None` if the cluster was never split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partitions: Option<PartitionsReport>,
+    /// Only from the root's leader, in a cluster with a layout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overview: Option<Overview>,
+    /// For how long the node has known that the balancer is paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -57,6 +63,8 @@ pub struct PartitionsReport {
     pub cores: usize,
     /// For how long the split in progress has been at its stage.
     pub split_stage_ms: Option<u64>,
+    /// For the sum of all partitions; 0 without a limit, or if the store evicts.
+    pub maxmemory_bytes: u64,
 }
 
 impl Report {

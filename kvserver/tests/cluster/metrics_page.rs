@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::backup_age::{deliver, report_of};
-use crate::harness::{Reply, http_get};
+use crate::harness::{Cluster, Reply, eventually, http_get};
 use crate::site_health::start_with_standby;
 
 /// Returns the name and the type in a table row about a metric.
@@ -29,6 +29,12 @@ fn page_matches_the_metrics_of_a_node() {
         assert_eq!(cluster.redis(id).call(&["SET", "a", "1"]), Reply::ok());
         metrics += &http_get(cluster.admin_address(id), "/metrics").unwrap().1;
     }
+    let mut divided = Cluster::prepare_to_grow(1, 1, &["partitions=2"]);
+    divided.start_all();
+    metrics += &eventually("the balancer knows the partitions", || {
+        let page = http_get(divided.admin_address(1), "/metrics").ok()?.1;
+        page.contains("squall_partition_database{").then_some(page)
+    });
     let exported: BTreeSet<_> =
         metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
 

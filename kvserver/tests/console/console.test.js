@@ -8,6 +8,7 @@ import { createServer, request } from "node:http";
 import { test } from "node:test";
 import axe from "axe-core";
 import { PASSWORD, signIn, startBrowser, startCluster } from "./cluster.js";
+import { largeOverview } from "./overview.js";
 
 const MARKUP = `<img src=x onerror="document.title='run'"></script>键 مفتاح 🔑 {0}`;
 const cluster = await startCluster(
@@ -112,6 +113,11 @@ await test("every text has its Chinese", () => {
     texts.filter((text) => !chinese[text]),
     [],
   );
+  const withoutValues = (text) => text.replace(/\{\w*\}/g, "{}");
+  const balancer = withoutValues(read("../../../../../../balancer/src/display.rs"));
+  const sentences = new Function(`${read("chinese.js")} return CHINESE_OF_BALANCER`)();
+  for (const text of Object.keys(sentences))
+    assert(balancer.includes(`"${withoutValues(text)}"`), `the balancer no longer says: ${text}`);
 });
 
 await scenario("a wrong password shows no view", { password: "wrong" }, async () => {
@@ -548,11 +554,15 @@ await scenario("charts outlast a restart, and a node outlasts their damage", {},
 await scenario("the overview lists databases and partitions after a split", {}, async () => {
   await row(/^\d leader/);
   assert.equal(await page.getByRole("heading", { name: "Partitions" }).count(), 0);
+  await open("placement");
+  await heading("The cluster has no partitions");
+  await open("overview");
   redis("-n", 9, "FLUSHDB");
   ["a", "b", "c"].forEach((key) => redis("-n", 9, "SET", key, 1));
   kvctl("database", "split", 9, "--into", 2, "--force");
   await row(/^9 2 3 /);
-  await row(/database 9, slots 0-8191 Node \d/);
+  await row(/database 9, slots 0-8191 Node \d 3\/3/);
+  await row(/databases 0-8, 10-15 Node \d/);
   await assertAccessible();
 });
 
@@ -565,6 +575,66 @@ await scenario("the backup of a store with partitions is a tar file", {}, async 
   const { partitions } = JSON.parse(kvctl("snapshot", "status", `${dir}squall-backup`, "--json"));
   const divided = partitions.filter(({ scope }) => scope.startsWith("database 9,"));
   assert.deepEqual([partitions.length, divided[0].keys + divided[1].keys], [3, 3]);
+});
+
+await scenario("the map follows the balancer, and totals stay the cluster's", {}, async () => {
+  const mark = (name) => page.getByRole("img", { name });
+  await open("placement");
+  await see("The cluster is balanced");
+  assert.deepEqual([await mark(/: leader$/).count(), await mark(/: voter$/).count()], [3, 6]);
+  kvctl("balance", "pause");
+  kvctl("node", "set", 2, "--rack", "north", "--weight", 150);
+  kvctl("database", "set", 9, "--replicas", 1);
+  await see("The balancer is paused");
+  await row("Rack north");
+  await row(/^2 ★ up 150/);
+  await row(/^remove partition \d from node \d it has 3 replicas/);
+  await assertAccessible();
+  kvctl("balance", "resume");
+  await see("The cluster is balanced");
+  assert.equal(await mark(/^Partition/).count(), 5);
+
+  await open("overview");
+  await row(/^9 2 3 /);
+  await row(/database 9, slots 0-8191 Node \d 1\/1/);
+  const { partitions } = JSON.parse(kvctl("partition", "list", "--json"));
+  const keys = partitions.reduce((sum, { keys }) => sum + keys, 0);
+  assert.equal(
+    await page.locator("dt:text-is('Keys') + dd").innerText(),
+    keys.toLocaleString("en"),
+  );
+});
+
+await scenario("the map of 30 nodes and 64 partitions fits, with every state", {}, async () => {
+  await page.route("**/console", async (route) => {
+    if (!route.request().postDataJSON().action.report) return route.continue();
+    const report = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...report, overview: largeOverview() } });
+  });
+  await open("placement");
+  for (const name of [
+    "Partition 64 on node 1: leader",
+    "Partition 64 on node 25: copy without a vote",
+    "Partition 65 on node 2: leaving",
+    "Partition 65 on node 7: joining, 25 %",
+    "Partition 67 on node 12: down",
+    "Partition 69 on node 6: voter, pinned",
+  ])
+    await page.locator(`[aria-label="${name}"]`).waitFor();
+  const places = ["a", "b", "c"].map((rack) => `Site east · Rack ${rack}`);
+  assert.deepEqual(await texts("[scope=rowgroup]"), [...places, "Standby site west"]);
+  assert.deepEqual(await texts(".map thead .critical"), ["83"]);
+  for (const text of ["192 MiB of 768 MiB", "Obstacle: node 5 is full", "Further steps: 3"])
+    await see(text);
+  assert(
+    await page.locator(".map").evaluate((map) => map.offsetWidth <= map.parentNode.clientWidth),
+  );
+  await page.emulateMedia({ colorScheme: "dark" });
+  await page.setViewportSize({ width: 390, height: 800 });
+  await press("中文");
+  await see("节点 2 正在排空");
+  await assertAccessible();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
 await browser.close();

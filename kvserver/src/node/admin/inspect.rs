@@ -61,6 +61,8 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
         has_own_password: admin.transition.changes_password()
             && !admin.shared.front_state.access.default_user().inherits_password,
         partitions: report_partitions(admin),
+        overview: admin.partitions.latest_overview().as_deref().cloned(),
+        paused_ms: admin.history.paused_ms(),
     }
 }
 
@@ -70,6 +72,7 @@ fn report_partitions(admin: &Admin) -> Option<PartitionsReport> {
         node: admin.partitions.report(),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         split_stage_ms: admin.history.split_stage_ms(),
+        maxmemory_bytes: admin.cluster_memory_limit_bytes(),
     })
 }
 

@@ -35,9 +35,20 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
+    /// Returns the size of the node's own replicas from which writes fail; 0 without a limit, or
+    /// with eviction.
     pub(super) fn memory_limit_bytes(&self) -> u64 {
-        self.partitions.replicas.root().leader.memory.refusal_bytes_min().unwrap_or(0)
+        let replicas = &self.partitions.replicas;
+        match replicas.root().leader.memory.refusal_bytes_min() {
+            Some(_) if replicas.routes().is_split() => self.config.settings.memory_bytes_max,
+            lowest => lowest.unwrap_or(0),
+        }
+    }
+
+    /// As [`Self::memory_limit_bytes`], for the sum of all partitions.
+    pub(super) fn cluster_memory_limit_bytes(&self) -> u64 {
+        let evicts = self.partitions.replicas.root().leader.memory.eviction_order().is_some();
+        if evicts { 0 } else { self.shared.gauges.maxmemory_bytes() }
     }
 
     /// Reports a trace from the first group that knows it. Partitions precede the root.

@@ -6,6 +6,7 @@ const STYLE: &str = concat!(
     include_str!("page/style.css"),
     include_str!("page/charts.css"),
     include_str!("page/keys.css"),
+    include_str!("page/placement.css"),
 );
 /// One module, in which a file's constants may use those of the files before it.
 const SCRIPT: &str = concat!(
@@ -25,6 +26,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/ticks.js"),
     include_str!("page/chart.js"),
     include_str!("page/cluster.js"),
+    include_str!("page/placement.js"),
     include_str!("page/availability.js"),
     include_str!("page/fibers.js"),
     include_str!("page/main.js"),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use squall_client::{AdminClient, AdminError};
 use squall_health::{
     InspectError, InspectRequest, Language, Report, Reports, Span, Summary, Window, Workload,
-    examine, latest_archives,
+    examine, latest_archives, newest_overview,
 };
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
@@ -130,7 +130,8 @@ pub(super) fn serve(
     Ok(Outcome::Respond(Response::ok("application/json", value.to_string())))
 }
 
-/// Returns the reports of all nodes, their merged workload and archives, and the findings.
+/// Returns the reports of all nodes, their merged workload and archives, the findings, and the
+/// balancer's overview.
 fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Language) -> Value {
     // A user that may have been deleted sees the cluster's health, but no data.
     let hides_keys = request.may_be_revoked();
@@ -143,8 +144,13 @@ fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Lan
         workload.merge(&report.workload);
     }
     let statuses = Vec::from_iter(nodes.values().flatten().map(Report::node_status));
+    let is_split = admin.partitions.replicas.routes().is_split();
+    // No report has one while the root has no leader.
+    let overview =
+        newest_overview(&nodes).cloned().or_else(|| is_split.then(|| admin.partitions.overview()));
     json!({
         "nodes": nodes,
+        "overview": overview,
         "workload": workload,
         "findings": examine(&nodes, language),
         "archives": latest_archives(&statuses),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::ArchiveRequest;
-use squall_api::partitions::Split;
+use squall_api::partitions::{Layout, Split};
 use squall_api::status::ArchiveStatus;
 use squall_client::config::Settings;
 use squall_health::certificates::Certificate;
@@ -51,6 +51,8 @@ pub(crate) struct History {
     archives: Mutex<Archives>,
     /// The split in progress, and since when this node has known its stage.
     split: Mutex<Option<(Split, Instant)>>,
+    /// Since when this node has known that the balancer is paused.
+    paused_at: Mutex<Option<Instant>>,
     /// Locked while they are written.
     files: StdMutex<Files>,
 }
@@ -72,6 +74,7 @@ impl History {
             week: Mutex::new(load_week(&dir.join(WEEK_FILE))),
             archives: Mutex::new(archives.clone()),
             split: Mutex::default(),
+            paused_at: Mutex::default(),
             files: StdMutex::new(Files { dir: dir.to_owned(), saved_archives: archives }),
         }
     }
@@ -104,6 +107,7 @@ impl History {
                 if totals::has_leaders(replicas) { Service::Serving } else { Service::Leaderless };
             self.journal.lock().tick(now_ms, length, service, &outcomes);
             self.note_split(shared.gauges.placement().map.current());
+            self.note_pause(&shared.gauges.layout());
 
             if sampler.is_due(now_ms) {
                 let groups = Groups::read(replicas);
@@ -125,6 +129,15 @@ impl History {
     /// Returns for how long the split in progress has been at its stage.
     pub(super) fn split_stage_ms(&self) -> Option<u64> {
         self.split.lock().as_ref().map(|(_, since)| since.elapsed().as_millis() as u64)
+    }
+
+    fn note_pause(&self, layout: &Layout) {
+        let mut paused_at = self.paused_at.lock();
+        *paused_at = layout.is_paused.then(|| paused_at.unwrap_or_else(Instant::now));
+    }
+
+    pub(super) fn paused_ms(&self) -> Option<u64> {
+        self.paused_at.lock().map(|since| since.elapsed().as_millis() as u64)
     }
 
     /// Returns the workload of a window, and the samples that it requests.

@@ -10,6 +10,9 @@ function bestStatus({ nodes }) {
   return leaders.sort((a, b) => b.term - a.term)[0] ?? nodes[session.node_id].Ok.status;
 }
 
+/** Returns none for a cluster that was never split. @type {(report: any) => any[]} */
+const partitionsOf = (report) => report.overview?.partitions ?? [];
+
 /** @param {Record<string, number>} tally */
 const ranked = (tally) => Object.entries(tally).sort(([, a], [, b]) => b - a);
 
@@ -73,10 +76,13 @@ function summary(report) {
     const endMs = Math.floor((timeline.nowMs - 1000) / SAMPLE_MS) * SAMPLE_MS;
     return (samples.get(endMs) ?? samples.get(endMs - SAMPLE_MS))?.commands_per_second ?? 0;
   });
+  // A node's own figure lacks the partitions of the others.
+  const partitions = partitionsOf(report);
+  const keys = partitions.length > 0 ? sum(...partitions.map(({ keys }) => keys)) : status.keys;
   const facts = [
     [t("Leader"), status.role === "leader" ? t("Node {0}", status.node_id) : "–"],
     [t("Commands per second"), count(sum(...rates))],
-    [t("Keys"), count(status.keys)],
+    [t("Keys"), count(keys)],
     [
       t("Busiest client"),
       client ? [isolated(client[0]), `, ${percent(client[1], workload)}`] : "–",
@@ -152,13 +158,21 @@ function nodeTable(report) {
   );
 }
 
-/** Returns the figures of each database that has keys or is divided. @param {any[]} replicas */
-function databaseTable(replicas) {
+/** Returns the replicas of a partition that have its data, the most advanced first.
+ * @type {(report: any, group: number) => any[]} */
+const replicasOf = ({ nodes }, group) =>
+  Object.values(nodes)
+    .flatMap((node) => node.Ok?.partitions?.node.replicas ?? [])
+    .filter(({ partition, is_joining }) => partition.group === group && !is_joining)
+    .sort((a, b) => b.applied - a.applied);
+
+/** Returns the figures of each database that has keys or is divided. @param {any} report */
+function databaseTable(report) {
+  const partitions = partitionsOf(report).map(({ partition }) => partition);
+  const all = partitions.flatMap(({ group }) => replicasOf(report, group)[0]?.databases ?? []);
   const rows = [...Array(DATABASES).keys()].flatMap((number) => {
-    const sizes = replicas
-      .flatMap(({ databases }) => databases)
-      .filter(({ database }) => database === number);
-    const parts = replicas.filter(({ partition }) => partition.scope.slots?.database === number);
+    const sizes = all.filter(({ database }) => database === number);
+    const parts = partitions.filter(({ scope }) => scope.slots?.database === number);
     if (sizes.length === 0 && parts.length === 0) return [];
     /** @type {(name: string) => number} */
     const total = (name) => sum(0, ...sizes.map((part) => part[name]));
@@ -169,27 +183,21 @@ function databaseTable(replicas) {
 
 /** Returns nothing for a cluster that was never split. @param {any} report */
 function partitionCards(report) {
-  const best = bestStatus(report);
-  if (!best.partitions) return [];
-  const statuses = Object.values(report.nodes).flatMap((node) => node.Ok?.status ?? []);
-  const rows = [...best.partitions].map(({ group, scope, keys, store_bytes }) => {
-    const replicas = statuses.flatMap(({ node_id, partitions = [] }) =>
-      [...partitions].filter((own) => own.group === group).map((own) => ({ node_id, ...own })),
-    );
-    const leaders = replicas.filter((own) => own.leader === own.node_id);
-    const [leader] = leaders.sort((a, b) => b.term - a.term);
-    const behind = replicas.map(({ applied }) => (leader?.commit ?? 0) - applied);
+  const rows = partitionsOf(report).map((view) => {
+    const { partition, leader, replicas_up, replicas_wanted } = view;
+    const applied = replicasOf(report, partition.group).map((own) => own.applied);
     return [
-      group,
-      isolated(scope),
-      leader ? t("Node {0}", leader.node_id) : h("b", { class: "critical" }, t("no leader")),
-      replicas.filter((own) => own.leader !== null).length,
-      count(Math.max(0, ...behind)),
-      count(keys),
-      size(store_bytes),
-      count(report.workload.writes_by_partition?.[group] ?? 0),
+      partition.group,
+      scopeText(partition.scope),
+      leader === null ? h("b", { class: "critical" }, t("no leader")) : t("Node {0}", leader),
+      h("span", { class: partitionTone(view) }, `${replicas_up}/${replicas_wanted}`),
+      count(applied[0] - applied.at(-1) || 0),
+      count(view.keys),
+      size(view.bytes),
+      count(report.workload.writes_by_partition?.[partition.group] ?? 0),
     ];
   });
+  if (rows.length === 0) return [];
   const heads = [
     t("Partition"),
     t("Scope"),
@@ -200,11 +208,7 @@ function partitionCards(report) {
     t("Data"),
     t("Writes"),
   ];
-  const replicas = [...(report.nodes[best.node_id].Ok.partitions?.node.replicas ?? [])];
-  return [
-    card(t("Databases"), databaseTable(replicas.filter(({ is_sealed }) => !is_sealed))),
-    card(t("Partitions"), table(heads, rows)),
-  ];
+  return [card(t("Databases"), databaseTable(report)), card(t("Partitions"), table(heads, rows))];
 }
 
 /** @param {any} report */
@@ -342,7 +346,8 @@ async function operate(action) {
   return result;
 }
 
-async function addMember() {
+/** @param {any} [report] The latest. */
+async function addMember(report) {
   const id = h("input", { type: "number", min: 1, required: true });
   const address = h("input", { required: true, placeholder: "10.0.0.4:7001" });
   const ports = [1000, 2000].map((above) =>
@@ -354,12 +359,17 @@ async function addMember() {
     field(t("Redis port"), ports[0]),
     field(t("Admin port"), ports[1]),
   ];
-  const hint = h(
-    "p",
-    {},
-    t("Start it with --join. It receives all data, and votes once you promote it."),
-  );
-  if (!(await ask(t("Add this node as a learner?"), hint, fields))) return;
+  const [question, hint] =
+    report && partitionsOf(report).length > 0
+      ? [
+          t("Add this node?"),
+          t("Start it with --join. The balancer gives it its share of the data."),
+        ]
+      : [
+          t("Add this node as a learner?"),
+          t("Start it with --join. It receives all data, and votes once you promote it."),
+        ];
+  if (!(await ask(question, h("p", {}, hint), fields))) return;
   const [redis_port, admin_port] = ports.map((port) => Number(port.value) || null);
   await operate({
     add: { node: Number(id.value), address: address.value.trim(), redis_port, admin_port },
@@ -399,21 +409,34 @@ function membersView() {
     element: h(
       "div",
       {},
-      card(t("Members"), list, h("p", {}, button(t("Add a node"), addMember))),
+      card(
+        t("Members"),
+        list,
+        h(
+          "p",
+          {},
+          button(t("Add a node"), () => addMember(lastReport)),
+        ),
+      ),
       card(t("Backup"), button(t("Save a snapshot"), saveBackup)),
     ),
     update(report) {
       const { members = [], leader } = bestStatus(report);
+      // With partitions, the balancer chooses the root's voters, and the others stay learners.
+      const isSplit = partitionsOf(report).length > 0;
+      /** @param {string} role */
+      const roleName = (role) => (isSplit && role === "learner" ? t("member") : t(role));
       const rows = [...members].map(({ node_id: id, peer_role: role, standby, rpc }) => [
         id,
         [
-          standby ? t("standby") : t(id === leader ? "leader" : role),
+          standby ? t("standby") : roleName(id === leader ? "leader" : role),
           !report.nodes[id]?.Ok && h("b", { class: "critical" }, ` ${t("unreachable")}`),
         ],
         rpc,
         [
           // A vote from the other site would delay commits. `kvctl site switch` swaps whole sites.
-          id !== leader && !standby && action(role === "learner" ? "promote" : "transfer", id),
+          id !== leader && !standby && role !== "learner" && action("transfer", id),
+          !isSplit && !standby && role === "learner" && action("promote", id),
           action("remove", id),
         ],
       ]);

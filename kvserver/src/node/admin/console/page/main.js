@@ -106,6 +106,7 @@ function show() {
   const level = PERMISSIONS.indexOf(session.right);
   const tabs = [
     { href: "#overview", title: t("Overview"), make: overviewView, needs: "observe" },
+    { href: "#placement", title: t("Placement"), make: placementView, needs: "observe" },
     { href: "#requests", title: t("Requests"), make: requestsView, needs: "observe" },
     { href: "#availability", title: t("Availability"), make: availabilityView, needs: "observe" },
     { href: "#keys", title: t("Keys"), make: keysView, needs: "keys" },

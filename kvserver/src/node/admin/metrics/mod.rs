@@ -1,5 +1,7 @@
 //! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
 
+mod placement;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,6 +51,7 @@ fn collect(admin: &Admin) -> Registry {
     let groups = Groups::read(replicas);
     register_raft_gauges(&mut registry, replicas, &groups);
     register_partitions(&mut registry, replicas, &groups);
+    placement::register(&mut registry, admin);
     register_crossings(&mut registry, admin.shared.front_state.crossings.report());
     let fibers = squall_fiber::current_metrics();
     let process = squall_fiber::metrics();
@@ -88,6 +91,9 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     gauge("keys", "Keys in the store", machine.keys);
     gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
     gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
+    let own = replicas.serving().filter_map(Router::replica).count() as u64;
+    gauge("replicas", "Groups with keys of which the node has a replica", own);
+    gauge("replica_bytes", "Memory of the keys and values in those", machine.store_bytes);
     gauge("sessions", "Client sessions remembered", machine.sessions);
     gauge(
         "read_only",
@@ -154,6 +160,9 @@ fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Gr
     });
     gauge("partition_is_leader", "1 on the group's leader", |own, status| {
         (status.raft.leader == Some(own.id)).into()
+    });
+    gauge("partition_is_joining", "1 while a new replica waits for the data", |own, _| {
+        own.node_gauges.of(own.partition.group).is_remote.load(Ordering::Relaxed).into()
     });
     gauge("partition_keys", "Keys of the group", |own, _| own.gauges.stats().keys);
     gauge("partition_bytes", "Memory of its keys and values", |own, _| own.gauges.store_bytes());
