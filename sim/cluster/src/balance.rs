@@ -85,18 +85,17 @@ fn wait(
     }
 }
 
-/// Does what only an operator can: the balancer rests while a third of the nodes are missing, and a
-/// drain needs enough other nodes.
+/// Does what only an operator can: the balancer rests while a third of the nodes are missing, and
+/// it takes no replica from a dead or draining node unless another node can have it.
 fn clear_obstacles(cluster: &Cluster, operator: &mut AdminClient, overview: &Overview) {
-    let dead = Vec::from_iter(overview.nodes.iter().filter(|node| !cluster.is_working(node.id)));
-    if 3 * dead.len() >= overview.nodes.len() {
-        dead.iter().for_each(|node| members::forget_now(cluster, node.id));
-    }
     let replicas = overview.replicas.iter().copied().max().unwrap_or(0);
-    if takers(cluster, overview).len() < replicas.into() {
-        for node in overview.nodes.iter().filter(|node| node.is_draining) {
-            placement::operate(cluster, operator, Operation::Undrain { node: node.id });
-        }
+    let are_too_few = takers(cluster, overview).len() < replicas.into();
+    for node in overview.nodes.iter().filter(|node| are_too_few && node.is_draining) {
+        placement::operate(cluster, operator, Operation::Undrain { node: node.id });
+    }
+    let dead = Vec::from_iter(overview.nodes.iter().filter(|node| !cluster.is_working(node.id)));
+    if are_too_few || 3 * dead.len() >= overview.nodes.len() {
+        dead.iter().for_each(|node| members::forget_now(cluster, node.id));
     }
 }
 
