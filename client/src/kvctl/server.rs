@@ -11,6 +11,7 @@ use squall_rdb::Format;
 
 use super::replayer::Replayer;
 use crate::admin_client::BackupProgress;
+use crate::config::ConfigFile;
 use crate::limits::Limits;
 use crate::{AdminClient, ClusterConfig, Reply};
 
@@ -41,6 +42,11 @@ pub trait Server {
     }
     /// Creates the data of the nodes `ids` below `dir` from a backup.
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup>;
+    /// As [`Self::restore`], with all that the new cluster's file says about its nodes.
+    #[doc(hidden)]
+    fn restore_as(&self, file: &Path, new: &ConfigFile, ids: &[u64], dir: &Path) -> Result<Backup> {
+        self.restore(file, &new.without_standby(), ids, dir)
+    }
     /// Returns whether `error` reports a damaged backup.
     fn is_damage(&self, error: &Error) -> bool;
     /// Converts a backup to RDB, in `newer` if fields expire. Returns format and number of keys.

@@ -15,10 +15,12 @@
 //! - **Sessions** are kept, so a request that is retried across the restore still runs once.
 //! - **Expiry times** are kept, so a lock or lease that has expired since the backup stays expired.
 //! - **Partitions** keep their scopes, and get new numbers. All get the newest shared state.
+//! - **Replicas** keep their number, and are placed anew. A node gets only its own.
 
 mod parts;
 mod restore;
 mod save;
+mod seats;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +33,7 @@ use squall_raft::snapshot::SnapshotError;
 
 use self::parts::Inconsistent;
 pub(crate) use self::parts::{Part, Parts};
-pub use self::restore::restore;
+pub use self::restore::{restore, restore_as};
 pub use self::save::{save, save_all};
 use crate::admin_client::AdminError;
 

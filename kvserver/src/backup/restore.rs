@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use squall_api::partitions::{Partition, PartitionMap};
+use squall_api::partitions::{Layout, Partition, PartitionMap};
 use squall_client::config::data_dir;
 use squall_kvserver_core::state_machine::KvStateMachine;
 use squall_kvserver_core::store;
@@ -12,12 +12,14 @@ use squall_raft::core::types::{NodeId, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
 
 use super::parts::{Part, Parts};
+use super::seats::plan_layout;
 use super::{BackupError, BackupInfo, REVISIONS_SKIPPED, at};
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, ConfigFile};
 use crate::node::files;
 
 /// Creates the data directories of `nodes` below `data` from a backup, which is a file or a
-/// directory. All nodes of the new cluster must start from the same backup.
+/// directory. All nodes of the new cluster must start from the same backup. `config` has no
+/// racks, so the cluster later moves the replicas that share one.
 ///
 /// # Errors
 /// [`BackupError`]; partial results are removed.
@@ -30,6 +32,18 @@ pub fn restore(
     nodes: &[NodeId],
     data: &Path,
 ) -> Result<BackupInfo, BackupError> {
+    restore_as(file, &config.clone().into(), nodes, data)
+}
+
+/// As [`restore`], with the racks and the standby site of the `new` cluster's file.
+#[doc(hidden)]
+pub fn restore_as(
+    file: &Path,
+    new: &ConfigFile,
+    nodes: &[NodeId],
+    data: &Path,
+) -> Result<BackupInfo, BackupError> {
+    let config = &new.without_standby();
     let dirs: Vec<(NodeId, PathBuf)> = nodes.iter().map(|id| (*id, data_dir(data, *id))).collect();
     for (_, dir) in &dirs {
         let is_empty = match fs::read_dir(dir) {
@@ -51,8 +65,11 @@ pub fn restore(
         return Err(BackupError::SameCluster { file: file.to_owned(), proposal });
     }
     let restore = Restore { config, dirs: &dirs };
-    let restored =
-        if parts.partitions.is_empty() { restore.whole(&parts.root) } else { restore.all(&parts) };
+    let restored = if parts.partitions.is_empty() {
+        restore.whole(&parts.root)
+    } else {
+        restore.all(&parts, new)
+    };
     if restored.is_err() {
         for (_, dir) in &dirs {
             let _ = fs::remove_dir_all(dir);
@@ -71,11 +88,19 @@ impl Restore<'_> {
     fn whole(&self, part: &Part) -> Result<(), BackupError> {
         let mut machine = self.load(part)?;
         machine.place(Partition::UNSPLIT, &PartitionMap::default());
+        machine.set_layout(&Layout::default());
         machine.skip_revisions(REVISIONS_SKIPPED);
-        self.write(part, &machine)
+        self.write(part, &machine, &Membership::bootstrap(self.config.initial_members()))
     }
 
-    fn all(&self, parts: &Parts) -> Result<(), BackupError> {
+    fn all(&self, parts: &Parts, new: &ConfigFile) -> Result<(), BackupError> {
+        let part_of = |partition: Partition| {
+            let has_scope = |part: &&Part| part.placement.partition.scope == partition.scope;
+            parts.partitions.iter().find(has_scope).expect("the map has their scopes")
+        };
+        let with_size = |partition| (partition, part_of(partition).info.bytes);
+        let sizes = Vec::from_iter(parts.map.partitions().into_iter().map(with_size));
+        let layout = plan_layout(new, &parts.root.placement.layout(), &sizes);
         let version_of = |part: &Part| part.placement.shared_version;
         let newer = |a, b| if version_of(b) > version_of(a) { b } else { a };
         let newest = parts.partitions.iter().fold(&parts.root, newer);
@@ -87,18 +112,23 @@ impl Restore<'_> {
             machine.adopt_shared(version_of(newest), &shared).ok_or(malformed).map(|()| machine)
         };
         for partition in parts.map.partitions() {
-            let has_scope = |part: &&Part| part.placement.partition.scope == partition.scope;
-            let part = parts.partitions.iter().find(has_scope).expect("the map has their scopes");
+            let has_seat = |id| layout.groups[&partition.group].iter().any(|seat| seat.node == id);
+            if !self.dirs.iter().any(|(id, _)| has_seat(*id)) {
+                continue;
+            }
+            let holders = self.config.initial_members().filter(|(id, _)| has_seat(*id));
+            let part = part_of(partition);
             let mut machine = load(part)?;
             machine.place(partition, &parts.map);
             machine.skip_revisions(REVISIONS_SKIPPED);
-            self.write(part, &machine)?;
+            self.write(part, &machine, &Membership::bootstrap(holders))?;
         }
         // Last, so that no interruption leaves a root whose partitions would start empty.
         let mut root = load(&parts.root)?;
         root.place(parts.root.placement.partition, &parts.map);
-        root.skip_revisions(REVISIONS_SKIPPED + u64::from(fingerprint(parts)));
-        self.write(&parts.root, &root)
+        root.set_layout(&layout);
+        root.skip_revisions(REVISIONS_SKIPPED + u64::from(fingerprint(parts, &layout)));
+        self.write(&parts.root, &root, &Membership::bootstrap(self.config.initial_members()))
     }
 
     /// Loading proves that a node can start from it, and reorders it by the new hash key.
@@ -106,18 +136,22 @@ impl Restore<'_> {
         part.load(self.config.settings.cluster_id, &mut |_| ())
     }
 
-    /// Gives each node the files of one group.
-    fn write(&self, part: &Part, machine: &KvStateMachine) -> Result<(), BackupError> {
+    /// Gives the nodes among `members` the files of one group.
+    fn write(
+        &self,
+        part: &Part,
+        machine: &KvStateMachine,
+        members: &Membership,
+    ) -> Result<(), BackupError> {
         let settings = &self.config.settings;
-        let members = Membership::bootstrap(self.config.initial_members());
         let meta = SnapshotMeta { index: part.info.index, term: part.info.term };
         let partition = machine.store().placement().partition;
-        for (node_id, node_dir) in self.dirs {
+        for (node_id, node_dir) in self.dirs.iter().filter(|(id, _)| members.contains(*id)) {
             let dir = &files::group_dir(node_dir, partition.group);
             let identity = files::identity(settings.cluster_id, partition.group, *node_id);
             let snapshots =
                 SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
-            let mut out = snapshots.create(meta, &members)?;
+            let mut out = snapshots.create(meta, members)?;
             machine.view().write_snapshot(&mut out).map_err(at("write a snapshot in", dir))?;
             out.finish()?;
             drop(snapshots);
@@ -131,11 +165,12 @@ impl Restore<'_> {
     }
 }
 
-/// Identifies the moments of the partitions. A node derives its origin from the root's snapshot
-/// alone, and two backups may have the same root. So the root's revision, which no client sees,
-/// also advances by this number.
-fn fingerprint(parts: &Parts) -> u32 {
-    parts.partitions.iter().fold(0, |checksum, part| {
+/// Identifies the moments of the partitions, and their nodes. A node derives its origin from the
+/// summary of the root's snapshot alone, which two restores may share. So the root's revision,
+/// which no client sees, also advances by this number.
+fn fingerprint(parts: &Parts, layout: &Layout) -> u32 {
+    let nodes = layout.groups.values().flatten().flat_map(|seat| seat.node.to_le_bytes());
+    parts.partitions.iter().fold(crc32c::crc32c(&Vec::from_iter(nodes)), |checksum, part| {
         let BackupInfo { index, term, content, .. } = part.info;
         let group = u8::from(part.placement.partition.group).into();
         let fields = [group, index, term, content.log_time_ms, content.revision, content.keys];

@@ -154,7 +154,8 @@ impl Download<'_> {
         let file = file.map_err(at("create", &path))?;
         let fetched =
             fill(&file, &path, |out| self.admin.backup_group(group, self.node, out, self.progress))
-                .and_then(|()| Part::verified(&path));
+                .and_then(|()| Part::verified(&path))
+                .and_then(|part| check_group(part, group));
         let has_keys = fetched.as_ref().is_ok_and(|part| !part.placement.is_sealed());
         if fetched.is_ok() && !has_keys {
             self.sealed.insert(group);
@@ -166,6 +167,15 @@ impl Download<'_> {
         }
         fetched
     }
+}
+
+/// A replica that has not received its data has the state of an empty root.
+fn check_group(part: Part, group: GroupId) -> Result<Part, BackupError> {
+    if part.placement.partition.group == group {
+        return Ok(part);
+    }
+    let node = part.info.node_id;
+    Err(AdminError::NotNow(format!("node {node} has no data of group {group} yet")).into())
 }
 
 /// Writes what `fetch` supplies to a file, durably.

@@ -9,6 +9,7 @@ use anyhow::{Error, Result};
 use bytes::Bytes;
 use squall_api::partitions::Partition;
 use squall_client::admin_client::BackupProgress;
+use squall_client::config::ConfigFile;
 use squall_client::kvctl::replayer::Replayer;
 use squall_client::kvctl::{self, Backup, BackupContent, CommandKind, ScratchStore};
 use squall_client::limits::Limits;
@@ -60,6 +61,10 @@ impl kvctl::Server for Server {
 
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup> {
         Ok(describe(backup::restore(file, new, ids, dir)?))
+    }
+
+    fn restore_as(&self, file: &Path, new: &ConfigFile, ids: &[u64], dir: &Path) -> Result<Backup> {
+        Ok(describe(backup::restore_as(file, new, ids, dir)?))
     }
 
     fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)> {

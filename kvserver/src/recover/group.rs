@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::num::NonZeroU32;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
 use squall_api::partitions::{GroupId, Partition};
@@ -11,8 +11,9 @@ use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::{
     Entry, KvStateMachine, LogPosition, MachineOptions, Offspring,
 };
+use squall_kvserver_core::store::Placement;
 use squall_raft::RaftError;
-use squall_raft::core::types::{self, EntryKind, Index, SnapshotMeta};
+use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
 use squall_raft::group::{Replay, StoppedMember};
 use squall_raft::snapshot::SnapshotReader;
 use squall_raft::wal::{Identity, WalError};
@@ -32,11 +33,24 @@ pub(super) struct StoppedGroup {
     member: StoppedMember,
 }
 
-/// The rebuilt state of a group, and what it lacks.
-pub struct RecoveredGroup {
-    pub(super) machine: KvStateMachine,
+/// The rebuilt state of a group, in memory.
+pub(super) struct Replayed {
+    pub machine: KvStateMachine,
     /// The result of its seal, if the replay has applied that.
     offspring: Option<Offspring>,
+    pub report: RecoveredGroup,
+}
+
+/// What the rebuilt state of a group has and lacks.
+pub struct RecoveredGroup {
+    /// The survivor whose files have given it.
+    pub node: NodeId,
+    pub(super) placement: Placement,
+    /// Its snapshot; `None` in a dry run, and for a parent that has passed its keys on.
+    pub(super) file: Option<PathBuf>,
+    pub keys: u64,
+    /// The Unix time of the last entry in milliseconds; 0 if there was no write.
+    pub time_ms: u64,
     /// The first entry that it lacks, although the log has it; an ancestor's counts as the seal.
     omitted: Option<Index>,
     /// The last entry that the state includes.
@@ -49,7 +63,7 @@ pub struct RecoveredGroup {
     pub skipped: Vec<(Place, String)>,
     /// The files that could not be read in full.
     pub damage: Vec<String>,
-    /// As [`Self::time_ms`], of the last entry that is known to be committed. The time of a later
+    /// As `time_ms`, of the last entry that is known to be committed. The time of a later
     /// one proves nothing: a deposed leader may have written it.
     pub committed_time_ms: u64,
 }
@@ -87,18 +101,19 @@ impl StoppedGroup {
         self.member.committed()
     }
 
-    /// Rebuilds the state. `inherited` is the one that the parent's seal has given the group.
+    /// Rebuilds the state. `inherited` is the one that the parent's seal has given the group. It
+    /// stays if no replay can begin, for the files of another node.
     pub fn replay(
         &self,
         cluster_id: u128,
-        inherited: Option<RecoveredGroup>,
+        inherited: &mut Option<Replayed>,
         omissions: &Omissions,
         announce: &mut Option<Announce>,
-    ) -> Result<RecoveredGroup, RecoverError> {
+    ) -> Result<Replayed, RecoverError> {
         let group = self.group;
         let omitted = || omissions.places().filter(|place| place.group == group);
         let (mut state, entries) = self.load(cluster_id, inherited, omitted().min())?;
-        let last = state.end.index;
+        let last = state.report.end.index;
         if let Some(place) = omitted().find(|place| place.index > last) {
             return Err(RecoverError::NoSuchEntry { place: place.entry(), last });
         }
@@ -107,7 +122,7 @@ impl StoppedGroup {
         let mut skipped_requests = BTreeSet::new();
         for stored in entries.iter().take_while(is_wanted) {
             let index = stored.index;
-            state.last = stored.position();
+            state.report.last = stored.position();
             if stored.kind != EntryKind::Command {
                 continue;
             }
@@ -115,7 +130,7 @@ impl StoppedGroup {
             let mut requests = match Entry::decode_all(&stored.data) {
                 Ok(requests) => requests,
                 Err(source) if omissions.skip.contains(&whole) => {
-                    state.skipped.push((whole, source.to_string()));
+                    state.report.skipped.push((whole, source.to_string()));
                     continue;
                 }
                 Err(source) => return Err(RecoverError::Malformed { place: whole, source }),
@@ -131,7 +146,10 @@ impl StoppedGroup {
                     // So does a request that opens a session, which later writes need.
                     let has_commands = !request.commands.calls.is_empty();
                     skipped_requests.extend(request.session.take_if(|_| has_commands));
-                    state.skipped.push((place, describe(&std::mem::take(&mut request.commands))));
+                    state
+                        .report
+                        .skipped
+                        .push((place, describe(&std::mem::take(&mut request.commands))));
                 } else if let Some(announce) = announce {
                     announce(place, &describe(&request.commands));
                 }
@@ -146,7 +164,7 @@ impl StoppedGroup {
                 return Err(RecoverError::NoSuchRequest { place, count });
             }
             if index <= self.committed() {
-                state.committed_time_ms = state.time_ms();
+                state.report.committed_time_ms = state.time_ms();
             }
         }
         Ok(state)
@@ -156,9 +174,9 @@ impl StoppedGroup {
     fn load(
         &self,
         cluster_id: u128,
-        inherited: Option<RecoveredGroup>,
+        inherited: &mut Option<Replayed>,
         omitted: Option<Place>,
-    ) -> Result<(RecoveredGroup, &[types::Entry]), RecoverError> {
+    ) -> Result<(Replayed, &[types::Entry]), RecoverError> {
         let options = MachineOptions { hash_key: cluster_id, sessions: SessionLimits::DEFAULT };
         let mut damage = Vec::from_iter(self.member.damage().map(|error| match error {
             // That error's advice is for a node whose cluster still runs.
@@ -168,7 +186,7 @@ impl StoppedGroup {
             error => error.to_string(),
         }));
         // The group's own snapshots have what an ancestor leaves out.
-        let of_ancestor = inherited.as_ref().and_then(|state| state.omitted);
+        let of_ancestor = inherited.as_ref().and_then(|state| state.report.omitted);
         let first_omitted = of_ancestor.or(omitted.map(|place| place.index));
         let mut failure = RecoverError::NoState;
         let mut loaded = None;
@@ -182,7 +200,8 @@ impl StoppedGroup {
             }
             match snapshot.map_or(Ok(KvStateMachine::new(options)), |file| read(file, options)) {
                 Ok(machine) => {
-                    loaded = Some((RecoveredGroup::new(machine, start), entries));
+                    loaded =
+                        Some((Replayed::new(self.identity().node_id, machine, start), entries));
                     break;
                 }
                 Err(error) if error.is_damage() => {
@@ -193,26 +212,29 @@ impl StoppedGroup {
             }
         }
         let from_seal = || {
-            let state = inherited?;
-            let entries = self.member.entries_after(state.last)?;
-            Some((state, entries))
+            let entries = self.member.entries_after(inherited.as_ref()?.report.last)?;
+            Some((inherited.take()?, entries))
         };
         let (mut state, entries) = loaded.or_else(from_seal).ok_or(failure)?;
-        if let Some(place) = omitted.filter(|place| place.index <= state.last.index) {
+        if let Some(place) = omitted.filter(|place| place.index <= state.report.last.index) {
             return Err(RecoverError::Compacted(place.entry()));
         }
-        state.end = self.end().unwrap_or(state.last);
-        state.committed = state.committed.max(self.committed());
-        (state.damage, state.omitted) = (damage, first_omitted);
+        state.report.node = self.identity().node_id;
+        state.report.end = self.end().unwrap_or(state.report.last);
+        state.report.committed = state.report.committed.max(self.committed());
+        (state.report.damage, state.report.omitted) = (damage, first_omitted);
         state.check_level().map(|()| (state, entries))
     }
 }
 
-impl RecoveredGroup {
-    fn new(machine: KvStateMachine, last: SnapshotMeta) -> Self {
-        let mut state = Self {
-            machine,
-            offspring: None,
+impl Replayed {
+    fn new(node: NodeId, machine: KvStateMachine, last: SnapshotMeta) -> Self {
+        let report = RecoveredGroup {
+            node,
+            placement: machine.store().placement().clone(),
+            file: None,
+            keys: 0,
+            time_ms: 0,
             omitted: None,
             last,
             end: last,
@@ -221,12 +243,13 @@ impl RecoveredGroup {
             damage: Vec::new(),
             committed_time_ms: 0,
         };
-        state.committed_time_ms = state.time_ms();
+        let mut state = Self { machine, offspring: None, report };
+        state.report.committed_time_ms = state.time_ms();
         state
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), RecoverError> {
-        let position = LogPosition { index: self.last.index, term: self.last.term };
+        let position = LogPosition { index: self.report.last.index, term: self.report.last.term };
         // An error means that every replica has skipped the entry.
         let _ = self.machine.apply_entry(entry, position, None);
         drop(self.machine.take_notifications());
@@ -243,20 +266,42 @@ impl RecoveredGroup {
     }
 
     /// Takes the states that its seal has created, if the replay has applied that.
-    pub(super) fn take_children(&mut self) -> Vec<Self> {
+    pub fn take_children(&mut self) -> Vec<Self> {
         let Some(Offspring { position, children, .. }) = self.offspring.take() else {
             return Vec::new();
         };
         let seal = SnapshotMeta { index: position.index, term: position.term };
-        let omitted = self.omitted.filter(|index| *index <= seal.index).map(|_| seal.index);
+        let parent = &self.report;
         let child = |machine| {
-            let child = Self::new(machine, seal);
-            let committed_time_ms = child.committed_time_ms.min(self.committed_time_ms);
-            Self { omitted, committed_time_ms, ..child }
+            let mut child = Self::new(parent.node, machine, seal);
+            let own = &mut child.report;
+            own.omitted = parent.omitted.filter(|index| *index <= seal.index).map(|_| seal.index);
+            own.committed_time_ms = own.committed_time_ms.min(parent.committed_time_ms);
+            child
         };
         children.into_iter().map(child).collect()
     }
 
+    pub fn partition(&self) -> Partition {
+        self.machine.store().placement().partition
+    }
+
+    /// Frees the state, and completes its report.
+    pub fn finish(self, file: Option<PathBuf>) -> RecoveredGroup {
+        let placement = self.machine.store().placement().clone();
+        let (keys, time_ms) = (self.machine.stats(0).keys, self.time_ms());
+        RecoveredGroup { placement, file, keys, time_ms, ..self.report }
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.machine
+            .stats(0)
+            .log_time_ms
+            .saturating_add_signed(self.machine.skew_ms().saturating_neg())
+    }
+}
+
+impl RecoveredGroup {
     /// Whether the operator has left out any of its entries, or of its ancestors'.
     pub(super) fn has_omissions(&self) -> bool {
         self.omitted.is_some()
@@ -264,19 +309,7 @@ impl RecoveredGroup {
 
     /// Returns the group with the keys that it has at the end.
     pub fn partition(&self) -> Partition {
-        self.machine.store().placement().partition
-    }
-
-    pub fn keys(&self) -> u64 {
-        self.machine.stats(0).keys
-    }
-
-    /// Returns the Unix time of the last entry in milliseconds; 0 if there was no write.
-    pub fn time_ms(&self) -> u64 {
-        self.machine
-            .stats(0)
-            .log_time_ms
-            .saturating_add_signed(self.machine.skew_ms().saturating_neg())
+        self.placement.partition
     }
 }
 

@@ -1,17 +1,20 @@
-//! Makes a new cluster from the directory of a stopped node. `kvserver recover` calls it.
+//! Makes a new cluster from the directories of stopped nodes. `kvserver recover` calls it.
 //!
-//! The node's snapshot and log become a backup, and [`crate::backup`] restores that. So the result
+//! A node's snapshot and log become a backup, and [`crate::backup`] restores that. So the result
 //! is a restored cluster in every respect, and the old nodes cannot join it. This file never writes
-//! to the old directory, which may be the only copy.
+//! to an old directory, which may be the only copy.
 //!
 //! The whole log is applied, as it would be if the node had won an election: a follower learns of
 //! a commit only after the client does.
 //!
-//! With partitions, `group.rs` rebuilds each group up to the end of its own log. Parents come
-//! first, because a child without a snapshot gets its state from the seal.
+//! With partitions, `group.rs` rebuilds each group up to the end of the best log that a survivor
+//! has. Parents come first, because a child without a snapshot gets its state from the seal. Each
+//! state goes to disk before the next is loaded. `coverage.rs` checks that they have all keys.
 
+mod coverage;
 mod group;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::num::NonZeroU32;
@@ -20,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, io};
 
-use squall_api::partitions::{GroupId, Partition, PartitionMap, Scope};
+use squall_api::partitions::{GroupId, Scope};
 use squall_kvserver_core::state_machine::ProposalError;
 use squall_raft::RaftError;
 use squall_raft::core::Membership;
@@ -29,9 +32,9 @@ use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
 use squall_raft::wal::Identity;
 
 pub use self::group::RecoveredGroup;
-use self::group::StoppedGroup;
+use self::group::{Replayed, StoppedGroup};
 use crate::backup::{self, BackupError};
-use crate::config::{ClusterConfig, data_dir};
+use crate::config::{ConfigFile, data_dir};
 use crate::features::LEVEL;
 use crate::node::files::{self, Marker};
 
@@ -39,7 +42,7 @@ use crate::node::files::{self, Marker};
 /// is a directory if the store has partitions.
 pub const BACKUP_NAME: &str = "recovered.snap";
 
-/// Why a recovery failed. The old directory is unchanged.
+/// Why a recovery failed. The old directories are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("{} has no log; name a node's own directory, such as node-1", .0.display())]
@@ -57,8 +60,13 @@ pub enum RecoverError {
     Unreadable(RaftError),
     #[error("group {group}: {source}; use another node or a backup")]
     UnreadableGroup { group: GroupId, source: RaftError },
-    #[error("the node has not received the state of every partition; use another node or a backup")]
-    NoPartition,
+    #[error("{} is of another cluster than the first directory", .0.display())]
+    OtherCluster(PathBuf),
+    #[error(
+        "a recovery needs the state of every partition, and no directory has:\n{0}\nadd the \
+         directories of other nodes, or use a backup"
+    )]
+    NoPartition(String),
     #[error("the node has no log of group {0}; --dry-run names its groups")]
     NoSuchGroup(GroupId),
     #[error("the node has no intact snapshot that its log continues; use another node or a backup")]
@@ -143,13 +151,13 @@ impl Omissions {
 
 /// Where a recovery creates nodes.
 pub struct Target<'a> {
-    pub config: &'a ClusterConfig,
+    pub file: &'a ConfigFile,
     pub nodes: &'a [NodeId],
     pub data: &'a Path,
 }
 
 impl Target<'_> {
-    /// Lists the directories that [`Recovered::install`] writes.
+    /// Lists the directories that [`Survivors::replay`] and [`Recovered::install`] write.
     pub fn dirs(&self) -> impl Iterator<Item = PathBuf> {
         self.nodes.iter().map(|id| data_dir(self.data, *id)).chain([self.work_dir()])
     }
@@ -159,10 +167,24 @@ impl Target<'_> {
     }
 }
 
-/// A stopped node.
-pub struct Survivor {
-    root: StoppedGroup,
-    partitions: BTreeMap<GroupId, StoppedGroup>,
+/// The directory in which a recovery prepares its backup. Dropping it removes it.
+struct WorkDir(PathBuf);
+
+impl Drop for WorkDir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// The stopped nodes of one cluster.
+pub struct Survivors {
+    /// That of the first directory.
+    identity: Identity,
+    /// Invariant: it has the root, and each group's logs descend by the term and index of their
+    /// ends. The first then has every committed entry that another has.
+    logs: BTreeMap<GroupId, Vec<StoppedGroup>>,
+    /// Why the files of partitions are left out, which is allowed with several directories.
+    pub unusable: Vec<RecoverError>,
 }
 
 /// Receives the place and a description of a request.
@@ -170,44 +192,61 @@ pub type Announce<'a> = &'a mut dyn FnMut(Place, &str);
 
 /// The rebuilt state.
 pub struct Recovered {
-    identity: Identity,
     /// The root comes first. Invariant: they have each key exactly once; a parent has none.
     pub groups: Vec<RecoveredGroup>,
+    /// It has their files; `None` after a dry run.
+    work: Option<WorkDir>,
 }
 
-impl Survivor {
-    /// Reads the logs in a node's directory, and keeps the node from starting.
-    pub fn open(dir: &Path) -> Result<Self, RecoverError> {
-        if !dir.join("wal").try_exists().unwrap_or(true) {
-            return Err(RecoverError::NotANode(dir.to_owned()));
+impl Survivors {
+    /// Reads the logs in the nodes' directories, and keeps the nodes from starting.
+    pub fn open(first: &Path, others: &[PathBuf]) -> Result<Self, RecoverError> {
+        let root = open_root(first)?;
+        let identity = root.identity();
+        let mut roots = vec![(first, root)];
+        for dir in others {
+            let root = open_root(dir)?;
+            if root.identity().cluster_id != identity.cluster_id {
+                return Err(RecoverError::OtherCluster(dir.clone()));
+            }
+            roots.push((dir, root));
         }
-        let root = StoppedGroup::open(dir, GroupId::ROOT)?;
-        let retired = files::retired_groups(dir).map_err(at("list", dir.to_owned()))?;
-        let mut partitions = BTreeMap::new();
-        for Marker { partition, .. } in Marker::list(dir).map_err(at("list", dir.to_owned()))? {
-            if !retired.contains(&partition.group) {
-                partitions.insert(partition.group, StoppedGroup::open(dir, partition.group)?);
+        let (mut logs, mut unusable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (dir, root) in roots {
+            logs.entry(GroupId::ROOT).or_default().push(root);
+            for group in partitions_in(dir).map_err(at("list", dir.to_owned()))? {
+                match StoppedGroup::open(dir, group) {
+                    // It has just joined, or has only what its parent's seal gives it.
+                    Ok(stopped) if stopped.end().is_none() => {}
+                    Ok(stopped) => logs.entry(group).or_default().push(stopped),
+                    Err(error) if others.is_empty() => return Err(error),
+                    Err(error) => unusable.push(error),
+                }
             }
         }
-        Ok(Self { root, partitions })
+        for of_group in logs.values_mut() {
+            of_group.sort_by_key(|stopped| Reverse(stopped.end().map(|end| (end.term, end.index))));
+        }
+        Ok(Self { identity, logs, unusable })
     }
 
     pub fn identity(&self) -> Identity {
-        self.root.identity()
+        self.identity
     }
 
-    /// Returns the last entry of each group. The node with the highest term, then index, has the
-    /// most writes.
-    pub fn ends(&self) -> impl Iterator<Item = (GroupId, SnapshotMeta)> {
-        let groups = [(&GroupId::ROOT, &self.root)].into_iter().chain(&self.partitions);
-        groups.filter_map(|(group, stopped)| Some((*group, stopped.end()?)))
+    /// Returns the owner and the last entry of each group's best log: that with the highest term,
+    /// then index.
+    pub fn ends(&self) -> impl Iterator<Item = (GroupId, Identity, SnapshotMeta)> {
+        self.logs
+            .iter()
+            .filter_map(|(group, logs)| Some((*group, logs[0].identity(), logs[0].end()?)))
     }
 
     /// Fails if [`Recovered::install`] would. A replay can take minutes, so call this first.
     pub fn check(&self, target: &Target) -> Result<(), RecoverError> {
-        let settings = &target.config.settings;
+        let settings = &target.file.cluster.settings;
         // Nodes replace a derived id by that of any old node that responds.
-        if settings.cluster_id_is_derived || settings.cluster_id == cluster_id(self.identity()) {
+        if settings.cluster_id_is_derived || settings.cluster_id == cluster_id(self.identity) {
             let mut proposal = [0; 16];
             getrandom::fill(&mut proposal).map_err(RecoverError::Random)?;
             return Err(RecoverError::NeedsId(u128::from_be_bytes(proposal)));
@@ -220,35 +259,42 @@ impl Survivor {
         used.map_or(Ok(()), |path| Err(RecoverError::Occupied(path)))
     }
 
-    /// Rebuilds the state. Calls `announce` before each entry runs, since it may end the process.
-    /// Scripts need a stack of twice [`squall_script::STACK_BYTES_MIN`].
+    /// Rebuilds the state, and without a `target` writes nothing. Calls `announce` before each
+    /// entry runs, since it may end the process. Scripts need a stack of twice
+    /// [`squall_script::STACK_BYTES_MIN`].
     pub fn replay(
         &self,
         omissions: &Omissions,
         mut announce: Option<Announce>,
+        target: Option<&Target>,
     ) -> Result<Recovered, RecoverError> {
-        let has_log = |group: GroupId| group.is_root() || self.partitions.contains_key(&group);
-        if let Some(place) = omissions.places().find(|place| !has_log(place.group)) {
+        if let Some(place) = omissions.places().find(|place| !self.logs.contains_key(&place.group))
+        {
             return Err(RecoverError::NoSuchGroup(place.group));
         }
-        let identity = self.identity();
-        let mut root = self.root.replay(cluster_id(identity), None, omissions, &mut announce)?;
+        let work = target.map(|target| WorkDir(target.work_dir()));
+        let finish = |state: Replayed| {
+            let is_needed =
+                state.partition().group.is_root() || state.partition().scope != Scope::NOTHING;
+            let file = target.filter(|_| is_needed).map(|target| self.write(&state, target));
+            file.transpose().map(|file| state.finish(file))
+        };
+        let mut root = self.replay_group(GroupId::ROOT, None, omissions, &mut announce)?;
         if !root.partition().group.is_root() {
             return Err(RecoverError::OnlyAGroup(root.partition().group));
         }
-        if root.partition().scope == Scope::EVERYTHING {
-            return Ok(Recovered { identity, groups: vec![root] });
-        }
-        let by_group = |child: RecoveredGroup| (child.partition().group, child);
+        let by_group = |child: Replayed| (child.partition().group, child);
         let mut inherited = BTreeMap::from_iter(root.take_children().into_iter().map(by_group));
-        let mut groups = vec![root];
+        let mut groups = vec![finish(root)?];
+        if groups[0].placement.has_everything() {
+            return Ok(Recovered { groups, work });
+        }
         let mut failure = None;
-        for (group, stopped) in &self.partitions {
-            let state = inherited.remove(group);
-            match stopped.replay(cluster_id(identity), state, omissions, &mut announce) {
+        for &group in self.logs.keys().filter(|group| !group.is_root()) {
+            match self.replay_group(group, inherited.remove(&group), omissions, &mut announce) {
                 Ok(mut state) => {
                     inherited.extend(state.take_children().into_iter().map(by_group));
-                    groups.push(state);
+                    groups.push(finish(state)?);
                 }
                 // Its parent or its children may have its keys.
                 Err(RecoverError::NoState) => {}
@@ -256,82 +302,107 @@ impl Survivor {
                 Err(error) => return Err(error),
             }
         }
-        // The node has stopped before it created their files.
-        groups.extend(inherited.into_values());
-        remove_overlaps(&mut groups);
-        let serving = groups.iter().map(RecoveredGroup::partition).filter(has_keys);
-        match PartitionMap::of_parts(&Vec::from_iter(serving)) {
-            Some(_) => Ok(Recovered { identity, groups }),
-            None => Err(failure.map_or(RecoverError::NoPartition, RecoverError::from)),
+        let nodes =
+            Vec::from_iter(self.logs[&GroupId::ROOT].iter().map(|it| it.identity().node_id));
+        for (group, state) in inherited {
+            if coverage::may_begin_at_seal(&groups[0].placement, group, &nodes) {
+                groups.push(finish(state)?);
+            }
         }
+        coverage::remove_overlaps(&mut groups);
+        match coverage::check_complete(&groups) {
+            Ok(()) => Ok(Recovered { groups, work }),
+            Err(missing) => Err(failure.map_or(missing, RecoverError::from)),
+        }
+    }
+
+    /// Replays the best log of a group with which a replay can begin.
+    fn replay_group(
+        &self,
+        group: GroupId,
+        mut inherited: Option<Replayed>,
+        omissions: &Omissions,
+        announce: &mut Option<Announce>,
+    ) -> Result<Replayed, RecoverError> {
+        let mut failures = Vec::new();
+        for stopped in &self.logs[&group] {
+            let failure = match stopped.replay(
+                cluster_id(self.identity),
+                &mut inherited,
+                omissions,
+                announce,
+            ) {
+                Ok(mut state) => {
+                    let note =
+                        |(node, error)| format!("the log of node {node} is not used: {error}");
+                    state.report.damage.extend(failures.into_iter().map(note));
+                    return Ok(state);
+                }
+                Err(error @ (RecoverError::NoState | RecoverError::Compacted(_))) => error,
+                Err(RecoverError::Backup(error)) if error.is_damage() => error.into(),
+                Err(error) => return Err(error),
+            };
+            failures.push((stopped.identity().node_id, failure));
+        }
+        Err(failures.into_iter().next().map_or(RecoverError::NoState, |(_, error)| error))
+    }
+
+    /// Writes a group's snapshot in the target's work directory, and returns its file.
+    fn write(&self, state: &Replayed, target: &Target) -> Result<PathBuf, BackupError> {
+        let (work, group) = (target.work_dir(), state.partition().group);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
+        created.map_err(at("create", work.clone()))?;
+        let members = Membership::bootstrap(target.file.without_standby().initial_members());
+        let dir = files::group_dir(&work.join("groups"), group);
+        let owner = files::identity(cluster_id(self.identity), group, state.report.node);
+        let snapshots = SnapshotStore::open(&dir, owner, SnapshotOptions::default())?;
+        let mut out = snapshots.create(state.report.last, &members)?;
+        state.machine.view().write_snapshot(&mut out).map_err(at("write a snapshot in", dir))?;
+        Ok(out.finish()?)
     }
 }
 
-fn has_keys(partition: &Partition) -> bool {
-    partition.scope != Scope::NOTHING
+fn open_root(dir: &Path) -> Result<StoppedGroup, RecoverError> {
+    if !dir.join("wal").try_exists().unwrap_or(true) {
+        return Err(RecoverError::NotANode(dir.to_owned()));
+    }
+    StoppedGroup::open(dir, GroupId::ROOT)
 }
 
-/// Chooses between a parent that has not reached its seal, and descendants that their leaders have
-/// sent snapshots. These are newer, but may not have all keys, or have what is to be left out.
-fn remove_overlaps(groups: &mut Vec<RecoveredGroup>) {
-    let size = |scope: Scope| {
-        let (first, last) = scope.slots();
-        scope.databases().count() * u32::from(last - first + 1)
-    };
-    groups.sort_by_key(|state| state.partition().group);
-    for at in (0..groups.len()).rev() {
-        let scope = groups[at].partition().scope;
-        let later = groups.split_off(at + 1).into_iter();
-        let (descendants, others): (Vec<_>, Vec<_>) = later.partition(|state| {
-            has_keys(&state.partition()) && scope.includes(state.partition().scope)
-        });
-        let covered: u32 = descendants.iter().map(|state| size(state.partition().scope)).sum();
-        if covered > 0 && covered == size(scope) && !groups[at].has_omissions() {
-            groups.pop();
-            groups.extend(descendants);
-        }
-        groups.extend(others);
-    }
-    groups.sort_by_key(|state| state.partition().group);
+/// Lists the partitions of a node, without those that it has begun to delete.
+fn partitions_in(dir: &Path) -> io::Result<Vec<GroupId>> {
+    let retired = files::retired_groups(dir)?;
+    let vacated = files::vacated_seats(dir)?;
+    let is_seated = |own: &Marker| vacated.get(&own.partition.group) < Some(&own.epoch);
+    let groups = Marker::list(dir)?.into_iter().filter(is_seated).map(|own| own.partition.group);
+    Ok(groups.filter(|group| !retired.contains(group)).collect())
 }
 
 impl Recovered {
-    /// Creates the nodes' directories and [`BACKUP_NAME`]. Call [`Survivor::check`] first.
+    /// Creates the nodes' directories and [`BACKUP_NAME`]. Call [`Survivors::check`] first.
+    ///
+    /// # Panics
+    /// If the replay had no target.
     pub fn install(self, target: &Target) -> Result<(), RecoverError> {
-        let Target { config, nodes, data } = *target;
-        let work = target.work_dir();
-        let installed = self.write_backup(config, &work).and_then(|file| {
-            backup::restore(&file, config, nodes, data)?;
-            let path = data.join(BACKUP_NAME);
-            let kept = fs::rename(&file, &path).and_then(|()| File::open(data)?.sync_all());
-            kept.map_err(at("create", path))
-        });
-        let _ = fs::remove_dir_all(work);
-        Ok(installed?)
+        let backup = self.gather()?;
+        backup::restore_as(&backup, target.file, target.nodes, target.data)?;
+        let path = target.data.join(BACKUP_NAME);
+        let kept = fs::rename(&backup, &path).and_then(|()| File::open(target.data)?.sync_all());
+        Ok(kept.map_err(at("create", path))?)
     }
 
-    /// Consumes the state, so that it is not in memory twice during the restore.
-    fn write_backup(self, config: &ClusterConfig, work: &Path) -> Result<PathBuf, BackupError> {
-        let members = Membership::bootstrap(config.initial_members());
+    /// Returns the only file, or moves the files of all groups into one directory.
+    fn gather(&self) -> Result<PathBuf, BackupError> {
+        let WorkDir(work) = self.work.as_ref().expect("the replay had a target");
+        if let [RecoveredGroup { file: Some(whole), .. }] = &self.groups[..] {
+            return Ok(whole.clone());
+        }
         let backup = work.join("backup");
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&backup);
-        created.map_err(at("create", backup.clone()))?;
-        for state in self.groups {
-            let partition @ Partition { group, scope, .. } = state.partition();
-            if !has_keys(&partition) && !group.is_root() {
-                continue;
-            }
-            let dir = files::group_dir(&work.join("groups"), group);
-            let owner = files::identity(cluster_id(self.identity), group, self.identity.node_id);
-            let snapshots = SnapshotStore::open(&dir, owner, SnapshotOptions::default())?;
-            let mut out = snapshots.create(state.last, &members)?;
-            let written = state.machine.view().write_snapshot(&mut out);
-            written.map_err(at("write a snapshot in", dir))?;
-            let file = out.finish()?;
-            if scope == Scope::EVERYTHING {
-                return Ok(file);
-            }
-            fs::rename(&file, files::part_path(&backup, group)).map_err(at("move", file))?;
+        DirBuilder::new().mode(0o700).create(&backup).map_err(at("create", backup.clone()))?;
+        for state in &self.groups {
+            let Some(file) = &state.file else { continue };
+            let path = files::part_path(&backup, state.partition().group);
+            fs::rename(file, path).map_err(at("move", file.clone()))?;
         }
         File::open(&backup).and_then(|dir| dir.sync_all()).map_err(at("sync", backup.clone()))?;
         Ok(backup)

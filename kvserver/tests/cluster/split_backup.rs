@@ -11,9 +11,9 @@ use squall_kvserver::backup;
 use crate::harness::{Cluster, Redis, Reply, eventually, files_below};
 use crate::recover::{index_of, recover, set_aside};
 
-const WAIT: &str = "leader_wait_timeout_ms=30000";
-const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
-const KEYS: usize = 200;
+pub const WAIT: &str = "leader_wait_timeout_ms=30000";
+pub const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
+pub const KEYS: usize = 200;
 
 fn start(nodes: usize) -> Cluster {
     let mut cluster = Cluster::prepare_to_grow(nodes, nodes, &[WAIT]);
@@ -34,28 +34,28 @@ fn on_keys(redis: &mut Redis, name: &str, arguments: &[&str]) -> Vec<Reply> {
     redis.pipeline(&Vec::from_iter((0..KEYS).map(command))).unwrap()
 }
 
-fn fill(cluster: &Cluster, value: &str) {
+pub fn fill(cluster: &Cluster, value: &str) {
     assert_eq!(on_keys(&mut cluster.redis(1), "SET", &[value]), vec![Reply::ok(); KEYS]);
 }
 
 #[track_caller]
-fn assert_filled(mut redis: Redis, value: &str) {
+pub fn assert_filled(mut redis: Redis, value: &str) {
     assert_eq!(on_keys(&mut redis, "GET", &[]), vec![Reply::bulk(value); KEYS]);
 }
 
-fn beside(cluster: &Cluster, name: &str) -> PathBuf {
+pub fn beside(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.data_dir().with_file_name(name)
 }
 
-fn text(path: &Path) -> &str {
+pub fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn save(cluster: &Cluster, backup: &Path) -> Value {
+pub fn save(cluster: &Cluster, backup: &Path) -> Value {
     cluster.kvctl_ok(&["snapshot", "save", text(backup), "--json"]).parse().unwrap()
 }
 
-fn restore(cluster: &Cluster, backup: &Path, options: &[&str]) {
+pub fn restore(cluster: &Cluster, backup: &Path, options: &[&str]) {
     let data = cluster.data_dir();
     let arguments = ["snapshot", "restore", text(backup), "--data-dir", text(&data)];
     cluster.kvctl_ok(&[&arguments, options].concat());

@@ -35,6 +35,7 @@ Example, for a nightly job:
 const RESTORE_HELP: &str = "\
 The configuration file (-f) describes the new cluster. Its id must differ from the old cluster's, so
 that the two cannot mix. Restore the same backup on every node. Keys that have expired are dropped.
+With partitions, a node gets only its share, so the file must be the same on every host.
 
 Examples, for all nodes on this machine and for node 2 on its own:
   kvctl -f new.conf snapshot restore monday.snap --data-dir squall-new
@@ -48,7 +49,8 @@ pub enum Snapshot {
     Save {
         /// The file to write; a directory if the store has partitions.
         output: PathBuf,
-        /// Back up this node instead of the leader; it may lack the latest writes.
+        /// Back up this node instead of the leader; it may lack the latest writes. A partition
+        /// that it lacks comes from another node.
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
     },
@@ -154,7 +156,7 @@ pub fn restore(
         None => config.nodes.iter().map(|node| node.id).collect(),
     };
     signals::remove_new_on_stop(ids.iter().map(|id| config::data_dir(data_dir, *id)))?;
-    let backup = server.restore(input, config, &ids, data_dir)?;
+    let backup = server.restore_as(input, file, &ids, data_dir)?;
     match format {
         OutputFormat::Text => {
             let names = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");

@@ -1,4 +1,4 @@
-//! Chooses the node of an export to a running server. Only one with every partition serves `EXPORT`.
+//! Chooses the node of an export to a running server: `EXPORT` needs one with every partition.
 
 use anyhow::{Result, bail};
 use squall_api::partitions::{NodeReport, SeatState};

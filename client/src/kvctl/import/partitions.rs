@@ -21,8 +21,6 @@ pub fn used_bytes(admin: &mut AdminClient) -> Result<Option<u64>> {
     if !admin.any_node_knows_split()? {
         return Ok(None);
     }
-    // A partition may be only at members that the file lacks.
-    admin.members()?;
     let reports = admin.partition_reports()?;
     let splits = || reports.values().flat_map(|report| &report.map.splits);
     // A node that lags may still have the keys in a parent.

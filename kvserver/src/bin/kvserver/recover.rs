@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use squall_api::partitions::{Partition, Scope};
 use squall_kvserver::config::ConfigFile;
 use squall_kvserver::recover::{
-    BACKUP_NAME, Omissions, Place, Recovered, RecoveredGroup, Survivor, Target,
+    BACKUP_NAME, Omissions, Place, Recovered, RecoveredGroup, Survivors, Target,
 };
 
 use crate::takeover::Takeover;
@@ -37,7 +37,10 @@ received, and may have writes whose clients got an error.
   6. Start the nodes: kvserver -f new.conf --data-dir /srv/new
 
 If the store has partitions, each is recovered up to the end of its own log, and recovered.snap is a
-directory. Entry 7 of group 3 is written 3:7.
+directory. Entry 7 of group 3 is written 3:7. If no node has every partition, copy the directories
+of the survivors to one host, and name all of them in steps 2 and 4. Each group then comes from the
+node with its best log:
+  kvserver recover old/node-1 old/node-4 -f new.conf --data-dir /srv/new --id 1
 
 To find an entry that exhausts memory or aborts, replay under the nodes' memory limit. The last line
 names it. Then add --skip with its index to step 4:
@@ -48,6 +51,9 @@ names it. Then add --skip with its index to step 4:
 pub struct Recover {
     /// The directory of a stopped node, such as squall-data/node-1.
     node_dir: PathBuf,
+    /// Those of further survivors. Each group comes from the one with its best log.
+    #[arg(value_name = "NODE_DIR")]
+    other_dirs: Vec<PathBuf>,
     /// Create only this node of the new cluster; by default all nodes of the file but the standby.
     #[arg(long)]
     id: Option<u64>,
@@ -103,9 +109,9 @@ impl Recover {
     }
 
     fn recover(&self, file: Option<&Path>, data: Option<&Path>) -> anyhow::Result<()> {
-        let survivor = Survivor::open(&self.node_dir)?;
+        let survivors = Survivors::open(&self.node_dir, &self.other_dirs)?;
         if self.dry_run {
-            self.replay(&survivor)?;
+            self.replay(&survivors, None)?;
             say!("Nothing was written.");
             return Ok(());
         }
@@ -113,12 +119,12 @@ impl Recover {
             anyhow::bail!("name the new cluster's file with -f and its directory with --data-dir");
         };
         let old = ConfigFile::load(file)?;
-        let identity = survivor.identity();
+        let identity = survivors.identity();
         let node = self.id.unwrap_or(identity.node_id);
         let takeover = Takeover::plan(&old, node, u128::from_be_bytes(identity.cluster_id))?;
-        let Some(takeover) = takeover else { return self.create(&survivor, &old, file, data) };
+        let Some(takeover) = takeover else { return self.create(&survivors, &old, file, data) };
         let mut new = takeover.write(file, self.new_config.as_deref())?;
-        self.create(&survivor, &ConfigFile::load(&new.path)?, &new.path, data)?;
+        self.create(&survivors, &ConfigFile::load(&new.path)?, &new.path, data)?;
         new.is_kept = true;
         say!("{} is new. It replaces the old file on every host.", new.path.display());
         Ok(())
@@ -127,7 +133,7 @@ impl Recover {
     /// Creates nodes of the cluster that `file`, which was read from `path`, describes.
     fn create(
         &self,
-        survivor: &Survivor,
+        survivors: &Survivors,
         file: &ConfigFile,
         path: &Path,
         data: &Path,
@@ -137,10 +143,10 @@ impl Recover {
             Some(id) => vec![file.cluster.node(id)?.id],
             None => config.nodes.iter().map(|node| node.id).collect(),
         };
-        let target = Target { config, nodes: &nodes, data };
-        survivor.check(&target)?;
-        let recovered = self.replay(survivor)?;
+        let target = Target { file, nodes: &nodes, data };
+        survivors.check(&target)?;
         squall_client::signals::remove_new_on_stop(target.dirs())?;
+        let recovered = self.replay(survivors, Some(&target))?;
         recovered.install(&target)?;
 
         let backup = data.join(BACKUP_NAME);
@@ -167,19 +173,26 @@ impl Recover {
         Ok(())
     }
 
-    fn replay(&self, survivor: &Survivor) -> anyhow::Result<Recovered> {
-        for (group, end) in survivor.ends() {
-            let owner = match group.is_root() {
-                true => survivor.identity().to_string(),
-                false => format!("its group {group}"),
+    fn replay(&self, survivors: &Survivors, target: Option<&Target>) -> anyhow::Result<Recovered> {
+        for error in &survivors.unusable {
+            say!("Not used: {error}.");
+        }
+        for (group, identity, end) in survivors.ends() {
+            let owner = match (group.is_root(), self.other_dirs.is_empty()) {
+                (true, _) => identity.to_string(),
+                (false, true) => format!("its group {group}"),
+                (false, false) => format!("group {group} at node {}", identity.node_id),
             };
             say!("The log of {owner} ends in term {} at entry {}.", end.term, end.index);
         }
         let set = |places: &[Place]| places.iter().copied().collect();
         let omissions = Omissions { skip: set(&self.skip), from: set(&self.stop_before) };
         let mut announce = |place: Place, commands: &str| say!("entry {place}: {commands}");
-        let state =
-            survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
+        let state = survivors.replay(
+            &omissions,
+            if self.list { Some(&mut announce) } else { None },
+            target,
+        )?;
         if let [whole] = &state.groups[..] {
             self.report(whole);
             return Ok(state);
@@ -187,9 +200,12 @@ impl Recover {
         for group in &state.groups {
             let Partition { group: number, scope, .. } = group.partition();
             say!("\nGroup {number} has {scope}.");
+            if !self.other_dirs.is_empty() {
+                say!("It comes from node {}.", group.node);
+            }
             self.report(group);
         }
-        let keys: u64 = state.groups.iter().map(RecoveredGroup::keys).sum();
+        let keys: u64 = state.groups.iter().map(|group| group.keys).sum();
         say!("\nThe store has {keys} keys. Each partition has its own moment.");
         Ok(state)
     }
@@ -198,9 +214,9 @@ impl Recover {
         let (Partition { group, scope, .. }, end, last) =
             (state.partition(), state.end, state.last.index);
         let entry = |index| Place { group, index, request: None };
-        let time = format_time(state.time_ms());
+        let time = format_time(state.time_ms);
         if scope != Scope::NOTHING {
-            say!("Recovered {} keys as of entry {}, written at {time}.", state.keys(), entry(last));
+            say!("Recovered {} keys as of entry {}, written at {time}.", state.keys, entry(last));
         }
         for damage in &state.damage {
             say!("Damage: {damage}.");

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use squall_api::partitions::key_slot;
+use squall_api::partitions::{Operation, key_slot};
 
 use super::*;
+use crate::placement_backup::{admin, wait_for_balance};
 
 /// The keys `c0`, `c1` and so on. Each quarter of the slots has some.
 const COUNTERS: usize = 16;
@@ -251,4 +252,45 @@ fn retired_groups_age_out_and_the_slowest_group_ends_the_archive() {
     archive.refuses(&["--at", &time(until_ms + 1)], "cannot restore");
     assert_eq!(archive.restore_counters(&[]), (6, vec![3; COUNTERS]));
     assert_eq!(archive.restore_counters(&["--uneven"]), (6, vec![4; COUNTERS]));
+}
+
+#[test]
+fn partitions_are_found_and_followed_at_whichever_node_has_them() {
+    let settings = ["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"];
+    let (mut cluster, archive) = (Cluster::prepare(&settings), Archive::plain());
+    cluster.start_all();
+    wait_for_balance(&cluster);
+    admin(&cluster).operate(Operation::Pause).unwrap();
+    // No node has the children of both halves, so none knows all splits.
+    split(&cluster, "4");
+    let archiver = archive.start(&cluster, OFTEN);
+    count(&cluster);
+    let before_ms = archive.wait_for_present();
+
+    // The only replica moves, so the new one has another disk, and its log begins with a snapshot.
+    let view = admin(&cluster).overview().unwrap().partitions.remove(0);
+    let (group, from) = (view.partition.group, view.seats[0].node);
+    admin(&cluster).operate(Operation::Move { group, from, to: from % 3 + 1 }).unwrap();
+    let mut rounds = 1;
+    eventually("the old replica is deleted", || {
+        count(&cluster);
+        rounds += 1;
+        (!cluster.node_dir(from).join(format!("group-{group}")).exists()).then_some(())
+    });
+    let after_ms = archive.wait_for_present();
+    archiver.stop();
+    assert_eq!(archive.periods().len(), 1, "{:#}", archive.list());
+    archive.assert_state_at(before_ms, 6, 1);
+    archive.assert_state_at(after_ms, 6, rounds);
+
+    // While the process is down, a move leaves a gap at most.
+    count(&cluster);
+    admin(&cluster).operate(Operation::Move { group, from: from % 3 + 1, to: from }).unwrap();
+    let left = cluster.node_dir(from % 3 + 1).join(format!("group-{group}"));
+    eventually("the old replica is deleted", || (!left.exists()).then_some(()));
+    let archiver = archive.start(&cluster, OFTEN);
+    let returned_ms = archive.wait_for_present();
+    archiver.stop();
+    archive.assert_state_at(returned_ms, 6, rounds + 1);
+    archive.verify();
 }

@@ -1,8 +1,11 @@
 //! Imports into a store with partitions, and exports from it.
 
+use squall_api::partitions::Operation;
+
 use super::moving_out::start_export;
 use super::sync::save_with_cli;
 use super::*;
+use crate::placement_backup::{admin, wait_for_balance};
 
 fn split(cluster: &Cluster, count: &str) {
     cluster.kvctl_ok(&["database", "split", "0", "--into", count]);
@@ -81,4 +84,23 @@ fn export_follows_through_splits_and_reconnections() {
     export.expect("switched");
     assert_eq!(export.exit_code(), Some(0));
     assert!(cluster.redis(1).run("SET key:1 v").contains("READONLY"));
+}
+
+#[test]
+fn export_uses_the_only_node_with_every_partition() {
+    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"]);
+    let overview = wait_for_balance(&cluster);
+    admin(&cluster).operate(Operation::Pause).unwrap();
+    for view in overview.partitions.iter().filter(|view| view.seats[0].node != 3) {
+        let (group, from) = (view.partition.group, view.seats[0].node);
+        admin(&cluster).operate(Operation::Move { group, from, to: 3 }).unwrap();
+    }
+    eventually("node 3 has all partitions", || {
+        let overview = admin(&cluster).overview().ok()?;
+        overview.partitions.iter().all(|view| view.seats.len() == 1).then_some(())
+    });
+    assert_eq!(cluster.redis(1).run("SET a 1;SET b 2;SELECT 7;SET c 3"), "OK, OK, OK, OK");
+    let mut target = RedisServer::start();
+    cluster.kvctl_ok(&["export", "--to", &target.address.to_string(), "--switch-over"]);
+    assert_eq!(target.client.run("MGET a b;SELECT 7;GET c"), "[1 2], OK, 3");
 }
