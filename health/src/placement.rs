@@ -252,7 +252,11 @@ mod tests {
         check(&[racks("aabc"), vec![("/overview/nodes/0/site", json!("west"))]].concat(), &[]);
         let mut changes = racks("aabc");
         check(&changes, &["would stop these partitions: 1, 2, 3."]);
-        let step = |kind: &str, group: u8| json!({ "kind": kind, "group": group, "bytes": 0, "action": "", "reason": "" });
+        let step = |kind: &str, group: u8| {
+            json!({
+                "kind": kind, "group": group, "bytes": 0, "action": "", "reason": "",
+            })
+        };
         changes.push(("/overview/steps", json!([step("move", 1), step("transfer_leader", 2)])));
         changes.push(("/overview/partitions/2/seats/0/state", json!("leaving")));
         check(&changes, &["would stop these partitions: 2."]);

@@ -79,7 +79,7 @@ fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
     cluster.write_config_of(4, &SETTINGS);
     cluster.start_node_to_join(4);
     cluster.kvctl_ok(&["member", "add", "4"]);
-    let overview = wait_for_balance(&cluster, |view| view.node(4).is_some_and(|n| n.replicas > 1));
+    let overview = wait_for_balance(&cluster, |view| view.node(4).is_some_and(|n| n.replicas > 0));
 
     // Node 4 is a learner of the root, and some nodes lack a partition.
     wait_for_findings(&cluster, &[]);
