@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use squall_api::partitions::{NodeReport, Survey};
+use squall_api::partitions::{GroupId, NodeReport, Partition, Survey};
 use squall_client::AdminClient;
 
 use crate::harness::history::Clients;
@@ -38,34 +38,45 @@ fn assert_keys(cluster: &Cluster, id: u64) {
     }
 }
 
-/// Does not wait: `kvctl` must have done that.
-#[track_caller]
-fn assert_members(cluster: &Cluster, voters: &[u64], learners: &[u64]) {
+/// Returns the voters and the learners of each partition.
+fn members(cluster: &Cluster) -> Vec<(Vec<u64>, Vec<u64>)> {
     let reports = reports(cluster);
-    let partitions = Survey::of(reports.values()).partitions();
-    assert_eq!(partitions.len(), 3);
-    for partition in partitions {
+    let of_partition = |partition: Partition| {
         // Leadership may be moving, so the replica that is furthest stands for the leader.
         let replicas = reports.values().filter_map(|report| report.replica(partition.group));
         let newest = replicas.max_by_key(|replica| replica.applied).unwrap();
-        assert_eq!((&newest.voters[..], &newest.learners[..]), (voters, learners), "{newest:?}");
-    }
+        (newest.voters.clone(), newest.learners.clone())
+    };
+    Survey::of(reports.values()).partitions().into_iter().map(of_partition).collect()
+}
+
+/// Does not wait: `kvctl` must have done that.
+#[track_caller]
+fn assert_members(cluster: &Cluster, voters: &[u64], learners: &[u64]) {
+    assert_eq!(members(cluster), vec![(voters.to_vec(), learners.to_vec()); 3]);
+}
+
+#[track_caller]
+fn wait_for_voters(cluster: &Cluster, voters: &[u64]) {
+    eventually("the balancer has given each partition the voters", || {
+        (members(cluster) == vec![(voters.to_vec(), Vec::new()); 3]).then_some(())
+    });
 }
 
 #[test]
 #[ignore = "long: `make test-long`"]
 fn members_are_added_replaced_and_removed_in_every_partition() {
-    let mut cluster = Cluster::prepare_to_grow(4, 3, &SETTINGS);
+    let settings = [&SETTINGS[..], &["replicas=4"]].concat();
+    let mut cluster = Cluster::prepare_to_grow(4, 3, &settings);
     start(&mut cluster);
-    cluster.write_config_of(4, &SETTINGS);
+    cluster.write_config_of(4, &settings);
     let clients = Clients::start(&[cluster.redis_address(1), cluster.redis_address(2)]);
     clients.wait_for_operations(20);
 
     cluster.start_node_to_join(4);
     cluster.kvctl_ok(&["member", "add", "4"]);
-    assert_members(&cluster, &[1, 2, 3], &[4]);
+    wait_for_voters(&cluster, &[1, 2, 3, 4]);
     cluster.kvctl_ok(&["member", "promote", "4"]);
-    assert_members(&cluster, &[1, 2, 3, 4], &[]);
     assert_keys(&cluster, 4);
 
     cluster.kill_node(3);
@@ -75,7 +86,7 @@ fn members_are_added_replaced_and_removed_in_every_partition() {
     cluster.start_node_to_join(3);
     cluster.kvctl_ok(&["member", "add", "3"]);
     cluster.kvctl_ok(&["member", "promote", "3"]);
-    assert_members(&cluster, &[1, 2, 3, 4], &[]);
+    wait_for_voters(&cluster, &[1, 2, 3, 4]);
 
     let note = cluster.kvctl_ok(&["transfer", "4"]);
     assert!(note.contains("only the root's leader"), "{note}");
@@ -93,7 +104,7 @@ fn members_are_added_replaced_and_removed_in_every_partition() {
 
 #[test]
 #[ignore = "long: `make test-long`"]
-fn learner_without_a_partition_is_not_ready_and_not_promoted() {
+fn node_that_cannot_store_a_partition_serves_it_and_does_not_vote_in_it() {
     let mut cluster = Cluster::prepare_to_grow(2, 1, &SETTINGS);
     start(&mut cluster);
     cluster.write_config_of(2, &SETTINGS);
@@ -104,23 +115,20 @@ fn learner_without_a_partition_is_not_ready_and_not_promoted() {
     cluster.start_node_to_join(2);
     cluster.kvctl_ok(&["member", "add", "2"]);
 
-    let says = |arguments: &[&str], text: &str| {
-        let output = cluster.kvctl(&[arguments, &["--timeout", "3"]].concat());
-        let all = [output.stdout, output.stderr].concat();
-        (!output.status.success() && String::from_utf8_lossy(&all).contains(text)).then_some(())
+    let is_stuck = || {
+        let reports = reports(&cluster);
+        let leader = Survey::of(reports.values()).leader(GroupId::new(2)?)?;
+        assert_eq!(leader.voters, [1]);
+        (leader.learners == [2]).then_some(())
     };
-    eventually("the doctor sees it", || says(&["doctor"], "Node 2 takes no part"));
-    eventually("the promotion is refused", || {
-        says(&["member", "promote", "2"], "node 2 has not caught up in partition")
-    });
-    assert_members(&cluster, &[1], &[2]);
+    eventually("the partition has the learner", is_stuck);
     let probe = || http_get(cluster.admin_address(2), "/readyz/linearizable_read").unwrap().0;
-    assert_eq!(probe(), 503);
+    eventually("the node is ready", || (probe() == 200).then_some(()));
+    assert_keys(&cluster, 2);
+    assert!(is_stuck().is_some());
 
     fs::remove_file(obstacle).unwrap();
-    cluster.kvctl_ok(&["member", "promote", "2"]);
-    assert_members(&cluster, &[1, 2], &[]);
-    eventually("the node is ready", || (probe() == 200).then_some(()));
+    wait_for_voters(&cluster, &[1, 2]);
 }
 
 #[test]
