@@ -15,7 +15,7 @@
 //! - **Sessions** are kept, so a request that is retried across the restore still runs once.
 //! - **Expiry times** are kept, so a lock or lease that has expired since the backup stays expired.
 //! - **Partitions** keep their scopes, and get new numbers. All get the newest shared state.
-//! - **Replicas** keep their number, and are placed anew. A node gets only its own.
+//! - **Replicas** keep their number, and are placed again. A node gets only its own.
 
 mod parts;
 mod restore;
