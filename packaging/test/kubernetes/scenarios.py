@@ -145,6 +145,18 @@ def refused_drain(squall: Installation) -> None:
     squall.scale(3)
     eventually("the pod reports the refusal", lambda: "DrainRefused" in squall.events(pod.name))
     assert pod.is_running()
+
+    # The pod that drains must not stand in for one that is down.
+    squall.break_host("squall-1")
+    budget = ("get", "poddisruptionbudget/squall", "--output=jsonpath={.status.disruptionsAllowed}")
+    eventually("the budget allows no eviction", lambda: kubectl(*budget) == "0")
+    squall.wait_until_available(3)
+    rollout = subprocess.Popen([PACKAGING / "kubernetes/rollout"])
+    time.sleep(SETTLE_SECONDS)
+    assert rollout.poll() is None, "the rollout reports success while a pod is down"
+    rollout.terminate()
+    squall.kubelet.broken.clear()
+
     squall.scale(4)
     eventually("the pod stops", lambda: pod.is_gone)
     squall.resize(4)
