@@ -53,8 +53,9 @@ pub use settings::{ServerSettings, Settings};
 #[doc(hidden)]
 pub use units::{Unit, UnitError};
 
-/// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
-pub const NODES_MAX: usize = 31;
+/// The maximum cluster size, which the simulation tests. With more nodes, the ports of a default
+/// cluster would overlap.
+pub const NODES_MAX: usize = 100;
 
 /// The ports of a default cluster's first node; the other nodes count up.
 const DEFAULT_RPC_PORT: u16 = 7001;

@@ -98,7 +98,7 @@ fn errors_name_the_file_the_line_the_key_and_the_remedy() {
         ),
         ("node2port=1", "test.conf: node2ip: missing"),
         ("node3port=1", "test.conf: node2ip: missing"),
-        ("node31port=1", "test.conf:5: node31port: a cluster has at most 31 nodes"),
+        ("node100port=1", "test.conf:5: node100port: a cluster has at most 100 nodes"),
         ("node0redisport=0", "test.conf:5: node0redisport: `0` is not a port from 1 to 65535"),
         (
             "node0redisport=65536",
@@ -201,6 +201,16 @@ fn the_default_cluster() {
     for nodes in [0, NODES_MAX + 1] {
         assert!(ClusterConfig::default_cluster(nodes, 7).is_err());
     }
+}
+
+#[test]
+fn largest_default_cluster_uses_no_port_twice() {
+    let nodes = ClusterConfig::default_cluster(NODES_MAX, 7).unwrap().nodes;
+    let ports = (0..).zip(&nodes).flat_map(|(index, node)| {
+        let optional = [DEFAULT_CLUSTER_PORT + index, DEFAULT_SENTINEL_PORT + index];
+        [node.rpc_port, node.redis_port, node.admin_port].into_iter().chain(optional)
+    });
+    assert_eq!(std::collections::BTreeSet::from_iter(ports).len(), 5 * NODES_MAX);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use crate::checker::Checker;
 use crate::cluster::{Cluster, Member};
 use crate::{lock, members, placement};
-use squall_api::partitions::{GroupId, NodeView, Operation, Overview, PartitionView};
+use squall_api::partitions::{GroupId, NodeState, NodeView, Operation, Overview, PartitionView};
 use squall_kvserver::admin_client::AdminClient;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -124,6 +124,7 @@ fn check(cluster: &Cluster, overview: &Overview) -> Result<(), String> {
     for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
         let id = member.id;
         let node = overview.node(id).ok_or_else(|| format!("the overview lacks node {id}"))?;
+        require!(node.state == NodeState::Up, "node {id} counts as {:?}", node.state);
         require!(!node.is_draining || node.is_drained(), "the drain of node {id} has not ended");
         let has_seat = |view: &&PartitionView| view.seats.iter().any(|seat| seat.node == id);
         let seats = overview.partitions.iter().filter(has_seat).map(|view| view.partition.group);
