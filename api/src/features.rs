@@ -49,8 +49,8 @@ pub const SITES: u32 = 6;
 /// format 8.
 pub const PARTITIONS: u32 = 6;
 
-/// From this level on the root may have a layout, so that nodes have only some partitions. Its state
-/// then has format 9.
+/// From this level on the root may have a layout, so that nodes have only some partitions. Its
+/// state then has format 9.
 pub const LAYOUT: u32 = 6;
 
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their

@@ -54,7 +54,7 @@ impl Method {
     pub const KV_PARTITIONS: Method = Method(39);
     /// From a node without a replica of the group: its position → the leader, the figures and the
     /// events after that, in protobuf.
-    pub const KV_RELAY: Method = Method(40);
+    pub const KV_POLL: Method = Method(40);
     /// From a node without a replica of the group: a watcher's request → its page, in protobuf.
     pub const KV_CHANGES: Method = Method(41);
 
@@ -96,7 +96,7 @@ impl Method {
             Method::KV_SITES => "kv_sites",
             Method::KV_SITE_SWITCH => "kv_site_switch",
             Method::KV_PARTITIONS => "kv_partitions",
-            Method::KV_RELAY => "kv_relay",
+            Method::KV_POLL => "kv_poll",
             Method::KV_CHANGES => "kv_changes",
             _ => "unknown",
         }

@@ -87,7 +87,7 @@ impl Gateway {
         router.serving().ok_or_else(|| {
             BackendError::Refused(format!(
                 "a live copy needs a node with all partitions, and this one lacks partition {}: \
-                 export to a file with `kvctl export`, or raise the replicas to the number of nodes",
+                 export to a file with `kvctl export`, or give every node a replica",
                 router.group_id()
             ))
         })

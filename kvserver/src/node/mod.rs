@@ -14,7 +14,7 @@
 //   routing     takes a request to the groups that have its keys
 //   upkeep      background tasks of a replica
 //   request     the path of a request within a group, to the leader and into the log
-//   relay       the leader, events and figures of a partition that the node lacks
+//   remote      the leader, events and figures of a partition that the node lacks
 //   shared      the handles that all parts above use
 //   cluster     the other members: connections, clocks, disks and feature levels
 //   replica     this node's state machine, and what its applier publishes
@@ -29,7 +29,7 @@ mod marker;
 mod oneshot;
 mod options;
 mod partitions;
-mod relay;
+mod remote;
 mod replica;
 mod request;
 mod routing;

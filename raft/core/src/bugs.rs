@@ -216,11 +216,11 @@ bugs! {
     /// A replica that is created again has the incarnation of the one that was deleted.
     SeatKeepsIncarnation = "seat-keeps-incarnation",
     /// A node without a replica does not wake its blocked clients.
-    RelayDropsWakeups = "relay-drops-wakeups",
+    RemoteDropsWakeups = "remote-drops-wakeups",
     /// A node without a replica does not invalidate the caches of its clients.
-    RelayDropsInvalidations = "relay-drops-invalidations",
+    RemoteDropsInvalidations = "remote-drops-invalidations",
     /// A replica that has just joined delivers messages which its node had received already.
-    RelayRepeatsMessages = "relay-repeats-messages",
+    RemoteRepeatsMessages = "remote-repeats-messages",
     /// A lost node that returns keeps the replicas that were made again elsewhere.
     ReturnedNodeKeepsFiles = "returned-node-keeps-files",
 }

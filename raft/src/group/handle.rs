@@ -435,7 +435,7 @@ impl Drop for End {
         let cause = self.cause.take();
         match (&cause, self.shared.name) {
             (None, _) => {}
-            // The process goes on with its other groups.
+            // The process continues with its other groups.
             (Some(RaftError::Evicted), name) if name.group != 0 => log::info!("{name} has left"),
             (Some(error), _) => log::error!("the raft group stops: {error}"),
         }

@@ -159,8 +159,12 @@ mod tests {
 
     /// For each feature level: how many commands it added, and a checksum of their numbers and
     /// names. A node of that level stops at an entry with any other number.
-    const ADDED_AT_LEVEL: &[(u32, (usize, u32))] =
-        &[(1, (48, 2416209474)), (4, (312, 861940160)), (5, (28, 56820433)), (6, (111, 199168586))];
+    const ADDED_AT_LEVEL: &[(u32, (usize, u32))] = &[
+        (1, (48, 2416209474)),
+        (4, (312, 861940160)),
+        (5, (28, 56820433)),
+        (6, (112, 3661279400)),
+    ];
 
     #[test]
     fn commands_of_a_feature_level_never_change() {

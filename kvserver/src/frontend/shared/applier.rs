@@ -71,7 +71,7 @@ impl ApplyObserver {
     /// Delivers the messages and wakeups of the entry at `index`, and keeps them for other nodes.
     fn deliver(&self, index: u64, notifications: Notifications) {
         let messages = notifications.messages.into_iter().map(Notice::Message);
-        let is_delivered = self.delivers(index) || planted(Bug::RelayRepeatsMessages);
+        let is_delivered = self.delivers(index) || planted(Bug::RemoteRepeatsMessages);
         for notice in paced(messages.chain(notifications.wakeups.into_iter().map(Notice::from))) {
             if let Some(backlog) = &self.backlog {
                 backlog.record_notice(index, notice.clone());

@@ -106,7 +106,16 @@ impl<'a> Splitter<'a> {
             is_settled &= leader.is_some_and(|leader| roster.is_met_by(leader));
             members = Arc::new(roster.wanted);
         }
-        reports.retain(|id, _| members.contains(*id));
+        // The root's voters may have changed since the seal, and only the children's count.
+        let survey = Survey::of(reports.values());
+        let child = split.children.iter().find_map(|child| survey.leader(child.group));
+        if let Some(child) = child.filter(|_| split.stage == Stage::Sealed) {
+            let (voters, learners) = (child.voters.clone(), child.learners.clone());
+            reports.retain(|id, _| voters.contains(id) || learners.contains(id));
+            members = Arc::new(Membership::of_voters(voters));
+        } else {
+            reports.retain(|id, _| members.contains(*id));
+        }
         let waits_for_all = since.elapsed() < LAGGARD_TIMEOUT;
         Some(Self { partitions, map, members, is_settled, reports, waits_for_all })
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::{GroupId, Survey};
+use squall_api::partitions::{GroupId, Seat, Survey};
 use squall_raft::RaftError;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId};
@@ -66,8 +66,16 @@ fn follow_seats(partitions: &Partitions, led: &[Arc<Replica>]) -> bool {
         }
         root.shared.sites.learn(&layout);
         let standbys = root.shared.sites.standbys_among(members);
-        let roster = Roster::of(&seats_of(&layout, partition, members), members, &standbys)?;
-        next_step(&replica.shared.members.get(), &roster)
+        let (seats, present) =
+            (seats_of(&layout, partition, members), replica.shared.members.get());
+        let roster = Roster::of(&seats, members, &standbys)?;
+        // A successor was removed from the root. The balancer is about to keep the old voter.
+        let is_needed = |seat: &Seat| {
+            !seat.is_wanted() && present.is_voter(seat.node) && !standbys.contains(&seat.node)
+        };
+        let is_short = roster.voters().len() < layout.replicas_of(partition.scope).into()
+            && seats.iter().any(is_needed);
+        next_step(&present, &roster).filter(|step| !(is_short && matches!(step, Step::Voters(_))))
     };
     let known = root.shared.members.get();
     let behind = Vec::from_iter(led.iter().filter(|own| step_of(own, &known).is_some()));
@@ -200,7 +208,7 @@ fn has_missed_removal(partitions: &Partitions) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use squall_api::partitions::{Seat, SeatState};
+    use squall_api::partitions::SeatState;
 
     use super::*;
 

@@ -1,5 +1,5 @@
 //! The part of a partition's gauges that a node without a replica needs: for `INFO`, the limits on
-//! memory, the clock and the archive. The leader sends it with each response of the relay.
+//! memory, the clock and the archive. The leader sends it with each response to a poll.
 
 use bytes::Bytes;
 

@@ -47,8 +47,8 @@ pub(crate) struct Gauges {
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
     pub has_unsaved_children: AtomicBool,
-    /// This node routes to one of the group's descendants, so the group has split. Its replica may still
-    /// have the keys, if it lags or replays its log.
+    /// This node routes to one of the group's descendants, so the group has split. Its replica may
+    /// still have the keys, if it lags or replays its log.
     pub has_children: AtomicBool,
 }
 

@@ -15,7 +15,7 @@ use super::forward::{Destination, Forwarder};
 use super::replica::Replica;
 use super::{ExecuteResult, bundles};
 use crate::frontend::LeaderLoss;
-use crate::node::relay::Remote;
+use crate::node::remote::Remote;
 use crate::node::shared::Shared;
 use crate::sync::StdMutex;
 

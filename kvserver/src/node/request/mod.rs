@@ -18,6 +18,7 @@ mod forward;
 mod leader;
 mod memory;
 mod messages;
+mod numbered;
 mod placeholders;
 mod read_index;
 mod replica;

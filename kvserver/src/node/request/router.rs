@@ -25,7 +25,7 @@ use super::leader::opens_session;
 use super::replica::Replica;
 use super::sessions::SessionPool;
 use crate::frontend::{IsWanted, LeaderLoss};
-use crate::node::relay::Remote;
+use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
 use crate::node::shared::Shared;
 
@@ -142,7 +142,7 @@ impl Router {
         (leader, self.root.attempt(leader, request))
     }
 
-    /// Whether a replica that has stopped has only left this node, which goes on.
+    /// Whether a replica that has stopped has only left this node, which keeps running.
     #[cold]
     fn outlives_replica(&self) -> bool {
         let root = &self.root.shared;
@@ -236,7 +236,7 @@ impl Router {
         self.leader().is_some() && self.leader_loss().is_none()
     }
 
-    /// Makes a quiesced group notice that its leader has failed. The relay does that by itself.
+    /// Makes a quiesced group notice that its leader has failed. A poll does that by itself.
     pub fn unquiesce(&self) {
         if let Source::Own(own) = self.source() {
             own.shared.group.unquiesce();

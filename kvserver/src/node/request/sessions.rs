@@ -1,4 +1,4 @@
-//! Runs the writes of Redis clients within sessions, so that a retry cannot run one twice.
+//! The sessions in which the writes of Redis clients run, so that a retry cannot run one twice.
 //!
 //! A session matters only while a write is in progress, so connections borrow sessions from a pool.
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
@@ -7,23 +7,15 @@
 //! Each group has its own sessions, and so its own pool. The lowest byte of an id names the group.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::sync::atomic::AtomicUsize;
 
 use parking_lot::Mutex;
 use squall_api::partitions::GroupId;
-use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::Batch;
-use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use squall_raft::group::ProposeError;
 
-use super::admission::check_disk_space;
-use super::failure;
-use super::router::Router;
-use crate::frontend::{ClientSession, IsWanted};
+use crate::frontend::ClientSession;
 
 /// The `client_id` of a connection that has no session.
-const NO_SESSION: u128 = 0;
+pub(super) const NO_SESSION: u128 = 0;
 /// Beyond this many reserved sessions, the pool forgets that of the oldest connection.
 const RESERVED_MAX: usize = 4096;
 
@@ -34,15 +26,15 @@ pub(crate) fn group_of_session(connection: &ClientSession) -> Option<GroupId> {
 }
 
 pub(crate) struct SessionPool {
-    idle: Mutex<Idle>,
+    pub(super) idle: Mutex<Idle>,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
-    waiting_bytes: AtomicUsize,
+    pub(super) waiting_bytes: AtomicUsize,
     pub(super) proposal_bytes_max: usize,
 }
 
 /// The open sessions that no connection has.
 #[derive(Default)]
-struct Idle {
+pub(super) struct Idle {
     /// The most recently used is last.
     free: Vec<Session>,
     /// By the id of the only connection that may have it; see [`SessionPool::reserve`].
@@ -51,21 +43,21 @@ struct Idle {
 
 impl Idle {
     #[inline]
-    fn take_for(&mut self, connection: &ClientSession) -> Option<Session> {
+    pub fn take_for(&mut self, connection: &ClientSession) -> Option<Session> {
         self.reserved.remove(&connection.id).or_else(|| self.free.pop())
     }
 }
 
 #[derive(Clone, Copy)]
-struct Session {
+pub(super) struct Session {
     /// Never [`NO_SESSION`].
-    id: u128,
+    pub id: u128,
     /// The number of its last request.
-    seq: u64,
+    pub seq: u64,
 }
 
 impl Session {
-    fn lend_to(self, connection: &mut ClientSession) {
+    pub fn lend_to(self, connection: &mut ClientSession) {
         connection.client_id = self.id;
         connection.seq = self.seq;
     }
@@ -97,94 +89,4 @@ impl SessionPool {
             reserved.insert(connection.id, Session { id, seq: connection.seq });
         }
     }
-}
-
-impl Router {
-    /// Routes a write as the next request of the connection's session, or of a borrowed one.
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    pub fn write(
-        &self,
-        connection: &mut ClientSession,
-        request: &mut Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<BatchOutcome, ExecuteFailure> {
-        if connection.client_id == NO_SESSION
-            && let Some(session) = self.sessions.idle.lock().take_for(connection)
-        {
-            session.lend_to(connection);
-        }
-        loop {
-            let is_new = connection.client_id == NO_SESSION;
-            if is_new {
-                self.open_for(&request.commands, is_wanted)?.lend_to(connection);
-                request.received = Instant::now();
-            }
-            connection.seq += 1;
-            request.session = Some((connection.client_id, connection.seq));
-            match self.route(request, is_wanted) {
-                Ok(executed) => {
-                    connection.times = executed.times;
-                    let outcome = BatchOutcome::decode(executed.replies, &request.commands);
-                    // A waiter keeps its session until it has its reply.
-                    if outcome.stop != Some(Stop::Blocked) {
-                        self.sessions.release(connection);
-                    }
-                    return Ok(outcome);
-                }
-                // The session was idle for too long, and the request was not executed.
-                Err(ExecuteFailure::Session(_)) if !is_new => connection.client_id = NO_SESSION,
-                Err(ExecuteFailure::Session(error)) => {
-                    return Err(ExecuteFailure::Overloaded(error.to_string()));
-                }
-                // The connection keeps the session: its next write makes a late attempt stale.
-                Err(failure) => return Err(failure),
-            }
-        }
-    }
-
-    /// Opens a session for a write, unless the write would be refused anyway.
-    #[cold]
-    fn open_for(&self, write: &Batch, is_wanted: IsWanted) -> Result<Session, ExecuteFailure> {
-        let own = self.serving();
-        // On full disks the session may never open, and the refusal must not wait for that.
-        own.iter().try_for_each(|own| check_disk_space(&own.shared, write))?;
-        let bytes = write.bytes();
-        let limit = self.sessions.proposal_bytes_max;
-        let waiting_bytes = self.sessions.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let in_flight_bytes =
-            waiting_bytes + own.map_or(0, |own| own.shared.group.proposal_bytes());
-        let opened = if in_flight_bytes + bytes <= limit {
-            self.open(is_wanted)
-        } else {
-            Err(failure::from_propose_error(ProposeError::Overloaded { in_flight_bytes, limit }))
-        };
-        self.sessions.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        opened
-    }
-
-    /// Opens a session with an empty request. The cluster cannot tell the first request of a
-    /// forgotten session from that of a new one, so it must not carry a client's commands.
-    fn open(&self, is_wanted: IsWanted) -> Result<Session, ExecuteFailure> {
-        let mut request = Request::of(None, Batch::default());
-        loop {
-            // Each attempt needs another id; see `Request::opens_session`.
-            let session = Session { id: random_session_id(self.partition.group)?, seq: 1 };
-            request.session = Some((session.id, session.seq));
-            let Err(failure) = self.route(&request, is_wanted) else { return Ok(session) };
-            let tries_again = matches!(failure, ExecuteFailure::Indefinite(_))
-                && request.received.elapsed() < self.leader_wait_timeout
-                && !self.has_passed_on(&request.commands)
-                && is_wanted();
-            if !tries_again {
-                return Err(failure::without_doubt(failure));
-            }
-        }
-    }
-}
-
-fn random_session_id(group: GroupId) -> Result<u128, ExecuteFailure> {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id)
-        .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
-    Ok((u128::from_be_bytes(id) >> u8::BITS).max(1) << u8::BITS | u128::from(u8::from(group)))
 }

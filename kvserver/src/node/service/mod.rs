@@ -24,7 +24,7 @@ use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
-use super::relay::{serve_changes, serve_poll};
+use super::remote::{serve_changes, serve_poll};
 use super::request::{Replica, Router, serve_read_index};
 use super::shared::Shared;
 use super::upkeep::{serve_presence, serve_report};
@@ -161,7 +161,7 @@ impl Handler for Service {
         if method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
             return Err(failed("the nodes started from different states"));
         }
-        if let (Method::KV_RELAY, Some(from)) = (method, node) {
+        if let (Method::KV_POLL, Some(from)) = (method, node) {
             return self.serve_poll(context.method, from, body);
         }
         let Some(replica) = &self.replica_of(context.method) else {

@@ -61,7 +61,8 @@ impl Partitions {
             if !self.relayout(&mut situation).map_err(|it| NotNow(it.to_string()))? {
                 return Ok(None);
             }
-            log::info!("an operator has changed the layout: {operation:?}");
+            let request = serde_json::to_string(operation).unwrap_or_default();
+            log::info!("an operator has changed the layout: {request}");
             situation.log_changes_since(&before);
         }
         Ok(Some(situation.layout.version))

@@ -72,7 +72,7 @@ fn describe(situation: &Situation) -> Overview {
     }
 }
 
-/// Returns the changes in progress that no seat shows, so that nobody takes them for a balance.
+/// Returns the changes in progress that no seat shows, so that they do not pass for a balance.
 fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
     let step = |kind, group, action: String| StepView {
         kind,

@@ -1,5 +1,5 @@
 //! Records in the layout what has happened: nodes that come and go, new partitions, and moves that
-//! have ended or must be undone. This also goes on while the balancer is paused.
+//! have ended or must be undone. This also runs while the balancer is paused.
 
 use std::time::Duration;
 
@@ -52,28 +52,25 @@ fn record(situation: &Situation, id: NodeId) -> NodeRecord {
 fn seats(situation: &Situation, partition: Partition) -> Vec<Seat> {
     let mut seats = situation.seats(partition);
     let leader = situation.leader(partition.group).filter(|leader| !leader.is_changing_members);
-    // A parent that is about to be sealed gets no change that was not under way.
-    let is_moving = seats.iter().any(|seat| seat.state != SeatState::Settled);
-    let is_frozen = situation.map.stage_of(partition.group).is_some() && !is_moving;
-    let Some(leader) = leader.filter(|_| !is_frozen) else {
-        return seats;
-    };
+    let Some(leader) = leader else { return seats };
     let group = Group { situation, leader };
+    // The seal of a parent must list the members that it has.
+    let is_steady = |seat: &Seat| seat.state == SeatState::Settled && group.has_role(seat);
+    if situation.map.stage_of(partition.group).is_some() && seats.iter().all(is_steady) {
+        return seats;
+    }
     seats.retain(|seat| !group.has_left(seat));
     for seat in seats.iter_mut().filter(|seat| seat.is_wanted()) {
-        // A seat falls back if its node has come with a new disk, or its site has become active.
-        let has_arrived =
-            seat.state == SeatState::Settled || situation.has_data(seat.node, partition.group);
-        let is_settled = group.has_role(seat) && has_arrived;
-        seat.state = if is_settled { SeatState::Settled } else { SeatState::Joining };
+        seat.state = group.next_state(seat);
     }
-    if seats.iter().any(|seat| group.is_hopeless(seat)) {
-        for seat in &mut seats {
-            if group.is_hopeless(seat) {
-                seat.state = SeatState::Leaving;
-            } else if seat.state == SeatState::Leaving && group.has_role(seat) {
-                seat.state = SeatState::Settled;
-            }
+    // Where a successor was given up or removed, a node that was to leave stays.
+    let replicas = situation.layout.replicas_of(partition.scope).into();
+    for at in 0..seats.len() {
+        let is_standby = |seat: &Seat| situation.standbys.contains(&seat.node);
+        let is_peer = |seat: &&Seat| seat.is_wanted() && is_standby(seat) == is_standby(&seats[at]);
+        let is_short = seats.iter().filter(is_peer).count() < replicas;
+        if is_short && !seats[at].is_wanted() && group.holds_data(&seats[at]) {
+            seats[at].state = SeatState::Settled;
         }
     }
     seats
@@ -86,6 +83,28 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
+    /// For a seat that is wanted. A settled one falls back if its node has come with a new disk, or
+    /// its site has become active.
+    fn next_state(&self, seat: &Seat) -> SeatState {
+        let has_data = self.situation.has_data(seat.node, self.leader.partition.group);
+        match seat.state {
+            SeatState::Settled if self.has_role(seat) => SeatState::Settled,
+            SeatState::Settled => SeatState::Joining,
+            _ if self.has_role(seat) && has_data => SeatState::Settled,
+            _ if !self.is_hopeless(seat) => SeatState::Joining,
+            // It has replaced the old voter already, so only another move can replace it.
+            _ if self.leader.voters.contains(&seat.node) => SeatState::Settled,
+            _ => SeatState::Leaving,
+        }
+    }
+
+    /// Whether a leaving node still votes or, at a standby site, is a member with the data.
+    fn holds_data(&self, seat: &Seat) -> bool {
+        self.leader.voters.contains(&seat.node)
+            || (self.has_role(seat)
+                && self.situation.has_data(seat.node, self.leader.partition.group))
+    }
+
     /// Whether the node votes or, at a standby site, is a member.
     fn has_role(&self, seat: &Seat) -> bool {
         self.leader.voters.contains(&seat.node)
@@ -108,11 +127,10 @@ impl Group<'_> {
     fn is_hopeless(&self, seat: &Seat) -> bool {
         let record = self.situation.record(seat.node);
         let replica = self.situation.replica(seat.node, self.leader.partition.group);
-        seat.state == SeatState::Joining
-            && (record.is_lost
-                || record.is_draining
-                || replica.is_some_and(|replica| replica.is_disk_full)
-                || self.situation.silence(seat.node).is_some_and(|it| it >= TARGET_SILENCE_MAX))
+        record.is_lost
+            || record.is_draining
+            || replica.is_some_and(|replica| replica.is_disk_full)
+            || self.situation.silence(seat.node).is_some_and(|it| it >= TARGET_SILENCE_MAX)
     }
 }
 

@@ -12,7 +12,7 @@ use squall_raft::bugs::{Bug, planted};
 use super::{Keeper, close_parents_feeds, start};
 use crate::node::error::NodeError;
 use crate::node::partitions::files::{self, Stored};
-use crate::node::partitions::roster::seats_of;
+use crate::node::partitions::roster::{self, seats_of};
 use crate::node::replica::stop_group;
 use crate::node::request::Router;
 
@@ -144,9 +144,11 @@ impl Keeper {
             let (shared, seen) = (&own.shared, access.remote.index());
             let has_state = shared.gauges.placement().partition.group == own.group_id();
             let members = shared.members.get();
-            let has_caught_up = members.contains(shared.id) && shared.group.applied() >= seen;
+            // An early configuration may name the node's previous replica.
+            let incarnation = roster::incarnation(self.partitions.factory.incarnation, own.epoch);
+            let is_member = has_state && members.admits(shared.id, incarnation);
             // A voter may be elected at any time, and the others may be down.
-            if has_state && (has_caught_up || members.is_voter(shared.id)) {
+            if is_member && (shared.group.applied() >= seen || members.is_voter(shared.id)) {
                 access.hand_over(&own);
             } else {
                 is_any_joining = true;

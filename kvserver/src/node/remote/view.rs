@@ -15,8 +15,7 @@ use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_rpc::{Method, UNTRACED, proto};
 
-use super::serve::HOLD;
-use super::wire::{KeyCursor, Mode, Poll, Response};
+use super::wire::{HOLD, KeyCursor, Mode, Poll, Response};
 use crate::frontend::{KeyPage, LeaderLoss, Notice, NoticePage};
 use crate::node::cluster::LeaderWatch;
 use crate::node::replica::visit;
@@ -25,7 +24,8 @@ use crate::sync::StdMutex;
 
 /// A member that does not lead responds at once.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
-/// Long enough for a large reply. A leader that is silent for [`SUSPICION`] must respond to another poll.
+/// Long enough for a large reply. A leader that is silent for [`SUSPICION`] must respond to
+/// another poll.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SUSPICION: Duration = HOLD.saturating_mul(2);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -161,7 +161,7 @@ impl Remote {
         (cursor.is_active, cursor.keys) = (true, Keys::Off);
         gauges.is_remote.store(true, Relaxed);
         let (remote, start) = (self.clone(), self.starts.fetch_add(1, Relaxed) + 1);
-        let name = format!("relay-{}-group-{}", self.root.id, self.partition.group);
+        let name = format!("poll-{}-group-{}", self.root.id, self.partition.group);
         spawn_named(name, move || remote.run(start));
     }
 
@@ -317,7 +317,7 @@ impl Remote {
         is_wanted: &dyn Fn() -> bool,
     ) -> Option<Polled> {
         let request = proto::encode(&self.next_poll(mode));
-        let method = Method::KV_RELAY.of_group(self.partition.group.into());
+        let method = Method::KV_POLL.of_group(self.partition.group.into());
         let client = self.root.peers.client(to)?;
         let body = client.call_while(method, request, timeout, UNTRACED, is_wanted).ok()?;
         let response: Response = proto::decode(body).ok()?;
@@ -370,13 +370,13 @@ impl Remote {
             self.root.node_gauges.of(self.partition.group).mirror.adopt(figures);
         }
         self.deliver(&mut cursor, page);
-        if let Some(keys) = keys.filter(|_| !planted(Bug::RelayDropsInvalidations)) {
+        if let Some(keys) = keys.filter(|_| !planted(Bug::RemoteDropsInvalidations)) {
             self.replay_keys(&mut cursor, term, keys.into());
         }
     }
 
     fn deliver(&self, cursor: &mut Cursor, mut page: NoticePage) {
-        if planted(Bug::RelayDropsWakeups) {
+        if planted(Bug::RemoteDropsWakeups) {
             page.notices.retain(|(_, notice)| matches!(notice, Notice::Message(_)));
         }
         let last_index = page.last_index;

@@ -1,4 +1,6 @@
-//! The request and the response of the RPC `KV_RELAY`, in protobuf.
+//! The request and the response of the RPC `KV_POLL`, in protobuf.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::Owner;
@@ -7,6 +9,9 @@ use squall_resp::Frame;
 
 use crate::frontend::{KeyPage, KeyRequest, KeyStep, Notice, NoticePage};
 use crate::node::replica::Figures;
+
+/// How long a leader holds a poll without an event. The figures are that old at most.
+pub(super) const HOLD: Duration = Duration::from_millis(500);
 
 #[derive(Clone, prost::Message)]
 pub(super) struct Poll {

@@ -1,7 +1,5 @@
 //! Responds to the poll of a node that lacks a partition.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use squall_api::partitions::Partition;
 use squall_fiber::offload_if;
@@ -9,13 +7,10 @@ use squall_kvserver_core::command::{Owner, is_large_message};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Status, proto};
 
-use super::remote::Remote;
-use super::wire::{Mode, Poll, Response};
+use super::view::Remote;
+use super::wire::{HOLD, Mode, Poll, Response};
 use crate::node::replica::Query;
 use crate::node::shared::Shared;
-
-/// How long a leader holds a poll without an event. The figures are that old at most.
-pub(super) const HOLD: Duration = Duration::from_millis(500);
 
 /// `own` is this node's replica if it serves, and `children` are those that this node knows of.
 /// The notices have at most `bytes_max`. Blocks for up to [`HOLD`], or for a read.

@@ -6,16 +6,16 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `remote.rs` | At the node that lacks the partition: finds the leader, and delivers events. |
+//! | `view.rs` | At the node that lacks the partition: finds the leader, and delivers events. |
 //! | `serve.rs` | At a replica: responds from its backlog. |
 //! | `changes.rs` | Both sides of a watcher's request. |
-//! | `wire.rs` | The messages of `KV_RELAY`. |
+//! | `wire.rs` | The messages of `KV_POLL`. |
 
 mod changes;
-mod remote;
 mod serve;
+mod view;
 mod wire;
 
 pub(super) use self::changes::serve_changes;
-pub(super) use self::remote::Remote;
 pub(super) use self::serve::serve_poll;
+pub(super) use self::view::Remote;

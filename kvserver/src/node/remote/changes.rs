@@ -7,7 +7,7 @@ use squall_kvserver_core::store::{Change, ChangeKind};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, Status, UNTRACED, proto};
 
-use super::remote::Remote;
+use super::view::Remote;
 use crate::change_feed::{Compacted, Filter, Page, Selection};
 
 /// A longer wait takes several calls, so that it follows the replicas and notices a frozen one.
