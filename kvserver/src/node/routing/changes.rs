@@ -30,6 +30,7 @@ impl Replicas {
                 return Ok(Page { seen, changes: Vec::new() });
             };
             let router = self.of(partition.group);
+            let was_remote = router.remote().is_some();
             let (page, has_more) = match Self::changes_in(router, selection, seen, left()) {
                 Err(compacted) => (self.earlier_changes(router, selection, seen, compacted)?, true),
                 Ok(page) => (page, false),
@@ -40,7 +41,7 @@ impl Replicas {
             };
             // The wait at another node is short, and a replica that leaves ends all waits.
             let is_cut_short = || {
-                router.remote().is_some()
+                (was_remote || router.remote().is_some())
                     && !left().is_zero()
                     && !router.root().front_state.is_stopping()
             };

@@ -54,6 +54,16 @@ struct Progress {
     sent_bytes: u64,
 }
 
+impl Balancer {
+    /// A round that fails has work left, and the latest overview must show for how long.
+    fn record_failure(&self) {
+        let since = *self.progress.lock().stalled_since.get_or_insert_with(Instant::now);
+        if let Some(latest) = &mut *self.latest.lock() {
+            Arc::make_mut(latest).stalled_seconds = since.elapsed().as_secs();
+        }
+    }
+}
+
 /// Runs until the root has stopped.
 pub(super) fn run(partitions: &Partitions) {
     let root = &partitions.replicas.root().shared;
@@ -70,6 +80,7 @@ pub(super) fn run(partitions: &Partitions) {
         } else if layout.is_moving() || last.is_none_or(is_due) {
             if let Err(failure) = run_round(partitions) {
                 log::debug!("the balancer waits: {failure}");
+                partitions.balancer.record_failure();
             }
             last = Some((Instant::now(), versions));
         }
