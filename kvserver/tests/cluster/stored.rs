@@ -6,7 +6,8 @@
 //! directories, with the types and settings that level 6 takes from Redis 8.
 //! `level-6-bundles.tar.gz` has a log whose entries have the requests of several clients.
 //! `level-6-partitions.tar.gz` has state format 8: the directory of one node after three splits,
-//! and a backup's directory.
+//! and a backup's directory. `level-6-layout.tar.gz` has state format 9: two nodes with one replica
+//! of each partition, after a move.
 
 use std::fmt::Display;
 use std::process::Command;
@@ -193,4 +194,19 @@ fn partitions_open_and_restore() {
     cluster.kvctl_ok(&["snapshot", "restore", backup, "--data-dir", data]);
     cluster.start_all();
     check_partitions(&cluster, 100);
+}
+
+/// The rack and the pause are in the root's snapshot, and the move is in its log.
+#[test]
+fn layout_opens_with_each_replica_at_its_node() {
+    let mut cluster = Cluster::prepare_to_grow(2, 2, &[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    unpack(&cluster, "6-layout", "data");
+    cluster.start_all();
+    let mut redis = cluster.redis(1);
+    for number in 1..=100 {
+        assert_eq!(redis.run(&format!("GET key:{number}")), format!("value{number}"));
+    }
+    assert_eq!([1, 2].map(|id| cluster.node_dir(id).join("group-2").exists()), [false, true]);
+    assert!(cluster.kvctl_ok(&["node", "list"]).contains("east"));
+    assert!(cluster.kvctl_ok(&["balance", "plan"]).contains("paused"));
 }
