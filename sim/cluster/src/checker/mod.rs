@@ -452,6 +452,11 @@ impl Observer for Checker {
 
     /// A node remembers its vote for the whole term, and has a vote floor only after disk damage.
     fn recovers(&self, node: NodeId, found: RecoveredState) {
+        // A replica that its group has refused starts again without its process.
+        let has_discarded = self.seen().discarded.remove(&node);
+        if has_discarded {
+            self.may_lack_entries(node);
+        }
         let seen = &mut *self.seen();
         if seen.birth.is_some() {
             seen.start_replica(node, found.incarnation);

@@ -184,12 +184,17 @@ impl Situation {
                         "node {id} runs, and has replicas; use `kvctl node drain {id} --wait` first"
                     )
                 })?;
-                ensure(self.leader(group).is_some(), || {
+                if self.leader(group).is_some() {
+                    continue;
+                }
+                let with_data = seats.iter().filter(|seat| self.has_data(seat.node, group));
+                ensure(2 * with_data.count() > seats.len(), || {
                     format!(
                         "partition {group} has no majority without node {id}; start its nodes, or \
                          see `kvserver recover`"
                     )
                 })?;
+                return Err(NotNow(format!("partition {group} is electing a leader")));
             }
         }
         self.record_mut(id)?.is_lost = !is_up;
