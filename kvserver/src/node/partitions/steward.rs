@@ -116,14 +116,11 @@ fn next_step(present: &Membership, roster: &Roster) -> Option<Step> {
         let changes = Vec::from_iter(removed.map(|(id, ..)| MemberChange::Remove { id }));
         (!changes.is_empty() && present.changed(&changes).is_ok()).then_some(Step::Change(changes))
     };
-    let is_leaving = |id, disk| {
-        let is_same = |own: u64| own == disk || own == 0 || disk == 0;
-        leaving.iter().any(|(node, own)| *node == id && is_same(*own))
-    };
+    let is_leaving =
+        |id| leaving.iter().any(|(node, disk)| *node == id && present.admits(id, *disk));
     // It has no seat, or its files are gone. So there is nothing to wait for.
-    let is_stray = |id, disk| {
-        !wanted.admits(id, disk) && (!is_leaving(id, disk) || planted(Bug::VoterLeavesEarly))
-    };
+    let is_stray =
+        |id, disk| !wanted.admits(id, disk) && (!is_leaving(id) || planted(Bug::VoterLeavesEarly));
     if let Some(step) = remove(&is_stray) {
         return Some(step);
     }
@@ -135,7 +132,7 @@ fn next_step(present: &Membership, roster: &Roster) -> Option<Step> {
         return Some(Step::Voters(roster.voters()));
     }
     // A learner at a standby site, too, leaves only once its successor has the data.
-    remove(&is_leaving).filter(|_| !is_joining)
+    remove(&|id, _| is_leaving(id)).filter(|_| !is_joining)
 }
 
 fn take_step(partitions: &Partitions, replica: &Replica, step: Step) -> Result<(), String> {

@@ -59,10 +59,12 @@ impl Replicas {
         seen: u64,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        match (router.serving(), router.access()) {
-            (Some(own), _) => own.shared.change_feed.read_selected(selection, seen, wait),
-            (None, Some(access)) => access.remote.changes(selection, seen, wait),
-            (None, None) => unreachable!("every node has the root"),
+        let Some(access) = router.access() else {
+            return router.root().change_feed.read_selected(selection, seen, wait);
+        };
+        match access.serving() {
+            Some(own) => own.shared.change_feed.read_selected(selection, seen, wait),
+            None => access.remote.changes(selection, seen, wait),
         }
     }
 
