@@ -9,8 +9,8 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 
 .PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \
 	connections models arm64 allocators glibc soak sim scenarios planted bench bench-runtime \
-	bench-store bench-page bench-backups bench-partitions instructions perf clean console \
-	install-c deb release fiberize FORCE
+	bench-store bench-page bench-backups bench-partitions bench-placement instructions perf clean \
+	console install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -115,7 +115,7 @@ transcripts:
 
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
-.PHONY: redis-failover redis-table
+.PHONY: redis-failover redis-growth redis-table
 redis-suite: all
 	compat/redis/tcl_suite.py $(REDIS)
 
@@ -133,6 +133,9 @@ redis-applications: all
 
 redis-failover: all
 	compat/redis/failover.py $(REDIS)
+
+redis-growth: all
+	compat/redis/growth.py $(REDIS)
 
 redis-benchmark: all
 	compat/redis/benchmark.py $(REDIS)
@@ -218,6 +221,10 @@ bench-page: bin/store_bench
 PARTITIONS ?= $(shell n=$$(nproc); echo $$((n < 2 ? 2 : n > 63 ? 63 : n)))
 bench-partitions: bin/store_bench
 	bin/store_bench --partitions $(PARTITIONS) --renew perf/partitions.md $(BENCH)
+
+# Measures growth from 3 to 6 nodes and moves of replicas, and renews perf/placement.md.
+bench-placement: bin/store_bench
+	bin/store_bench --placement --renew perf/placement.md $(BENCH)
 
 # Measures the archive and a standby site, and renews the tables of perf/backups.md.
 bench-backups: bin/kvserver bin/kvctl bin/squall-bench

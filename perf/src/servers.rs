@@ -102,6 +102,34 @@ fn free_ports(count: usize) -> Result<Vec<u16>> {
     bail!("found only {} of {count} unused ports", ports.len())
 }
 
+/// Appends a node to Squall's configuration file in `folder`.
+fn configure_squall(number: usize, folder: &Path, options: &Options) -> Result<Node> {
+    let path = |name: &str| folder.join(name).display().to_string();
+    let (file, data) = (path("cluster.conf"), path("data"));
+    let ports = free_ports(4)?;
+    let (rpc, redis, admin) = (ports[0], ports[1], ports[2]);
+    let cluster = options.is_cluster.then_some(ports[3]);
+    let mut lines = format!("node{number}ip=127.0.0.1\nnode{number}port={rpc}\n");
+    lines += &format!("node{number}redisport={redis}\nnode{number}adminport={admin}\n");
+    lines.extend(cluster.map(|port| format!("node{number}clusterport={port}\n")));
+    File::options().append(true).open(&file)?.write_all(lines.as_bytes())?;
+    let id = (number + 1).to_string();
+    // `--data` is the spelling that older builds (`--against`) accept too.
+    let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
+    let workers = options.workers.map(|count| format!("--workers={count}"));
+    Ok(Node {
+        arguments: line.into_iter().map(String::from).chain(workers).collect(),
+        child: None,
+        client: local(redis),
+        status: local(admin),
+        cluster: cluster.map(local),
+    })
+}
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
 impl Store {
     /// Starts all nodes, with their data in a new folder in `disk`, and waits for a leader.
     /// `settings` are extra lines for Squall's configuration file.
@@ -120,7 +148,6 @@ impl Store {
             .tempdir_in(disk)
             .with_context(|| format!("a folder in {}", disk.display()))?;
         let path = |name: &str| folder.path().join(name).display().to_string();
-        let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut nodes = Vec::new();
         let mut add_node = |client: u16, status: u16, cluster: u16, arguments: &[&str]| {
             let arguments = arguments.iter().map(ToString::to_string).collect();
@@ -134,24 +161,10 @@ impl Store {
         };
         match kind {
             Kind::Squall => {
-                let mut file = options.settings;
-                for (index, ports) in free_ports(4 * count)?.chunks(4).enumerate() {
-                    let (rpc, redis, admin, cluster) = (ports[0], ports[1], ports[2], ports[3]);
-                    file += &format!("node{index}ip=127.0.0.1\nnode{index}port={rpc}\n");
-                    file +=
-                        &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
-                    if options.is_cluster {
-                        file += &format!("node{index}clusterport={cluster}\n");
-                    }
-                    let id = (index + 1).to_string();
-                    let (file, data) = (path("cluster.conf"), path("data"));
-                    // `--data` is the spelling that older builds (`--against`) accept too.
-                    let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
-                    let workers = options.workers.map(|count| format!("--workers={count}"));
-                    let line = Vec::from_iter(line.into_iter().chain(workers.as_deref()));
-                    add_node(redis, admin, cluster, &line);
+                fs::write(path("cluster.conf"), &options.settings)?;
+                for number in 0..count {
+                    nodes.push(configure_squall(number, folder.path(), &options)?);
                 }
-                fs::write(path("cluster.conf"), file)?;
             }
             Kind::Etcd => {
                 let ports = free_ports(2 * count)?;
@@ -200,6 +213,16 @@ impl Store {
         (0..store.nodes.len()).try_for_each(|number| store.start_node(number))?;
         store.leader()?;
         Ok(store)
+    }
+
+    /// Starts another Squall node, which waits for `kvctl member add`. Returns its number.
+    #[doc(hidden)]
+    pub fn start_joining_node(&mut self, options: &Options) -> Result<usize> {
+        let number = self.nodes.len();
+        let mut node = configure_squall(number, self.folder.path(), options)?;
+        node.arguments.push("--join".into());
+        self.nodes.push(node);
+        self.start_node(number).map(|()| number)
     }
 
     /// Starts a node that is not running.

@@ -15,7 +15,7 @@ use crate::report::{number, progress};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Parser, ValueEnum};
 use contender::{Id, Server};
-use partitions::{Benchmark, Results};
+use partitions::{Benchmark, Results, placement};
 use plan::Scope;
 use results::{FAILOVER, MEMORY, RECOVERY, SNAPSHOTS};
 use serde_json::{Value, json};
@@ -62,6 +62,7 @@ Examples:
   store_bench --page --stores squall --against OLD/kvserver    two builds of Squall, in turn
   store_bench --page --renew perf/store.md                     new figures for that page
   store_bench --partitions 8 --workers 8                       what partitions gain and cost
+  store_bench --placement                                      what growth and moves cost
 
 Exit status: 0 measured (even if a target is missed), 1 failed or stopped, 2 wrong usage.";
 
@@ -93,6 +94,10 @@ pub struct Arguments {
     #[arg(long, requires = "partitions", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: Option<u16>,
+    /// Measure growth from 3 to 6 nodes and moves of replicas instead; see perf/placement.md.
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["page", "partitions", "seconds", "only", "stores", "against"])]
+    placement: bool,
     /// Only these; see below.
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     only: Vec<String>,
@@ -167,7 +172,9 @@ impl Arguments {
     fn find_contenders(&self, folders: &[PathBuf]) -> Result<Vec<(Id, PathBuf)>> {
         let mut servers = Server::value_variants().to_vec();
         servers.retain(|server| self.stores.is_empty() || self.stores.contains(server));
-        if self.partitions.is_some() {
+        if self.placement {
+            servers = vec![Server::Squall];
+        } else if self.partitions.is_some() {
             let is_wanted = |server: &Server| *server == Server::Redis8;
             servers =
                 [Server::Squall].into_iter().chain(servers.into_iter().filter(is_wanted)).collect();
@@ -243,14 +250,33 @@ fn measure_stores(mut session: Session, mut figures: Value) -> Result<Measured> 
 }
 
 /// As [`measure_stores`], for `--partitions`.
-fn measure_partitions(session: &Session, partitions: u16, mut figures: Value) -> Result<Measured> {
+fn measure_partitions(session: &Session, partitions: u16, figures: Value) -> Result<Measured> {
     let workers = session.arguments.workers.unwrap_or(partitions);
     let mut benchmark = Benchmark { session, partitions, workers, results: Results::default() };
     let outcome = benchmark.run();
+    present(session, &benchmark.results, figures, outcome)
+}
+
+/// As [`measure_stores`], for `--placement`.
+fn measure_placement(session: &Session, mut figures: Value) -> Result<Measured> {
+    // A round lasts as long as its moves.
+    figures["seconds"] = Value::Null;
+    let mut results = Results::default();
+    let outcome = placement::run(session, &mut results);
+    present(session, &results, figures, outcome)
+}
+
+/// Prints the tables of `results`, and adds them to `figures`.
+fn present(
+    session: &Session,
+    results: &Results,
+    mut figures: Value,
+    outcome: Result<()>,
+) -> Result<Measured> {
     progress("");
     session.check_stop()?;
-    benchmark.results.add_to(&mut figures);
-    let measured = benchmark.results.tables();
+    results.add_to(&mut figures);
+    let measured = results.tables();
     measured.iter().rev().for_each(|table| session.arguments.say(&table.to_string()));
     let summaries = measured.into_iter().chain([tables::run(&figures)]).collect();
     Ok(Measured { figures, summaries, outcome })
@@ -272,7 +298,11 @@ fn run(arguments: &Arguments) -> Result<()> {
         signal_hook::flag::register(signal, Arc::clone(&stopping))?;
     }
     raise_descriptor_limit();
-    let record = Record::begin(if arguments.partitions.is_some() { "partitions" } else { "store" });
+    let record = Record::begin(match arguments.partitions {
+        Some(_) => "partitions",
+        None if arguments.placement => "placement",
+        None => "store",
+    });
     let sync_us = sync_us(&arguments.disk)?;
     arguments.say(&format!("{}; 4 KiB are on disk in {} µs\n", record.headline(), number(sync_us)));
     let versions: Value = available
@@ -288,6 +318,7 @@ fn run(arguments: &Arguments) -> Result<()> {
     }));
     let Measured { figures, summaries, outcome } = match arguments.partitions {
         Some(count) => measure_partitions(&session, count, of_run)?,
+        None if arguments.placement => measure_placement(&session, of_run)?,
         None => measure_stores(session, of_run)?,
     };
     if arguments.json {

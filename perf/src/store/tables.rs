@@ -115,9 +115,13 @@ pub fn run(record: &Value) -> Table {
         format!("{} {}", name.split(' ').next().unwrap_or(name), number.unwrap_or("-"))
     });
     let sync_us = number(record["sync_us"].as_f64().unwrap_or_default());
+    let rounds = match &record["seconds"] {
+        Value::Null => record["rounds"].to_string(),
+        seconds => format!("{} of {seconds} s", record["rounds"]),
+    };
     let rows = [
         ["date and commit", &format!("{}, {}", text(&record["date"]), text(&record["commit"]))],
-        ["rounds of a load", &format!("{} of {} s", record["rounds"], record["seconds"])],
+        ["rounds of a load", &rounds],
         ["machine", &format!("{processors} x {processor}, {memory_mib} MiB, Linux {kernel}")],
         ["writing and syncing 4 KiB", &format!("{sync_us} µs")],
         ["versions", &versions.collect::<Vec<_>>().join(", ")],
@@ -318,6 +322,10 @@ mod tests {
         }
         for table in super::super::partitions::Results::default().tables() {
             assert!(table.replace_in(&read("perf/partitions.md")).is_some(), "{table:?}");
+        }
+        let [goals, _, figures, _] = super::super::partitions::Results::default().tables();
+        for table in [goals, figures, run(&Value::Null)] {
+            assert!(table.replace_in(&read("perf/placement.md")).is_some(), "{table:?}");
         }
         for path in ["README.md", "README.zh-CN.md"] {
             assert!(headline.replace_in(&read(path)).is_some(), "{path}");

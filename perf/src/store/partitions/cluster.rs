@@ -108,14 +108,18 @@ impl Cluster {
 
     /// Returns when the split has ended.
     pub fn split(&self, database: u8, partitions: u16) -> Result<()> {
+        self.kvctl(&format!("database split {database} --into={partitions}")).map(drop)
+    }
+
+    /// Runs a command, whose words are separated by spaces. Returns what it has printed as JSON.
+    pub fn kvctl(&self, command: &str) -> Result<Vec<u8>> {
         let mut kvctl = Command::new(&self.kvctl);
         kvctl.arg("--config").arg(self.store.file("cluster.conf"));
-        kvctl.args(["--timeout=60", "database", "split", &database.to_string()]);
-        let output = kvctl.arg(format!("--into={partitions}")).output();
+        let output = kvctl.args(["--timeout=60", "--json"]).args(command.split(' ')).output();
         let output = output.with_context(|| format!("starting {}", self.kvctl.display()))?;
         let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "splitting database {database}: {}", error.trim());
-        Ok(())
+        ensure!(output.status.success(), "kvctl {command}: {}", error.trim());
+        Ok(output.stdout)
     }
 
     fn join_primaries(&self, session: &Session) -> Result<()> {
@@ -210,12 +214,13 @@ impl Cluster {
     }
 
     /// Writes each of `keys` keys once.
-    pub fn fill(&mut self, session: &Session, keys: u32) -> Result<()> {
+    pub fn fill(&mut self, session: &Session, keys: u32, value_bytes: u32) -> Result<()> {
         let mut words = self.destinations(match self.setup {
             Setup::RedisCluster => Route::ClusterPort,
             _ => Route::Leader,
         })?;
         words.extend(["--fill".into(), "--pipeline=64".into(), format!("--keys={keys}")]);
+        words.push(format!("--value-bytes={value_bytes}"));
         let failures = session.programs.store_load(&words)?.failures;
         ensure!(failures == 0, "filling `{}`: {failures} writes failed", self.setup);
         self.settle(session)

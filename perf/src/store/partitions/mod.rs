@@ -3,11 +3,13 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `cluster.rs` | Starts the servers, and aims load at them. |
-//! | `writers.rs` | Times each write during a failover or a split. |
+//! | `placement.rs` | The experiment of `--placement`: growth, and moves of replicas. |
+//! | `writers.rs` | Times each write during a failover, a split or a move. |
 //! | `sharing.rs` | Estimates the bound that shared memory sets. |
 //! | `results.rs` | Tables and JSON. |
 
 mod cluster;
+pub mod placement;
 mod results;
 mod sharing;
 mod writers;
@@ -15,7 +17,7 @@ mod writers;
 use super::contender::{Id, Server, resident_bytes_of};
 use super::plan::{Load, Request, SCRIPT, Scope, WRITE};
 use super::session::Session;
-use crate::figures::{Rounds, Summary, alternate};
+use crate::figures::{Summary, alternate};
 use crate::load::store::StoreFigures;
 use crate::report::{grouped, progress};
 use anyhow::{Context, Result};
@@ -96,7 +98,7 @@ impl Benchmark<'_> {
         let session = self.session;
         let start = |setup: Setup, program: &Path| {
             let mut cluster = Cluster::start(session, setup, program)?;
-            cluster.fill(session, WRITE.keys)?;
+            cluster.fill(session, WRITE.keys, WRITE.value_bytes)?;
             anyhow::Ok(cluster)
         };
         // At the same time, because each mostly waits for its elections.
@@ -223,7 +225,7 @@ impl Benchmark<'_> {
             eprintln!("SKIPPED: shared memory: there is only one processor\n");
             return Ok(());
         };
-        self.add_figure("a cache line moves to another core, ns", transfer_ns);
+        self.results.add_figure("a cache line moves to another core, ns", transfer_ns);
         let workers = Some((self.workers / 3).max(2));
         let setup = Setup::Squall { nodes: 3, partitions: self.partitions.max(3), workers };
         let cluster = &mut self.start(&[setup])?.pop().context("kvserver")?;
@@ -255,8 +257,8 @@ impl Benchmark<'_> {
             let percent = 100.0 * share / store.node_count() as f64;
             let mib = resident_bytes_of(store)? as f64 / f64::from(1 << 20);
             figures.push([
-                self.add_figure(&format!("idle node, {replicas}: % of a core"), percent),
-                self.add_figure(&format!("idle node, {replicas}: memory, MiB"), mib),
+                self.results.add_figure(&format!("idle node, {replicas}: % of a core"), percent),
+                self.results.add_figure(&format!("idle node, {replicas}: memory, MiB"), mib),
             ]);
         }
         for (index, (what, goal)) in [("CPU time", 16.0), ("memory", 3.0)].into_iter().enumerate() {
@@ -279,7 +281,7 @@ impl Benchmark<'_> {
             let others = cluster.nodes().filter(|node| *node != leader);
             let addresses = &Vec::from_iter(others.map(|node| cluster.store.address(node)));
             // So many that one waits for each partition of the node.
-            let writers = Writers { addresses, clients: 32, database: 0, keys: WRITE.keys };
+            let writers = Writers::new(addresses, 32, WRITE.keys);
             let written = writers.during(|| {
                 thread::sleep(FAILOVER_MARGIN);
                 cluster.store.kill_node(leader);
@@ -305,11 +307,11 @@ impl Benchmark<'_> {
         let title = format!("split of {} keys", grouped(&keys.to_string()));
         let cluster = &mut self.start(&[UNSPLIT])?.pop().context("kvserver")?;
         progress(&format!("{title}: writing keys"));
-        cluster.fill(self.session, keys)?;
+        cluster.fill(self.session, keys, WRITE.value_bytes)?;
         cluster.split(1, 1)?;
         progress(&title);
         let addresses = &Vec::from_iter(cluster.nodes().map(|node| cluster.store.address(node)));
-        let writers = |database, keys| Writers { addresses, clients: 6, database, keys };
+        let writers = |database, keys| Writers { database, ..Writers::new(addresses, 6, keys) };
         let (divided, (other, (started, took))) = writers(0, keys).during(|| {
             writers(1, WRITE.keys).during(|| {
                 thread::sleep(SPLIT_MARGIN);
@@ -328,7 +330,7 @@ impl Benchmark<'_> {
             ("p99 of another partition before, ms", before_ms),
             ("p99 of another partition meanwhile, ms", meanwhile_ms),
         ] {
-            self.add_figure(&format!("{title}: {what}"), value);
+            self.results.add_figure(&format!("{title}: {what}"), value);
         }
         let once = |ratio: f64| Summary { median: ratio, min: ratio, max: ratio };
         let ratio = failover_ms.map(|failover_ms| once(pause_ms / failover_ms));
@@ -336,11 +338,5 @@ impl Benchmark<'_> {
         let what = format!("{title}: p99 of another partition ÷ before");
         self.results.judge(&what, AtMost(2.0), Some(once(meanwhile_ms / before_ms)));
         Ok(())
-    }
-
-    fn add_figure(&mut self, label: &str, value: f64) -> Rounds<f64> {
-        let figure = Rounds { label: label.into(), rounds: vec![value], failure: None };
-        self.results.figures.push(figure.clone());
-        figure
     }
 }

@@ -25,6 +25,17 @@ pub struct Results {
 }
 
 impl Results {
+    /// Adds a figure that is measured once.
+    pub fn add_figure(&mut self, label: &str, value: f64) -> Rounds<f64> {
+        self.add_rounds(label, vec![value])
+    }
+
+    pub fn add_rounds(&mut self, label: &str, rounds: Vec<f64>) -> Rounds<f64> {
+        let figure = Rounds { label: label.into(), rounds, failure: None };
+        self.figures.push(figure.clone());
+        figure
+    }
+
     /// Adds a ratio, unless one of its sides is missing.
     pub fn judge(&mut self, what: &str, goal: Goal, measured: Option<Summary>) {
         let Some(measured) = measured else { return };
@@ -35,7 +46,7 @@ impl Results {
         self.verdicts.push(Verdict { what: what.into(), target, limit, measured, met });
     }
 
-    /// Returns the tables of `perf/partitions.md`.
+    /// Returns the tables of `perf/partitions.md`. `perf/placement.md` has the first and the third.
     pub fn tables(&self) -> [Table; 4] {
         let verdict = |Verdict { what, target, measured, met, .. }: &Verdict| {
             let met = if *met { "met" } else { "missed" };

@@ -16,12 +16,21 @@ pub struct Writers<'a> {
     pub clients: usize,
     pub database: u8,
     pub keys: u32,
+    /// What precedes the number of a key.
+    pub prefix: &'a str,
+    /// Between a reply and the client's next write.
+    pub pause: Duration,
 }
 
 /// The start and the duration of each write.
 pub struct Writes(Vec<(Instant, Duration)>);
 
-impl Writers<'_> {
+impl<'a> Writers<'a> {
+    /// Returns clients that write to any partition of database 0, without a pause.
+    pub fn new(addresses: &'a [SocketAddr], clients: usize, keys: u32) -> Self {
+        Self { addresses, clients, database: 0, keys, prefix: "key:", pause: Duration::ZERO }
+    }
+
     /// Writes until `event` returns. A write that fails is an error: the nodes must hide the event.
     pub fn during<R>(&self, event: impl FnOnce() -> Result<R>) -> Result<(Writes, R)> {
         let has_ended = &AtomicBool::new(false);
@@ -56,8 +65,9 @@ impl Writers<'_> {
         let mut writes = Vec::new();
         while !has_ended.load(Relaxed) {
             let started = Instant::now();
-            call(format!("SET key:{:012} value\r\n", fastrand::u32(..self.keys)))?;
+            call(format!("SET {}{:012} value\r\n", self.prefix, fastrand::u32(..self.keys)))?;
             writes.push((started, started.elapsed()));
+            thread::sleep(self.pause);
         }
         Ok(writes)
     }
