@@ -11,7 +11,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
-use super::{EntryId, Leaders, LogIndexes, PartitionInfo, ServerInfo, StoreStats, Topology};
+use super::{EntryId, Leaders, PartitionInfo, ServerInfo, StoreStats, Topology};
 use crate::change_feed::{ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange};
 use crate::config::MemberAddress;
 use crate::latency::StageTimes;
@@ -274,8 +274,14 @@ pub(crate) trait Cluster: Send + Sync {
     fn committed_index(&self) -> Option<u64>;
 
     /// Returns the last committed index of each partition, or `None` if one has no leader.
-    fn committed_indexes(&self) -> Option<LogIndexes> {
-        self.committed_index().map(LogIndexes::of_root)
+    fn committed_indexes(&self) -> Option<Vec<EntryId>> {
+        self.committed_index().map(|index| vec![EntryId { group: GroupId::ROOT, index }])
+    }
+
+    /// Reports the last committed index of each partition as soon as it has a leader, and returns
+    /// by about `deadline` whether all were reported. It may report a partition again.
+    fn report_committed(&self, _deadline: Instant, report: &(dyn Fn(EntryId) + Sync)) -> bool {
+        self.committed_indexes().map(|entries| entries.into_iter().for_each(report)).is_some()
     }
 
     /// Counts the members that have synced these entries, as far as the leaders know.

@@ -21,7 +21,7 @@ mod connection;
 mod console;
 mod front_end;
 pub(crate) mod local;
-mod log_indexes;
+mod log_start;
 mod parser;
 mod serve;
 mod server;
@@ -42,7 +42,7 @@ pub(crate) use self::cluster::{
 use self::connection::Connection;
 pub(crate) use self::console::{Consent, ConsoleRequest, LineOutcome, Permission};
 pub use self::front_end::FrontEnd;
-pub(crate) use self::log_indexes::{EntryId, LogIndexes};
+pub(crate) use self::log_start::{EntryId, LogStart};
 pub use self::parser::{ProtocolError, Request, RequestParser};
 pub use self::server::{RedisServer, protected_mode_refusal};
 pub use self::server_info::ServerInfo;

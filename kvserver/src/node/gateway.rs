@@ -27,8 +27,8 @@ use super::routing::{Dispatcher, Replicas, in_parallel};
 use super::shared::{Shared, reported_role};
 use crate::change_feed::{ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange};
 use crate::frontend::{
-    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders,
-    LogIndexes, Part, PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
+    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders, Part,
+    PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
 };
 use crate::trace_parent::TraceParent;
 
@@ -105,6 +105,24 @@ impl Gateway {
         let view = view.ok_or(BackendError::Overloaded("it lags behind the leader".into()))?;
         let has_keys = view.revisions().iter().all(|(own, _)| *own == replica.shared.partition);
         Ok(has_keys.then_some(*view))
+    }
+
+    /// Returns a group's last committed entry; `None` without a leader, or if it may have split.
+    fn committed_entry(router: &Router) -> Option<EntryId> {
+        let index = router.committed_index()?;
+        (!Self::may_have_split(router, index)).then(|| EntryId { group: router.group_id(), index })
+    }
+
+    /// As [`Self::committed_entry`], but waits for a leader.
+    fn await_committed_entry(router: &Router, deadline: Instant) -> Option<EntryId> {
+        loop {
+            let leadership = router.leadership();
+            let entry = Self::committed_entry(router);
+            if entry.is_some() || router.has_children() || Instant::now() >= deadline {
+                return entry;
+            }
+            router.wait_for_election(leadership);
+        }
     }
 
     /// Whether a group may have split at or before `index`, so that its children have later
@@ -305,13 +323,24 @@ impl Cluster for Gateway {
         self.replicas.root_router().committed_index()
     }
 
-    fn committed_indexes(&self) -> Option<LogIndexes> {
-        let entries = in_parallel(self.replicas.serving().collect(), &|| true, |router, _| {
-            let index = router.committed_index()?;
-            (!Self::may_have_split(router, index))
-                .then(|| EntryId { group: router.group_id(), index })
-        });
-        entries.into_iter().collect::<Option<_>>().map(LogIndexes::new)
+    fn committed_indexes(&self) -> Option<Vec<EntryId>> {
+        let routers = self.replicas.serving().collect();
+        let entries = in_parallel(routers, &|| true, |router, _| Self::committed_entry(router));
+        entries.into_iter().collect()
+    }
+
+    fn report_committed(&self, deadline: Instant, report: &(dyn Fn(EntryId) + Sync)) -> bool {
+        loop {
+            let reported = in_parallel(self.replicas.serving().collect(), &|| true, |router, _| {
+                Self::await_committed_entry(router, deadline).map(report)
+            });
+            let are_all = !reported.contains(&None);
+            if are_all || Instant::now() >= deadline {
+                return are_all;
+            }
+            // A group has split, and its children start.
+            std::thread::sleep(VIEW_RETRY_PAUSE);
+        }
     }
 
     fn synced_copies(&self, entries: &[EntryId]) -> SyncedCopies {

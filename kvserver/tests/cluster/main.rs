@@ -81,6 +81,7 @@ mod split_backup;
 mod split_clients;
 mod split_commands;
 mod split_members;
+mod split_messages;
 mod split_operations;
 mod stop;
 mod stored;

@@ -50,7 +50,6 @@ pub(super) use self::progress::{Goal, has_groups};
 pub(super) use self::publish::count_receivers;
 pub(super) use self::replies::Replies;
 use self::reply_writer::ReplyWriter;
-pub(super) use self::subscriptions::LEADER_RETRY;
 use self::subscriptions::Subscriptions;
 pub(super) use self::transaction::{Observation, Position, Queue, Transaction, Watched, aborted};
 use super::clients::{Addresses, Client, Traffic};

@@ -3,20 +3,20 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_kvserver_core::command::{Call, Topic, flag};
-use squall_kvserver_core::host::paced;
 use squall_resp::Frame;
 
 use super::Connection;
-use crate::frontend::BroadcastRequest;
 use crate::frontend::clients::SubscriptionCounts;
 use crate::frontend::shared::monitor_line;
+use crate::frontend::{BroadcastRequest, LogStart};
 
 /// How often a subscription without a leader tries again.
-pub(crate) const LEADER_RETRY: Duration = Duration::from_millis(100);
+const LEADER_RETRY: Duration = Duration::from_millis(100);
 /// How long the nodes report to a monitor after each renewal.
 const MONITOR_LEASE: Duration = Duration::from_secs(4);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,9 +29,9 @@ pub(crate) struct Subscriptions {
     pub is_monitor: bool,
     /// The last renewal of a monitor's lease.
     lease_renewed_at: Option<Instant>,
-    /// Some began without a leader, and miss the messages of entries until
-    /// [`Connection::join_log`] succeeds.
-    pub lacks_index: bool,
+    /// These lack the index of some group, and miss its messages until [`Connection::join_log`]
+    /// has found it.
+    pub incomplete: Vec<Arc<LogStart>>,
 }
 
 impl Subscriptions {
@@ -60,17 +60,15 @@ impl Connection<'_> {
     /// Lets subscriptions that began without a leader receive the messages of entries. Only a
     /// leader has the commit index. Returns how soon to call this again.
     pub(super) fn join_log(&mut self) -> Option<Duration> {
-        let Connection { front, client, subscriptions, .. } = self;
-        if !subscriptions.lacks_index {
+        let starts = &mut self.subscriptions.incomplete;
+        if starts.is_empty() {
             return None;
         }
-        let Some(after) = front.cluster.committed_indexes() else { return Some(LEADER_RETRY) };
-        subscriptions.lacks_index = false;
-        for topic in Topic::ALL {
-            for name in paced(&subscriptions.names[topic as usize]) {
-                front.shared.subscribers.lock().add(topic, name, client, Some(after.clone()));
-            }
+        let record = |entry| starts.iter().for_each(|start| start.record(entry));
+        if !self.front.cluster.report_committed(Instant::now(), &record) {
+            return Some(LEADER_RETRY);
         }
+        starts.drain(..).for_each(|start| start.complete());
         None
     }
 

@@ -274,7 +274,7 @@ fn persistence(report: &mut Report) {
 
 fn stats(report: &mut Report) {
     let shared = &report.front.shared;
-    let subscribed = |topic| shared.subscribers.lock().names(topic).len();
+    let subscribed = |topic| shared.subscribers.lock().name_count(topic);
     let channels = subscribed(Topic::Channel);
     let patterns = subscribed(Topic::Pattern);
     let shards = subscribed(Topic::Shard);

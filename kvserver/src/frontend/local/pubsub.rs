@@ -5,6 +5,7 @@
 //! index at its start, and receives only the messages of later entries.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,9 +14,8 @@ use squall_kvserver_core::command::{LONG_COST, Topic};
 use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::{Frame, glob};
 
-use crate::frontend::connection::LEADER_RETRY;
 use crate::frontend::shared::sums;
-use crate::frontend::{BroadcastRequest, Connection, FrontEnd, LogIndexes, Port};
+use crate::frontend::{BroadcastRequest, Connection, FrontEnd, LogStart, Port};
 
 /// How long a subscription waits for a leader: long enough for an election.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
@@ -25,48 +25,38 @@ const LEADER_WAIT: Duration = Duration::from_secs(2);
 /// Each name gets a confirmation. The first is the reply, and the others trail it.
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     connection.check_availability()?;
-    let after = wait_for_commit_indexes(connection);
     let Connection { front, client, subscriptions, trailing, .. } = connection;
-    // First, because a client that sees the subscription in `PUBSUB NUMSUB` expects to reach it.
-    let promise_left = front.shared.subscribers_at(client.port).lock().vacancy.end(Instant::now());
-    if !promise_left.is_zero() {
-        std::thread::sleep(promise_left);
-    }
-    subscriptions.lacks_index |= after.is_none();
+    let subscribers = front.shared.subscribers_at(client.port);
+    let began = Instant::now();
+    let promise = subscribers.lock().vacancy.end(began);
+    // Before any wait, because some clients do not wait for the confirmation.
+    let start = Arc::new(LogStart::default());
     let first = trailing.len();
     for name in paced(&args[1..]) {
         // A copy, since the argument would keep the whole input buffer alive.
         let name = Bytes::copy_from_slice(name);
         if subscriptions.names[topic as usize].insert(name.clone()) {
-            front.shared.subscribers_at(client.port).lock().add(
-                topic,
-                &name,
-                client,
-                after.clone(),
-            );
+            subscribers.lock().add(topic, &name, client, &start);
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
-    Ok(trailing.remove(first))
-}
-
-/// Returns `None` without a leader. A connection that has waited in vain does not wait again.
-fn wait_for_commit_indexes(connection: &Connection) -> Option<LogIndexes> {
-    if connection.client.port == Port::Sentinel {
-        // Its events are not in the log.
-        return Some(LogIndexes::of_root(0));
-    }
-    let started = Instant::now();
-    loop {
-        let indexes = connection.front.cluster.committed_indexes();
-        if indexes.is_some()
-            || connection.subscriptions.lacks_index
-            || started.elapsed() >= LEADER_WAIT
-        {
-            return indexes;
+    // The events of the Sentinel port are not in the log.
+    if client.port != Port::Sentinel {
+        // A connection that has waited in vain does not wait again.
+        let wait = if subscriptions.incomplete.is_empty() { LEADER_WAIT } else { Duration::ZERO };
+        if front.cluster.report_committed(began + wait, &|entry| start.record(entry)) {
+            start.complete();
+        } else {
+            // The others belong to subscriptions that have ended.
+            subscriptions.incomplete.retain(|earlier| Arc::strong_count(earlier) > 1);
+            subscriptions.incomplete.push(start.clone());
         }
-        std::thread::sleep(LEADER_RETRY);
     }
+    if began.elapsed() < promise {
+        std::thread::sleep(promise.saturating_sub(began.elapsed()));
+    }
+    start.confirm();
+    Ok(trailing.remove(first))
 }
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]` and `SUNSUBSCRIBE [channel...]`

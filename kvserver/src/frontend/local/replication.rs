@@ -19,9 +19,7 @@ use crate::frontend::connection::{Goal, has_groups};
 use crate::frontend::front_end::ReplicaCount;
 use crate::frontend::settings::Tunable;
 use crate::frontend::topology::Listener;
-use crate::frontend::{
-    Connection, FrontEnd, LogIndexes, Port, ServerInfo, SyncedCopies, unix_time,
-};
+use crate::frontend::{Connection, EntryId, FrontEnd, Port, ServerInfo, SyncedCopies, unix_time};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -64,12 +62,12 @@ pub fn wait_aof(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 /// Counts the copies of the entries `goal`. The first call sets it to the last committed ones.
-fn synced_copies(front: &FrontEnd, goal: &mut Option<LogIndexes>) -> SyncedCopies {
+fn synced_copies(front: &FrontEnd, goal: &mut Option<Vec<EntryId>>) -> SyncedCopies {
     let cluster = &front.cluster;
     // A group that has split retires, and its children have all its writes.
-    goal.take_if(|goal| !has_groups(goal.entries(), &cluster.groups()));
+    goal.take_if(|goal| !has_groups(goal, &cluster.groups()));
     *goal = goal.take().or_else(|| cluster.committed_indexes());
-    goal.as_ref().map(|goal| cluster.synced_copies(goal.entries())).unwrap_or_default()
+    goal.as_ref().map(|goal| cluster.synced_copies(goal)).unwrap_or_default()
 }
 
 /// Repeats `count` until it reports that its reply is enough, or until the timeout.

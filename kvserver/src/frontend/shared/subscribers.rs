@@ -14,13 +14,13 @@ use squall_resp::Frame;
 
 use super::vacancy::Vacancy;
 use crate::frontend::clients::Client;
-use crate::frontend::{EntryId, LogIndexes};
+use crate::frontend::{EntryId, LogStart};
 
 struct Subscription {
     client: Arc<Client>,
-    /// The last entries whose messages the client does not receive: a node that replays its log or
-    /// catches up must not publish the past. While they are unknown, it receives those of no entry.
-    after: Option<LogIndexes>,
+    /// The client receives the messages of later entries only: a node that replays its log or
+    /// catches up must not publish the past.
+    start: Arc<LogStart>,
 }
 
 /// The subscriptions to one name, by the id of the client. Invariant: not empty.
@@ -45,18 +45,9 @@ impl Subscribers {
         self.audiences.iter().all(BTreeMap::is_empty) && self.vacancy.promise(Instant::now())
     }
 
-    /// Adds a subscription, or sets the indexes that it lacks.
-    pub fn add(
-        &mut self,
-        topic: Topic,
-        name: &Bytes,
-        client: &Arc<Client>,
-        after: Option<LogIndexes>,
-    ) {
+    pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, start: &Arc<LogStart>) {
         let audience = self.audiences[topic as usize].entry(name.clone()).or_default();
-        let new = || Subscription { client: Arc::clone(client), after: None };
-        let subscription = audience.entry(client.id).or_insert_with(new);
-        subscription.after = subscription.after.take().or(after);
+        audience.insert(client.id, Subscription { client: client.clone(), start: start.clone() });
     }
 
     pub fn remove(&mut self, topic: Topic, name: &[u8], client_id: u64) {
@@ -68,13 +59,20 @@ impl Subscribers {
         }
     }
 
-    /// Counts the subscriptions to exactly this name.
+    /// Counts the confirmed subscriptions to exactly this name. A client that sees one in `PUBSUB`
+    /// expects to reach it.
     pub fn count(&self, topic: Topic, name: &[u8]) -> usize {
-        self.of(topic).get(name).map_or(0, Audience::len)
+        self.of(topic).get(name).map_or(0, |audience| confirmed(audience).count())
     }
 
-    pub fn names(&self, topic: Topic) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.of(topic).keys()
+    /// Returns the names that have a confirmed subscription.
+    pub fn names(&self, topic: Topic) -> impl Iterator<Item = &Bytes> {
+        let audiences = self.of(topic).iter();
+        audiences.filter_map(|(name, audience)| confirmed(audience).next().map(|_| name))
+    }
+
+    pub fn name_count(&self, topic: Topic) -> usize {
+        self.of(topic).len()
     }
 
     /// Returns the patterns that match a channel. No pattern matches a shard channel.
@@ -90,7 +88,7 @@ impl Subscribers {
     /// Counts the subscriptions that a message on `channel` matches.
     pub fn count_receivers(&self, topic: Topic, channel: &Bytes) -> usize {
         let by_pattern = self.matching_patterns(topic, channel).map(|(_, audience)| audience.len());
-        self.count(topic, channel) + by_pattern.sum::<usize>()
+        self.of(topic).get(channel).map_or(0, Audience::len) + by_pattern.sum::<usize>()
     }
 
     /// Delivers a message of `entry`, or one that bypasses the log. Returns the same as
@@ -146,12 +144,15 @@ impl Subscribers {
     }
 }
 
+fn confirmed(audience: &Audience) -> impl Iterator<Item = &Subscription> {
+    audience.values().filter(|subscription| subscription.start.is_confirmed())
+}
+
 fn deliver(audience: &Audience, message: Frame, entry: Option<EntryId>) {
     debug_assert!(!audience.is_empty());
     let message = Arc::new(message);
-    for Subscription { client, after } in audience.values() {
-        let is_later = |entry| after.as_ref().is_some_and(|after| after.precede(entry));
-        if entry.is_none_or(is_later) || planted(Bug::PastMessagesPublished) {
+    for Subscription { client, start } in audience.values() {
+        if entry.is_none_or(|entry| start.precedes(entry)) || planted(Bug::PastMessagesPublished) {
             client.push(&message);
         }
     }

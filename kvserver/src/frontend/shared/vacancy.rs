@@ -1,6 +1,6 @@
 //! Lets other nodes skip this one when they publish, while it has no subscribers.
 //!
-//! The node promises to accept no subscription for a short time. Until that ends, a publisher's
+//! The node promises to confirm no subscription for a short time. Until that ends, a publisher's
 //! node knows the result of a message without sending it. A first subscriber waits for the end.
 
 use std::time::{Duration, Instant};

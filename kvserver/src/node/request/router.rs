@@ -28,10 +28,14 @@ use crate::frontend::{IsWanted, LeaderLoss};
 use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
 use crate::node::shared::Shared;
+use crate::sync::{Condvar, StdMutex};
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter than [`RETRY_PAUSE`], so that after an election a subscription precedes most writes.
+const ELECTION_POLL: Duration = Duration::from_millis(2);
+const ELECTION_WAIT: Duration = Duration::from_millis(100);
 
 /// A node has one for each group that it knows, with or without a replica, until it stops.
 pub(crate) struct Router {
@@ -43,6 +47,9 @@ pub(crate) struct Router {
     root: Arc<Replica>,
     /// `None` for the root, whose replica never changes.
     access: Option<Access>,
+    /// Whether a task polls the leadership for all that wait.
+    is_election_watched: StdMutex<bool>,
+    election_watch_ended: Condvar,
 }
 
 /// What knows the group's leader on this node now.
@@ -59,6 +66,8 @@ impl Router {
             sessions: SessionPool::new(proposal_bytes_max),
             root,
             access: None,
+            is_election_watched: StdMutex::default(),
+            election_watch_ended: Condvar::default(),
         }
     }
 
@@ -70,6 +79,8 @@ impl Router {
             sessions: SessionPool::new(self.sessions.proposal_bytes_max),
             access: Some(Access::new(partition, self.root.shared.clone(), serving)),
             root: self.root.clone(),
+            is_election_watched: StdMutex::default(),
+            election_watch_ended: Condvar::default(),
         }
     }
 
@@ -217,6 +228,22 @@ impl Router {
             Source::Own(own) => own.shared.leader(),
             Source::Remote(remote) => remote.leader(),
         }
+    }
+
+    /// Waits until [`Self::leadership`] differs from `seen`, for about [`ELECTION_WAIT`] at most.
+    pub fn wait_for_election(&self, seen: (Term, Option<NodeId>)) {
+        let mut is_watched = self.is_election_watched.lock();
+        if std::mem::replace(&mut *is_watched, true) {
+            drop(self.election_watch_ended.wait_timeout_while(is_watched, ELECTION_WAIT, |it| *it));
+            return;
+        }
+        drop(is_watched);
+        let started = Instant::now();
+        while self.leadership() == seen && started.elapsed() < ELECTION_WAIT {
+            std::thread::sleep(ELECTION_POLL);
+        }
+        *self.is_election_watched.lock() = false;
+        self.election_watch_ended.notify_all();
     }
 
     pub fn is_leader(&self) -> bool {

@@ -1,0 +1,43 @@
+//! Subscriptions while a partition has no leader.
+
+use squall_client::admin_client::AdminClient;
+
+use crate::harness::{Cluster, TIMEOUT, eventually};
+
+/// Celery sends its job without waiting for the confirmation.
+#[test]
+#[ignore = "long: `make test-long`"]
+fn partition_without_a_leader_costs_no_message_of_another() {
+    let mut cluster = Cluster::prepare_to_grow(3, 3, &["partitions=2", "replicas=1"]);
+    cluster.start_all();
+    let mut admin = AdminClient::new(&cluster.config(), TIMEOUT);
+    let (of_database_0, of_database_1) = eventually("each node has one partition", || {
+        let overview = admin.overview().ok()?;
+        let leader = |database| {
+            overview.partitions.iter().find(|view| view.partition.scope.has(database, 0))?.leader
+        };
+        let is_spread = overview.nodes.iter().all(|node| node.replicas == 1);
+        leader(0).zip(leader(1)).filter(|_| is_spread && overview.is_balanced())
+    });
+    cluster.kill_node(of_database_0);
+
+    for node in cluster.running() {
+        let [mut subscriber, mut publisher] = [node, of_database_1].map(|id| cluster.redis(id));
+        assert_eq!(publisher.run("SELECT 1"), "OK");
+        subscriber.send(format!("SUBSCRIBE {node}\r\n").as_bytes()).unwrap();
+        let mut unconfirmed = 0;
+        loop {
+            let script =
+                format!("redis.call('SET', 'k', 1) redis.call('PUBLISH', {node}, ARGV[1])");
+            publisher.run(&format!("EVAL \"{script}\" 0 {}", unconfirmed + 1));
+            if publisher.run(&format!("PUBSUB NUMSUB {node}")) != format!("[{node} 0]") {
+                break;
+            }
+            unconfirmed += 1;
+        }
+        assert_eq!(subscriber.next(), format!("[subscribe {node} 1]"));
+        let first = subscriber.next();
+        let number = first.trim_end_matches(']').rsplit(' ').next().unwrap();
+        assert!(number.parse::<u32>().unwrap() <= unconfirmed, "{first} of {unconfirmed}");
+    }
+}
