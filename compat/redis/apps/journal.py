@@ -14,7 +14,8 @@ USER, PASSWORD = os.environ["REDIS_USER"], os.environ["REDIS_PASSWORD"]
 LOGIN: dict[str, object] = {"username": USER or None, "password": PASSWORD or None}
 if os.environ["TLS"]:
     LOGIN["ssl"] = True
-URL = f"redis://{USER}:{PASSWORD}@{ADDRESSES[0][0]}:{ADDRESSES[0][1]}/0"
+DATABASE = os.environ.get("DATABASE", "0")
+URL = f"redis://{USER}:{PASSWORD}@{ADDRESSES[0][0]}:{ADDRESSES[0][1]}/{DATABASE}"
 
 
 def record(file: str, job: int) -> None:
