@@ -1,4 +1,5 @@
-//! The operator's commands for nodes, moves and the balancer, and their refusals.
+//! The operator's commands for nodes, moves and the balancer, and their refusals. Also a blocking
+//! command with a long reply, at a node that lacks the partition.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -9,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, KVCTL, eventually};
+use crate::harness::{Cluster, KVCTL, Reply, eventually};
 
 const SETTINGS: [&str; 3] = [
     "election_timeout_ms=1000",
@@ -274,6 +275,36 @@ fn settings_place_the_replicas_and_a_forgotten_node_is_replaced() {
     assert_eq!(operator.nodes("replicas"), json!([3, 3, 3]));
     operator.assert_replicas(3);
     assert_eq!(cluster.redis(2).run("GET key"), "kept");
+}
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn long_element_reaches_a_client_whose_node_polls_late() {
+    let (cluster, operator) = start_three_of_four(&[]);
+    operator.ok("balance pause");
+    add_fourth(&cluster);
+    // No session keeps such a reply, and it alone fills a backlog.
+    let element = "v".repeat(5 << 20);
+    let mut writer = cluster.redis(1);
+    assert_eq!(writer.run("CONFIG SET notify-keyspace-events K$"), "OK");
+    assert_eq!(writer.call(&["RPUSH", "{q}staged", &element]).integer(), 1);
+    let mut blocked = cluster.redis(4);
+    assert_eq!(blocked.run("LLEN {q}staged"), "1");
+    blocked.send(b"BLPOP {q}jobs 0\r\n").unwrap();
+    eventually("the client is blocked", || {
+        cluster.redis(4).run("INFO clients").contains("blocked_clients:1").then_some(())
+    });
+
+    // The first event ends the node's poll, and the second follows the wakeup.
+    cluster.signal(4, Signal::SIGSTOP);
+    for write in ["SET {q}first 1", "RENAME {q}staged {q}jobs", "SET {q}second 1"] {
+        assert_eq!(writer.run(write), "OK");
+    }
+    cluster.signal(4, Signal::SIGCONT);
+    match blocked.receive().unwrap() {
+        Reply::Array(reply) => assert!(reply[1] == Reply::bulk(element)),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::acl::Denial;
 use squall_kvserver_core::command::{Batch, Call, Caller, Footprint, ScriptObserver, Spec};
@@ -46,16 +45,29 @@ impl ApplyObserver {
     }
 
     /// Passes the reads and the changes of the last request to the nodes that track keys.
-    #[inline]
+    #[inline(always)] // Each write passes here, and usually no client tracks.
     fn report_keys(&self, caller: Option<&Caller>, is_only_writer: bool, store: &Store) {
+        if self.shared.tracking.is_used() || self.recording_backlog().is_some() {
+            self.report_tracked_keys(caller, is_only_writer, store);
+        }
+    }
+
+    /// Returns the backlog while another node's clients track keys.
+    #[inline]
+    fn recording_backlog(&self) -> Option<&Backlog> {
+        self.backlog.as_deref().filter(|backlog| backlog.records_keys())
+    }
+
+    #[inline(never)]
+    fn report_tracked_keys(&self, caller: Option<&Caller>, is_only_writer: bool, store: &Store) {
         let is_untracked = planted(Bug::PartitionsUntracked) && !self.group.is_root();
         if self.shared.tracking.is_used() && self.serves() && !is_untracked {
             let reader = caller.and_then(|caller| self.local_client_id(caller));
             let writer = reader.filter(|_| is_only_writer);
             self.shared.tracking.replay(KeyStep::all_of(store), store.users(), reader, writer);
         }
-        if let Some(backlog) = self.backlog.as_ref().filter(|backlog| backlog.records_keys()) {
-            backlog.record_keys(caller, is_only_writer, paced(KeyStep::all_of(store)).collect());
+        if let Some(backlog) = self.recording_backlog() {
+            backlog.record_keys(caller, is_only_writer, KeyStep::all_of(store));
         }
     }
 
@@ -74,7 +86,7 @@ impl ApplyObserver {
         let is_delivered = self.delivers(index) || planted(Bug::RemoteRepeatsMessages);
         for notice in paced(messages.chain(notifications.wakeups.into_iter().map(Notice::from))) {
             if let Some(backlog) = &self.backlog {
-                backlog.record_notice(index, notice.clone());
+                backlog.record_notice(index, &notice);
             }
             if is_delivered {
                 self.shared.deliver(EntryId { group: self.group, index }, notice);
@@ -107,7 +119,7 @@ impl Observer for ApplyObserver {
         self.report_keys(caller, !has_served_waiters, store);
     }
 
-    #[inline]
+    #[inline(always)] // Each entry passes here, and a call costs as much as the work.
     fn entry_applied(&self, index: u64, store: &Store) {
         if self.delivers(index) {
             self.shared.applied_indexes[self.group.index()].0.store(index, Relaxed);
@@ -130,11 +142,9 @@ impl Observer for ApplyObserver {
         };
         if let Some(reader) = self.local_client_id(caller) {
             self.shared.tracking.remember_reads(&batch.calls, reader);
-        } else if let Some(backlog) = self.backlog.as_ref().filter(|own| own.records_keys()) {
+        } else if let Some(backlog) = self.recording_backlog() {
             let keys = batch.calls.iter().flat_map(Call::keys);
-            // A key may be a small part of a large buffer.
-            let steps = keys.map(|key| KeyStep::Read(Bytes::copy_from_slice(key)));
-            backlog.record_keys(Some(caller), true, steps.collect());
+            backlog.record_keys(Some(caller), true, keys.cloned().map(KeyStep::Read));
         }
     }
 

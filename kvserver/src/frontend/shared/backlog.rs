@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{Caller, Owner, Topic};
 use squall_kvserver_core::host::paced;
@@ -22,6 +23,13 @@ use crate::sync::{Condvar, StdMutex};
 
 /// Each of the two kinds keeps about this much, and always the notices of the latest entry.
 const BYTES_MAX: usize = 4 << 20;
+/// A session may not keep a reply of this size, so its wakeup has the only copy of the elements.
+const LONG_REPLY_BYTES: usize = BYTES_MAX / 2;
+/// After such a reply, the notices of this period stay up to a higher limit.
+const BURST_PERIOD: Duration = Duration::from_secs(5);
+const BURST_BYTES_MAX: usize = 256 << 20;
+/// A longer string is shared, because few of them fit.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 /// What an item counts besides its strings.
 const OVERHEAD_BYTES: usize = 64;
 /// Longer than a node takes to find another replica.
@@ -64,6 +72,11 @@ impl Notice {
     fn concerns(&self, node: Owner) -> bool {
         !matches!(self, Self::Wakeup { owner, .. } if *owner != node)
     }
+}
+
+/// Returns a string that does not keep its whole request in memory, of which it may be a part.
+fn detached(string: &Bytes) -> Bytes {
+    if string.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(string) } else { string.clone() }
 }
 
 /// The notices for one node, each with the index of its entry.
@@ -125,6 +138,8 @@ struct State {
     /// The indexes ascend.
     notices: VecDeque<(u64, Instant, Notice)>,
     notice_bytes: usize,
+    /// When the latest wakeup of at least [`LONG_REPLY_BYTES`] was recorded.
+    long_reply_at: Option<Instant>,
     /// It has the notices of all later entries; `None` until the first entry after a snapshot.
     complete_after: Option<u64>,
     /// Each with the run of its client's node.
@@ -154,6 +169,18 @@ impl State {
             self.complete_after = self.complete_after.map(|after| after.max(index));
             self.notices.pop_front();
         }
+    }
+
+    /// Drops the oldest notices beyond the limit, except those of the latest entry.
+    fn drop_excess(&mut self) {
+        let latest = self.notices.back().map_or(0, |(index, ..)| *index);
+        let is_recent = |at: Instant| at.elapsed() < BURST_PERIOD;
+        self.long_reply_at.take_if(|at| !is_recent(*at));
+        self.drop_notices_while(|state, index, at| {
+            let is_in_burst = state.long_reply_at.is_some() && is_recent(at);
+            let bytes_max = if is_in_burst { BURST_BYTES_MAX } else { BYTES_MAX };
+            index < latest && state.notice_bytes > bytes_max
+        });
     }
 
     fn drop_keys(&mut self) {
@@ -190,13 +217,24 @@ impl Backlog {
         index > self.delivered_after.load(Relaxed)
     }
 
-    pub(super) fn record_notice(&self, index: u64, notice: Notice) {
+    pub(super) fn record_notice(&self, index: u64, notice: &Notice) {
+        let (bytes, now) = (notice.bytes(), Instant::now());
         let mut state = self.state.lock();
-        state.notice_bytes += notice.bytes();
-        state.notices.push_back((index, Instant::now(), notice));
-        state.drop_notices_while(|state, oldest, _| {
-            oldest < index && state.notice_bytes > BYTES_MAX
-        });
+        let kept = match notice {
+            Notice::Message(Message { is_sharded, channel, payload }) => {
+                let (channel, payload) = (detached(channel), detached(payload));
+                Notice::Message(Message { is_sharded: *is_sharded, channel, payload })
+            }
+            Notice::Wakeup { .. } => {
+                if bytes >= LONG_REPLY_BYTES {
+                    state.long_reply_at = Some(now);
+                }
+                notice.clone()
+            }
+        };
+        state.notice_bytes += bytes;
+        state.notices.push_back((index, now, kept));
+        state.drop_excess();
         self.has_news.store(true, Relaxed);
     }
 
@@ -227,8 +265,14 @@ impl Backlog {
         &self,
         caller: Option<&Caller>,
         is_only_writer: bool,
-        steps: Vec<KeyStep>,
+        steps: impl Iterator<Item = KeyStep>,
     ) {
+        // The key of a change is a copy already.
+        let detach = |step| match step {
+            KeyStep::Read(key) => KeyStep::Read(detached(&key)),
+            change => change,
+        };
+        let steps = Vec::from_iter(paced(steps).map(detach));
         if steps.is_empty() {
             return;
         }
@@ -257,6 +301,7 @@ impl Backlog {
     pub fn expire(&self) {
         let mut state = self.state.lock();
         state.drop_notices_while(|_, _, at| at.elapsed() >= NOTICE_LIFETIME);
+        state.drop_excess();
         if state.keys_wanted_at.take_if(|at| at.elapsed() >= KEY_LEASE).is_some() {
             self.records_keys.store(false, Relaxed);
         }
@@ -285,7 +330,8 @@ impl Backlog {
     }
 
     /// Returns the notices for `node` after the entry `index`, up to at least `applied`, which the
-    /// replica has reached. What exceeds `bytes_max` becomes a gap.
+    /// replica has reached. But the page ends before an entry with which it would exceed
+    /// `bytes_max`. If that is its first, the excess becomes a gap.
     pub fn notices(&self, node: Owner, index: u64, applied: u64, bytes_max: usize) -> NoticePage {
         let last_index = self.last_index.load(Acquire).max(applied);
         let state = self.state.lock();
@@ -296,7 +342,13 @@ impl Backlog {
         for (at, notice) in complete.filter(|(_, notice)| notice.concerns(node)) {
             bytes += notice.bytes();
             if bytes > bytes_max {
-                page.has_gap = true;
+                let earlier = page.notices.partition_point(|(own, _)| *own < at);
+                if earlier > 0 {
+                    page.notices.truncate(earlier);
+                    page.last_index = at - 1;
+                } else {
+                    (page.last_index, page.has_gap) = (at, true);
+                }
                 break;
             }
             page.notices.push((at, notice.clone()));
@@ -372,16 +424,47 @@ mod tests {
     fn page_has_whole_entries_for_its_node_and_shows_what_was_dropped() {
         let backlog = Backlog::serving();
         let owner = Owner { node_id: 2, run: 22 };
-        backlog.record_notice(5, message(1));
-        backlog.record_notice(5, Notice::Wakeup { owner, token: 0, reply: None });
+        backlog.record_notice(5, &message(1));
+        backlog.record_notice(5, &Notice::Wakeup { owner, token: 0, reply: None });
         assert_eq!(indexes(&backlog, 4), (vec![], false), "the entry has not ended");
         backlog.end_entry(5);
         assert_eq!(indexes(&backlog, 4), (vec![5], false));
         assert_eq!(indexes(&backlog, 3), (vec![5], true), "the replica began after entry 4");
-        (0..2).for_each(|_| backlog.record_notice(6, message(BYTES_MAX)));
+        (0..2).for_each(|_| backlog.record_notice(6, &message(BYTES_MAX)));
         backlog.end_entry(6);
         assert_eq!(indexes(&backlog, 4), (vec![6, 6], true));
         assert_eq!(indexes(&backlog, 5), (vec![6, 6], false));
+    }
+
+    #[test]
+    fn long_replies_outlast_later_entries_and_take_a_page_each() {
+        let backlog = Backlog::serving();
+        for index in [5, 6] {
+            let reply = Some(Frame::Bulk(vec![0; BYTES_MAX].into()));
+            backlog.record_notice(index, &message(1));
+            backlog.record_notice(index, &Notice::Wakeup { owner: NODE, token: index, reply });
+            backlog.end_entry(index);
+        }
+        let page = |after, bytes_max| {
+            let page = backlog.notices(NODE, after, 9, bytes_max);
+            (page.notices.len(), page.last_index, page.has_gap)
+        };
+        assert_eq!(page(4, 2 * BYTES_MAX), (2, 5, false));
+        assert_eq!(page(5, 2 * BYTES_MAX), (2, 9, false));
+        assert_eq!(page(4, BYTES_MAX), (1, 5, true));
+
+        backlog.state.lock().long_reply_at = None;
+        backlog.expire();
+        assert_eq!(indexes(&backlog, 4), (vec![6, 6], true));
+    }
+
+    #[test]
+    fn short_strings_do_not_keep_their_request_in_memory() {
+        let (backlog, request) = (Backlog::serving(), Bytes::from(vec![0; 1 << 20]));
+        let (channel, payload) = (request.slice(..1), request.slice(1..9));
+        backlog.record_notice(5, &Notice::Message(Message { is_sharded: false, channel, payload }));
+        backlog.record_keys(None, true, std::iter::once(KeyStep::Read(request.slice(..1))));
+        assert!(request.is_unique());
     }
 
     #[test]
@@ -391,7 +474,7 @@ mod tests {
         let steps = vec![KeyStep::Read("a".into()), KeyStep::ChangedAll];
         for run in [NODE.run, 22] {
             let caller = Caller { run, client: 7, ..Caller::default() };
-            backlog.record_keys(Some(&caller), true, steps.clone());
+            backlog.record_keys(Some(&caller), true, steps.iter().cloned());
         }
         let seen = backlog.keys(NODE, first).requests.into_iter().map(|it| (it.client, it.steps));
         assert_eq!(Vec::from_iter(seen), [(Some(7), steps), (None, vec![KeyStep::ChangedAll])]);

@@ -51,15 +51,17 @@ fn respond(own: &Shared, poll: &Poll, node: Owner, bytes_max: usize) -> Response
     let now = group.soft_state();
     let has_led = leads && now.term == before.term && now.leader == before.leader;
     let has_events = !matches!(poll.mode(), Mode::Ping | Mode::Search);
-    let notices = || backlog.notices(node, poll.index, group.applied(), bytes_max).into();
+    let applied = group.applied();
+    let page = has_events.then(|| backlog.notices(node, poll.index, applied, bytes_max));
+    let is_complete = page.as_ref().is_some_and(|page| page.last_index >= applied);
     Response {
         term: now.term,
         leader: own.unless_lost(now.leader),
         members: own.members.get().ids().collect(),
         children: Vec::new(),
-        notices: has_events.then(notices),
+        notices: page.map(Into::into),
         figures: has_led.then(|| own.gauges.figures()),
         keys: key.filter(|_| has_led && has_events).map(|first| backlog.keys(node, first).into()),
-        is_confirmed: is_confirmed && has_led,
+        is_confirmed: is_confirmed && has_led && is_complete,
     }
 }

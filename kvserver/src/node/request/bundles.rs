@@ -25,6 +25,7 @@ pub(super) fn joining_bytes(shared: &Shared, request: &Request<Batch>) -> Option
 }
 
 /// Returns the size of a write that a bundle may have in a cluster at `level`.
+#[inline]
 pub(super) fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
     let batch = &*request.commands;
     let is_supported =
