@@ -138,6 +138,11 @@ impl Remote {
         let mut compacted = Vec::new();
         for id in self.candidates() {
             match self.read_feed(id, selection, seen, wait.saturating_sub(started.elapsed())) {
+                // A feed that is closed does not wait, and the caller would repeat at once.
+                Some(Ok(page)) if page.seen == seen => {
+                    std::thread::sleep(RETRY_PAUSE.min(wait.saturating_sub(started.elapsed())));
+                    return Ok(page);
+                }
                 Some(Ok(page)) => return Ok(page),
                 // A replica that has just joined lacks the earlier changes.
                 Some(Err(behind)) => compacted.push(behind),

@@ -165,7 +165,8 @@ impl Remote {
         spawn_named(name, move || remote.run(start));
     }
 
-    /// Has the node's own replica deliver from now on. Returns false if that has stopped.
+    /// Has the node's own replica deliver from now on. Returns false if that has stopped. The
+    /// caller must flush the clients' caches once their reads go to that replica.
     pub fn hand_over(self: &Arc<Self>, own: &Arc<Shared>) -> bool {
         let (remote, replica) = (self.clone(), own.clone());
         let switch = move |_: &mut _| {
@@ -175,8 +176,6 @@ impl Remote {
                 backlog.notices(front_state.owner, cursor.index, group.applied(), usize::MAX);
             remote.deliver(&mut cursor, ahead);
             backlog.deliver_after(cursor.index);
-            // The leader's key requests and this replica's have no common order.
-            front_state.tracking.lock().invalidate_all();
             cursor.is_active = false;
             remote.starts.fetch_add(1, Relaxed);
             replica.node_gauges.of(partition.group).is_remote.store(false, Relaxed);
@@ -185,13 +184,17 @@ impl Remote {
     }
 
     /// Waits until this node has the events and the figures of all that was committed before the
-    /// call, and returns an index of at least that. Gives up without a leader.
+    /// call, and returns an index of at least that. Gives up without a leader, and when the node's
+    /// own replica takes over.
     pub fn catch_up(&self, deadline: Instant) -> Option<Index> {
         let mut leader = self.leader()?;
         loop {
             let timeout = deadline.saturating_duration_since(Instant::now()).min(CONFIRM_TIMEOUT);
             match self.poll(leader, Mode::Confirm, timeout, &|| true)? {
-                Polled { is_confirmed: true, .. } => return Some(self.index()),
+                Polled { is_confirmed: true, .. } => {
+                    let cursor = self.cursor.lock();
+                    return cursor.is_active.then_some(cursor.index);
+                }
                 // The leader has changed since the last poll.
                 _ => leader = self.leader().filter(|next| *next != leader)?,
             }

@@ -74,6 +74,9 @@ impl Access {
         let _switching = self.switching.lock();
         if self.has(replica) && self.serving().is_none() && self.remote.hand_over(&replica.shared) {
             *self.own.lock() = Own::Serving(replica.clone());
+            // The leader's key requests and this replica's have no common order. Until now reads
+            // went to the leader, whose record of them no longer arrives.
+            replica.shared.front_state.tracking.lock().invalidate_all();
         }
     }
 
