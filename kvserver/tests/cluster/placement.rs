@@ -189,6 +189,17 @@ impl Listeners {
         Self { node, blocked, subscriber, cache, reader, watcher, seen, round: 0 }
     }
 
+    /// A change of the leader or of the node's replica flushes the cache, so it may take repeats.
+    fn cache_the_key(&mut self) {
+        loop {
+            self.reader.run("GET key");
+            if self.cache.run("PING") == "[pong ]" {
+                return;
+            }
+            while self.cache.next() != "[pong ]" {}
+        }
+    }
+
     /// Checks that each gets the next change, once, if `meanwhile` happens while they wait for it.
     fn check(&mut self, cluster: &mut Cluster, writer: u64, meanwhile: impl FnOnce(&mut Cluster)) {
         self.round += 1;
@@ -197,15 +208,15 @@ impl Listeners {
         wait_until_blocked(cluster, self.node);
         self.watcher.send(format!("CHANGES {seen} KEY key BLOCK 0\r\n").as_bytes()).unwrap();
         meanwhile(cluster);
-        // A change of the leader or of the node's replica may have flushed the cache.
-        self.reader.run("GET key");
+        self.cache_the_key();
         let write = format!("SET key {round};RPUSH queue job{round}");
         assert_eq!(cluster.redis(writer).run(&write), "OK, 1");
 
         assert_eq!(self.blocked.next(), format!("[queue job{round}]"));
         assert_eq!(self.subscriber.next(), "[message __keyspace@0__:key set]");
         assert_eq!(self.subscriber.run("PING"), "[pong ]");
-        while self.cache.next() != "[message __redis__:invalidate [key]]" {}
+        // The key, or a late flush.
+        assert!(self.cache.next().starts_with("[message __redis__:invalidate "));
         let Reply::Array(page) = self.watcher.receive().unwrap() else { panic!() };
         let Reply::Array(changes) = &page[1] else { panic!() };
         let [Reply::Array(change)] = &changes[..] else { panic!("{changes:?}") };
