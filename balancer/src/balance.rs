@@ -125,11 +125,15 @@ fn find_move(site: &Site, aim: Aim, source: &Source) -> Option<(usize, usize)> {
 }
 
 /// Between equal nodes, the least margin is half of the smallest gain by count. A move for size
-/// alone needs a gap of 1.25 times its size.
+/// alone needs a gap of 1.25 times its size. Small replicas gain less than the least margin if one
+/// node has two more than another, so among them a move that evens out the totals needs half.
 fn is_worthwhile(from: &Load, to: &Load, demand: Demand) -> bool {
     let for_size = (demand.size * demand.size / 2.0).max(1.0);
     let margin = match from.compare_counts(to, demand.class) {
         Ordering::Greater => 1.0,
+        Ordering::Equal if from.has_small_replicas() && from.compare_totals(to).is_gt() => {
+            for_size / 2.0
+        }
         Ordering::Equal => for_size,
         Ordering::Less => for_size + UNEVEN_MARGIN,
     };
@@ -150,8 +154,7 @@ fn misfit(site: &Site, group: usize, source: &Source, to: usize) -> f64 {
     const LEADER_PENALTY: f64 = 0.25;
     let (group, host) = (&site.groups[group], &site.hosts[source.host]);
     let (from, to) = (&host.least, &site.hosts[to].most);
-    let count = |counts: &[u32]| f64::from(counts.iter().sum::<u32>());
-    let count_gap = count(&from.counts) / from.weight - count(&to.counts) / to.weight;
+    let count_gap = f64::from(from.total()) / from.weight - f64::from(to.total()) / to.weight;
     let size_gap = from.size / from.weight - to.size / to.weight;
     let best_size = size_gap / count_gap.max(1.0 / from.weight + 1.0 / to.weight);
     let is_leader = group.partition.leader == Some(host.node.id);

@@ -87,8 +87,26 @@ impl Load {
 
     /// Returns `Greater` if a move from here to `to` makes the counts of `class` more even.
     pub fn compare_counts(&self, to: &Load, class: usize) -> Ordering {
-        let relief = (2.0 * self.counts[class] as f64 - 1.0) * to.weight;
-        relief.total_cmp(&((2.0 * to.counts[class] as f64 + 1.0) * self.weight))
+        self.compare(to, |load| load.counts[class])
+    }
+
+    /// As [`Self::compare_counts`], for all classes together.
+    pub fn compare_totals(&self, to: &Load) -> Ordering {
+        self.compare(to, Load::total)
+    }
+
+    fn compare(&self, to: &Load, count: impl Fn(&Load) -> u32) -> Ordering {
+        let relief = (2.0 * f64::from(count(self)) - 1.0) * to.weight;
+        relief.total_cmp(&((2.0 * f64::from(count(to)) + 1.0) * self.weight))
+    }
+
+    /// Whether their mean is below the least size that counts.
+    pub fn has_small_replicas(&self) -> bool {
+        self.bytes as f64 <= f64::from(self.total()) * SIZE_MIN * UNIT_BYTES_MIN
+    }
+
+    pub fn total(&self) -> u32 {
+        self.counts.iter().sum()
     }
 
     /// Whether one more replica leaves a tenth of the capacity for growth.

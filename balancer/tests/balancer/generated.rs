@@ -192,6 +192,8 @@ struct Tally {
     copies: usize,
     copies_min: usize,
     reversals: usize,
+    /// The runs with more than 1.2 times the bound.
+    runs_above: usize,
     /// The highest ratio of the copies to their bound, and that among bounds of at least 20.
     worst_ratios: (f64, f64),
 }
@@ -217,6 +219,7 @@ impl Tally {
         self.copies += copies;
         self.copies_min += copies_min;
         self.reversals += reversals;
+        self.runs_above += usize::from(!is_near(copies, copies_min));
         let ratio = |from| if copies_min >= from { copies as f64 / copies_min as f64 } else { 0.0 };
         self.worst_ratios = (self.worst_ratios.0.max(ratio(1)), self.worst_ratios.1.max(ratio(20)));
     }

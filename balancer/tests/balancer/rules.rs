@@ -76,6 +76,26 @@ fn doubling_three_nodes_halves_their_bytes_and_evens_the_leaders() {
 }
 
 #[test]
+fn small_replicas_of_several_databases_even_out_in_total() {
+    for nodes in 4..=9 {
+        for partitions in 2..=16 {
+            for pace in [Pace::Whole, Pace::Piecemeal] {
+                let mut cluster = with_partitions(nodes, &vec![&[1, 2, 3][..]; 1 + partitions]);
+                for partition in &mut cluster.partitions {
+                    (partition.divided_database, partition.bytes) =
+                        ((partition.id > 0).then_some(0), 1 << 20);
+                }
+                settle(&mut cluster, pace, &mut Random(0));
+                let count = |id| cluster.partitions.iter().filter(|p| holds(p, id)).count();
+                let counts = Vec::from_iter(cluster.nodes.iter().map(|node| count(node.id)));
+                let least = counts.iter().min().unwrap();
+                assert!(counts.iter().all(|count| *count <= least + 1), "{counts:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn partition_with_the_fewest_replicas_is_repaired_first() {
     let mut cluster = with_partitions(5, &[&[1, 2, 5], &[3]]);
     set_health(&mut cluster, &[5], Lost);
