@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     fn entry(group: u8, index: u64) -> EntryId {
-        EntryId { group: GroupId::new(group.into()).unwrap(), index }
+        EntryId { group: GroupId::new(group).unwrap(), index }
     }
 
     #[test]

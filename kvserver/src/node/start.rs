@@ -256,7 +256,7 @@ fn start_background_tasks(admin: &Arc<Admin>) {
     spawn("names", |admin| upkeep::resolve_names(&admin.shared));
     if admin.shared.sites.of(admin.node.id).is_some() {
         spawn("standby", |admin| {
-            let progress = || admin.partitions.replicas.progress();
+            let progress = || admin.partitions.replicas.own_progress();
             upkeep::report_progress(&admin.shared, &admin.config, progress);
         });
     }

@@ -158,3 +158,20 @@ fn switch_moves_the_voters_and_leaders_of_every_partition() {
     assert_eq!(client.run("SET alone 1;WAIT 1 300"), "OK, 0");
     eventually("the standby lags", || lag_ms().filter(|ms| *ms > 0));
 }
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn standby_that_waits_for_its_first_copy_lags_and_is_no_replica() {
+    let id = "cluster_id=000102030405060708090a0b0c0d0e0f";
+    let settings = [id, "partitions=2", "move_bytes_per_second=4kb", "node0site=east"];
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &settings);
+    cluster.start_all();
+    assert_eq!(cluster.redis(1).run("DEBUG POPULATE 4000 filler 500"), "OK");
+    cluster.kvctl_ok(&["compact"]);
+    cluster.write_config_of(2, &[&settings[..], &["standby_site=west", "node1site=west"]].concat());
+    cluster.start_node(2);
+    cluster.kvctl_ok(&["site", "add", "west"]);
+    let lag_ms = || cluster.status(1)?["members"][1]["lag_ms"].as_u64();
+    eventually("the lag grows in an idle cluster", || lag_ms().filter(|ms| *ms > 3000));
+    assert_eq!(cluster.redis(1).run("SET key 1;WAIT 1 500"), "OK, 0");
+}

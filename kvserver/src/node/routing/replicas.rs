@@ -171,6 +171,13 @@ impl Replicas {
         std::iter::once(self.root_router()).chain(partitions).map(describe).collect()
     }
 
+    /// As [`Self::progress`], without the partitions whose data this node lacks.
+    pub fn own_progress(&self) -> Vec<GroupProgress> {
+        let mut groups = self.progress();
+        groups.retain(|progress| self.of(progress.partition.group).serving().is_some());
+        groups
+    }
+
     /// Returns the worst loss among the partitions. Clients do not need the root's leader.
     pub fn leader_loss(&self) -> Option<LeaderLoss> {
         let losses = self.serving().filter_map(Router::leader_loss);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::partitions::{Partition, Seat, SeatState};
+use squall_api::partitions::{Partition, SeatState};
 use squall_client::config::ClusterConfig;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
@@ -67,12 +67,18 @@ pub(crate) fn serve_report(
 ) -> serde_json::Result<Bytes> {
     let report: Report = serde_json::from_slice(request)?;
     let layout = shared.gauges.layout();
-    let has_seat = |own: &&GroupProgress| {
+    // Another standby node may keep a partition. If none has it yet, all of them lag.
+    let is_expected = |own: &&GroupProgress| {
         let Partition { group, parent, .. } = own.partition;
-        let is_theirs = |seat: &Seat| seat.node == from && seat.state == SeatState::Settled;
-        group.is_root() || layout.seats(group, parent).is_none_or(|all| all.iter().any(is_theirs))
+        let Some(seats) = layout.seats(group, parent).filter(|_| !group.is_root()) else {
+            return true;
+        };
+        let settled = seats.iter().filter(|seat| seat.state == SeatState::Settled);
+        let nodes = settled.map(|seat| seat.node);
+        let keepers = Vec::from_iter(nodes.filter(|id| shared.sites.is_standby(*id)));
+        keepers.is_empty() || keepers.contains(&from)
     };
-    let own = Vec::from_iter(own.iter().filter(has_seat).copied());
+    let own = Vec::from_iter(own.iter().filter(is_expected).copied());
     let lag = shared.sites.record_report(from, report, &own, |time_ms| shared.age_of(time_ms));
     let lag_ms = lag.filter(|_| shared.is_leader()).map(|lag| lag.as_millis() as u64);
     serde_json::to_vec(&ReportResponse { lag_ms }).map(Bytes::from)
