@@ -32,6 +32,8 @@ use crate::sync::{Condvar, StdMutex};
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// While the node stops, a request waits no longer than this for a leader.
+const STOP_WAIT: Duration = Duration::from_secs(5);
 const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than [`RETRY_PAUSE`], so that after an election a subscription precedes most writes.
 const ELECTION_POLL: Duration = Duration::from_millis(2);
@@ -117,6 +119,7 @@ impl Router {
                 _ => break failure,
             }
             if received.elapsed() >= self.leader_wait_timeout
+                || (received.elapsed() >= STOP_WAIT && self.root.shared.front_state.is_stopping())
                 || self.has_passed_on(&request.commands)
             {
                 break failure;
