@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use squall_api::partitions::{Layout, Overview, Seat, SeatState};
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, encode_layout};
+use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use self::attendance::Attendance;
@@ -91,6 +92,9 @@ pub(super) fn run(partitions: &Partitions) {
 
 fn run_round(partitions: &Partitions) -> Result<(), ExecuteFailure> {
     let mut situation = partitions.observe_as_leader()?;
+    if let Some(id) = situation.outdated_member() {
+        return Err(ExecuteFailure::Refused(needs_layouts(id)));
+    }
     let before = situation.layout.clone();
     settle::settle(&mut situation);
     let has_ended_moves = has_ended_moves(&before, &situation.layout);
@@ -119,6 +123,10 @@ fn run_round(partitions: &Partitions) -> Result<(), ExecuteFailure> {
     }
     *partitions.balancer.latest.lock() = Some(Arc::new(overview));
     Ok(())
+}
+
+fn needs_layouts(id: NodeId) -> String {
+    format!("node {id} runs a build that cannot move replicas; upgrade it")
 }
 
 /// Whether a replica has arrived. One that is given up is no progress.

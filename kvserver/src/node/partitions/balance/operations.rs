@@ -12,6 +12,7 @@ use squall_balancer::Health;
 use squall_client::execute::needs_upgrade;
 use squall_raft::core::types::NodeId;
 
+use super::needs_layouts;
 use super::settle::settle;
 use super::situation::{Newcomers, Situation};
 use super::steps::{joining_seat, reseat};
@@ -50,6 +51,9 @@ impl Partitions {
         let mut situation = self.observe_as_leader().map_err(no_leader)?;
         if self.replicas.root().shared.gauges.level() < features::LAYOUT {
             return Err(NotNow(needs_upgrade(features::LAYOUT)));
+        }
+        if let Some(id) = situation.outdated_member() {
+            return Err(NotNow(needs_layouts(id)));
         }
         if !situation.are_members_settled {
             return Err(NotNow("the members are changing".into()));

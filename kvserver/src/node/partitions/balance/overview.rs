@@ -9,6 +9,7 @@ use squall_api::partitions::{
 use squall_balancer::{Action, Health, Step};
 use squall_raft::core::types::NodeId;
 
+use super::needs_layouts;
 use super::settle::settle;
 use super::situation::{Newcomers, Situation, group_of};
 use crate::node::partitions::Partitions;
@@ -54,6 +55,7 @@ impl Partitions {
             overview.steps.extend(plan.steps.iter().map(|step| step_view(situation, step)));
             overview.obstacles = plan.obstacles.iter().map(ToString::to_string).collect();
         }
+        overview.obstacles.extend(situation.outdated_member().map(needs_layouts));
         overview
     }
 }

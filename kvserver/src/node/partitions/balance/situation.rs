@@ -41,7 +41,7 @@ pub(super) struct Situation {
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// For how long each member has responded, or has not.
     pub node_ages: BTreeMap<NodeId, Duration>,
-    /// For how long each partition has had its leader.
+    /// For how long each partition has had its leader, or none.
     pub leader_ages: BTreeMap<GroupId, Duration>,
     pub settings: ServerSettings,
 }
@@ -126,6 +126,13 @@ impl Situation {
     /// Whether the node responds, and has the data of the group.
     pub fn has_data(&self, id: NodeId, group: GroupId) -> bool {
         self.replica(id, group).is_some_and(|replica| !replica.is_joining)
+    }
+
+    /// Returns a member that would stop at the first layout: its build has the feature level, but
+    /// no layouts. The reports of such a build name no disk.
+    pub fn outdated_member(&self) -> Option<NodeId> {
+        let outdated = self.reports.values().find(|report| report.incarnation == 0);
+        outdated.map(|report| report.node_id).filter(|_| !self.layout.exists())
     }
 
     /// Returns for how long a member has been silent, if it is.
@@ -241,4 +248,41 @@ impl Situation {
 pub(super) fn group_of(partition: balancer::PartitionId) -> GroupId {
     let group = u8::try_from(partition).ok().and_then(GroupId::new);
     group.expect("a plan names only the partitions of its input")
+}
+
+#[cfg(test)]
+impl Situation {
+    /// Returns one in which nodes 1 to 9 are silent, and the layout is empty.
+    pub fn silent() -> Self {
+        Self {
+            map: Arc::default(),
+            layout: Layout::default(),
+            members: Arc::new(Membership::of_voters(1..=9)),
+            are_members_settled: true,
+            standbys: BTreeSet::new(),
+            spans_sites: false,
+            reports: BTreeMap::new(),
+            node_ages: BTreeMap::new(),
+            leader_ages: BTreeMap::new(),
+            settings: ServerSettings::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_of_a_build_without_layouts_holds_back_the_first_one() {
+        let mut situation = Situation::silent();
+        situation
+            .reports
+            .insert(1, NodeReport { node_id: 1, incarnation: 7, ..Default::default() });
+        assert_eq!(situation.outdated_member(), None);
+        situation.reports.insert(2, serde_json::from_str(r#"{"node_id":2,"workers":1}"#).unwrap());
+        assert_eq!(situation.outdated_member(), Some(2));
+        situation.layout.version = 1;
+        assert_eq!(situation.outdated_member(), None);
+    }
 }
