@@ -23,7 +23,10 @@ pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
     }
     let sender_of = |group| situation.leader(group).and_then(|leader| leader.leader);
     let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
-    for (group, seats) in &situation.layout.groups {
+    let is_lasting = |group| situation.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP);
+    // Such a copy can neither end nor be undone, and its target may be needed for a repair.
+    let is_stalled = |group| sender_of(group).is_none() && is_lasting(group);
+    for (group, seats) in situation.layout.groups.iter().filter(|(group, _)| !is_stalled(**group)) {
         for seat in seats.iter().filter(|seat| seat.state == SeatState::Joining) {
             senders.extend(sender_of(*group));
             receivers.insert(seat.node);
@@ -47,8 +50,7 @@ pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
         }
         Action::TransferLeader { partition, .. } => {
             let group = group_of(partition);
-            seen.insert(group)
-                && situation.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP)
+            seen.insert(group) && is_lasting(group)
         }
         // The first split copies the root's members.
         Action::ChangeRootVoter { .. } => {
@@ -165,4 +167,37 @@ fn change_root_voter(
     }
     root.group.unquiesce();
     root.group.replace_voters(voters).map(drop).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use squall_api::partitions::Partition;
+    use squall_balancer::Reason;
+
+    use super::*;
+
+    #[test]
+    fn copy_of_a_partition_without_a_majority_leaves_its_target_to_others() {
+        let mut situation = Situation::silent();
+        let replica = json!({
+            "partition": Partition { group: group_of(2), ..Partition::UNSPLIT },
+            "leader": 5, "term": 1, "applied": 1, "voters": [5], "learners": [],
+            "shared_version": 0, "revision": 0, "bytes": 0, "databases": [], "is_prepared": false,
+            "is_sealed": false, "is_saved": true, "is_disk_full": false,
+        });
+        let report = json!({ "node_id": 5, "replicas": [replica] });
+        situation.reports.insert(5, serde_json::from_value(report).unwrap());
+        let joining = joining_seat(&situation.layout, 4);
+        situation.layout.groups.insert(group_of(1), vec![Seat::founding(1), joining]);
+
+        let mut count_after = |without_leader| {
+            situation.leader_ages.insert(group_of(1), without_leader);
+            let mut plan = Plan::default();
+            let reason = Reason::TooFewReplicas { count: 1, wanted: 3 };
+            plan.steps.push(Step { action: Action::Copy { partition: 2, to: 4 }, reason });
+            choose(&situation, plan).len()
+        };
+        assert_eq!([Duration::ZERO, WARM_UP].map(&mut count_after), [0, 1]);
+    }
 }
