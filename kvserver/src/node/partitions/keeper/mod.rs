@@ -142,6 +142,8 @@ impl Keeper {
             replica.shared.last_entries.expire();
             if replica.shared.has_children() {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
+                // Its upkeep ends when it retires.
+                replica.shared.backlog.expire();
             } else if !replica.group_id().is_root() && replica.shared.serves_keys() {
                 publish_progress(&replica);
             }
