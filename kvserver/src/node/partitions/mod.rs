@@ -23,6 +23,7 @@
 //! | `keeper/` | On each node: prepares, starts and deletes replicas. |
 //! | `splitter.rs`, `plan.rs` | On the root's leader: advances a split; on any node: plans one. |
 //! | `steward.rs`, `roster.rs` | On a partition's leader: follows its seats. |
+//! | `fresh_snapshots.rs` | Shortens the log before a copy. |
 //! | `balance/` | On the root's leader: decides the seats and the leaders. |
 //! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
@@ -30,6 +31,7 @@
 mod balance;
 mod factory;
 pub(crate) mod files;
+mod fresh_snapshots;
 mod keeper;
 mod member_checks;
 mod plan;

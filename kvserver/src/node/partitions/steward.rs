@@ -13,6 +13,7 @@ use squall_raft::core::types::{Index, NodeId};
 use squall_raft::core::{MemberChange, Membership, Status};
 
 use super::Partitions;
+use super::fresh_snapshots::FreshSnapshots;
 use super::roster::{Roster, seats_of};
 use crate::node::request::{Replica, Router};
 use crate::node::routing::{in_parallel, share_from_own_root};
@@ -31,6 +32,7 @@ pub(super) fn run(partitions: &Partitions) {
     let replicas = &partitions.replicas;
     let root = replicas.root();
     let (mut pause, mut checked_at) = (IDLE_INTERVAL, Instant::now());
+    let mut snapshots = FreshSnapshots::new(partitions.settings().move_bytes_per_second);
     loop {
         std::thread::sleep(pause);
         let is_member = root.shared.is_running();
@@ -45,7 +47,8 @@ pub(super) fn run(partitions: &Partitions) {
             continue;
         }
         led.iter().for_each(|replica| share_from_own_root(root, replica));
-        pause = if follow_seats(partitions, &led) { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        let is_busy = follow_seats(partitions, &led, &mut snapshots);
+        pause = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
         if checked_at.elapsed() >= REMOVAL_CHECK_INTERVAL {
             if has_missed_removal(partitions) {
                 partitions.fail(Arc::new(RaftError::Evicted));
@@ -56,7 +59,11 @@ pub(super) fn run(partitions: &Partitions) {
 }
 
 /// Takes each partition one step towards its seats. Returns whether any has needed one.
-fn follow_seats(partitions: &Partitions, led: &[Arc<Replica>]) -> bool {
+fn follow_seats(
+    partitions: &Partitions,
+    led: &[Arc<Replica>],
+    snapshots: &mut FreshSnapshots,
+) -> bool {
     let root = partitions.replicas.root();
     let step_of = |replica: &Replica, members: &Membership| {
         let (layout, partition) = (root.shared.gauges.layout(), replica.shared.partition);
@@ -89,9 +96,10 @@ fn follow_seats(partitions: &Partitions, led: &[Arc<Replica>]) -> bool {
     let Some(status) = status.filter(|raft| raft.membership_index <= raft.committed) else {
         return true;
     };
-    in_parallel(behind, &|| true, |replica, _| {
-        let step = step_of(replica, &status.membership);
-        if let Some(Err(reason)) = step.map(|step| take_step(partitions, replica, step)) {
+    let steps = behind.into_iter().filter_map(|own| Some((own, step_of(own, &status.membership)?)));
+    let ready = steps.filter(|(own, step)| !step.begins_copy() || snapshots.prepare(own));
+    in_parallel(ready.collect(), &|| true, |(replica, step), _| {
+        if let Err(reason) = take_step(partitions, replica, step) {
             log::debug!("group {} keeps its members for now: {reason}", replica.group_id());
         }
     });
@@ -103,6 +111,13 @@ enum Step {
     Change(Vec<MemberChange>),
     /// The other voters become learners, in the same joint change.
     Voters(Vec<NodeId>),
+}
+
+impl Step {
+    fn begins_copy(&self) -> bool {
+        let Step::Change(changes) = self else { return false };
+        matches!(changes[..], [MemberChange::AddLearner { .. }])
+    }
 }
 
 /// Returns the next change that leads from `present` to the roster.
