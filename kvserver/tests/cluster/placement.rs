@@ -267,8 +267,9 @@ fn node_serves_a_partition_that_it_lacks_also_through_moves_and_a_failover() {
 fn interrupted_move_is_undone_or_finished() {
     let mut cluster =
         start_with_a_node_to_spare(&["move_bytes_per_second=256kb", "lost_after_ms=2000"]);
-    assert_eq!(cluster.redis(1).run("DEBUG POPULATE 1000 filler 500"), "OK");
-    cluster.kvctl_ok(&["compact"]);
+    // They are in the log alone, which would go at full speed.
+    let (mut redis, value) = (cluster.redis(1), "v".repeat(5000));
+    (0..100).for_each(|n| assert_eq!(redis.run(&format!("SET {n} {value}")), "OK"));
     let place = Place::find(&cluster);
     let Place { spare, leader, .. } = place;
     let before = place.finish_move(&cluster);
@@ -297,7 +298,7 @@ fn interrupted_move_is_undone_or_finished() {
     cluster.start_all();
     let after = place.finish_move(&cluster);
     assert!(after.len() == 3 && after.contains(&spare) && !after.contains(&leader), "{after:?}");
-    assert_eq!(cluster.redis(leader).run("DBSIZE"), "1000");
+    assert_eq!(cluster.redis(leader).run("DBSIZE"), "100");
 }
 
 #[test]
@@ -316,6 +317,15 @@ fn limits_on_memory_count_the_cluster_or_the_fullest_node() {
     };
     let stored = ["a", "b"].map(fill);
     assert!(stored.iter().all(|count| (50..70).contains(count)), "{stored:?}");
+    eventually("`INFO` shows the two full nodes at their limit, and not twice above it", || {
+        let is_at_limit = |id: &u64| {
+            let info = cluster.redis(*id).run("INFO memory");
+            let field = |name: &str| info.split(name).nth(1)?.lines().next()?.parse::<u64>().ok();
+            let (used, limit) = (field("used_memory:").unwrap(), field("\nmaxmemory:").unwrap());
+            (limit..limit * 3 / 2).contains(&used)
+        };
+        (cluster.ids().into_iter().filter(is_at_limit).count() == 2).then_some(())
+    });
 
     let mut redis = cluster.redis(2);
     assert_eq!(redis.run("SELECT 1;SET small 1;CONFIG SET maxmemory 4mb"), "OK, OK, OK");

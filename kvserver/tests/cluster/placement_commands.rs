@@ -167,9 +167,7 @@ fn cluster_grows_and_shrinks_by_command() {
 
     operator.ok("balance resume");
     operator.says("balance wait", "The cluster is balanced.");
-    // Database 0 has nine replicas, of which each node gets at least two.
-    let counts: Vec<u64> = serde_json::from_value(operator.nodes("replicas")).unwrap();
-    assert!(counts.iter().all(|n| *n >= 2) && counts.iter().sum::<u64>() == 12, "{counts:?}");
+    assert_eq!(operator.nodes("replicas"), json!([3, 3, 3, 3]));
     assert_eq!(operator.nodes("votes_in_root"), json!([true, true, true, false]));
     let responding = column(&operator.json("partition list")["partitions"], "responding");
     assert!(responding.as_array().unwrap().iter().all(|ids| ids[2].is_u64()), "{responding}");
@@ -179,7 +177,7 @@ fn cluster_grows_and_shrinks_by_command() {
     // The balancer's own node leaves, so the wait outlasts a change of the root's leader.
     let leaving = cluster.wait_for_leader();
     operator.fails(&format!("node forget {leaving}"), "drain");
-    operator.says(&format!("node drain {leaving} --wait"), &format!("member remove {leaving}`"));
+    operator.says(&format!("node drain {leaving} --wait"), &format!("node forget {leaving}`"));
     operator.says("node list", "up,drained");
     operator.ok("member promote 4");
     operator.ok(&format!("member remove {leaving}"));

@@ -77,7 +77,7 @@ fn describe_failure(error: &anyhow::Error) -> String {
         text += &format!(
             "kvserver: to replace it: `kvctl member remove {id}`, start it with an empty \
              directory and --join, `kvctl member add {id}`, `kvctl member promote {id}` unless \
-             it is a standby node\n"
+             it is a standby node or the cluster has partitions\n"
         );
     }
     text

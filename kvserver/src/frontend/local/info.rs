@@ -170,10 +170,22 @@ fn clients(report: &mut Report) {
     ]);
 }
 
+/// Returns the limit for `used_memory`, which counts the whole cluster. A node that has a part of
+/// the data scales its own limit, so the ratio says how full it is.
+fn maxmemory(Report { front, store, info, .. }: &Report) -> u64 {
+    let replicated = store.settings.get(Setting::MemoryBytesMax);
+    if !front.cluster.is_spread() {
+        return front.config.memory_bytes_max(replicated);
+    }
+    let scaled = u128::from(front.config.memory_bytes_max(0)) * u128::from(store.bytes);
+    let scaled = scaled.checked_div(info.machine.store_bytes.into()).unwrap_or(0);
+    let limits = [replicated, scaled.min(i64::MAX as u128) as u64];
+    limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
+}
+
 fn memory(report: &mut Report) {
     let store = report.store;
     let resident = ResidentMemory::read().bytes;
-    let limit = store.settings.get(Setting::MemoryBytesMax);
     let peak = store.peak_bytes.max(store.used_bytes());
     let percent =
         |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
@@ -185,7 +197,7 @@ fn memory(report: &mut Report) {
         ("used_memory_peak", peak),
         ("total_system_memory", system_bytes()),
         ("used_memory_scripts", store.scripts.bytes),
-        ("maxmemory", report.front.config.memory_bytes_max(limit)),
+        ("maxmemory", maxmemory(report)),
     ] {
         report.add(&[(name, &bytes), (&format!("{name}_human"), &human_size(bytes))]);
     }

@@ -115,8 +115,14 @@ impl Database {
             }
             Database::Set { database, replicas, .. } => {
                 let which = database.map_or("Every database".into(), |n| format!("Database {n}"));
+                let warning = match replicas {
+                    1 => " The loss of a node then loses its partitions for good.",
+                    2 => " A partition then stops while either of its nodes is down.",
+                    _ => "",
+                };
                 let text = format_args!(
-                    "{which} now has replicas={replicas}; `kvctl balance wait` shows the progress."
+                    "{which} now has replicas={replicas}, or one on each node if they are fewer; \
+                     `kvctl balance wait` shows the progress.{warning}"
                 );
                 return operate(cluster, Operation::SetReplicas { database, replicas }, text);
             }

@@ -107,8 +107,14 @@ fn print_section(title: &str, lines: impl Iterator<Item = String>) {
     }
 }
 
-fn summary(balanced: &Overview) -> &'static str {
-    if balanced.partitions.is_empty() { NO_LAYOUT } else { BALANCED }
+fn summary(balanced: &Overview) -> String {
+    match balanced.missing_replicas() {
+        _ if balanced.partitions.is_empty() => NO_LAYOUT.into(),
+        0 => BALANCED.into(),
+        missing => format!(
+            "No step is planned, but replicas are missing: {missing}. `kvctl doctor` says why."
+        ),
+    }
 }
 
 fn wait(cluster: &Cluster) -> Result<ExitCode> {

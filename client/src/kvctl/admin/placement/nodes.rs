@@ -43,8 +43,8 @@ The node passes its replicas, and its vote in the root, to other nodes. Each par
 replicas meanwhile, and the node serves its clients throughout. The cluster refuses at once if the
 other nodes are too few, or lack the space.
 
-  kvctl node drain 2 --wait && kvctl member remove 2    shrinks the cluster
-  kvctl node drain 2 --cancel                           lets the node have replicas again
+  kvctl node drain 2 --wait && kvctl node forget 2    shrinks the cluster
+  kvctl node drain 2 --cancel                         lets the node have replicas again
 
 It is safe to interrupt the command, and to repeat it. A restart needs no drain. For a node that is
 gone for good, see `kvctl node forget --help`.";
@@ -87,7 +87,7 @@ pub enum Node {
         #[arg(long, conflicts_with = "wait")]
         cancel: bool,
     },
-    /// Remove a node that is gone for good, and make its replicas again.
+    /// Remove a node that is drained, or one that is gone for good, whose replicas are made again.
     #[command(after_help = FORGET_HELP)]
     Forget {
         /// The member's id, as in `kvctl node list`.
@@ -177,7 +177,7 @@ fn drain_and_wait(cluster: &Cluster, id: u64) -> Result<ExitCode> {
     watch.until(version, &afterwards, |overview| examine_drain(overview, id))?;
     watch.progress.report(
         json!({ "version": version, "node_id": id, "is_drained": true }),
-        format_args!("Node {id} is drained. Remove it with `kvctl member remove {id}`."),
+        format_args!("Node {id} is drained. Remove it with `kvctl node forget {id}`."),
     );
     Ok(ExitCode::SUCCESS)
 }
