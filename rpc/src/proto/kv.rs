@@ -37,12 +37,14 @@ pub struct BatchRequest {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+#[doc(hidden)]
 pub struct BundleRequest {
     #[prost(bytes = "bytes", repeated, tag = 1)]
     pub requests: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+#[doc(hidden)]
 pub struct BundleResponse {
     #[prost(bytes = "bytes", repeated, tag = 1)]
     pub responses: Vec<Bytes>,
@@ -185,6 +187,7 @@ pub struct BackupResponse {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
+#[doc(hidden)]
 pub struct CommittedRequest {
     #[prost(uint64, optional, tag = 1)]
     pub after: Option<u64>,
@@ -201,6 +204,7 @@ pub struct CommittedRequest {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+#[doc(hidden)]
 pub struct CommittedResponse {
     #[prost(bytes = "bytes", tag = 1)]
     pub cluster_id: Bytes,
