@@ -859,6 +859,15 @@ impl<M: StateMachine> GroupHandle<M> {
         self.incoming.begin(header).inspect_err(|error| self.note_refusal(&header, 0, error))
     }
 
+    /// Syncs the rest of the incoming snapshot in small pieces. That is slower, and delays the logs
+    /// of other groups on this disk less.
+    ///
+    /// # Blocking
+    /// While a chunk is written.
+    pub fn sync_snapshot_often(&self) {
+        self.incoming.sync_often();
+    }
+
     fn note_refusal(&self, header: &SnapshotHeader, stored: u64, error: &IncomingError) {
         if matches!(error, IncomingError::Snapshot(SnapshotError::NoSpace { .. })) {
             self.shared.receives_snapshot.store(false, Ordering::Relaxed);

@@ -90,6 +90,10 @@ impl Incoming {
         Ok(0)
     }
 
+    pub fn sync_often(&self) {
+        self.lock().transfer.iter_mut().for_each(|transfer| transfer.receiver.sync_often());
+    }
+
     /// Returns the next expected offset.
     pub fn chunk(
         &self,

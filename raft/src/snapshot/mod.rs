@@ -75,6 +75,8 @@ const SYNC_EVERY_BYTES: u64 = 8 << 20;
 /// On a 1 GB/s disk this gives 130 MB/s, and lowers the p99.9 of log syncs from 11 ms to 1.4 ms.
 const BACKGROUND_SYNC_EVERY_BYTES: u64 = 512 << 10;
 const BACKGROUND_PAUSE: u32 = 4;
+/// See [`SnapshotReceiver::sync_often`]. Its sync takes about as long as one of the log.
+const PIECE_BYTES: usize = 256 << 10;
 /// Keeps a stalled sync from causing a much longer pause.
 const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -171,7 +173,8 @@ impl SnapshotStore {
 
     /// Starts to receive a peer's snapshot file of `total_bytes`.
     pub fn receive(&self, meta: SnapshotMeta, total_bytes: u64) -> Result<SnapshotReceiver> {
-        Ok(SnapshotReceiver { draft: self.draft(meta)?, total_bytes, identity: self.identity })
+        let draft = self.draft(meta)?;
+        Ok(SnapshotReceiver { draft, total_bytes, identity: self.identity, syncs_often: false })
     }
 
     /// Lists the snapshots, newest first, without verifying them.
@@ -608,6 +611,7 @@ pub struct SnapshotReceiver {
     draft: Draft,
     total_bytes: u64,
     identity: Identity,
+    syncs_often: bool,
 }
 
 impl SnapshotReceiver {
@@ -634,9 +638,21 @@ impl SnapshotReceiver {
                 let reason = format!("it exceeds the announced {} bytes", self.total_bytes);
                 return Err(self.bad_transfer(reason));
             }
-            self.draft.write(bytes)?;
+            if self.syncs_often {
+                for piece in bytes.chunks(PIECE_BYTES) {
+                    self.draft.write(piece)?;
+                    self.draft.attempt(|draft| Ok(draft.sync()?))?;
+                }
+            } else {
+                self.draft.write(bytes)?;
+            }
         }
         Ok(self.draft.bytes)
+    }
+
+    /// Syncs the later chunks in small pieces, which is slower and delays other files' syncs less.
+    pub(crate) fn sync_often(&mut self) {
+        self.syncs_often = true;
     }
 
     /// Reads and verifies the file, makes it durable, and returns position, members and path.

@@ -201,11 +201,13 @@ fn send_chunk(
     client.call(method, proto::encode(&request), CHUNK_TIMEOUT, UNTRACED)
 }
 
-/// Stores a chunk from `sender`, which is `None` for a client. Blocks for the disk.
+/// Stores a chunk from `sender`, which is `None` for a client. Blocks for the disk. A copy for
+/// a new replica yields the disk to those that serve.
 pub(crate) fn receive_snapshot_chunk(
     group: &RaftGroup,
     sender: Option<NodeId>,
     chunk: &SnapshotChunkRequest,
+    is_copy: bool,
 ) -> Result<SnapshotChunkResponse, Status> {
     let bad = |problem: &str| Status::new(StatusCode::BadRequest, problem);
     if sender != Some(chunk.from) {
@@ -227,7 +229,7 @@ pub(crate) fn receive_snapshot_chunk(
         // The last response was lost, or the log has caught up meanwhile.
         return Ok(SnapshotChunkResponse { term, next_offset: 0, accepted: true });
     }
-    store(group, &header, chunk, term).map_err(|error| {
+    store(group, &header, chunk, term, is_copy).map_err(|error| {
         log::warn!("the snapshot from node {} is rejected: {error}", chunk.from);
         Status::new(StatusCode::Failed, error.to_string())
     })
@@ -238,8 +240,12 @@ fn store(
     header: &SnapshotHeader,
     chunk: &SnapshotChunkRequest,
     term: Term,
+    is_copy: bool,
 ) -> Result<SnapshotChunkResponse, IncomingError> {
     let mut next_offset = group.begin_snapshot(*header)?;
+    if is_copy {
+        group.sync_snapshot_often();
+    }
     if next_offset == chunk.offset && !chunk.data.is_empty() {
         next_offset = group.snapshot_chunk(header, chunk.offset, &chunk.data, chunk.data_crc)?;
     }

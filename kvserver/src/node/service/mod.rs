@@ -222,7 +222,10 @@ impl Handler for Service {
                 ))
             }
             (Method::RAFT_SNAPSHOT_CHUNK, _) => {
-                Ok(proto::encode(&receive_snapshot_chunk(group, node, &proto::decode(body)?)?))
+                let Shared { partition, members, id, .. } = shared;
+                let is_copy = !partition.group.is_root() && !members.get().is_voter(*id);
+                let chunk = proto::decode(body)?;
+                Ok(proto::encode(&receive_snapshot_chunk(group, node, &chunk, is_copy)?))
             }
             (method, _) => {
                 Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
