@@ -31,6 +31,8 @@ use crate::node::oneshot;
 
 /// The interval of log lines while a snapshot loads.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The load of a snapshot offers its core to other threads this often.
+const YIELD_BYTES: u64 = 128 << 10;
 /// The cost of a batch beyond that of its calls.
 const BATCH_COST: usize = 1;
 /// A script pauses by itself if it takes much longer than this.
@@ -404,7 +406,12 @@ impl ProgressLog<'_> {
 impl Read for ProgressLog<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.content.read(out)?;
+        let before = self.bytes;
         self.bytes += count as u64;
+        if before / YIELD_BYTES != self.bytes / YIELD_BYTES {
+            // A worker that shares the core would otherwise wait for a whole time slice.
+            std::thread::yield_now();
+        }
         if self.logged_at.elapsed() >= PROGRESS_INTERVAL {
             self.logged_at = Instant::now();
             log::info!("loading a snapshot: {} MiB so far", self.mib());
