@@ -349,3 +349,25 @@ fn learner_that_was_forgotten_while_away_exits_when_it_returns() {
     cluster.start_node(4);
     assert_eq!(cluster.wait_for_node(4).code(), Some(3));
 }
+
+/// A power loss can undo the deletion of the directory, and keep that of its marker.
+#[test]
+fn start_deletes_what_is_left_of_a_group_that_has_split() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
+    cluster.start_all();
+    cluster.wait_for_all_features();
+    cluster.kvctl_ok(&["database", "split", "0"]);
+    let before = groups_on_disk(&cluster, 1);
+    cluster.kvctl_ok(&["database", "split", "0", "--into", "2"]);
+    let parent = eventually("the node has deleted the parent", || {
+        let parent = before.difference(&groups_on_disk(&cluster, 1)).next().copied()?;
+        let names = fs::read_dir(cluster.node_dir(1)).unwrap().flatten().map(|it| it.file_name());
+        let markers = names.filter(|name| name.to_string_lossy().starts_with("partition-"));
+        (markers.count() == 3).then_some(parent)
+    });
+    cluster.kill_all();
+    fs::create_dir_all(cluster.node_dir(1).join(format!("group-{parent}/wal"))).unwrap();
+    cluster.start_all();
+    assert_eq!(cluster.redis(1).run("DBSIZE"), "0");
+    assert!(!groups_on_disk(&cluster, 1).contains(&parent));
+}

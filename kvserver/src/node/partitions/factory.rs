@@ -169,6 +169,10 @@ impl Factory {
                 }
             }
         }
+        // A power loss may keep the removal of a marker, and undo that of the directory.
+        for group in found.retired.iter().filter(|group| files::group_dir(dir, **group).exists()) {
+            files::retire(dir, *group).map_err(system_error)?;
+        }
         for (group, epoch) in &found.vacated {
             if !found.epochs.contains_key(group) {
                 files::vacate(dir, *group, *epoch).map_err(system_error)?;
