@@ -129,7 +129,8 @@ impl Gateway {
     /// entries.
     fn may_have_split(router: &Router, index: u64) -> bool {
         let gauges = router.gauges().current();
-        if router.applied() >= index || gauges.level() < features::PARTITIONS {
+        // Not the cluster's level: a new node is at the first one until it has caught up.
+        if router.applied() >= index || router.root().levels.lowest_known() < features::PARTITIONS {
             return gauges.placement().is_sealed();
         }
         let batch = Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() };

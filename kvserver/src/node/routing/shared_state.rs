@@ -15,6 +15,7 @@ use super::dispatch::{Dispatcher, changes_shared};
 use crate::frontend::{ClientSession, IsWanted};
 use crate::node::replica::visit;
 use crate::node::request::Replica;
+use crate::node::shared::Shared;
 
 impl Dispatcher {
     /// Returns the outcome of a batch that the root has run, once the partitions have its changes.
@@ -25,12 +26,12 @@ impl Dispatcher {
         request: &Request<Batch>,
         is_wanted: IsWanted,
     ) -> Result<Outcome, ExecuteFailure> {
-        let gauges = &self.replicas.root().shared.gauges;
-        let may_be_split =
-            self.replicas.routes().is_split() || gauges.level() >= features::PARTITIONS;
+        let Shared { gauges, levels, .. } = &*self.replicas.root().shared;
         if request.read_only
-            || !may_be_split
             || !changes_shared(&request.commands)
+            // A new node is at the first level until it has caught up.
+            || (!self.replicas.routes().is_split()
+                && gauges.level().max(levels.lowest_known()) < features::PARTITIONS)
             || planted(Bug::SharedChangeNotAwaited)
         {
             return Ok(outcome);
