@@ -53,6 +53,8 @@ impl Traffic {
     }
 
     pub(crate) fn fail(&self, text: String) {
+        // So that the timeline says when.
+        log::error!("{text}");
         lock(&self.invalid_replies).push(text);
     }
 }

@@ -32,11 +32,21 @@ fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'stati
         let mut in_doubt = lock(&cluster.operator);
         if !cluster.faults_ended() {
             // Only forced changes reach the log of a leader that is cut off, and test Raft there.
-            let is_forced = cluster.world.random("operator").chance(0.75);
+            let is_forced =
+                cluster.world.random("operator").chance(0.75) && !is_force_unsafe(&cluster);
             let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT).with_force(is_forced);
             act(&mut Work { cluster: &cluster, operator, in_doubt: &mut in_doubt });
         }
     });
+}
+
+/// Whether a forced change could leave no majority: the balancer may replace voters while the
+/// request is on its way, and some node cannot take part in the new majority.
+fn is_force_unsafe(cluster: &Cluster) -> bool {
+    let is_missing = |member: &Arc<Member>| member.is_gone.load(Relaxed);
+    let is_damaged = |member: &Arc<Member>| !cluster.is_healthy(member);
+    cluster.placement.is_some()
+        && (cluster.members.iter().any(is_missing) || cluster.working().into_iter().any(is_damaged))
 }
 
 impl Work<'_> {

@@ -11,6 +11,9 @@ use squall_sim::{Random, World};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+/// One second, on a clock that may be slow.
+const USERS_CONFIRMED_FOR: Duration = Duration::from_millis(1200);
+
 /// Probes random nodes until the run stops. Returns whether the key `lasting` was set.
 pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool {
     let mut random = world.random("probes");
@@ -97,7 +100,8 @@ fn load_function(
     cmd("FUNCTION").arg("DELETE").arg(name).exec(connection)
 }
 
-/// After `OK` a user that has lost a command runs it in no partition, at no node.
+/// After `OK` a user that has lost a command runs it in no partition. A node that the change has
+/// not reached may rely on its last confirmation of the users, for one second.
 fn revoke_user(
     traffic: &Traffic,
     connection: &mut Connection,
@@ -108,7 +112,12 @@ fn revoke_user(
     cmd("AUTH").arg(&user).arg("word").exec(&mut other)?;
     cmd("ACL").arg(("SETUSER", &user, "-set")).exec(connection)?;
     for key in SPREAD_KEYS {
-        if cmd("SET").arg(key).arg(1).exec(&mut other).is_ok() {
+        let mut may_write = || cmd("SET").arg(key).arg(1).exec(&mut other).is_ok();
+        if !may_write() {
+            continue;
+        }
+        std::thread::sleep(USERS_CONFIRMED_FOR);
+        if may_write() {
             traffic.fail(format!("user {user} has written {key} after it lost the permission"));
         }
     }
