@@ -84,7 +84,11 @@ class GrowingCluster(Cluster):
 
     def lose(self, node: int) -> None:
         def is_replaced() -> bool:
-            nodes = json.loads(self.kvctl("node list --json"))["nodes"]
+            try:
+                nodes = json.loads(self.kvctl("node list --json"))["nodes"]
+            except CheckError:
+                # The root elects a leader.
+                return False
             return any(view["id"] == node and view["replicas"] == 0 for view in nodes)
 
         self.kill(node)
