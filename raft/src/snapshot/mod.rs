@@ -641,7 +641,7 @@ impl SnapshotReceiver {
             if self.syncs_often {
                 for piece in bytes.chunks(PIECE_BYTES) {
                     self.draft.write(piece)?;
-                    self.draft.attempt(|draft| Ok(draft.sync()?))?;
+                    self.draft.attempt(Draft::sync)?;
                 }
             } else {
                 self.draft.write(bytes)?;
