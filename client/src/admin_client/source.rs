@@ -273,7 +273,9 @@ impl Source for ClusterSource {
             return Err(ArchiveError::Source(format!("node {id} lacks entry {index_min}")));
         }
         self.leader = None;
-        let time_ms = self.read_log(LogRequest::END)?.until_ms;
+        let LogPiece { confirmed, until_ms: time_ms, .. } = self.read_log(LogRequest::END)?;
+        // Only a leader knows the time. A partition that has split meanwhile has none.
+        confirmed.ok_or_else(no_leader)?;
         let request = BackupRequest { backup_id, offset: 0, any_node: true };
         let content = Chunks {
             source: self,
