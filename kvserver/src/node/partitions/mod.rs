@@ -49,6 +49,7 @@ use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_client::config::ServerSettings;
 use squall_hook::spawn_named;
 use squall_raft::RaftError;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Role;
 
 use self::balance::Balancer;
@@ -120,7 +121,10 @@ impl Partitions {
         // The partitions need the root's members, which its Raft loop reports first of all.
         let _ = partitions.replicas.root().shared.group.status();
         let saved;
-        (saved, inventory.stored) = inventory.stored.into_iter().partition(Stored::has_snapshot);
+        let has_state = |stored: &Stored| {
+            stored.has_snapshot() || (planted(Bug::ChildStartsEmpty) && stored.has_run())
+        };
+        (saved, inventory.stored) = inventory.stored.into_iter().partition(has_state);
         let start = |stored| partitions.factory.start(stored, None, Backlog::serving());
         let mut result = Ok(());
         for started in in_parallel(saved, &|| true, |stored, _| start(stored)) {
