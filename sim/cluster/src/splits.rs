@@ -36,20 +36,19 @@ pub fn split(cluster: &Arc<Cluster>, database: u8, count: usize) {
 }
 
 /// Requires that each node with power writes and reads keys within `limit`, in all partitions that
-/// have a majority with power.
+/// have a majority with power. Each has that time for itself, since they are tried in turn.
 pub fn expect_service(cluster: &Cluster, limit: Duration) {
-    let until = cluster.world.now() + limit;
     for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
+        let (id, until) = (member.id, cluster.world.now() + limit);
         while let Err(error) = use_all_partitions(cluster, member) {
             if cluster.world.now() > until {
-                let id = member.id;
                 return cluster.fail(format!("node {id} serves no keys for {limit:?}: {error}"));
             }
             std::thread::sleep(POLL);
         }
-    }
-    if cluster.world.now() > until {
-        cluster.fail(format!("the nodes took more than {limit:?} to serve keys"));
+        if cluster.world.now() > until {
+            return cluster.fail(format!("node {id} took more than {limit:?} to serve keys"));
+        }
     }
 }
 
