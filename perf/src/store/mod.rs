@@ -278,7 +278,7 @@ fn present(
     results.add_to(&mut figures);
     let measured = results.tables();
     measured.iter().rev().for_each(|table| session.arguments.say(&table.to_string()));
-    let summaries = measured.into_iter().chain([tables::run(&figures)]).collect();
+    let summaries = measured.into_iter().chain([results.ratios(), tables::run(&figures)]).collect();
     Ok(Measured { figures, summaries, outcome })
 }
 

@@ -323,8 +323,9 @@ mod tests {
         for table in super::super::partitions::Results::default().tables() {
             assert!(table.replace_in(&read("perf/partitions.md")).is_some(), "{table:?}");
         }
-        let [goals, _, figures, _] = super::super::partitions::Results::default().tables();
-        for table in [goals, figures, run(&Value::Null)] {
+        let results = super::super::partitions::Results::default();
+        let [_, _, figures, _] = results.tables();
+        for table in [results.ratios(), figures, run(&Value::Null)] {
             assert!(table.replace_in(&read("perf/placement.md")).is_some(), "{table:?}");
         }
         for path in ["README.md", "README.zh-CN.md"] {

@@ -46,7 +46,15 @@ impl Results {
         self.verdicts.push(Verdict { what: what.into(), target, limit, measured, met });
     }
 
-    /// Returns the tables of `perf/partitions.md`. `perf/placement.md` has the first and the third.
+    /// Returns the ratios without their goals, for `perf/placement.md`.
+    pub fn ratios(&self) -> Table {
+        let row = |Verdict { what, measured, .. }: &Verdict| {
+            vec![what.clone(), number(measured.median), measured.range()]
+        };
+        Table::new(&["comparison", "median", "min-max"], self.verdicts.iter().map(row))
+    }
+
+    /// Returns the tables of `perf/partitions.md`. `perf/placement.md` has the third.
     pub fn tables(&self) -> [Table; 4] {
         let verdict = |Verdict { what, target, measured, met, .. }: &Verdict| {
             let met = if *met { "met" } else { "missed" };
