@@ -129,8 +129,7 @@ impl Gateway {
     /// entries.
     fn may_have_split(router: &Router, index: u64) -> bool {
         let gauges = router.gauges().current();
-        // Not the cluster's level: a new node is at the first one until it has caught up.
-        if router.applied() >= index || router.root().levels.lowest_known() < features::PARTITIONS {
+        if router.applied() >= index || !router.root().may_have_partitions() {
             return gauges.placement().is_sealed();
         }
         let batch = Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_api::features;
 use squall_api::partitions::{GroupId, Partition};
 use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
@@ -93,6 +94,12 @@ impl Shared {
     /// Returns the leader that this node knows, which may have been replaced.
     pub fn leader(&self) -> Option<NodeId> {
         self.group.leader()
+    }
+
+    /// Whether the cluster's feature level may admit partitions. A new node is at the first level
+    /// until it has caught up, so the levels of its peers count, too.
+    pub fn may_have_partitions(&self) -> bool {
+        self.gauges.level().max(self.levels.lowest_known()) >= features::PARTITIONS
     }
 
     pub fn is_leader(&self) -> bool {

@@ -864,6 +864,7 @@ impl<M: StateMachine> GroupHandle<M> {
     ///
     /// # Blocking
     /// While a chunk is written.
+    #[doc(hidden)]
     pub fn sync_snapshot_often(&self) {
         self.incoming.sync_often();
     }

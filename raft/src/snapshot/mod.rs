@@ -75,10 +75,10 @@ const SYNC_EVERY_BYTES: u64 = 8 << 20;
 /// On a 1 GB/s disk this gives 130 MB/s, and lowers the p99.9 of log syncs from 11 ms to 1.4 ms.
 const BACKGROUND_SYNC_EVERY_BYTES: u64 = 512 << 10;
 const BACKGROUND_PAUSE: u32 = 4;
-/// See [`SnapshotReceiver::sync_often`]. Its sync takes about as long as one of the log.
-const PIECE_BYTES: usize = 256 << 10;
 /// Keeps a stalled sync from causing a much longer pause.
 const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// See [`SnapshotReceiver::sync_often`]. Its sync takes about as long as one of the log.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// Sizes of snapshot files.
 #[derive(Debug, Clone, Copy)]

@@ -40,23 +40,32 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
         }
         trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
+    let reply = trailing.remove(first);
     // The events of the Sentinel port are not in the log.
-    if client.port != Port::Sentinel {
-        // A connection that has waited in vain does not wait again.
-        let wait = if subscriptions.incomplete.is_empty() { LEADER_WAIT } else { Duration::ZERO };
-        if front.cluster.report_committed(began + wait, &|entry| start.record(entry)) {
-            start.complete();
-        } else {
-            // The others belong to subscriptions that have ended.
-            subscriptions.incomplete.retain(|earlier| Arc::strong_count(earlier) > 1);
-            subscriptions.incomplete.push(start.clone());
-        }
+    if connection.client.port != Port::Sentinel {
+        find_start(connection, &start);
     }
-    if began.elapsed() < promise {
-        std::thread::sleep(promise.saturating_sub(began.elapsed()));
+    let promise_left = promise.saturating_sub(began.elapsed());
+    if !promise_left.is_zero() {
+        std::thread::sleep(promise_left);
     }
     start.confirm();
-    Ok(trailing.remove(first))
+    Ok(reply)
+}
+
+/// Waits for the commit indexes, and leaves those that it lacks to `Connection::join_log`. A
+/// connection that has waited in vain does not wait again.
+fn find_start(connection: &mut Connection, start: &Arc<LogStart>) {
+    let incomplete = &mut connection.subscriptions.incomplete;
+    let wait = if incomplete.is_empty() { LEADER_WAIT } else { Duration::ZERO };
+    let record = |entry| start.record(entry);
+    if connection.front.cluster.report_committed(Instant::now() + wait, &record) {
+        start.complete();
+    } else {
+        let has_subscriptions = |earlier: &Arc<LogStart>| Arc::strong_count(earlier) > 1;
+        incomplete.retain(has_subscriptions);
+        incomplete.push(start.clone());
+    }
 }
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]` and `SUNSUBSCRIBE [channel...]`

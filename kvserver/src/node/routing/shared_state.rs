@@ -4,7 +4,6 @@
 //! partition has the change. If it fails, each partition's leader copies them from its own root.
 
 use bytes::Bytes;
-use squall_api::features;
 use squall_api::partitions::DatabaseSet;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
@@ -15,7 +14,6 @@ use super::dispatch::{Dispatcher, changes_shared};
 use crate::frontend::{ClientSession, IsWanted};
 use crate::node::replica::visit;
 use crate::node::request::Replica;
-use crate::node::shared::Shared;
 
 impl Dispatcher {
     /// Returns the outcome of a batch that the root has run, once the partitions have its changes.
@@ -26,19 +24,18 @@ impl Dispatcher {
         request: &Request<Batch>,
         is_wanted: IsWanted,
     ) -> Result<Outcome, ExecuteFailure> {
-        let Shared { gauges, levels, .. } = &*self.replicas.root().shared;
+        let root = &self.replicas.root().shared;
+        let may_be_split = || self.replicas.routes().is_split() || root.may_have_partitions();
         if request.read_only
             || !changes_shared(&request.commands)
-            // A new node is at the first level until it has caught up.
-            || (!self.replicas.routes().is_split()
-                && gauges.level().max(levels.lowest_known()) < features::PARTITIONS)
+            || !may_be_split()
             || planted(Bug::SharedChangeNotAwaited)
         {
             return Ok(outcome);
         }
         match self.share(session, is_wanted) {
             Err(failure)
-                if self.replicas.routes().is_split() || !gauges.placement().is_unsplit() =>
+                if self.replicas.routes().is_split() || !root.gauges.placement().is_unsplit() =>
             {
                 let reason = format!("some partitions may lack the change so far: {failure}");
                 Err(ExecuteFailure::Indefinite(reason))
