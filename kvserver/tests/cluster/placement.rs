@@ -322,7 +322,9 @@ fn limits_on_memory_count_the_cluster_or_the_fullest_node() {
             let info = cluster.redis(*id).run("INFO memory");
             let field = |name: &str| info.split(name).nth(1)?.lines().next()?.parse::<u64>().ok();
             let (used, limit) = (field("used_memory:").unwrap(), field("\nmaxmemory:").unwrap());
-            (limit..limit * 3 / 2).contains(&used)
+            // Until the reports arrive, a node counts only its own partition.
+            let counts_both = used > 50_000 * stored.iter().sum::<usize>() as u64;
+            counts_both && (limit..limit * 3 / 2).contains(&used)
         };
         (cluster.ids().into_iter().filter(is_at_limit).count() == 2).then_some(())
     });
