@@ -69,7 +69,7 @@ impl Archiver {
         let mut source = source_of(group);
         let result = self.stopping_on_panic(|| {
             let child = self.open_child(group, &mut source)?;
-            let snapshots = || child.keep_snapshots(&mut source_of(group));
+            let snapshots = || child.keep_snapshots_under(self, &mut source_of(group));
             thread::scope(|scope| {
                 scope.spawn(|| self.stopping_on_panic(|| child.upload_log()));
                 scope.spawn(|| self.stopping_on_panic(snapshots));

@@ -1,5 +1,8 @@
 //! Deletes the snapshots that are not kept, and the log before the oldest one that is.
 //!
+//! The present is the newest time that all groups can restore. So a group that falls behind holds
+//! the others back, and that time stays restorable.
+//!
 //! The state that a partition has inherited counts as its first snapshot. As long as that is kept,
 //! so is what the parent needs to reach its seal. The root's archiver deletes the retired groups.
 
@@ -67,6 +70,14 @@ impl Retention {
     }
 }
 
+/// How a pass of the retention has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    Complete,
+    /// A snapshot stays only until the other groups have reached the next one.
+    HeldBack,
+}
+
 /// One wrong clock, the cluster's or this host's, deletes nothing early.
 fn now_ms(newest_ms: Option<u64>) -> u64 {
     let own_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
@@ -74,17 +85,20 @@ fn now_ms(newest_ms: Option<u64>) -> u64 {
 }
 
 impl Archiver {
-    pub(super) fn apply_retention(&self) -> Result<(), ArchiveError> {
+    pub(super) fn apply_retention(&self, root: &Archiver) -> Result<Pass, ArchiveError> {
         let bucket = &self.archive.bucket;
         let mut catalog = self.reload_catalog()?;
         if self.end().is_some() {
-            return Ok(());
+            return Ok(Pass::Complete);
         }
         if let Some(origin) = self.splits.origin_of(self.archive.group) {
             catalog.inherit(origin);
         }
         let snapshots = catalog.snapshots();
-        let mut expired = self.schedule.retention.expired(snapshots, now_ms(catalog.newest_ms()));
+        let expired_at = |newest_ms| self.schedule.retention.expired(snapshots, now_ms(newest_ms));
+        let expired_alone = expired_at(catalog.newest_ms());
+        let mut expired = expired_alone.min(expired_at(root.status().newest_ms));
+        let pass = if expired < expired_alone { Pass::HeldBack } else { Pass::Complete };
         if let Some(seal) = self.splits.seal_of(self.archive.group)
             && !snapshots.is_empty()
         {
@@ -98,7 +112,7 @@ impl Archiver {
                 expired = last;
             }
         }
-        let Some(oldest) = snapshots.get(expired) else { return Ok(()) };
+        let Some(oldest) = snapshots.get(expired) else { return Ok(pass) };
         if expired > 0 {
             self.read_back(oldest.name)?;
         }
@@ -117,7 +131,7 @@ impl Archiver {
         for folder in self.archive.folders() {
             bucket.remove_abandoned(&folder, ABANDONED_AFTER)?;
         }
-        Ok(())
+        Ok(pass)
     }
 
     /// Precedes the deletion of older snapshots, which may be the only ones that restore.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use squall_raft_core::types::Index;
 
+use super::retention::Pass;
 use super::{Archiver, RETRY_PAUSE, Snapshot, Source, State, Work, lock};
 use crate::ArchiveError;
 use crate::name::SnapshotName;
@@ -24,9 +25,16 @@ impl Archiver {
     /// # Blocking
     /// Until [`Archiver::stop`], and until a node has finished the snapshot that it is taking.
     pub fn keep_snapshots(&self, source: &mut dyn Source) {
+        self.keep_snapshots_under(self, source);
+    }
+
+    /// As [`Self::keep_snapshots`], for any group. `root` knows how far the other groups are.
+    pub(super) fn keep_snapshots_under(&self, root: &Archiver, source: &mut dyn Source) {
         // The earliest times of the next attempts.
         let (mut snapshot_at, mut retention_at) = (Instant::now(), Instant::now());
         let mut backoff = RETRY_PAUSE;
+        // Grows while another group holds the retention back, because each pass lists the log.
+        let mut held_pause = RETRY_PAUSE;
         while self.is_running() {
             let now = Instant::now();
             let due = self.snapshot_due(&self.state());
@@ -40,13 +48,19 @@ impl Archiver {
                 };
                 (snapshot_at, backoff) = (Instant::now() + pause, next_backoff);
                 // Also after a failure, which may be for lack of space.
-                retention_at = now;
+                (retention_at, held_pause) = (now, RETRY_PAUSE);
             } else if now >= retention_at {
-                let result = self.apply_retention();
+                let result = self.apply_retention(root);
                 self.record(Work::Retention, &result);
-                let is_transient = result.is_err_and(|error| error.is_transient());
-                retention_at =
-                    now + if is_transient { RETENTION_RETRY } else { RETENTION_INTERVAL };
+                let pause = match result {
+                    Ok(Pass::HeldBack) => {
+                        held_pause = (2 * held_pause).min(RETENTION_INTERVAL);
+                        held_pause
+                    }
+                    Err(error) if error.is_transient() => RETENTION_RETRY,
+                    Ok(Pass::Complete) | Err(_) => RETENTION_INTERVAL,
+                };
+                retention_at = now + pause;
             } else if due.is_some() {
                 self.pause(snapshot_at.min(retention_at) - now, |_| false);
             } else {

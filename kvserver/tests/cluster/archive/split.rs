@@ -1,5 +1,6 @@
 //! An archive follows the groups through splits, and restores all of them to one time.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use squall_api::partitions::{Operation, key_slot};
@@ -252,6 +253,29 @@ fn retired_groups_age_out_and_the_slowest_group_ends_the_archive() {
     archive.refuses(&["--at", &time(until_ms + 1)], "cannot restore");
     assert_eq!(archive.restore_counters(&[]), (6, vec![3; COUNTERS]));
     assert_eq!(archive.restore_counters(&["--uneven"]), (6, vec![4; COUNTERS]));
+}
+
+#[test]
+fn retention_keeps_the_last_time_of_a_partition_that_is_lost() {
+    let settings = ["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"];
+    let (mut cluster, archive) = (Cluster::prepare(&settings), Archive::plain());
+    cluster.start_all();
+    wait_for_balance(&cluster);
+    let options = [OFTEN, &["--snapshot-every", "200ms", "--keep-snapshots", "1"]].concat();
+    let _archiver = archive.start(&cluster, &options);
+    count(&cluster);
+    archive.wait_for_present();
+
+    let partitions = admin(&cluster).overview().unwrap().partitions;
+    let lost = partitions[0].seats[0].node;
+    let other = partitions.iter().find(|view| view.seats[0].node != lost).unwrap().partition.group;
+    cluster.kill_node(lost);
+    let mut snapshots = BTreeSet::new();
+    eventually("another partition has stored several more snapshots", || {
+        snapshots.extend(archive.objects(&format!("snapshots-{other}")));
+        (snapshots.len() > 8).then_some(())
+    });
+    assert_eq!(archive.restore_counters(&[]), (4, vec![1; COUNTERS]));
 }
 
 #[test]

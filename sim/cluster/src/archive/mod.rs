@@ -159,6 +159,9 @@ impl Backups {
             // The gap from a fault lasts until the next snapshot, which may follow the present.
             if may_be_in_gap && self.is_beyond(present) {
                 (present, may_be_in_gap) = (now(), false);
+            } else if self.begins_after(present) {
+                // A short retention has deleted it between two attempts.
+                present = now();
             }
             if self.world.now() > until {
                 self.fail(format!("the archive lags {CATCH_UP_MAX:?} after the faults: {error}"));
@@ -203,6 +206,13 @@ impl Backups {
         let lineage = self.open(self.bucket.objects()).lineage(None);
         let newest_ms = lineage.ok().and_then(|lineage| lineage.newest_ms());
         matches!((point, newest_ms), (Point::At(ms), Some(newest_ms)) if newest_ms > ms)
+    }
+
+    /// Whether the archive can restore only later times than `point`.
+    fn begins_after(&self, point: Point) -> bool {
+        let lineage = self.open(self.bucket.objects()).lineage(None);
+        let oldest_ms = lineage.ok().and_then(|lineage| Some(*lineage.times_ms().first()?.start()));
+        matches!((point, oldest_ms), (Point::At(ms), Some(oldest_ms)) if oldest_ms > ms)
     }
 
     fn open(&self, objects: Objects) -> Archive {

@@ -95,7 +95,8 @@ impl Restorer {
         if self.clocks == Clocks::Faulty {
             return Ok(());
         }
-        // Each group counts the age from its own end.
+        let stays_restorable = earlier.newest_ms().is_none() || later.newest_ms().is_some();
+        ensure!(stays_restorable || self.had_two_archivers, "no time is left that all groups have");
         let catalogs = earlier.catalogs().chain(later.catalogs());
         let newest_ms = catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max().unwrap_or(0);
         let oldest_ms = newest_ms.saturating_sub(self.retention.age.as_millis() as u64);
