@@ -105,6 +105,8 @@ impl Router {
             }
             failures.record(&failed)?;
             if started.elapsed() >= timeout {
+                // This node might use up the time of every request.
+                self.target = (self.target + 1) % self.nodes.len();
                 return Err(failures.into_timeout(failed.failure, started.elapsed()));
             }
             let hint = match failed.failure {
@@ -244,6 +246,19 @@ mod tests {
         assert!(matches!(failures.record(&expired), Err(KvClientError::Uncertain(_))));
         let timeout = failures.into_timeout(ExecuteFailure::Stopped, Duration::ZERO);
         assert!(matches!(timeout, KvClientError::Uncertain(_)));
+    }
+
+    #[test]
+    fn node_that_has_used_up_a_timeout_does_not_get_the_next_request() {
+        let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let mut config = ClusterConfig::default_cluster(2, 1).unwrap();
+        for (node, listener) in config.nodes.iter_mut().zip(&silent) {
+            node.rpc_port = listener.local_addr().unwrap().port();
+        }
+        let mut router = Router::new(&config).unwrap();
+        let mut request = Request::of(None, Vec::new());
+        assert!(router.execute(&mut request, Duration::from_millis(20)).is_err());
+        assert_eq!(router.target, 1);
     }
 
     #[test]
