@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use squall_api::partitions::{GroupId, NodeState, Operation, Overview, SeatState};
 use squall_client::admin_client::AdminClient;
+use squall_client::execute::ExecuteFailure;
+use squall_client::{KvClient, KvClientError};
 
 use crate::harness::history::Clients;
 use crate::harness::load::Load;
@@ -350,6 +352,20 @@ fn learner_that_was_forgotten_while_away_exits_when_it_returns() {
     wait_for_balance(&cluster);
     cluster.start_node(4);
     assert_eq!(cluster.wait_for_node(4).code(), Some(3));
+}
+
+#[test]
+fn node_that_is_not_added_yet_does_not_hold_a_client() {
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &[WAIT, ID, "partitions=2"]);
+    cluster.write_config_of(2, &[WAIT, ID, "partitions=2"]);
+    cluster.start_node_to_join(2);
+    let mut config = cluster.config();
+    config.nodes.retain(|node| node.id == 2);
+    let client = KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(1));
+    eventually("the node responds that it knows no leader", || match client.get("key") {
+        Err(KvClientError::NoLeader { last: ExecuteFailure::NotLeader { .. }, .. }) => Some(()),
+        _ => None,
+    });
 }
 
 /// A power loss can undo the deletion of the directory, and keep that of its marker.

@@ -19,7 +19,7 @@ use super::dispatch::Dispatcher;
 use super::merge::merge_replies;
 use super::routes::{Routes, Target};
 use crate::frontend::{BackendError, ClientSession, IsWanted};
-use crate::node::request::{ExecuteResult, lost_bundle};
+use crate::node::request::{ExecuteResult, NO_LEADER, lost_bundle};
 
 /// The client repeats a request itself, and does not tell when it leaves.
 const ALWAYS: IsWanted = &|| true;
@@ -113,6 +113,10 @@ impl Dispatcher {
         connection: &mut ClientSession,
         request: &Request<Batch>,
     ) -> ExecuteResult {
+        // This node may not be a member yet, and the client can try the others.
+        if self.awaits_first_split() && self.replicas.root().shared.leader().is_none() {
+            return Err(NO_LEADER);
+        }
         self.wait_for_first_split(request.received, ALWAYS)?;
         let mut request = request.clone();
         if request.commands.all_calls().any(|call| call.script_digest().is_some()) {

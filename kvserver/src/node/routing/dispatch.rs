@@ -153,6 +153,13 @@ impl Dispatcher {
         }
     }
 
+    #[inline]
+    pub(super) fn awaits_first_split(&self) -> bool {
+        self.starts_split
+            && !self.replicas.routes().is_split()
+            && self.replicas.root().shared.gauges.store_stats().revision == 0
+    }
+
     /// Holds a request back until a new cluster has the partitions of its configuration. Otherwise
     /// its first commands would follow other rules than all later ones.
     #[inline]
@@ -161,11 +168,7 @@ impl Dispatcher {
         since: Instant,
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
-        let root = self.replicas.root();
-        while self.starts_split
-            && !self.replicas.routes().is_split()
-            && root.shared.gauges.store_stats().revision == 0
-        {
+        while self.awaits_first_split() {
             if since.elapsed() >= self.replicas.root_router().leader_wait_timeout || !is_wanted() {
                 return Err(NO_LEADER);
             }
