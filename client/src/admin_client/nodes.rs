@@ -1,6 +1,6 @@
 //! The nodes that an `AdminClient` knows, and single calls to them. Repeats nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,23 +86,19 @@ impl Nodes {
         }
     }
 
-    /// Returns the first leader that a node names.
+    /// Returns the node that names itself as the leader, or else one that another node names.
     pub fn find_leader(&mut self) -> Result<u64, LastError> {
         let mut last = LastError::default();
-        let mut untried = Vec::from_iter(self.addresses.keys().rev().copied());
-        while let Some(id) = untried.pop() {
-            let Some(response) = self.list_members(id, &mut last) else {
-                // Its neighbours in the file may be at the same site, and cut off too.
-                untried.reverse();
-                continue;
-            };
+        let leader = search_leader(self.ids(), |id| {
+            let response = self.list_members(id, &mut last)?;
             self.learn(&response);
-            if self.addresses.contains_key(&response.leader_id) {
-                return Ok(response.leader_id);
+            let named = Some(response.leader_id).filter(|id| self.addresses.contains_key(id));
+            if named.is_none() {
+                last = LastError::new(format!("node {id} knows no leader"));
             }
-            last = LastError::new(format!("node {id} knows no leader"));
-        }
-        Err(last)
+            named
+        });
+        leader.ok_or(last)
     }
 
     /// Returns the members as node `id` knows them, or records the failure in `last`.
@@ -141,5 +137,54 @@ impl Drop for Nodes {
         for client in self.clients.values() {
             client.close();
         }
+    }
+}
+
+/// Tries each node at most once, and a named leader next. A name alone proves nothing: a learner
+/// that is cut off, or was removed meanwhile, names its last leader for ever.
+fn search_leader(ids: Vec<u64>, mut leader_at: impl FnMut(u64) -> Option<u64>) -> Option<u64> {
+    let mut untried = Vec::from_iter(ids.into_iter().rev());
+    let (mut tried, mut named) = (BTreeSet::new(), None);
+    while let Some(id) = untried.pop() {
+        if !tried.insert(id) {
+            continue;
+        }
+        match leader_at(id) {
+            Some(leader) if leader == id => return Some(id),
+            Some(leader) => {
+                named = Some(leader);
+                untried.push(leader);
+            }
+            // Its neighbours in the file may be at the same site, and cut off too.
+            None => untried.reverse(),
+        }
+    }
+    named
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the result for nodes 1 to 5, and the nodes that were tried.
+    fn search(names: &[(u64, u64)]) -> (Option<u64>, Vec<u64>) {
+        let (names, mut tried) = (BTreeMap::from_iter(names.iter().copied()), Vec::new());
+        let leader = search_leader(Vec::from_iter(1..=5), |id| {
+            tried.push(id);
+            names.get(&id).copied()
+        });
+        (leader, tried)
+    }
+
+    #[test]
+    fn search_passes_a_node_that_names_a_dead_leader() {
+        assert_eq!(search(&[(5, 1), (2, 3), (3, 3)]), (Some(3), vec![1, 5, 4, 2, 3]));
+    }
+
+    #[test]
+    fn search_follows_names_and_ends_in_a_cycle() {
+        assert_eq!(search(&[(1, 9), (9, 9)]), (Some(9), vec![1, 9]));
+        assert_eq!(search(&[(1, 2), (2, 1)]), (Some(1), vec![1, 2, 3, 5, 4]));
+        assert_eq!(search(&[]).0, None);
     }
 }
