@@ -159,6 +159,14 @@ fn collect_checks(cluster: &Cluster, number: u64, expected: &mut Expected) -> Re
                 member.poll(cluster, number, expected);
             }
         }
+        // After a restart, the leader may at first list a name with its earlier address.
+        if members.iter().any(|member| member.checks.is_empty()) {
+            for node in admin.members().into_iter().flatten().filter_map(|member| member.node) {
+                if let Some(member) = members.iter_mut().find(|own| own.node.id == node.id) {
+                    member.node = node;
+                }
+            }
+        }
         // A replica that has moved away reports nothing.
         if let Some(seats) = &mut expected.seats
             && let Some(later) = admin.seats()
