@@ -114,7 +114,7 @@ impl Dispatcher {
         request: &Request<Batch>,
     ) -> ExecuteResult {
         // This node may not be a member yet, and the client can try the others.
-        if self.awaits_first_split() && self.replicas.root().shared.leader().is_none() {
+        if self.is_before_first_split() && self.replicas.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
         self.wait_for_first_split(request.received, ALWAYS)?;

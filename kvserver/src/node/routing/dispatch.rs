@@ -154,7 +154,7 @@ impl Dispatcher {
     }
 
     #[inline]
-    pub(super) fn awaits_first_split(&self) -> bool {
+    pub(super) fn is_before_first_split(&self) -> bool {
         self.starts_split
             && !self.replicas.routes().is_split()
             && self.replicas.root().shared.gauges.store_stats().revision == 0
@@ -168,7 +168,7 @@ impl Dispatcher {
         since: Instant,
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
-        while self.awaits_first_split() {
+        while self.is_before_first_split() {
             if since.elapsed() >= self.replicas.root_router().leader_wait_timeout || !is_wanted() {
                 return Err(NO_LEADER);
             }
