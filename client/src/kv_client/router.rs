@@ -105,8 +105,8 @@ impl Router {
             }
             failures.record(&failed)?;
             if started.elapsed() >= timeout {
-                // This node might use up the time of every request.
-                self.target = (self.target + 1) % self.nodes.len();
+                // This node, or the one that it names, might use up the time of every request.
+                self.target = (search.turn + 1) % self.nodes.len();
                 return Err(failures.into_timeout(failed.failure, started.elapsed()));
             }
             let hint = match failed.failure {
@@ -231,6 +231,13 @@ impl Failures {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use squall_rpc::proto::kv::execute_error::Kind;
+    use squall_rpc::proto::kv::{ExecuteError, ExecuteResponse};
+    use squall_rpc::{CallContext, Handler, LocalIdentity, Server, ServerConfig, Status};
+
     use super::*;
 
     fn failed(failure: ExecuteFailure) -> FailedAttempt {
@@ -258,6 +265,37 @@ mod tests {
         let mut router = Router::new(&config).unwrap();
         let mut request = Request::of(None, Vec::new());
         assert!(router.execute(&mut request, Duration::from_millis(20)).is_err());
+        assert_eq!(router.target, 1);
+    }
+
+    /// A node that names the same leader for ever.
+    struct Names(u64);
+
+    impl Handler for Names {
+        fn call(&self, _: &CallContext, _: Bytes) -> Result<Bytes, Status> {
+            let (kind, leader_id) = (Kind::NotLeader.into(), self.0);
+            let error = Some(ExecuteError { kind, leader_id, ..ExecuteError::default() });
+            Ok(proto::encode(&ExecuteResponse { error, ..ExecuteResponse::default() }))
+        }
+
+        fn notify(&self, _: &CallContext, _: Bytes) {}
+    }
+
+    #[test]
+    fn node_that_has_named_a_silent_leader_does_not_get_the_next_request() {
+        let mut config = ClusterConfig::default_cluster(3, 1).unwrap();
+        let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let cluster_id = config.settings.handshake_id();
+        let identity = LocalIdentity { cluster_id, node_id: 1, feature_level: 1 };
+        let (any_port, names) = ("127.0.0.1:0".parse().unwrap(), Arc::new(Names(3)));
+        let stale = Server::bind(any_port, ServerConfig::default(), identity, names).unwrap();
+        config.nodes[0].rpc_port = stale.local_addr().port();
+        for (node, listener) in config.nodes[1..].iter_mut().zip(&silent) {
+            node.rpc_port = listener.local_addr().unwrap().port();
+        }
+        let mut router = Router::new(&config).unwrap();
+        let mut request = Request::of(None, Vec::new());
+        assert!(router.execute(&mut request, Duration::from_millis(300)).is_err());
         assert_eq!(router.target, 1);
     }
 
