@@ -1,11 +1,14 @@
 //! The output and exit codes of kvctl, on which scripts rely.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, KVCTL, Reply};
+use crate::harness::{Cluster, KVCTL, Reply, eventually, http_get};
 
 #[test]
 fn conditions_lists_and_watching_from_the_command_line() {
@@ -159,6 +162,35 @@ fn replica_comparison_reports_equal_and_missing_nodes() {
         (2, &true.into(), &false.into()),
         "{report}"
     );
+}
+
+#[test]
+fn replica_comparison_takes_no_other_node_for_a_missing_one() {
+    let mut cluster = Cluster::start(&[]);
+    let leader = eventually("a leader", || cluster.leader());
+    let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    cluster.kill_node(follower);
+    let listener = TcpListener::bind(cluster.admin_address(follower)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let (other, mut relayed) = (cluster.admin_address(leader), 0);
+    let output = thread::scope(|scope| {
+        let check = scope.spawn(|| cluster.kvctl(&["check", "--json", "--timeout", "5"]));
+        while !check.is_finished() {
+            let Ok((mut stream, _)) = listener.accept() else {
+                thread::sleep(Duration::from_millis(10));
+                continue;
+            };
+            let head = BufReader::new(&stream).lines().map_while(Result::ok);
+            head.take_while(|line| !line.is_empty()).for_each(drop);
+            let Ok((_, body)) = http_get(other, "/status") else { continue };
+            let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            relayed += u32::from(stream.write_all(reply.as_bytes()).is_ok());
+        }
+        check.join().unwrap()
+    });
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(relayed > 0);
+    assert_eq!((output.status.code(), &report["complete"]), (Some(2), &false.into()), "{report}");
 }
 
 #[test]

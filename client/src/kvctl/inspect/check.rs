@@ -189,6 +189,10 @@ impl Member {
     fn poll(&mut self, cluster: &Cluster, number: u64, expected: &mut Expected) {
         let page = cluster.get_json(&self.node, "/status").ok();
         let Some(status) = page.and_then(|page| NodeStatus::deserialize(page).ok()) else { return };
+        // Its earlier address may be that of another member now.
+        if status.node_id != self.node.id {
+            return;
+        }
         expected.partitions.extend(status.partitions.iter().map(|partition| partition.group));
         let of_partitions = status.partitions.into_iter().map(|own| (own.group, own.check));
         for (group, check) in of_partitions.chain([(ROOT, status.check)]) {
