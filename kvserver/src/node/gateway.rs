@@ -34,8 +34,6 @@ use crate::trace_parent::TraceParent;
 
 /// Longer than a leadership transfer takes with usual election timeouts.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// For a follower to apply the entries that are in flight.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// While a partition has no leader, or its children start.
 const VIEW_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -134,13 +132,11 @@ impl Gateway {
         if router.applied() >= index || !router.root().may_have_partitions() {
             return gauges.placement().is_sealed();
         }
-        // At a new node's level the read would go by names, and the leader would pass it on to the
-        // children.
-        if router.root().gauges.level() < features::TYPES {
-            let is_current = router.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT).is_ok();
-            return !is_current || gauges.placement().is_sealed();
-        }
-        let batch = Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() };
+        // Any database would do but 0. A new node would send that read by names, and the leader
+        // would pass it on to the children.
+        let calls = vec![Call::of("revision", &[])];
+        let batch = Batch { database: 1, calls, ..Batch::default() };
+        debug_assert!(batch.level() >= features::TYPES);
         let read = Request { read_only: true, ..Request::of(None, batch) };
         router.route(&read, &|| false).map_or(true, |read| BatchOutcome::is_moved(&read.replies))
     }
