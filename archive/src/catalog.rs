@@ -174,9 +174,11 @@ impl Catalog {
         self.tip.map_or(0, |tip| tip.last).max(of_snapshot)
     }
 
-    /// Returns the oldest snapshot index from which the latest state can be restored.
+    /// Returns the lowest index for the next snapshot. The log must continue it to the latest
+    /// state, and the retention may have deleted the log before the newest snapshot.
     pub(crate) fn snapshot_index_min(&self) -> Option<Index> {
-        self.stretches.last().map(|stretch| stretch.after.max(self.begun_after))
+        let newest = self.snapshots.last().map_or(0, |snapshot| snapshot.name.index);
+        self.stretches.last().map(|stretch| stretch.after.max(self.begun_after).max(newest))
     }
 
     /// Returns whether there is a log object. The archiver stores one before any snapshot.
@@ -313,6 +315,13 @@ pub(crate) mod tests {
 
     fn refusal(catalog: &Catalog, point: Point) -> String {
         catalog.locate(point).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn next_snapshot_precedes_neither_the_log_nor_the_newest_snapshot() {
+        let log = [(20, 40, 200, false)];
+        assert_eq!(catalog(&[(10, 100)], &log).snapshot_index_min(), Some(20));
+        assert_eq!(catalog(&[(25, 100), (30, 150)], &log).snapshot_index_min(), Some(30));
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl Archiver {
         }
     }
 
-    /// If a snapshot is due, returns the entry from which the log could continue it.
+    /// If a snapshot is due, returns the entry that it must include.
     pub(super) fn snapshot_due(&self, state: &State) -> Option<Index> {
         let catalog = &state.catalog;
         let (index_min, now_ms) = (catalog.snapshot_index_min()?, catalog.tip?.until_ms);
