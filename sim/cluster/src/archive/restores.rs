@@ -97,9 +97,14 @@ impl Restorer {
         }
         let stays_restorable = earlier.newest_ms().is_none() || later.newest_ms().is_some();
         ensure!(stays_restorable || self.had_two_archivers, "no time is left that all groups have");
+        // The age counts from the newest time that all groups have. A second archiver can lower it.
         let catalogs = earlier.catalogs().chain(later.catalogs());
-        let newest_ms = catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max().unwrap_or(0);
-        let oldest_ms = newest_ms.saturating_sub(self.retention.age.as_millis() as u64);
+        let newest_ms = match self.had_two_archivers {
+            true => catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max(),
+            false => earlier.newest_ms().max(later.newest_ms()),
+        };
+        let oldest_ms =
+            newest_ms.unwrap_or(0).saturating_sub(self.retention.age.as_millis() as u64);
         // The objects of a second archiver may have an earlier time than the first has confirmed.
         // No entry may be lost by that.
         let last_entry = |catalog: &Catalog| catalog.periods().pop().map(|it| *it.entries.end());
