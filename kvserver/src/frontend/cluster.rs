@@ -17,6 +17,9 @@ use crate::config::MemberAddress;
 use crate::latency::StageTimes;
 use crate::trace_parent::TraceParent;
 
+/// How often a backend without a leader is tried again.
+const LEADER_RETRY: Duration = Duration::from_millis(100);
+
 /// The failure of a batch, worded as the error reply. Except for `Uncertain`, it did not run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
@@ -279,9 +282,21 @@ pub(crate) trait Cluster: Send + Sync {
     }
 
     /// Reports the last committed index of each partition as soon as it has a leader, and returns
-    /// by about `deadline` whether all were reported. It may report a partition again.
-    fn report_committed(&self, _deadline: Instant, report: &(dyn Fn(EntryId) + Sync)) -> bool {
-        self.committed_indexes().map(|entries| entries.into_iter().for_each(report)).is_some()
+    /// whether all were reported. It tries each once, and again while `is_wanted`. It may report a
+    /// partition again.
+    fn report_committed(
+        &self,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+        report: &(dyn Fn(EntryId) + Sync),
+    ) -> bool {
+        loop {
+            match self.committed_indexes() {
+                Some(entries) => break entries.into_iter().for_each(report),
+                None if is_wanted() => std::thread::sleep(LEADER_RETRY),
+                None => return false,
+            }
+        }
+        true
     }
 
     /// Counts the members that have synced these entries, as far as the leaders know.

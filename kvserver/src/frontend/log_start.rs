@@ -27,17 +27,23 @@ struct Known {
 }
 
 impl LogStart {
-    /// Records a group's commit index, unless it has an earlier one.
+    /// Records a group's commit index, unless it has an earlier one or is complete.
     pub fn record(&self, entry: EntryId) {
-        let entries = &mut self.0.lock().entries;
-        if let Err(at) = entries.binary_search_by_key(&entry.group, |known| known.group) {
+        let Known { entries, is_complete, .. } = &mut *self.0.lock();
+        if !*is_complete
+            && let Err(at) = entries.binary_search_by_key(&entry.group, |known| known.group)
+        {
             entries.insert(at, entry);
         }
     }
 
-    /// Notes that all groups with keys are recorded.
-    pub fn complete(&self) {
-        self.0.lock().is_complete = true;
+    /// Notes that all groups with keys were recorded when `newest` was the last of them. Another
+    /// search may have recorded only some of the later ones, so those go.
+    pub fn complete(&self, newest: GroupId) {
+        let Known { entries, is_complete, .. } = &mut *self.0.lock();
+        if !std::mem::replace(is_complete, true) {
+            entries.retain(|known| known.group <= newest);
+        }
     }
 
     /// Notes that the subscriber gets its reply, with all indexes or after waiting in vain.
@@ -47,6 +53,12 @@ impl LogStart {
 
     pub fn is_confirmed(&self) -> bool {
         self.0.lock().is_confirmed
+    }
+
+    /// Whether it is complete and confirmed.
+    pub fn is_settled(&self) -> bool {
+        let known = self.0.lock();
+        known.is_complete && known.is_confirmed
     }
 
     /// Whether `entry` is known to have come after the start.
@@ -72,7 +84,9 @@ mod tests {
     fn later_groups_follow_the_start_and_split_ones_do_not() {
         let start = LogStart::default();
         [entry(4, 70), entry(1, 50), entry(3, 60)].into_iter().for_each(|it| start.record(it));
-        start.complete();
+        start.record(entry(6, 80));
+        start.complete(GroupId::new(4).unwrap());
+        start.record(entry(5, 80));
         assert!(start.precedes(entry(1, 51)) && !start.precedes(entry(1, 50)));
         assert!(start.precedes(entry(5, 1)));
         assert!(!start.precedes(entry(2, 99)) && !start.precedes(entry(0, 99)));

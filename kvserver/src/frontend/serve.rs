@@ -50,6 +50,7 @@ fn dispatch_next(connection: &mut Connection) -> bool {
             connection.is_closing = true;
         }
     }
+    connection.finish_wait_for_starts();
     true
 }
 

@@ -114,11 +114,11 @@ impl Gateway {
     }
 
     /// As [`Self::committed_entry`], but waits for a leader.
-    fn await_committed_entry(router: &Router, deadline: Instant) -> Option<EntryId> {
+    fn await_committed_entry(router: &Router, is_wanted: &dyn Fn() -> bool) -> Option<EntryId> {
         loop {
             let leadership = router.leadership();
             let entry = Self::committed_entry(router);
-            if entry.is_some() || router.has_children() || Instant::now() >= deadline {
+            if entry.is_some() || !is_wanted() {
                 return entry;
             }
             router.wait_for_election(leadership);
@@ -333,13 +333,19 @@ impl Cluster for Gateway {
         entries.into_iter().collect()
     }
 
-    fn report_committed(&self, deadline: Instant, report: &(dyn Fn(EntryId) + Sync)) -> bool {
+    fn report_committed(
+        &self,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+        report: &(dyn Fn(EntryId) + Sync),
+    ) -> bool {
         loop {
-            let reported = in_parallel(self.replicas.serving().collect(), &|| true, |router, _| {
-                Self::await_committed_entry(router, deadline).map(report)
+            let routers = Vec::from_iter(self.replicas.serving());
+            let keeps_waiting = || is_wanted() && !routers.iter().any(|it| it.has_children());
+            let reported = in_parallel(routers.clone(), &|| true, |router, _| {
+                Self::await_committed_entry(router, &keeps_waiting).map(report)
             });
             let are_all = !reported.contains(&None);
-            if are_all || Instant::now() >= deadline {
+            if are_all || !is_wanted() {
                 return are_all;
             }
             // A group has split, and its children start.

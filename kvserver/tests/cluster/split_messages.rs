@@ -1,10 +1,13 @@
-//! Subscriptions while a partition has no leader.
+//! Subscriptions while a partition has no leader, or a silent one.
 
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
 use squall_client::admin_client::AdminClient;
 
 use crate::harness::{Cluster, TIMEOUT, eventually};
 
-/// Celery sends its job without waiting for the confirmation.
+/// Celery sends its job without waiting for the confirmation, and then continues with the next job.
 #[test]
 #[ignore = "long: `make test-long`"]
 fn partition_without_a_leader_costs_no_message_of_another() {
@@ -24,7 +27,9 @@ fn partition_without_a_leader_costs_no_message_of_another() {
     for node in cluster.running() {
         let [mut subscriber, mut publisher] = [node, of_database_1].map(|id| cluster.redis(id));
         assert_eq!(publisher.run("SELECT 1"), "OK");
-        subscriber.send(format!("SUBSCRIBE {node}\r\n").as_bytes()).unwrap();
+        subscriber.send(b"SUBSCRIBE earlier\r\n").unwrap();
+        std::thread::sleep(Duration::from_millis(20));
+        subscriber.send(format!("UNSUBSCRIBE\r\nSUBSCRIBE {node}\r\n").as_bytes()).unwrap();
         let mut unconfirmed = 0;
         loop {
             let script =
@@ -35,9 +40,31 @@ fn partition_without_a_leader_costs_no_message_of_another() {
             }
             unconfirmed += 1;
         }
+        assert_eq!(subscriber.next(), "[subscribe earlier 1]");
+        assert_eq!(subscriber.next(), "[unsubscribe earlier 0]");
         assert_eq!(subscriber.next(), format!("[subscribe {node} 1]"));
         let first = subscriber.next();
         let number = first.trim_end_matches(']').rsplit(' ').next().unwrap();
         assert!(number.parse::<u32>().unwrap() <= unconfirmed, "{first} of {unconfirmed}");
+    }
+}
+
+#[test]
+fn confirmation_follows_the_start_whatever_the_next_request() {
+    let cluster = Cluster::start_with_all_features();
+    let leader = eventually("a leader", || cluster.leader());
+    let node = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let mut publisher = cluster.redis(leader);
+    for (round, next) in ["SUBSCRIBE other", "PUNSUBSCRIBE", "SUBSCRIBE"].into_iter().enumerate() {
+        let mut subscriber = cluster.redis(node);
+        cluster.signal(leader, Signal::SIGSTOP);
+        subscriber.send(format!("SUBSCRIBE {round}\r\n{next}\r\n").as_bytes()).unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+        cluster.signal(leader, Signal::SIGCONT);
+        assert_eq!(subscriber.next(), format!("[subscribe {round} 1]"));
+        assert_eq!(publisher.run(&format!("PUBSUB NUMSUB {round}")), format!("[{round} 1]"));
+        publisher.run(&format!("MULTI; SET key 1; PUBLISH {round} first; EXEC"));
+        subscriber.next();
+        assert_eq!(subscriber.next(), format!("[message {round} first]"));
     }
 }

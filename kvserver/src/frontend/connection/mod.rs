@@ -28,6 +28,7 @@ mod reply_writer;
 mod script_reads;
 mod shortage;
 mod slow_requests;
+mod start_search;
 mod statistics;
 mod subscriptions;
 mod transaction;
@@ -89,6 +90,8 @@ pub(crate) struct Connection<'a> {
 
     // Input.
     parser: RequestParser,
+    /// Precedes what the parser has. Invariant: the same burst takes it, or is the last.
+    peeked: Option<Box<Result<Request, ProtocolError>>>,
     /// The reader fiber has a request for input, or its result waits in the mailbox. The connection
     /// must not read meanwhile, or bytes would overtake each other. See `waiting.rs`.
     is_read_delegated: bool,
@@ -148,6 +151,7 @@ impl<'a> Connection<'a> {
             caching: Caching::default(),
             copying: None,
             parser: RequestParser::new(front.options().limits),
+            peeked: None,
             is_read_delegated: false,
             last_read_bytes: 0,
             last_command: None,
@@ -211,7 +215,10 @@ impl<'a> Connection<'a> {
     /// Takes the next whole request of the burst.
     #[inline]
     pub fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
-        self.parser.next_request()
+        match self.peeked.take() {
+            Some(peeked) => (*peeked).map(Some),
+            None => self.parser.next_request(),
+        }
     }
 
     /// Executes the calls that are still collected, and sends all replies.
@@ -277,6 +284,7 @@ impl<'a> Connection<'a> {
     fn debug_assert_invariants(&self) {
         debug_assert!(self.pipeline.is_empty());
         debug_assert!(self.trailing.is_empty());
+        debug_assert!(self.peeked.is_none() || self.is_closing);
         debug_assert!(self.is_closing || !(self.has_left || self.has_failed()));
         debug_assert_eq!(self.parser.is_authenticated(), self.is_authenticated());
     }

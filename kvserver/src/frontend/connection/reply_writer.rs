@@ -49,6 +49,11 @@ impl<W: Write> ReplyWriter<W> {
         self.passes + u64::from(!self.collected.is_empty())
     }
 
+    /// Whether it would collect about `bytes` more, and a few short replies, without a write.
+    pub fn has_ample_room_for(&self, bytes: usize) -> bool {
+        self.collected.len() + bytes <= COLLECTED_BYTES_MAX / 4
+    }
+
     fn pass_collected(&mut self) -> io::Result<()> {
         self.writer.write_all(&self.collected)?;
         (self.passed_bytes, self.passes) = (self.total_bytes(), self.total_writes());

@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,12 +10,11 @@ use squall_kvserver_core::command::{Call, Topic, flag};
 use squall_resp::Frame;
 
 use super::Connection;
+use super::start_search::StartSearch;
+use crate::frontend::BroadcastRequest;
 use crate::frontend::clients::SubscriptionCounts;
 use crate::frontend::shared::monitor_line;
-use crate::frontend::{BroadcastRequest, LogStart};
 
-/// How often a subscription without a leader tries again.
-const LEADER_RETRY: Duration = Duration::from_millis(100);
 /// How long the nodes report to a monitor after each renewal.
 const MONITOR_LEASE: Duration = Duration::from_secs(4);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,9 +27,7 @@ pub(crate) struct Subscriptions {
     pub is_monitor: bool,
     /// The last renewal of a monitor's lease.
     lease_renewed_at: Option<Instant>,
-    /// These lack the index of some group, and miss its messages until [`Connection::join_log`]
-    /// has found it.
-    pub incomplete: Vec<Arc<LogStart>>,
+    pub(super) search: Option<StartSearch>,
 }
 
 impl Subscriptions {
@@ -57,21 +53,6 @@ impl Subscriptions {
 }
 
 impl Connection<'_> {
-    /// Lets subscriptions that began without a leader receive the messages of entries. Only a
-    /// leader has the commit index. Returns how soon to call this again.
-    pub(super) fn join_log(&mut self) -> Option<Duration> {
-        let starts = &mut self.subscriptions.incomplete;
-        if starts.is_empty() {
-            return None;
-        }
-        let record = |entry| starts.iter().for_each(|start| start.record(entry));
-        if !self.front.cluster.report_committed(Instant::now(), &record) {
-            return Some(LEADER_RETRY);
-        }
-        starts.drain(..).for_each(|start| start.complete());
-        None
-    }
-
     /// Keeps the nodes reporting to a monitor, and returns how soon to call this again.
     pub fn renew_monitor_lease(&mut self) -> Option<Duration> {
         let subscriptions = &mut self.subscriptions;

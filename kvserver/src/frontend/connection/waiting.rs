@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use squall_resp::{Frame, Protocol};
 
 use super::Connection;
+use crate::frontend::Request;
 use crate::frontend::clients::{Input, Mail};
 use crate::frontend::shared::for_resp2;
 
@@ -21,9 +22,7 @@ impl Connection<'_> {
     /// is idle for too long.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn wait_for_input(&mut self) {
-        let retry_join_after = self.join_log();
-        let renew_monitor_after = self.renew_monitor_lease();
-        let timeout = retry_join_after.or(renew_monitor_after).unwrap_or(IDLE_WAIT);
+        let timeout = self.renew_monitor_lease().unwrap_or(IDLE_WAIT);
         self.wait_once(timeout, &|_| false);
     }
 
@@ -59,6 +58,29 @@ impl Connection<'_> {
         if !is_done {
             self.deliver_messages();
         }
+        self.take_input(input);
+    }
+
+    /// Returns the next request if it has arrived, and keeps it for [`Self::next_request`].
+    pub(super) fn peek_request(&mut self) -> Option<&Request> {
+        if !self.parse_ahead() && !self.is_closing {
+            self.delegate_read();
+            let input = self.client.mailbox.lock().input.take();
+            self.take_input(input);
+            self.parse_ahead();
+        }
+        self.peeked.as_deref()?.as_ref().ok()
+    }
+
+    /// Returns whether there is a request, or a violation of the protocol.
+    fn parse_ahead(&mut self) -> bool {
+        if self.peeked.is_none() {
+            self.peeked = self.parser.next_request().transpose().map(Box::new);
+        }
+        self.peeked.is_some()
+    }
+
+    fn take_input(&mut self, input: Option<Input>) {
         let Some(input) = input else { return };
         self.is_read_delegated = false;
         match input {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, ensure};
@@ -16,9 +16,6 @@ use squall_resp::{Frame, glob};
 
 use crate::frontend::shared::sums;
 use crate::frontend::{BroadcastRequest, Connection, FrontEnd, LogStart, Port};
-
-/// How long a subscription waits for a leader: long enough for an election.
-const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...` and `SSUBSCRIBE channel...`
 ///
@@ -42,30 +39,22 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     }
     let reply = trailing.remove(first);
     // The events of the Sentinel port are not in the log.
-    if connection.client.port != Port::Sentinel {
-        find_start(connection, &start);
+    let has_log = connection.client.port != Port::Sentinel;
+    if has_log {
+        connection.search_start(&start);
     }
     let promise_left = promise.saturating_sub(began.elapsed());
     if !promise_left.is_zero() {
         std::thread::sleep(promise_left);
     }
-    start.confirm();
-    Ok(reply)
-}
-
-/// Waits for the commit indexes, and leaves those that it lacks to `Connection::join_log`. A
-/// connection that has waited in vain does not wait again.
-fn find_start(connection: &mut Connection, start: &Arc<LogStart>) {
-    let incomplete = &mut connection.subscriptions.incomplete;
-    let wait = if incomplete.is_empty() { LEADER_WAIT } else { Duration::ZERO };
-    let record = |entry| start.record(entry);
-    if connection.front.cluster.report_committed(Instant::now() + wait, &record) {
-        start.complete();
+    if has_log {
+        // From now on, only its subscriptions keep it.
+        drop(start);
+        connection.wait_for_starts();
     } else {
-        let has_subscriptions = |earlier: &Arc<LogStart>| Arc::strong_count(earlier) > 1;
-        incomplete.retain(has_subscriptions);
-        incomplete.push(start.clone());
+        start.confirm();
     }
+    Ok(reply)
 }
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]` and `SUNSUBSCRIBE [channel...]`
@@ -86,7 +75,9 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
         front.shared.subscribers_at(client.port).lock().remove(topic, name, client.id);
         trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
-    Ok(trailing.remove(first))
+    let reply = trailing.remove(first);
+    connection.wait_for_starts();
+    Ok(reply)
 }
 
 /// Returns the names that have a subscriber on any node.

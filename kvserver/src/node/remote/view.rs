@@ -190,8 +190,10 @@ impl Remote {
         let mut leader = self.leader()?;
         loop {
             let timeout = deadline.saturating_duration_since(Instant::now()).min(CONFIRM_TIMEOUT);
-            match self.poll(leader, Mode::Confirm, timeout, &|| true)? {
-                Polled { is_confirmed: true, .. } => {
+            // A leader that is frozen closes no connection.
+            let may_still_lead = || self.leader().is_none_or(|known| known == leader);
+            match self.poll(leader, Mode::Confirm, timeout, &may_still_lead) {
+                Some(Polled { is_confirmed: true, .. }) => {
                     let cursor = self.cursor.lock();
                     return cursor.is_active.then_some(cursor.index);
                 }

@@ -235,6 +235,10 @@ impl Router {
 
     /// Waits until [`Self::leadership`] differs from `seen`, for about [`ELECTION_WAIT`] at most.
     pub fn wait_for_election(&self, seen: (Term, Option<NodeId>)) {
+        // The task that watches may have seen the change already.
+        if self.leadership() != seen {
+            return;
+        }
         let mut is_watched = self.is_election_watched.lock();
         if std::mem::replace(&mut *is_watched, true) {
             drop(self.election_watch_ended.wait_timeout_while(is_watched, ELECTION_WAIT, |it| *it));
