@@ -290,13 +290,15 @@ pub(crate) trait Cluster: Send + Sync {
         report: &(dyn Fn(EntryId) + Sync),
     ) -> bool {
         loop {
-            match self.committed_indexes() {
-                Some(entries) => break entries.into_iter().for_each(report),
-                None if is_wanted() => std::thread::sleep(LEADER_RETRY),
-                None => return false,
+            if let Some(entries) = self.committed_indexes() {
+                entries.into_iter().for_each(report);
+                return true;
             }
+            if !is_wanted() {
+                return false;
+            }
+            std::thread::sleep(LEADER_RETRY);
         }
-        true
     }
 
     /// Counts the members that have synced these entries, as far as the leaders know.

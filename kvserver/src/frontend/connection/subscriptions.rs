@@ -27,6 +27,7 @@ pub(crate) struct Subscriptions {
     pub is_monitor: bool,
     /// The last renewal of a monitor's lease.
     lease_renewed_at: Option<Instant>,
+    /// Invariant: it has every start that is unconfirmed, or lacks the index of some group.
     pub(super) search: Option<StartSearch>,
 }
 
