@@ -66,6 +66,7 @@ pub(super) const NODE_KEYS: &[&str] = &[
     "unix_socket",
     "site",
     "rack",
+    "hot_bytes_max",
 ];
 
 /// Old keys that files may still use, each with its current name.
@@ -111,9 +112,8 @@ impl Key {
             Key::Text(setter) => setter(settings, &setting.value),
             Key::ServerText(setter) => setter(server, &setting.value),
             Key::Credential => Ok(()),
-            Key::Number(number) => {
-                set_number((number.field)(settings, server), number, &setting.value)
-            }
+            Key::Number(number) => parse_number(number, &setting.value)
+                .map(|parsed| *(number.field)(settings, server) = parsed),
         };
         result.map_err(|problem| setting.malformed(problem))
     }
@@ -141,14 +141,16 @@ pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {
     value.parse().map_err(|_| format!("`{value}` is not an IP address such as 127.0.0.1 or ::1"))
 }
 
-fn set_number(field: &mut u64, number: &Number, value: &str) -> Result<(), String> {
+/// Returns the numeric key of the cluster that a node's key of the same name overrides.
+pub(super) fn overridden(name: &str) -> Option<&'static Number> {
+    NUMBERS.iter().find(|number| number.name == name && NODE_KEYS.contains(&name))
+}
+
+pub(super) fn parse_number(number: &Number, value: &str) -> Result<u64, String> {
     let Number { name, range, default, .. } = number;
     let unit = Unit::of_key(name);
     match unit.parse(value) {
-        Ok(parsed) if range.contains(&parsed) => {
-            *field = parsed;
-            Ok(())
-        }
+        Ok(parsed) if range.contains(&parsed) => Ok(parsed),
         Ok(_) | Err(UnitError::NotANumber | UnitError::TooLarge) => {
             let (min, max) = (*range.start(), *range.end());
             let with_units = match unit {

@@ -145,6 +145,8 @@ pub struct NodeSettings {
     pub site: Option<String>,
     /// The name of the node's rack or zone: the nodes that may fail together.
     pub rack: Option<String>,
+    /// Replaces [`ServerSettings::hot_bytes_max`] for this node; 0 keeps all values in memory.
+    pub hot_bytes_max: Option<u64>,
 }
 
 /// A validated configuration.

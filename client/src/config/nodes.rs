@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::{NODE_KEYS, parse_ip, parse_name};
+use super::keys::{NODE_KEYS, overridden, parse_ip, parse_name, parse_number};
 use super::problem::{Problem, Problems};
 use super::raw::{Format, RawSetting};
 use super::suggest::unknown_key;
@@ -55,6 +55,10 @@ impl<'a> RawNodes<'a> {
     ) -> Result<&'static str, Problem> {
         let is_named = |name: &&&str| match self.format {
             Format::Toml => setting.name == **name,
+            // A key that the cluster has too may keep its spelling.
+            Format::Lines if setting.name == **name => {
+                overridden(name).is_some() || !name.contains('_')
+            }
             Format::Lines => setting.name == name.replace('_', ""),
         };
         let name = NODE_KEYS.iter().find(is_named);
@@ -150,6 +154,12 @@ impl<'a> RawNodes<'a> {
                 None => Ok(PathBuf::from(&setting.value)),
             }
         };
+        let own_number = |name| {
+            let Some((setting, number)) = raw.get(name).zip(overridden(name)) else {
+                return Ok(None);
+            };
+            parse_number(number, &setting.value).map(Some).map_err(|why| setting.malformed(why))
+        };
         let settings = NodeSettings {
             announce_ip: raw.get("announce_ip").copied().map(parse_announced_host).transpose()?,
             announce_redis_port: announced("announce_redis_port", "redis_port", Some(&redis))?,
@@ -168,6 +178,7 @@ impl<'a> RawNodes<'a> {
             unix_socket: raw.get("unix_socket").map(reserve_socket).transpose()?,
             site: raw.get("site").copied().map(parse_place).transpose()?,
             rack: raw.get("rack").copied().map(parse_place).transpose()?,
+            hot_bytes_max: own_number("hot_bytes_max")?,
         };
         Ok((MemberAddress { node, name }, settings))
     }

@@ -97,6 +97,17 @@ fn node_settings(Validated { file, given, .. }: &Validated, format: Format) -> V
     for node in &file.cluster.nodes {
         let index = node.id as usize - 1;
         for &name in NODE_KEYS {
+            let key = format.node_key(index, name);
+            if let Some(of_cluster) = keys::overridden(name) {
+                // Without its own value, the node has the one that is listed for the cluster.
+                let Some(RawSetting { value, line, .. }) = given.of_node(index, name) else {
+                    continue;
+                };
+                let Ok(amount) = keys::parse_number(of_cluster, value) else { continue };
+                let value = Unit::of_key(name).format(amount);
+                all.push(Effective { key, value, number: Some(amount), line: Some(*line) });
+                continue;
+            }
             let (value, line) = match (given.of_node(index, name), name) {
                 (Some(RawSetting { value, line, .. }), _) => (value.clone(), Some(*line)),
                 (None, "redis_port") => (node.redis_port.to_string(), None),
@@ -106,7 +117,7 @@ fn node_settings(Validated { file, given, .. }: &Validated, format: Format) -> V
                 (None, _) => ("none".to_owned(), None),
             };
             let number = value.parse().ok();
-            all.push(Effective { key: format.node_key(index, name), value, number, line });
+            all.push(Effective { key, value, number, line });
         }
     }
     all

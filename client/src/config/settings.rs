@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 
 use siphasher::sip::SipHasher13;
@@ -205,6 +206,18 @@ settings! {
     "move_bytes_per_second" => move_bytes_per_second = 64 * MIB, 1024..=1024 * GIB;
     /// A divided database is split further when its partitions exceed this; 0 disables that.
     "partition_bytes_max" => partition_bytes_max = 8 * GIB, 0..=1024 * GIB;
+    /// The memory for values of a node, with the changed ones and their log entries; the other
+    /// values stay on disk. 0 keeps all values in memory.
+    "hot_bytes_max" => hot_bytes_max = 0, 0..=1024 * 1024 * GIB;
+}
+
+impl ServerSettings {
+    /// Returns the memory for values of node `id`: its own setting, or else that of the cluster.
+    /// `None` keeps all values in memory.
+    pub fn hot_bytes_max_of(&self, id: u64) -> Option<NonZeroU64> {
+        let own = self.nodes.get(&id).and_then(|node| node.hot_bytes_max);
+        NonZeroU64::new(own.unwrap_or(self.hot_bytes_max))
+    }
 }
 
 impl Settings {

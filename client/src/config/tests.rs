@@ -354,3 +354,28 @@ fn password_comes_from_a_file_beside_the_configuration() {
         assert!(parse(content).unwrap_err().to_string().contains(problem));
     }
 }
+
+#[test]
+fn node_overrides_the_limit_of_hot_bytes() {
+    let limits = |name: &str, text: &str| {
+        let server = ConfigFile::check(Path::new(name), text.as_bytes()).unwrap().server;
+        [1, 2, 3].map(|id| server.hot_bytes_max_of(id).map(u64::from))
+    };
+    let of_lines = |text: &str| limits("a.conf", &format!("{text}\n{TWO_NODES}"));
+    assert_eq!(of_lines(""), [None; 3]);
+    assert_eq!(of_lines("node1hotbytesmax=1"), [None, Some(1), None]);
+    // Node 3 joins later, and the file does not list it.
+    let both = "hot_bytes_max=1kb\nnode0hot_bytes_max=0\nnode1hot_bytes_max=2k";
+    assert_eq!(of_lines(both), [None, Some(2000), Some(1024)]);
+    let tables = "hot_bytes_max=5\n[[node]]\nip='::1'\nport=1\nhot_bytes_max='1mb'";
+    assert_eq!(limits("a.toml", tables), [Some(1 << 20), Some(5), Some(5)]);
+
+    for (text, problem) in [
+        ("node0hotbytesmax=5s", "has a unit that does not fit"),
+        ("node0hotbytesmax=-1", "is not a number from 0"),
+        ("node0hotbytesmax=1\nnode0hot_bytes_max=2", "set twice"),
+    ] {
+        let error = lines(&format!("{text}\n{TWO_NODES}")).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}

@@ -9,6 +9,7 @@ mod last_entries;
 mod node_gauges;
 mod raft_adapter;
 mod repair;
+mod tier_gauges;
 mod traces;
 
 pub(super) use self::checks::PERIODIC_CHECK;
@@ -22,4 +23,5 @@ pub(super) use self::raft_adapter::{
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;
+pub(crate) use self::tier_gauges::TierGauges;
 pub(super) use self::traces::{TraceReport, Traces};

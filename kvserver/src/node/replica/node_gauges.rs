@@ -8,11 +8,13 @@ use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_client::latency::Latencies;
 
 use super::gauges::Gauges;
+use super::tier_gauges::TierGauges;
 
 pub(crate) struct NodeGauges {
     by_group: [OnceLock<Box<GroupGauges>>; GROUPS_MAX],
     /// Above the number of each group that has gauges.
     end: AtomicUsize,
+    pub tiers: Arc<TierGauges>,
 }
 
 /// They outlast the node's replica of the group.
@@ -57,7 +59,11 @@ impl GroupGauges {
 
 impl Default for NodeGauges {
     fn default() -> Self {
-        Self { by_group: std::array::from_fn(|_| OnceLock::new()), end: AtomicUsize::new(0) }
+        Self {
+            by_group: std::array::from_fn(|_| OnceLock::new()),
+            end: AtomicUsize::new(0),
+            tiers: Arc::default(),
+        }
     }
 }
 
