@@ -23,6 +23,7 @@ mod report;
 mod runtime;
 mod store;
 mod threads;
+mod tier;
 
 use squall_bench_harness as harness;
 use std::process::{ExitCode, Termination};
@@ -33,6 +34,7 @@ use std::process::{ExitCode, Termination};
 enum Program {
     RuntimeBench(runtime::Arguments),
     StoreBench(store::Arguments),
+    TierBench(tier::Arguments),
     MicroBench(micro::Arguments),
     ComprehensivePerformanceTest(comprehensive::Arguments),
     BenchThreads(harness::Arguments),
@@ -45,6 +47,7 @@ fn main() -> ExitCode {
     match squall_perf::parse_multicall() {
         Program::RuntimeBench(args) => runtime::main(args).report(),
         Program::StoreBench(args) => store::main(args),
+        Program::TierBench(args) => tier::main(args),
         Program::MicroBench(args) => micro::main(args),
         Program::ComprehensivePerformanceTest(args) => comprehensive::main(args),
         Program::BenchThreads(args) => harness::run_with(args, &[("threads", &threads::Threads)]),

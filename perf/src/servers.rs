@@ -64,6 +64,8 @@ pub struct Options {
 
 #[derive(Debug)]
 struct Node {
+    /// The words before the server's program.
+    launcher: Vec<OsString>,
     arguments: Vec<String>,
     child: Option<Child>,
     client: SocketAddr,
@@ -77,8 +79,7 @@ struct Node {
 #[derive(Debug)]
 pub struct Store {
     kind: Kind,
-    /// The launcher, if any, and the server's program.
-    command: Vec<OsString>,
+    program: OsString,
     nodes: Vec<Node>,
     folder: TempDir,
 }
@@ -118,6 +119,7 @@ fn configure_squall(number: usize, folder: &Path, options: &Options) -> Result<N
     let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
     let workers = options.workers.map(|count| format!("--workers={count}"));
     Ok(Node {
+        launcher: options.launcher.clone(),
         arguments: line.into_iter().map(String::from).chain(workers).collect(),
         child: None,
         client: local(redis),
@@ -142,6 +144,15 @@ impl Store {
     /// Works like [`Store::start`], with any number of nodes.
     #[doc(hidden)]
     pub fn start_with(kind: Kind, program: &Path, disk: &Path, options: Options) -> Result<Self> {
+        let mut store = Self::configure(kind, program, disk, &options)?;
+        (0..store.nodes.len()).try_for_each(|number| store.start_node(number))?;
+        store.leader()?;
+        Ok(store)
+    }
+
+    /// Creates the folder and the configuration, and starts no node.
+    #[doc(hidden)]
+    pub fn configure(kind: Kind, program: &Path, disk: &Path, options: &Options) -> Result<Self> {
         let count = 1 + options.followers;
         let folder = tempfile::Builder::new()
             .prefix("store-bench-")
@@ -152,6 +163,7 @@ impl Store {
         let mut add_node = |client: u16, status: u16, cluster: u16, arguments: &[&str]| {
             let arguments = arguments.iter().map(ToString::to_string).collect();
             nodes.push(Node {
+                launcher: options.launcher.clone(),
                 arguments,
                 child: None,
                 client: local(client),
@@ -163,7 +175,7 @@ impl Store {
             Kind::Squall => {
                 fs::write(path("cluster.conf"), &options.settings)?;
                 for number in 0..count {
-                    nodes.push(configure_squall(number, folder.path(), &options)?);
+                    nodes.push(configure_squall(number, folder.path(), options)?);
                 }
             }
             Kind::Etcd => {
@@ -208,11 +220,7 @@ impl Store {
                 }
             }
         }
-        let command = [options.launcher, vec![program.into()]].concat();
-        let mut store = Self { kind, command, nodes, folder };
-        (0..store.nodes.len()).try_for_each(|number| store.start_node(number))?;
-        store.leader()?;
-        Ok(store)
+        Ok(Self { kind, program: program.into(), nodes, folder })
     }
 
     /// Starts another Squall node, which waits for `kvctl member add`. Returns its number.
@@ -228,8 +236,9 @@ impl Store {
     /// Starts a node that is not running.
     pub fn start_node(&mut self, number: usize) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
-        let child = Command::new(&self.command[0])
-            .args(&self.command[1..])
+        let command = Vec::from_iter(self.nodes[number].launcher.iter().chain([&self.program]));
+        let child = Command::new(command[0])
+            .args(&command[1..])
             .args(&self.nodes[number].arguments)
             // A supervised kvserver exits when this pipe closes, even if this program is killed.
             .stdin(Stdio::piped())
@@ -238,7 +247,7 @@ impl Store {
             // Only this program receives Ctrl-C; it then stops the servers.
             .process_group(0)
             .spawn()
-            .with_context(|| format!("starting {}", self.command[0].display()))?;
+            .with_context(|| format!("starting {}", command[0].display()))?;
         self.nodes[number].child = Some(child);
         Ok(())
     }
@@ -308,15 +317,23 @@ impl Store {
             if let Some(leader) = self.nodes.iter().position(|node| leads(self.kind, node)) {
                 return Ok(leader);
             }
-            for number in 0..self.nodes.len() {
-                let Some(child) = &mut self.nodes[number].child else { continue };
-                if let Some(status) = child.try_wait()? {
-                    bail!("{program} has ended ({status}): {}", self.error_output(number));
-                }
-            }
+            self.check_running()?;
             ensure!(started.elapsed() < READY_TIMEOUT, "{program} does not serve");
             thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Fails with the end of its log if a node has exited by itself.
+    #[doc(hidden)]
+    pub fn check_running(&mut self) -> Result<()> {
+        let program = self.kind.program();
+        for number in 0..self.nodes.len() {
+            let Some(child) = &mut self.nodes[number].child else { continue };
+            if let Some(status) = child.try_wait()? {
+                bail!("{program} has ended ({status}): {}", self.error_output(number));
+            }
+        }
+        Ok(())
     }
 
     fn error_output(&self, number: usize) -> String {
@@ -350,7 +367,9 @@ fn leads(kind: Kind, node: &Node) -> bool {
     }
 }
 
-fn call(address: SocketAddr, command: &[&str]) -> Result<String> {
+/// Sends a Redis command. Returns the reply, which must be a string or a number.
+#[doc(hidden)]
+pub fn call(address: SocketAddr, command: &[&str]) -> Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
     let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));

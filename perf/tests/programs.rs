@@ -14,6 +14,7 @@ fn every_program_starts_under_its_own_name() {
     for name in [
         "runtime_bench",
         "store_bench",
+        "tier_bench",
         "micro_bench",
         "comprehensive_performance_test",
         "bench_threads",

@@ -6,6 +6,7 @@ mod etcd;
 pub mod protocol;
 pub mod redis;
 pub mod store;
+mod zipfian;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};

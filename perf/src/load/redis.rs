@@ -52,6 +52,8 @@ fn argument(prefix: &[u8], bytes: &[u8], out: &mut Vec<u8>) {
 #[derive(Debug)]
 pub struct Redis {
     command: Template,
+    /// Replaces `command` in so many percent of the requests.
+    other: Option<(Template, u8)>,
     /// The commands that follow each batch. With any, only one batch is in flight.
     waits: Vec<Template>,
     /// Request numbers: `answered <= ended <= pushed`.
@@ -70,7 +72,12 @@ impl Redis {
         let waits =
             replicas.map(|count| [format!("WAIT {count} 0"), format!("WAITAOF 1 {count} 0")]);
         let waits = waits.iter().flatten().map(|wait| Template::new(wait)).collect();
-        Self { command, waits, pushed: 0, ended: 0, answered: 0, outcomes: Vec::new() }
+        Self { command, other: None, waits, pushed: 0, ended: 0, answered: 0, outcomes: Vec::new() }
+    }
+
+    /// Sends `command` instead in `percent` of the requests, at random.
+    pub fn mixed_with(self, command: Template, percent: u8) -> Self {
+        Self { other: (percent > 0).then_some((command, percent)), ..self }
     }
 }
 
@@ -99,7 +106,8 @@ impl Protocol for Redis {
     fn open(&mut self, _: &mut Vec<u8>) {}
 
     fn push(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> u32 {
-        self.command.encode(key, value, out);
+        let other = self.other.as_ref().filter(|(_, percent)| fastrand::u8(..100) < *percent);
+        other.map_or(&self.command, |(command, _)| command).encode(key, value, out);
         self.pushed += 1;
         self.pushed
     }

@@ -3,6 +3,7 @@
 use super::etcd::{self, Etcd};
 use super::protocol::{Operation, Protocol};
 use super::redis::{Redis, Template};
+use super::zipfian::Zipfian;
 use anyhow::{Context, ensure};
 use clap::{Parser, ValueEnum};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use std::time::Instant;
 
 /// As in `redis-benchmark` and etcd's benchmark.
 const KEY_DIGITS: usize = 12;
+const SET: &str = "SET {key} {value}";
 
 /// Puts load on a store and prints rate, latencies and processor time as one line of JSON.
 #[derive(Parser)]
@@ -33,6 +35,9 @@ pub struct Arguments {
     /// Another Redis command, such as "HSET user:{key} name {value}".
     #[arg(long, conflicts_with = "operation", value_name = "WORDS")]
     command: Option<String>,
+    /// Send SET instead in this share of the requests. With gets, 50 is YCSB's A and 5 its B.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=100))]
+    put_percent: u8,
     /// Follow each batch with WAIT and WAITAOF, for the primary and this many replicas.
     #[arg(long, value_name = "REPLICAS")]
     wait_aof: Option<u8>,
@@ -51,6 +56,12 @@ pub struct Arguments {
     /// Number of keys; requests choose among them at random.
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
+    /// Favour a few hot keys, as YCSB does, instead of choosing uniformly.
+    #[arg(long, conflicts_with = "fill")]
+    zipfian: bool,
+    /// The number of a key has at least so many digits.
+    #[arg(long, default_value_t = KEY_DIGITS)]
+    key_digits: usize,
     /// What precedes the number of a key.
     #[arg(long, default_value = "key:")]
     prefix: String,
@@ -128,19 +139,23 @@ struct KeySet {
     count: u32,
     /// The positions that `--fill` has not requested yet.
     unfilled: Range<u32>,
+    zipfian: Option<Zipfian>,
 }
 
 impl KeySet {
     /// Returns one for each of `--slots`, or else one of all keys.
     fn all_of(arguments: &Arguments) -> anyhow::Result<Vec<Self>> {
-        let Arguments { keys, ref slots, ref prefix, .. } = *arguments;
-        let new = |numbers, count| Self { numbers, count, unfilled: 0..count };
+        let Arguments { keys, key_digits, zipfian, ref slots, ref prefix, .. } = *arguments;
+        let new = |numbers, count| {
+            let zipfian = zipfian.then(|| Zipfian::new(count));
+            Self { numbers, count, unfilled: 0..count, zipfian }
+        };
         if slots.is_empty() {
             return Ok(vec![new(None, keys)]);
         }
         ensure!(slots.len() == arguments.addresses.len(), "give --slots once for each address");
         ensure!(arguments.clients >= slots.len(), "each of --slots needs a client");
-        let slot_of = |number| key_slot(format!("{prefix}{number:0KEY_DIGITS$}").as_bytes());
+        let slot_of = |number| key_slot(format!("{prefix}{number:0key_digits$}").as_bytes());
         let slot_by_number = Vec::from_iter((0..keys).map(slot_of));
         let within = |slots: &RangeInclusive<u16>| {
             let is_within = |number: &u32| slots.contains(&slot_by_number[*number as usize]);
@@ -153,7 +168,11 @@ impl KeySet {
     }
 
     fn next(&mut self, is_filling: bool) -> Option<u32> {
-        let position = if is_filling { self.unfilled.next()? } else { fastrand::u32(..self.count) };
+        let position = match &self.zipfian {
+            _ if is_filling => self.unfilled.next()?,
+            Some(zipfian) => zipfian.choose(),
+            None => fastrand::u32(..self.count),
+        };
         Some(self.numbers.as_ref().map_or(position, |numbers| numbers[position as usize]))
     }
 }
@@ -173,10 +192,11 @@ impl<'a> Connection<'a> {
         let mut protocol: Box<dyn Protocol> = match arguments.protocol {
             ProtocolKind::Redis => {
                 let command = arguments.command.as_deref().unwrap_or(match arguments.operation {
-                    Operation::Put => "SET {key} {value}",
+                    Operation::Put => SET,
                     Operation::Get => "GET {key}",
                 });
-                Box::new(Redis::new(Template::new(command), arguments.wait_aof))
+                let redis = Redis::new(Template::new(command), arguments.wait_aof);
+                Box::new(redis.mixed_with(Template::new(SET), arguments.put_percent))
             }
             ProtocolKind::Etcd => Box::new(Etcd::new(arguments.operation)),
         };
@@ -209,9 +229,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.protocol == ProtocolKind::Etcd {
         ensure!(
             arguments.command.is_none()
+                && arguments.put_percent == 0
                 && arguments.wait_aof.is_none()
                 && arguments.password.is_none(),
-            "--command, --wait-aof and --password need the Redis protocol"
+            "--command, --put-percent, --wait-aof and --password need the Redis protocol"
         );
         ensure!(
             value_bytes <= etcd::VALUE_BYTES_MAX,
@@ -241,7 +262,8 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         }
         streams.push(stream);
     }
-    let Arguments { fill, pipeline, ref prefix, ref servers, ref period, .. } = arguments;
+    let Arguments { fill, pipeline, key_digits, ref prefix, ref servers, ref period, .. } =
+        arguments;
     let (mut key_sets, mut key) = (KeySet::all_of(&arguments)?, Vec::new());
     let total = fill.then(|| key_sets.iter().map(|keys| u64::from(keys.count)).sum());
     let mut send = |index: usize, connection: &mut Connection, requests: usize| {
@@ -249,7 +271,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         for number in (0..requests).map_while(|_| key_sets[set].next(fill)) {
             key.clear();
             key.extend_from_slice(prefix.as_bytes());
-            write!(key, "{number:0KEY_DIGITS$}")?;
+            write!(key, "{number:0key_digits$}")?;
             let request = connection.protocol.push(&key, &value, &mut connection.output);
             connection.sent.push_back((request, now));
         }

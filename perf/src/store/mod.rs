@@ -1,6 +1,6 @@
 //! `store_bench`, which compares the store with etcd, Redis and Valkey: its options and its output.
 
-mod contender;
+pub mod contender;
 mod partitions;
 mod plan;
 mod results;
