@@ -10,6 +10,7 @@ Examples:
   differential.py --judge redis --seed 17 --rounds 1  repeats the round that reported seed 17
   differential.py --only HSET,HGETEX --nodes 1        some commands, and one that adds their data
   differential.py --seconds 300 --keep-going          one example of each kind of difference
+  differential.py --set hot_bytes_max=1 --cold        each request finds the values on disk
   differential.py --server redis                      checks this tool: the judge on both sides
 """
 
@@ -29,7 +30,8 @@ import tool
 from generator import TYPES, Generator, can_block, read_templates
 from judges import Judge
 from resp import Command, Connection, Reply
-from servers import Server, Setup
+from servers import Server, Setup, tier_field
+from tool import CheckError, SetupError
 from twin import DifferenceError, History, Twin
 
 SCRIPTS = (
@@ -78,6 +80,30 @@ def wait_until_blocked(waiter: Connection, observer: Connection, before: int) ->
     return tool.eventually(has_arrived, 5, pause=0.001)
 
 
+def wait_until_saved(observers: list[Connection]) -> None:
+    """Returns when a snapshot of each node has all writes, so that their values can be cold."""
+    counts = {observer: unsaved_bytes(observer) for observer in observers}
+    if all(count is None for count in counts.values()):
+        raise SetupError("--cold needs nodes with a tier: add --set hot_bytes_max=1")
+    unsaved = [observer for observer, count in counts.items() if count]
+
+    def is_saved() -> bool:
+        unsaved[:] = filter(unsaved_bytes, unsaved)
+        # By itself, a node may wait for more changes before it takes a snapshot.
+        for observer in unsaved:
+            observer("BGREWRITEAOF")
+        return not unsaved
+
+    if unsaved and not tool.eventually(is_saved, 30, pause=0.002):
+        raise CheckError("--cold: a node still has unsaved bytes after 30 s")
+
+
+def unsaved_bytes(observer: Connection) -> int | None:
+    # INFO lags at a follower. A read waits until the node has applied the acknowledged writes.
+    observer("DBSIZE")
+    return tier_field(observer, "tier_unsaved_bytes")
+
+
 class Round(contextlib.ExitStack):
     def __init__(
         self, random: Generator, judge: Judge, reference: int, nodes: dict[int, int]
@@ -100,6 +126,11 @@ class Round(contextlib.ExitStack):
         return Twin(
             f"node {node} RESP{protocol}", self.judge.name, reference, subject, self.history
         )
+
+    def keep_values_cold(self) -> None:
+        observers = [self.enter_context(Connection(port)) for port in self.nodes.values()]
+        for client in self.clients + self.waiters:
+            client.before_request = functools.partial(wait_until_saved, observers)
 
     def run(self, steps: int) -> None:
         self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
@@ -237,6 +268,8 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
             with Round(
                 Generator(seed, templates, is_sent), judge, reference.port(), nodes
             ) as current:
+                if options.cold:
+                    current.keep_values_cold()
                 try:
                     current.run(options.steps)
                 except DifferenceError as error:
@@ -249,6 +282,8 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
                 break
         found = f"{differences.total()} differences of {len(differences)} kinds"
         print(f"{judge}, seeds {options.seed} to {seed}: {steps} steps, {found}")
+        if cold_reads := server.cold_reads():
+            print(f"cold values read from disk, by node: {', '.join(map(str, cold_reads))}")
         return not differences and not server.dead_nodes()
 
 
@@ -262,6 +297,7 @@ def main() -> bool:
     add("--rounds", type=int, help="run this many rounds, whatever time they take")
     add("--steps", type=int, default=3000, help="steps per round (default: 3000)")
     add("--keep-going", action="store_true", help="after a difference, start the next round")
+    add("--cold", action="store_true", help="before each request, wait until all writes are saved")
     Setup.add_options(parser, nodes=3, at="all nodes")
     options = parser.parse_args()
     # SORT ALPHA depends on the judge's locale.

@@ -22,6 +22,12 @@ from tool import ROOT, CheckError, Process, SetupError, eventually
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 
 
+def tier_field(connection: Connection, name: str) -> int | None:
+    """Returns a number of `INFO tiers`, which a node without `hot_bytes_max` lacks."""
+    value = connection("INFO", "tiers").text.partition(f"\n{name}:")[2]
+    return int(value.partition("\r")[0]) if value else None
+
+
 @dataclass(frozen=True)
 class Setup:
     """Which server to start, and which of its nodes clients use."""
@@ -129,6 +135,14 @@ class Server(ABC):
             if self.setup.password:
                 connection("AUTH", self.setup.password)
             yield connection
+
+    def cold_reads(self) -> list[int]:
+        """Returns the reads from disk of each node that responds and has `hot_bytes_max`."""
+        counts = []
+        for node in self.processes:
+            with contextlib.suppress(OSError), self.connect(node) as connection:
+                counts.append(tier_field(connection, "tier_misses"))
+        return [count for count in counts if count is not None]
 
     def create_user(self, rules: str) -> None:
         """Retries while a new cluster has not reached the feature level of users."""

@@ -119,6 +119,7 @@ class Suite(ABC):
         self.judge = judges.find("redis")
         self.exceptions = read_exceptions(options.exceptions, self.heading)
         self.aborted: list[str] = []
+        self.cold_reads: list[int] = []
 
     @abstractmethod
     def units(self) -> list[str]: ...
@@ -159,6 +160,7 @@ class Suite(ABC):
                     reason = self.watch(driver, server, deadline)
                 tool.check_interrupt()
                 outcome = read_events(server.folder / "events", reason)
+                self.cold_reads.extend(server.cold_reads())
                 if server.dead_nodes():
                     outcome.abort = "a node exited"
             if not outcome.culprit or time.monotonic() > deadline:
@@ -210,4 +212,6 @@ class Suite(ABC):
             scores = map(dataclasses.astuple, pool.map(self.score, units))
             total = Score(*map(sum, zip(*scores, strict=True)))
         print(f"total: {total}")
+        if self.cold_reads:
+            print(f"cold values read from disk: {sum(self.cold_reads)}")
         return not total.failed and not self.aborted

@@ -12,6 +12,7 @@ Examples:
   tcl_suite.py --data /dev/shm
   tcl_suite.py --only unit/type/list,unit/multi --at follower
   tcl_suite.py --partitions 4
+  tcl_suite.py --set hot_bytes_max=1    also prints how many cold values the nodes have read
 
 Needs tclsh, redis-server, redis-cli, and for the download apt-get and dpkg-source.
 """

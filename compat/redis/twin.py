@@ -2,7 +2,7 @@
 
 import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import disagreements
 import replies
@@ -56,11 +56,13 @@ class Twin:
         self.reference, self.subject = reference, subject
         self.database = "0"
         self.in_multi = False
+        self.before_request: Callable[[], None] = lambda: None
 
     def __str__(self) -> str:
         return f"{self.name} db {self.database}{' in MULTI' if self.in_multi else ''}"
 
     def send(self, *commands: Command) -> None:
+        self.before_request()
         self.history.extend((str(self), command) for command in commands)
         self.reference.send(*commands)
         self.subject.send(*commands)
@@ -91,6 +93,7 @@ class Twin:
 
     def __call__(self, *command: str) -> Reply:
         if command[0].endswith("SCAN"):
+            self.before_request()
             return self.compare(command, scan(self.reference, command), scan(self.subject, command))
         self.send(command)
         expected, actual = self.receive()
