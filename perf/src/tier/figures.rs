@@ -499,8 +499,14 @@ impl Benchmark<'_> {
     }
 
     fn json(&self) -> Value {
-        let entry = |one: &Rounds<Sample>| json!({ "label": one.label, "rounds": one.rounds, "failure": one.failure });
-        let load = |(title, all): &(String, Vec<_>)| json!({ "key": title, "entries": Vec::from_iter(all.iter().map(entry)) });
+        let entry = |Rounds { label, rounds, failure }: &Rounds<Sample>| {
+            let rounds = json!(rounds);
+            json!({ "label": label, "rounds": rounds, "failure": failure })
+        };
+        let load = |(title, all): &(String, Vec<_>)| {
+            let entries = Vec::from_iter(all.iter().map(entry));
+            json!({ "key": title, "entries": entries })
+        };
         json!({
             "data_bytes": self.data.bytes(), "limit_bytes": self.arguments.limit,
             "hot_bytes_max": self.arguments.hot_bytes_max,
