@@ -1,12 +1,12 @@
 //! Raft's transport: sends and receives its messages, with what the nodes report in each batch.
 //!
-//! Each group has its own. Only the root's sets the node's origin, its clock and the sites.
+//! Each group has its own. Only the root's sets the node's origin, its log clock and the sites.
 
 use std::sync::Arc;
 
 use squall_api::partitions::GroupId;
 use squall_raft::core::types::NodeId;
-use squall_raft::core::{Membership, Message};
+use squall_raft::core::{self, Membership, Message};
 use squall_raft::group::{Sent, SnapshotTransfer, Transport};
 use squall_rpc::proto::raft::MessageBatch;
 use squall_rpc::proto::raft::message::Body;
@@ -73,6 +73,9 @@ impl RaftTransport {
             let leader_term = (state.leader == Some(from)).then_some(state.term);
             let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
             self.clock.receive(from, readings, leader_term);
+        } else if batch.wall_ms != 0 {
+            let readings = Readings { wall_ms: batch.wall_ms, ..Readings::default() };
+            self.clock.receive(from, readings, None);
         }
         // A candidate that was restored counts the vote of any disk, also of one that has lost
         // data.
@@ -115,8 +118,12 @@ impl Transport for RaftTransport {
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
+        // The winner of a partition's election may have no message of the root yet. Without the
+        // clocks of its voters it would set log time by its own.
+        let is_vote = |message: &Message| matches!(message.body, core::Body::VoteReply { .. });
+        let has_clocks = self.group.is_root() || messages.iter().any(is_vote);
         let Readings { wall_ms, log_time_ms } =
-            if self.group.is_root() { self.clock.readings() } else { Readings::default() };
+            if has_clocks { self.clock.readings() } else { Readings::default() };
         let is_receiver_unbound = self.members.is_unbound(to);
         let header = MessageBatch {
             group: Lineage { origin: self.origins.own(), is_receiver_unbound }.to_wire(),
