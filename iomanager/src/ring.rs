@@ -1,6 +1,6 @@
-//! A worker's io_uring, for O_DIRECT writes. The worker's driver owns it, and `hook/` calls it.
+//! A worker's io_uring, for O_DIRECT reads and writes. Its driver owns it, and `hook/` calls it.
 //!
-//! A direct write reaches the device during submission. The kernel would pass other blocking calls
+//! A direct call reaches the device during submission. The kernel would pass other blocking calls
 //! to its own threads, which costs more than the blocking pool. On a busy host the worker makes
 //! small writes itself; `write_path.rs` decides that.
 //!
@@ -16,14 +16,32 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::{Duration, Instant};
 
-/// Writes in flight per worker, more than a disk processes. Further ones use the blocking pool.
-const CALLS_MAX: u32 = 64;
+/// Calls in flight per worker, more than a disk processes. Further ones use the blocking pool.
+const CALLS_MAX: u32 = 256;
+/// Reads leave room for writes, which a log waits for.
+const READS_MAX: u32 = 192;
 /// The delay before a failed submission is retried.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(1);
 
+#[derive(Clone, Copy)]
+enum Operation {
+    Read,
+    Write,
+}
+
+/// The arguments of `preadv` or `pwritev`.
+#[derive(Clone, Copy)]
+struct Transfer {
+    operation: Operation,
+    fd: RawFd,
+    vectors: *const libc::iovec,
+    count: c_int,
+    offset: i64,
+}
+
 struct Call {
     waker: Waker,
-    /// Bytes written, or a negative errno.
+    /// Bytes transferred, or a negative errno.
     result: i32,
 }
 
@@ -82,28 +100,32 @@ impl Ring {
         Some(chooser.choose(now))
     }
 
-    pub(crate) fn has_capacity(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
+    fn has_capacity(
+        &mut self,
+        operation: Operation,
+        register: impl FnOnce(RawFd) -> io::Result<()>,
+    ) -> bool {
         if let Ring::Untried = self {
             *self = Ring::open(register).unwrap_or(Ring::Missing);
         }
-        matches!(self, Ring::Ready { calls, .. } if *calls < CALLS_MAX)
+        let calls_max = match operation {
+            Operation::Read => READS_MAX,
+            Operation::Write => CALLS_MAX,
+        };
+        matches!(self, Ring::Ready { calls, .. } if *calls < calls_max)
     }
 
     /// # Safety
     /// `has_capacity` is true. `call`, the vectors and their buffers stay valid until completion.
-    unsafe fn submit(
-        &mut self,
-        fd: RawFd,
-        vectors: *const libc::iovec,
-        count: c_int,
-        offset: i64,
-        call: *mut Call,
-    ) {
+    unsafe fn submit(&mut self, transfer: Transfer, call: *mut Call) {
         let Ring::Ready { ring, calls, .. } = self else { unreachable!("the ring has capacity") };
-        let entry = opcode::Writev::new(types::Fd(fd), vectors, count as u32)
-            .offset(offset as u64)
-            .build()
-            .user_data(call as u64);
+        let Transfer { operation, fd, vectors, count, offset } = transfer;
+        let (fd, count, offset) = (types::Fd(fd), count as u32, offset as u64);
+        let entry = match operation {
+            Operation::Read => opcode::Readv::new(fd, vectors, count).offset(offset).build(),
+            Operation::Write => opcode::Writev::new(fd, vectors, count).offset(offset).build(),
+        };
+        let entry = entry.user_data(call as u64);
         // SAFETY: by the contract. The queue has `CALLS_MAX` entries.
         unsafe { ring.submission().push(&entry).expect("the ring has capacity") };
         *calls += 1;
@@ -111,7 +133,7 @@ impl Ring {
         let _ = ring.submit();
     }
 
-    /// Wakes the fibers of completed writes. Returns a limit for the worker's next sleep.
+    /// Wakes the fibers of completed calls. Returns a limit for the worker's next sleep.
     #[inline]
     pub(crate) fn collect(&mut self) -> Option<Duration> {
         let Ring::Ready { ring, calls: calls @ 1.., .. } = self else { return None };
@@ -138,6 +160,27 @@ impl Ring {
     }
 }
 
+/// Runs `preadv` on an O_DIRECT file. Returns the bytes read or a negative errno, or `None`
+/// without reading if the ring is missing or full.
+///
+/// # Safety
+/// `vectors` points to `count` vectors of the caller's.
+///
+/// # Blocking
+/// Suspends the fiber. Ignores interrupts, because the disk writes to the caller's memory.
+#[doc(hidden)]
+pub unsafe fn read(
+    current: Current<'_>,
+    fd: RawFd,
+    vectors: *const libc::iovec,
+    count: c_int,
+    offset: i64,
+) -> Option<i32> {
+    let transfer = Transfer { operation: Operation::Read, fd, vectors, count, offset };
+    // SAFETY: by the contract.
+    unsafe { run_in_ring(current, transfer) }
+}
+
 /// Runs `pwritev` on an O_DIRECT file. Returns the bytes written or a negative errno, or `None`
 /// without writing if the ring is missing or full.
 ///
@@ -154,15 +197,16 @@ pub unsafe fn write(
     count: c_int,
     offset: i64,
 ) -> Option<i32> {
+    let transfer = Transfer { operation: Operation::Write, fd, vectors, count, offset };
     // SAFETY: by the contract.
     unsafe {
         if count != 1 || (*vectors).iov_len > BYTES_MAX {
-            return write_in_ring(current, fd, vectors, count, offset);
+            return run_in_ring(current, transfer);
         }
         let path = choose_path(current);
         let began = Instant::now();
         let (result, ended) = match path {
-            Path::Ring => (write_in_ring(current, fd, vectors, count, offset)?, Instant::now()),
+            Path::Ring => (run_in_ring(current, transfer)?, Instant::now()),
             Path::Worker => write_on_worker(current, fd, *vectors, offset),
         };
         with_ring(|_, ring| ring.chooser().map(|chooser| chooser.record(path, began, ended)));
@@ -173,7 +217,7 @@ pub unsafe fn write(
 /// May suspend the fiber.
 fn choose_path(current: Current<'_>) -> Path {
     let chosen = || with_ring(|_, ring| ring.choose()).flatten();
-    // The thread that has submitted a write must complete it, so that one must not be replaced.
+    // The thread that has submitted a call must complete it, so that one must not be replaced.
     let is_empty = || with_ring(|_, ring| matches!(ring, Ring::Ready { calls: 0, .. }));
     let may_block = current.may_suspend()
         && chosen() == Some(Path::Worker)
@@ -194,7 +238,7 @@ unsafe fn write_on_worker(
 ) -> (i32, Instant) {
     let arguments = [fd.into(), buffer.iov_base as c_long, buffer.iov_len as c_long, offset, 0, 0];
     let mut outcome = None;
-    // SAFETY: by the contract. The fiber waits, and no write is in the ring.
+    // SAFETY: by the contract. The fiber waits, and no call is in the ring.
     unsafe {
         current.block_worker(&mut || {
             outcome = Some((raw_syscall(libc::SYS_pwrite64, arguments) as i32, Instant::now()));
@@ -204,28 +248,26 @@ unsafe fn write_on_worker(
 }
 
 /// # Safety
-/// As for [`write()`].
-unsafe fn write_in_ring(
-    current: Current<'_>,
-    fd: RawFd,
-    vectors: *const libc::iovec,
-    count: c_int,
-    offset: i64,
-) -> Option<i32> {
+/// The vectors are the caller's.
+unsafe fn run_in_ring(current: Current<'_>, transfer: Transfer) -> Option<i32> {
+    let Transfer { operation, fd, .. } = transfer;
     if !current.may_suspend()
-        || !with_ring(|driver, ring| ring.has_capacity(|fd| driver.watch_ring(fd)))?
+        || !with_ring(|driver, ring| ring.has_capacity(operation, |fd| driver.watch_ring(fd)))?
     {
         return None;
     }
-    let wait = current.begin_wait(WaitKind::Writable, fd as u64);
+    let kind = match operation {
+        Operation::Read => WaitKind::Readable,
+        Operation::Write => WaitKind::Writable,
+    };
+    let wait = current.begin_wait(kind, fd as u64);
     let mut call = Call { waker: wait.waker(), result: 0 };
     let address = &raw mut call;
     // SAFETY: no fiber ran since the capacity check, and all memory outlives the wait.
-    let submitted =
-        with_ring(|_, ring| unsafe { ring.submit(fd, vectors, count, offset, address) });
+    let submitted = with_ring(|_, ring| unsafe { ring.submit(transfer, address) });
     submitted.expect("the fiber is still where its ring is");
     wait.block(None);
-    // SAFETY: the write is complete. Volatile, because the address passed through the kernel.
+    // SAFETY: the call is complete. Volatile, because the address passed through the kernel.
     Some(unsafe { (&raw const (*address).result).read_volatile() })
 }
 

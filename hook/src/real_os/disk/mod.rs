@@ -1,8 +1,8 @@
 //! Regular files. They always poll ready, but a call may still wait for the disk.
 //!
 //! - Reads of cached pages run on the worker, others on the blocking pool: see [`mod@read`].
-//! - Buffered writes run on the worker, writes with O_SYNC or O_DSYNC on the pool. Writes with
-//!   O_DIRECT and an offset use the worker's io_uring.
+//! - Buffered writes run on the worker, writes with O_SYNC or O_DSYNC on the pool.
+//! - Reads and writes with O_DIRECT and an offset use the worker's io_uring.
 //! - `open` and other metadata calls run on the worker: with cached inodes that is faster than
 //!   waking a pool thread. For FIFOs, see [`mod@open`].
 
@@ -73,5 +73,5 @@ pub(crate) unsafe fn write(
     }
 }
 
-/// The ring's result for a write that needs a thread.
+/// The ring's result for a call that needs a thread.
 const NOT_DONE: i32 = -libc::EAGAIN;

@@ -4,15 +4,17 @@
 //! thread. The blocking pool reads the rest. That splits a read, which others who move the same
 //! file position would notice: see [`position`].
 
-use super::{CURRENT_POSITION, position};
+use super::{CURRENT_POSITION, NOT_DONE, position};
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use crate::real_os::kind::{self, Kind};
 use crate::real_os::pool::on_pool;
+use crate::real_os::wait::refuse_if_interrupted;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::{AtomicU32, Ordering};
 use libc::{iovec, off_t};
 use squall_fiber::{Current, Lane};
+use squall_iomanager::ring;
 use std::os::fd::RawFd;
 
 /// The page cache has each such block of a file completely or not at all.
@@ -44,6 +46,17 @@ pub(crate) unsafe fn read(
     };
     let slot = match kind::file(fd) {
         Some((Kind::File, slot)) => slot,
+        // A read through the ring does not advance the file position.
+        Some((Kind::UncachedFile, _)) if offset != CURRENT_POSITION => {
+            refuse_if_interrupted(current)?;
+            // SAFETY: by the contract.
+            return match unsafe { ring::read(current, fd, vectors, count, offset) } {
+                Some(read @ 0..) => Ok(read as usize),
+                // SAFETY: by the contract.
+                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, direct) },
+                Some(error) => Err(Errno(-error)),
+            };
+        }
         // SAFETY: by the contract.
         Some(_) => return unsafe { on_pool(current, Lane::Disk, direct) },
         None => return direct(),
