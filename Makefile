@@ -4,7 +4,7 @@ PROGRAMS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stre
 	conn_pool_test io_speed_test kv_raft_performance_test squall-test kvserver kvctl \
 	squall-profile squall-doctor sim squall-bench bench_squall fiberize
 # Subcommands of squall-bench that also start under their own names.
-BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_load \
+BENCHES = runtime_bench store_bench tier_bench micro_bench bench_threads bench_epoll bench_load \
 	bench_store_load comprehensive_performance_test
 
 .PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \

@@ -1,7 +1,7 @@
 //! Converts a backup to an RDB file for `kvctl export`, and to single keys for
 //! `kvctl backup bring-back`.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use squall_rdb::Format;
 
 use crate::backup::{BackupError, Part, Parts};
 
-/// Writes the keys and functions of a backup, which it loads into memory. The format is that of
-/// Redis 7.0, or `newer` if a hash field expires. Returns the format and the number of keys.
+/// Writes the keys and functions of a backup, whose values it reads one by one. The format is that
+/// of Redis 7.0, or `newer` if a hash field expires. Returns the format and the number of keys.
 ///
 /// # Errors
 /// [`BackupError`] if the backup is unreadable or damaged, or if `out` fails.
@@ -39,7 +39,7 @@ pub fn write_rdb(
         .map_err(|source| BackupError::Io { action: "convert", path: file.to_owned(), source })
 }
 
-/// Loads a backup into memory. `progress` receives the bytes loaded so far.
+/// Loads the keys of a backup. `progress` receives the bytes loaded so far.
 #[doc(hidden)]
 pub fn open(
     file: &Path,
@@ -62,6 +62,9 @@ fn load(file: &Path, progress: &mut dyn FnMut(u64)) -> Result<ExportView, Backup
     parts.partitions.iter().try_fold(root, |view, part| Ok(view.join(view_of(part)?)))
 }
 
+/// A reply of `DUMP`, and an expiry.
+type Dumped = (Vec<u8>, Option<u64>);
+
 struct Loaded(ExportView);
 
 impl BackupContent for Loaded {
@@ -73,8 +76,12 @@ impl BackupContent for Loaded {
         self.0.bytes_at(database, key, now_ms)
     }
 
-    fn dump(&self, database: u64, key: &[u8], now_ms: u64) -> Option<(Vec<u8>, Option<u64>)> {
-        self.0.dump_at(database, key, now_ms)
+    fn dump(&self, database: u64, key: &[u8], now_ms: u64) -> Option<Dumped> {
+        self.try_dump(database, key, now_ms).inspect_err(|error| log::error!("{error}")).ok()?
+    }
+
+    fn try_dump(&self, database: u64, key: &[u8], now_ms: u64) -> io::Result<Option<Dumped>> {
+        Ok(self.0.dump_at(database, key, now_ms)?)
     }
 
     fn function_dump(&self) -> Bytes {

@@ -17,6 +17,7 @@
 mod archived;
 pub mod backup;
 pub mod change_feed;
+mod cold_load;
 mod compat;
 pub mod export;
 mod frontend;

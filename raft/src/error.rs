@@ -55,6 +55,9 @@ pub enum RaftError {
     /// [`Storage::forget`](crate::group::Storage::forget).
     #[error("at entry {index} the state differs from the majority's; the next start replaces it")]
     Diverged { index: u64 },
+    /// The state machine has left data in a snapshot file, which is damaged or had to go.
+    #[error("{reason}; the next start loads the state again, or gets it from the leader")]
+    StateLost { reason: String },
     /// A bug in this crate or in the state machine.
     #[error("the {task} ended unexpectedly")]
     TaskPanicked { task: &'static str },

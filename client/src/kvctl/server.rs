@@ -79,6 +79,18 @@ pub trait BackupContent {
     fn store_bytes(&self, database: u64, key: &[u8], now_ms: u64) -> Option<u64>;
     /// Returns a key's reply to `DUMP`, and its expiry.
     fn dump(&self, database: u64, key: &[u8], now_ms: u64) -> Option<(Vec<u8>, Option<u64>)>;
+    /// As [`Self::dump`], for content that stays on disk.
+    ///
+    /// # Errors
+    /// The value can no longer be read.
+    fn try_dump(
+        &self,
+        database: u64,
+        key: &[u8],
+        now_ms: u64,
+    ) -> io::Result<Option<(Vec<u8>, Option<u64>)>> {
+        Ok(self.dump(database, key, now_ms))
+    }
     /// Returns the reply to `FUNCTION DUMP`.
     fn function_dump(&self) -> Bytes;
 }

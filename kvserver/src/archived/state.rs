@@ -94,15 +94,20 @@ impl State {
             if planted(Bug::ReplayWithOtherHashKey) { 0 } else { snapshot.name.cluster_id };
         let options = MachineOptions { hash_key, sessions: SessionLimits::DEFAULT };
         let machine =
-            KvStateMachine::read_snapshot(options, &mut reader).map_err(|error| match error {
-                store::SnapshotError::UnknownVersion { found, .. } => {
-                    ArchiveError::NewerFormat { object: snapshot.name.to_string(), version: found }
+            crate::cold_load::load(options, reader.state_file(), &mut reader).map_err(|error| {
+                match error {
+                    store::SnapshotError::UnknownVersion { found, .. } => {
+                        ArchiveError::NewerFormat {
+                            object: snapshot.name.to_string(),
+                            version: found,
+                        }
+                    }
+                    // The temporary file has failed.
+                    store::SnapshotError::Io(error) if !is_wrong_content(&error) => {
+                        ArchiveError::Io(error)
+                    }
+                    error => ArchiveError::damaged(snapshot.name, error),
                 }
-                // The temporary file has failed.
-                store::SnapshotError::Io(error) if !is_wrong_content(&error) => {
-                    ArchiveError::Io(error)
-                }
-                error => ArchiveError::damaged(snapshot.name, error),
             })?;
         reader.finish().map_err(|error| snapshot.failure(error))?;
         let state = Self { machine, last, cluster_id: snapshot.name.cluster_id, identity, members };
@@ -173,6 +178,9 @@ impl State {
                 for entry in entries {
                     self.apply(name, entry, point)?;
                 }
+            }
+            if let Err(error) = crate::cold_load::spill(&mut self.machine, job.dir) {
+                return Break(Err(error.into()));
             }
             (job.progress)(Step::Replaying { index: self.last.index, time_ms: self.time_ms() });
             is_covered = matches!(point, Point::At(time_ms) if time_ms <= name.until_ms);

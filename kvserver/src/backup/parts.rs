@@ -13,6 +13,7 @@ use squall_raft::core::types::SnapshotMeta;
 use squall_raft::snapshot::SnapshotReader;
 
 use super::{BackupError, BackupInfo, at};
+use crate::cold_load;
 use crate::node::files::part_path;
 
 /// Why intact files are no backup.
@@ -61,15 +62,15 @@ impl Part {
         Ok(part)
     }
 
-    /// Loads the state, in the order of `hash_key`. `progress` receives the size of each read.
+    /// Loads the keys, in the order of `hash_key`. `progress` receives the size of each read.
     pub fn load(
         &self,
         hash_key: u128,
         progress: &mut dyn FnMut(u64),
     ) -> Result<KvStateMachine, BackupError> {
         let options = MachineOptions { hash_key, sessions: SessionLimits::DEFAULT };
-        let mut input = Counted { input: SnapshotReader::open(&self.file)?, progress };
-        KvStateMachine::read_snapshot(options, &mut input)
+        let input = SnapshotReader::open(&self.file)?;
+        cold_load::load(options, input.state_file(), &mut Counted { input, progress })
             .map_err(|source| BackupError::Content { file: self.file.clone(), source })
     }
 }

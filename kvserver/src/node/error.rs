@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use squall_client::config::ConfigError;
+use squall_kvserver_core::store::Unreadable;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::snapshot::SnapshotError;
@@ -66,11 +67,17 @@ impl NodeError {
         matches!(self, NodeError::Stopped { source, .. } if matches!(**source, RaftError::Evicted))
     }
 
-    /// Returns whether the node stopped because its state differs from the majority's. Its next
-    /// start repairs it.
+    /// Returns whether the node stopped because its state differs from the majority's, or has lost
+    /// cold values. Its next start repairs it.
     pub fn is_diverged(&self) -> bool {
         let NodeError::Stopped { source, .. } = self else { return false };
-        matches!(**source, RaftError::Diverged { .. })
+        match &**source {
+            RaftError::Diverged { .. } | RaftError::StateLost { .. } => true,
+            RaftError::Apply { source, .. } => {
+                source.get_ref().is_some_and(|it| it.is::<Unreadable>())
+            }
+            _ => false,
+        }
     }
 }
 

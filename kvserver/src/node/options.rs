@@ -30,6 +30,8 @@ const SEGMENTS_MIN: u64 = 4;
 const SHARE_MAX: u64 = 16;
 /// Sharing makes no segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+/// What the log counts for an empty entry.
+const ENTRY_BYTES_MIN: u64 = 64;
 /// Short, so that a restarted node soon learns of the new leader.
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
@@ -92,6 +94,8 @@ pub(super) fn group(
     };
     // A small limit on the log also limits what compaction keeps.
     let within_log = |bytes: u64| (bytes / share).min(snapshot_log_bytes);
+    // Each snapshot rewrites all cold values, so `hot_bytes_max` decides when one is worth that.
+    let hot_bytes_max = file.server.hot_bytes_max_of(id).map_or(0, u64::from);
     GroupConfig {
         initial_members: if join { Membership::default() } else { initial_members(file) },
         observer,
@@ -100,7 +104,8 @@ pub(super) fn group(
         reads,
         command_bytes_max: settings.limits().command_bytes_max(),
         proposal_bytes_max: proposal_bytes_max(settings),
-        snapshot_log_bytes,
+        snapshot_log_bytes: snapshot_log_bytes.max(hot_bytes_max / share / 2),
+        snapshot_log_entries: defaults.snapshot_log_entries.max(hot_bytes_max / ENTRY_BYTES_MIN),
         log_keep_bytes: log_keep_bytes.unwrap_or(within_log(defaults.log_keep_bytes)),
         log_keep_lagging_bytes: within_log(defaults.log_keep_lagging_bytes),
         ..defaults

@@ -18,7 +18,7 @@ use super::cluster::{
     Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
     Peers, RaftTransport, Sites, reported_peer_role,
 };
-use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Traces};
+use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Tier, Traces};
 use crate::change_feed::ChangeFeed;
 use crate::frontend::{Backlog, LeaderLoss, SharedState};
 
@@ -54,6 +54,8 @@ pub(super) struct Shared {
     pub origins: Arc<Origins>,
     pub clock: Arc<Clock>,
     pub levels: Arc<FeatureLevels>,
+    /// `None` without `hot_bytes_max`.
+    pub tier: Option<Arc<Tier>>,
 }
 
 impl Shared {
@@ -100,6 +102,12 @@ impl Shared {
     /// until it has caught up, so the levels of its peers count, too.
     pub fn may_have_partitions(&self) -> bool {
         self.gauges.level().max(self.levels.lowest_known()) >= features::PARTITIONS
+    }
+
+    /// Whether another member could replace this replica's state.
+    pub fn has_other_voter(&self) -> bool {
+        let members = self.members.get();
+        members.ids().any(|id| id != self.id && members.is_voter(id))
     }
 
     pub fn is_leader(&self) -> bool {

@@ -315,7 +315,7 @@ impl RecoveredGroup {
 
 fn read(file: &Path, options: MachineOptions) -> Result<KvStateMachine, BackupError> {
     let mut reader = SnapshotReader::open(file)?;
-    let machine = KvStateMachine::read_snapshot(options, &mut reader)
+    let machine = crate::cold_load::load(options, reader.state_file(), &mut reader)
         .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
     reader.finish()?;
     Ok(machine)

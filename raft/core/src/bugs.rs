@@ -223,6 +223,12 @@ bugs! {
     RemoteRepeatsMessages = "remote-repeats-messages",
     /// A lost node that returns keeps the replicas that were made again elsewhere.
     ReturnedNodeKeepsFiles = "returned-node-keeps-files",
+    /// A value that is read from disk is used without its checksum.
+    ColdValueUnverified = "cold-value-unverified",
+    /// A value that has changed during a snapshot leaves memory as if the file had it.
+    ChangedValueCooled = "changed-value-cooled",
+    /// A replica continues after a write has failed to read its value from disk.
+    UnreadableValueSkipped = "unreadable-value-skipped",
 }
 
 /// Returns whether the bug is active.

@@ -8,16 +8,17 @@ use std::time::Instant;
 
 use super::handle::{Event, Shared};
 use super::raft_loop::{PendingProposal, PendingRead};
+use super::recovery;
 use super::replay_time::ReplayTime;
 use super::reply::{ProposeError, TakeSnapshotError};
 use super::snapshot_worker::SnapshotJob;
-use super::traits::{Observer, StateMachine};
+use super::traits::{FileBacked, Observer, StateMachine};
 use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, EntryKind, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
-use crate::snapshot::SnapshotStore;
+use crate::snapshot::{SnapshotStore, StateFile};
 
 /// Commands per prefetch: enough to overlap cache misses, few enough to stay in the cache.
 const EXPECTED_MAX: usize = 16;
@@ -37,6 +38,8 @@ pub(super) enum ApplyJob<M: StateMachine> {
     LeaseRead(PendingRead<M>),
     Restore(SnapshotMeta),
     Snapshot,
+    /// See [`FileBacked::saved`].
+    Saved(Option<Box<StateFile>>),
     End,
 }
 
@@ -63,7 +66,7 @@ impl<M: StateMachine> Applier<M> {
             observer.restored(*node, self.applied);
         }
         self.show_state();
-        while let Ok(job) = self.jobs.recv() {
+        while let Some(job) = self.next_job() {
             match job {
                 ApplyJob::Apply { entries, proposals } => {
                     let started = Instant::now();
@@ -87,13 +90,21 @@ impl<M: StateMachine> Applier<M> {
                 }
                 ApplyJob::Snapshot => {
                     self.replay_time = ReplayTime::default();
-                    let view = self.machine.snapshot();
+                    let kept = self.machine.file_backed().map(FileBacked::view_to_save);
+                    let is_kept = kept.is_some();
+                    let view = kept.unwrap_or_else(|| self.machine.snapshot());
                     let mut snapshot = self.applied;
                     if planted(Bug::SnapshotIndexOffByOne) {
                         snapshot.index += 1;
                     }
                     let members = self.members.clone();
-                    let _ = self.snapshot_jobs.send(SnapshotJob::Write { snapshot, members, view });
+                    let job = SnapshotJob::Write { snapshot, members, view, is_kept };
+                    let _ = self.snapshot_jobs.send(job);
+                }
+                ApplyJob::Saved(file) => {
+                    if let Some(machine) = self.machine.file_backed() {
+                        machine.saved(file.map(|file| *file));
+                    }
                 }
                 ApplyJob::End => return Ok(()),
             }
@@ -109,6 +120,17 @@ impl<M: StateMachine> Applier<M> {
             }
         }
         Ok(())
+    }
+
+    /// Alternates between jobs and the steps of the state machine's own work.
+    fn next_job(&mut self) -> Option<ApplyJob<M>> {
+        while self.machine.file_backed().is_some_and(FileBacked::tidy) {
+            std::thread::yield_now();
+            if let Ok(job) = self.jobs.try_recv() {
+                return Some(job);
+            }
+        }
+        self.jobs.recv().ok()
     }
 
     fn answer(&mut self, PendingRead { query, reply, read_check }: PendingRead<M>) {
@@ -171,14 +193,13 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn restore(&mut self, snapshot: SnapshotMeta) -> Result<(), RaftError> {
-        let mut content = self.snapshots.open_reader(snapshot)?;
-        let index = snapshot.index;
-        squall_fiber::offload_if(true, || self.machine.restore(&mut content))
-            .map_err(|source| RaftError::Restore { index, source })?;
-        if !planted(Bug::SnapshotOfOldMembers) {
-            self.members = content.members().clone();
+        if let Some(machine) = self.machine.file_backed() {
+            squall_fiber::offload_if(true, || machine.discard());
         }
-        content.finish()?;
+        let members = recovery::load(&self.snapshots, &mut self.machine, snapshot)?;
+        if !planted(Bug::SnapshotOfOldMembers) {
+            self.members = members;
+        }
         self.applied = snapshot;
         self.replay_time = ReplayTime::default();
         if let Some((node, observer)) = &self.observer {

@@ -111,6 +111,9 @@ pub(super) struct Shared {
     pub log_disk_bytes: AtomicU64,
     /// The size of the last snapshot that this process has written.
     pub snapshot_bytes: AtomicU64,
+    /// See [`GroupHandle::unsaved_log_bytes`].
+    pub unsaved_log_bytes: AtomicU64,
+    pub are_snapshots_urgent: AtomicBool,
     pub scrubs: AtomicU64,
     pub damaged_files: AtomicU64,
     /// The log writer has discarded the data, and appends nothing until a snapshot is durable.
@@ -299,6 +302,8 @@ impl Group {
             applied: AtomicU64::new(snapshot.index),
             lease: Lease::default(),
             snapshot_bytes: AtomicU64::new(0),
+            unsaved_log_bytes: AtomicU64::new(0),
+            are_snapshots_urgent: AtomicBool::new(false),
             scrubs: AtomicU64::new(0),
             damaged_files: AtomicU64::new(0),
             lacks_snapshot: AtomicBool::new(false),
@@ -365,6 +370,7 @@ impl Group {
             snapshots,
             turns: snapshot_turns,
             jobs: snapshot_queue,
+            apply_jobs: apply_jobs.clone(),
             events: events.clone(),
             transport: Arc::clone(&transport),
             shared: Arc::clone(&shared),
@@ -779,6 +785,32 @@ impl<M: StateMachine> GroupHandle<M> {
         log::error!("the snapshot at {} is corrupt; a new one replaces it", snapshot.index);
         let _ = self.events.send(Event::Damaged(Damage::Snapshot));
         self.request_snapshot()
+    }
+
+    /// Makes a snapshot due, and does not wait for it.
+    #[doc(hidden)]
+    pub fn schedule_snapshot(&self) {
+        let _ = self.events.send(Event::SnapshotIsDue);
+    }
+
+    /// Lets snapshots use the disk's whole rate, at the cost of the log's latency.
+    #[doc(hidden)]
+    pub fn set_snapshots_urgent(&self, are_urgent: bool) {
+        self.shared.are_snapshots_urgent.store(are_urgent, Ordering::Relaxed);
+    }
+
+    /// Returns the size of the committed entries that no snapshot includes. They are in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unsaved_log_bytes(&self) -> u64 {
+        self.shared.unsaved_log_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the member has removed its files to make space for the leader's snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_snapshot(&self) -> bool {
+        self.shared.lacks_snapshot.load(Ordering::Relaxed)
     }
 
     /// Returns how many passes of the scrubber have ended.

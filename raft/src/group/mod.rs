@@ -54,6 +54,8 @@ pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
 pub use start_options::{Seed, StartOptions};
 pub use stopped::{Replay, StoppedMember};
 pub use timeline::{Stage, Timeline};
+#[doc(hidden)]
+pub use traits::FileBacked;
 pub use traits::{
     LogStore, Observer, ReadCheck, RecoveredState, Sent, SnapshotTransfer, SnapshotView,
     StateMachine, Transport,

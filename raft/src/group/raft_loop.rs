@@ -239,6 +239,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 self.schedule.retry_at(now + DISCARD_GRACE);
             }
             self.use_idle_time(now);
+            self.shared.unsaved_log_bytes.store(self.schedule.unsaved_bytes(), Ordering::Relaxed);
             if self.schedule.begin(now) {
                 self.apply(ApplyJob::Snapshot)?;
             }

@@ -211,16 +211,28 @@ fn continue_after(
     Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, ..restart })
 }
 
-/// Restores a snapshot, verifying it in the same pass.
-fn load(
+/// Restores a snapshot, verifying it in the same pass. Returns its members.
+pub(super) fn load(
     snapshots: &SnapshotStore,
     machine: &mut impl StateMachine,
     meta: SnapshotMeta,
 ) -> Result<Membership, RaftError> {
-    let mut content = snapshots.open_reader(meta)?;
-    if let Err(source) = squall_fiber::offload_if(true, || machine.restore(&mut content)) {
+    // Later reads bypass the page cache, which could hide the damage that they would meet.
+    let open = match machine.file_backed() {
+        Some(_) => SnapshotStore::open_uncached,
+        None => SnapshotStore::open_reader,
+    };
+    let mut content = open(snapshots, meta)?;
+    let restore = || match machine.file_backed() {
+        Some(machine) => {
+            let file = content.state_file();
+            machine.restore_from(&mut content, file)
+        }
+        None => machine.restore(&mut content),
+    };
+    if let Err(source) = squall_fiber::offload_if(true, restore) {
         // The state machine's error does not say whether the file is corrupt.
-        snapshots.verify(meta)?;
+        open(snapshots, meta)?.finish()?;
         return Err(RaftError::Restore { index: meta.index, source });
     }
     let members = content.members().clone();

@@ -33,6 +33,8 @@ pub(super) struct SnapshotSchedule {
     /// Committed since the last snapshot started.
     bytes: u64,
     entries: u64,
+    /// Committed before that start, until a snapshot has succeeded.
+    earlier_bytes: u64,
     /// The start of the current idle interval, and the bytes committed since.
     interval_start: Option<Instant>,
     interval_bytes: u64,
@@ -57,6 +59,11 @@ impl SnapshotSchedule {
 
     pub fn is_running(&self) -> bool {
         self.running
+    }
+
+    /// Returns the size of the committed entries that no snapshot includes.
+    pub fn unsaved_bytes(&self) -> u64 {
+        self.earlier_bytes + self.bytes
     }
 
     /// Counts committed entries.
@@ -84,7 +91,7 @@ impl SnapshotSchedule {
 
     /// Records that the leader's snapshot has replaced the log.
     pub fn installed(&mut self) {
-        (self.bytes, self.entries) = (0, 0);
+        (self.earlier_bytes, self.bytes, self.entries) = (0, 0, 0);
     }
 
     /// Makes a snapshot due. After a failure it still waits for the next retry.
@@ -118,7 +125,7 @@ impl SnapshotSchedule {
         if self.running || !is_wanted {
             return false;
         }
-        (self.bytes, self.entries) = (0, 0);
+        (self.earlier_bytes, self.bytes, self.entries) = (self.unsaved_bytes(), 0, 0);
         (self.running, self.forced) = (true, false);
         true
     }
@@ -131,6 +138,8 @@ impl SnapshotSchedule {
                 (waited * 2).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX)
             });
             self.retry = Some((now + wait, wait));
+        } else {
+            self.earlier_bytes = 0;
         }
         // A request that came after the start may need another snapshot.
         let reached = result.as_ref().map_or(Index::MAX, |snapshot| snapshot.index);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use squall_fiber::sync::{Semaphore, SemaphorePermit};
 
+use super::applier::ApplyJob;
 use super::handle::{Event, Shared};
 use super::incoming::SnapshotHeader;
 use super::reply::TakeSnapshotError;
@@ -17,7 +18,7 @@ use crate::bugs::{Bug, planted};
 use crate::core::Membership;
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::error::RaftError;
-use crate::snapshot::{SnapshotError, SnapshotStore};
+use crate::snapshot::{SnapshotError, SnapshotFileWriter, SnapshotStore};
 
 /// How often a write that waits for its turn checks whether the group stops.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -27,14 +28,11 @@ pub(super) enum SnapshotJob {
         snapshot: SnapshotMeta,
         members: Membership,
         view: Box<dyn SnapshotView>,
+        /// The applier waits for the file; see [`FileBacked`](super::FileBacked).
+        is_kept: bool,
     },
     /// Send `snapshot`, or a newer one, as the leader `from` of `term`.
-    Send {
-        from: NodeId,
-        to: NodeId,
-        term: Term,
-        snapshot: SnapshotMeta,
-    },
+    Send { from: NodeId, to: NodeId, term: Term, snapshot: SnapshotMeta },
     /// Remove the snapshots before this index.
     Purge(Index),
     /// Return the memory of compacted entries to the system.
@@ -46,6 +44,7 @@ pub(super) struct SnapshotWorker<M: StateMachine> {
     pub turns: Option<Arc<Semaphore>>,
     pub jobs: Receiver<SnapshotJob>,
     pub events: Sender<Event<M>>,
+    pub apply_jobs: Sender<ApplyJob<M>>,
     pub transport: Arc<dyn Transport>,
     pub shared: Arc<Shared>,
 }
@@ -55,13 +54,16 @@ impl<M: StateMachine> SnapshotWorker<M> {
     pub fn run(self) -> Result<(), RaftError> {
         while let Ok(job) = self.jobs.recv() {
             match job {
-                SnapshotJob::Write { snapshot, members, view } => {
+                SnapshotJob::Write { snapshot, members, view, is_kept } => {
                     if planted(Bug::CutBeforeSnapshot) {
                         let _ = self.events.send(Event::SnapshotTaken(Ok(snapshot)));
                         let _ = self.write(snapshot, &members, view);
                         continue;
                     }
                     let written = self.write(snapshot, &members, view);
+                    if is_kept {
+                        self.pass_to_applier(written.is_ok().then_some(snapshot));
+                    }
                     let taken = written.map(|()| snapshot).map_err(|e| self.failure(snapshot, &e));
                     let _ = self.events.send(Event::SnapshotTaken(taken));
                 }
@@ -81,6 +83,18 @@ impl<M: StateMachine> SnapshotWorker<M> {
         Ok(())
     }
 
+    /// Precedes the report to the Raft loop, and so the applier's next snapshot.
+    fn pass_to_applier(&self, written: Option<SnapshotMeta>) {
+        let file = written.and_then(|snapshot| match self.snapshots.open_uncached(snapshot) {
+            Ok(reader) => Some(Box::new(reader.state_file())),
+            Err(error) => {
+                log::warn!("cannot open the new snapshot at {}: {error}", snapshot.index);
+                None
+            }
+        });
+        let _ = self.apply_jobs.send(ApplyJob::Saved(file));
+    }
+
     fn failure(&self, snapshot: SnapshotMeta, error: &io::Error) -> TakeSnapshotError {
         if self.shared.stopping.load(Ordering::Relaxed) {
             return TakeSnapshotError::Stopped;
@@ -97,7 +111,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
         view: Box<dyn SnapshotView>,
     ) -> io::Result<()> {
         let _turn = self.turns.as_deref().map(|turns| self.wait_for_turn(turns)).transpose()?;
-        let file = self.snapshots.create(snapshot, members)?.in_background();
+        let file = self.snapshots.create(snapshot, members)?;
         let mut out = Stoppable { out: file, bytes: 0, shared: &self.shared };
         view.write_to(&mut out)?;
         out.out.finish()?;
@@ -156,16 +170,18 @@ fn check_running(shared: &Shared) -> io::Result<()> {
     Ok(())
 }
 
-/// Counts the bytes of a long write, and ends it when the group stops.
-struct Stoppable<'a, W> {
-    out: W,
+/// Counts the bytes of a long write, throttles it unless it is urgent, and ends it when the group
+/// stops.
+struct Stoppable<'a> {
+    out: SnapshotFileWriter,
     bytes: u64,
     shared: &'a Shared,
 }
 
-impl<W: Write> Write for Stoppable<'_, W> {
+impl Write for Stoppable<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_running(self.shared)?;
+        self.out.set_throttled(!self.shared.are_snapshots_urgent.load(Ordering::Relaxed));
         self.out.write(bytes).inspect(|written| self.bytes += *written as u64)
     }
 

@@ -13,6 +13,7 @@ pub use squall_raft_core::SnapshotView;
 
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Membership, Message, SoftState};
+use crate::snapshot::StateFile;
 use crate::wal::{Identity, Wal, WalError};
 
 /// The replicated state. The applier owns it and calls it in log order.
@@ -79,6 +80,36 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// The content is unreadable or invalid. The state must be unchanged.
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()>;
+
+    /// Returns itself if it leaves a part of its state in the snapshot files.
+    #[doc(hidden)]
+    fn file_backed(&mut self) -> Option<&mut dyn FileBacked> {
+        None
+    }
+}
+
+/// A state machine that reads from its snapshot files while it runs. The group calls these methods
+/// for the snapshots on disk, in place of those of [`StateMachine`].
+#[doc(hidden)]
+pub trait FileBacked: Send {
+    /// Returns the view for the next file. [`saved`](Self::saved) follows before the next call.
+    fn view_to_save(&mut self) -> Box<dyn SnapshotView>;
+
+    /// Receives the durable file of that view; `None` if it was not written.
+    fn saved(&mut self, file: Option<StateFile>);
+
+    /// Frees the state before a peer's snapshot replaces it: two may not fit in memory. The group
+    /// stops if that fails.
+    fn discard(&mut self);
+
+    /// Replaces the state with `content`, which `file` has, too.
+    ///
+    /// # Errors
+    /// The content is unreadable or invalid. The state must be unchanged.
+    fn restore_from(&mut self, content: &mut dyn Read, file: StateFile) -> io::Result<()>;
+
+    /// Does a short step of the work that no job waits for. Returns whether more is left.
+    fn tidy(&mut self) -> bool;
 }
 
 /// The result of [`Transport::send`].

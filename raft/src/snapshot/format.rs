@@ -153,6 +153,10 @@ impl<R: Read> Decoder<R> {
         &self.header
     }
 
+    pub(super) fn source(&self) -> &R {
+        &self.source
+    }
+
     /// Reads the next block into `data`. Returns false at the end, which was verified, too.
     pub(super) fn next_block(&mut self, data: &mut Vec<u8>) -> Result<bool, Bad> {
         let start = self.offset;

@@ -30,7 +30,8 @@
 //! | 4, 8 | 0, length of all data |
 //! | 4 | CRC-32C of the whole file before |
 //!
-//! Files are sent to peers unchanged, so only the cluster id is checked.
+//! All blocks but the last have the largest size. Files are sent to peers unchanged, so only the
+//! cluster id is checked.
 //!
 //! # What a crash leaves
 //!
@@ -42,6 +43,7 @@
 
 mod error;
 mod format;
+mod state_file;
 
 #[cfg(test)]
 mod crash_tests;
@@ -64,6 +66,8 @@ pub use error::SnapshotError;
 #[doc(hidden)]
 pub use format::FileChecksum;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
+#[doc(hidden)]
+pub use state_file::StateFile;
 
 type Result<T, E = SnapshotError> = std::result::Result<T, E>;
 
@@ -128,7 +132,7 @@ impl SnapshotStore {
             let file = dir.join(file_name(meta));
             // Other errors are reported when the snapshot is used.
             if let Err(error @ SnapshotError::WrongIdentity { .. }) =
-                open_file(&file, &identity, meta)
+                open_file(&file, &identity, meta, Access::Cached)
             {
                 return Err(error);
             }
@@ -228,7 +232,14 @@ impl SnapshotStore {
     /// As [`SnapshotStore::verify`], for the start of the file.
     pub fn open_reader(&self, meta: SnapshotMeta) -> Result<SnapshotReader> {
         let path = self.path(meta);
-        let decoder = open_file(&path, &self.identity, meta)?;
+        let decoder = open_file(&path, &self.identity, meta, Access::Cached)?;
+        SnapshotReader::begin(path, decoder)
+    }
+
+    /// As [`Self::open_reader`], past the page cache.
+    pub(crate) fn open_uncached(&self, meta: SnapshotMeta) -> Result<SnapshotReader> {
+        let path = self.path(meta);
+        let decoder = open_file(&path, &self.identity, meta, Access::Direct)?;
         SnapshotReader::begin(path, decoder)
     }
 
@@ -318,8 +329,13 @@ fn open_decoder(path: &Path, access: Access) -> Result<Decoder<Reader>> {
 }
 
 /// Opens a file and checks that its header is that of the snapshot at `meta`.
-fn open_file(path: &Path, identity: &Identity, meta: SnapshotMeta) -> Result<Decoder<Reader>> {
-    let decoder = open_decoder(path, Access::Cached)?;
+fn open_file(
+    path: &Path,
+    identity: &Identity,
+    meta: SnapshotMeta,
+    access: Access,
+) -> Result<Decoder<Reader>> {
+    let decoder = open_decoder(path, access)?;
     let header = decoder.header();
     if header.writer.cluster_id != identity.cluster_id {
         let (file, expected, found) = (path.to_path_buf(), *identity, header.writer);
@@ -443,6 +459,11 @@ impl SnapshotFileWriter {
         self
     }
 
+    /// Starts or ends what [`Self::in_background`] does.
+    pub(crate) fn set_throttled(&mut self, is_throttled: bool) {
+        self.draft.in_background = is_throttled;
+    }
+
     /// Makes the snapshot durable and returns its path. Replaces one at the same position.
     ///
     /// # Errors
@@ -495,6 +516,8 @@ impl Write for SnapshotFileWriter {
 pub struct SnapshotReader {
     path: PathBuf,
     members: Membership,
+    /// The bytes of the blocks' data that precede the state.
+    state_offset: u64,
     decoder: Decoder<Reader>,
     block: Vec<u8>,
     /// Bytes of `block` already returned.
@@ -526,8 +549,9 @@ impl SnapshotReader {
     /// Reads up to where the state begins.
     fn begin(path: PathBuf, decoder: Decoder<Reader>) -> Result<SnapshotReader> {
         let members = Membership::default();
+        let (state_offset, block, taken, ended) = (0, Vec::new(), 0, false);
         let mut reader =
-            SnapshotReader { path, members, decoder, block: Vec::new(), taken: 0, ended: false };
+            SnapshotReader { path, members, state_offset, decoder, block, taken, ended };
         let mut length = [0; 4];
         reader.fill(&mut length)?;
         let length = u32::from_le_bytes(length);
@@ -536,8 +560,9 @@ impl SnapshotReader {
         }
         let mut encoded = vec![0; length as usize];
         reader.fill(&mut encoded)?;
+        let state_offset = (size_of_val(&length) + encoded.len()) as u64;
         match Membership::decode(&encoded) {
-            Some(members) => Ok(SnapshotReader { members, ..reader }),
+            Some(members) => Ok(SnapshotReader { members, state_offset, ..reader }),
             None => Err(reader.without_members()),
         }
     }
@@ -546,6 +571,14 @@ impl SnapshotReader {
     #[must_use]
     pub fn members(&self) -> &Membership {
         &self.members
+    }
+
+    /// Returns the same file for reads at any offset of the state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_file(&self) -> StateFile {
+        let block_bytes = self.decoder.header().block_bytes.into();
+        StateFile::new(self.decoder.source().share(), block_bytes, self.state_offset)
     }
 
     fn fill(&mut self, mut out: &mut [u8]) -> Result<()> {
@@ -666,7 +699,8 @@ impl SnapshotReceiver {
             return Err(self.bad_transfer(reason));
         }
         let path = self.draft.path.clone();
-        let verified = open_file(&path, &self.identity, self.draft.meta).and_then(|decoder| {
+        let opened = open_file(&path, &self.identity, self.draft.meta, Access::Cached);
+        let verified = opened.and_then(|decoder| {
             let reader = SnapshotReader::begin(path, decoder)?;
             let members = reader.members().clone();
             reader.finish().map(|()| members)

@@ -3,7 +3,8 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 
 use super::disk::{Access, BLOCK_BYTES};
 
@@ -20,8 +21,8 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 /// Only [`Access::Direct`] shows what the disk holds: the cache repeats a wrong read, and hides
 /// damage that came after the first read.
 pub(crate) struct Reader {
-    file: File,
-    path: PathBuf,
+    file: Arc<File>,
+    path: Arc<Path>,
     access: Access,
     position: u64,
     memory: Vec<u8>,
@@ -33,13 +34,38 @@ impl Reader {
         match OpenOptions::new().read(true).custom_flags(flags).open(path) {
             Err(error) if is_refused(access, &error) => Reader::open(path, Access::Cached),
             file => Ok(Reader {
-                file: file?,
+                file: Arc::new(file?),
                 path: path.into(),
                 access,
                 position: 0,
                 memory: Vec::new(),
             }),
         }
+    }
+
+    /// Returns another reader of the open file, at its start.
+    pub(crate) fn share(&self) -> Reader {
+        let (file, path) = (Arc::clone(&self.file), Arc::clone(&self.path));
+        Reader { file, path, access: self.access, position: 0, memory: Vec::new() }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Fills `out`, unless the file ends. Returns the number of bytes.
+    pub(crate) fn read_up_to(&mut self, out: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.position = offset;
+        let mut filled = 0;
+        while filled < out.len() {
+            match self.read(&mut out[filled..]) {
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
     }
 
     pub(crate) fn len(&self) -> io::Result<u64> {
@@ -79,7 +105,7 @@ impl Read for Reader {
             match self.read_once(out) {
                 Err(error) if is_unreadable(&error) && attempts < ATTEMPTS => attempts += 1,
                 Err(error) if is_refused(self.access, &error) => {
-                    (self.file, self.access) = (File::open(&self.path)?, Access::Cached);
+                    (self.file, self.access) = (File::open(&self.path)?.into(), Access::Cached);
                 }
                 result => return result.inspect(|count| self.position += *count as u64),
             }

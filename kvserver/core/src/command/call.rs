@@ -247,6 +247,12 @@ impl Call {
         if !self.inner.is_empty() {
             return transaction::run(db, self).unwrap_or_else(|error| error);
         }
+        let selected = db.store.selected_index();
+        if db.store.has_tier()
+            && let Err(error) = self.warm(db.store, selected)
+        {
+            return error.into();
+        }
         let Some(update) = self.spec.action.update else { return self.query(db.read()) };
         if db.store.settings.is_read_only() && self.spec.has(flag::WRITE) {
             return READ_ONLY;
@@ -261,7 +267,7 @@ impl Call {
     fn reply(&self, outcome: Result<Outcome, panics::Panicked>, store: &Store) -> Frame {
         match outcome {
             Ok(Ok(reply) | Err(reply)) => reply,
-            Err(panics::Panicked) => panics::reply(store, self.spec.name),
+            Err(panic) => panic.reply(store, self.spec.name),
         }
     }
 

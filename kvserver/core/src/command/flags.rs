@@ -110,6 +110,10 @@ flags! {
     LINEAR;
     /// Reads its key only if it has the option `GET`.
     GET_OPTION;
+    /// Uses only what a key has besides its value, so it reads no cold value.
+    NO_VALUES;
+    /// May reply with the values of a range of keys.
+    RANGE_OF_VALUES;
     /// Below feature level 6 its arity is exact, and not a minimum.
     ARITY_WAS_EXACT;
 

@@ -17,6 +17,7 @@
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
 //! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
 //! | `reach.rs`, `partition.rs` | Which partition runs a call; the commands of a split. |
+//! | `values.rs` | Which values a call needs in memory. |
 //! | `acl/`, `budget.rs`, `quota.rs` | Permissions; the memory of an entry, and of a user. |
 //! | `shortage.rs`, `refusal.rs`, `panics.rs` | Full memory or disks; oversized requests; bugs. |
 //!
@@ -59,6 +60,7 @@ pub(crate) mod tests;
 mod transaction;
 mod unlogged;
 mod users;
+mod values;
 
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};

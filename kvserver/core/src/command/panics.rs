@@ -8,23 +8,36 @@ use core::panic::AssertUnwindSafe;
 
 use super::prelude::*;
 use crate::host::catch_unwind;
-use crate::store::Store;
+use crate::store::{Store, Unreadable};
 
-/// A command has panicked. The panic hook has logged the cause.
-pub(super) struct Panicked;
+/// Why a command has not returned.
+pub(super) enum Panicked {
+    /// The panic hook has logged the cause.
+    Bug,
+    /// It has used a cold value without loading it, and that is unreadable.
+    Unreadable,
+}
 
 #[inline]
 pub(super) fn catch<R>(command: impl FnOnce() -> R) -> Result<R, Panicked> {
-    catch_unwind(AssertUnwindSafe(command)).map_err(|_| Panicked)
+    catch_unwind(AssertUnwindSafe(command)).map_err(|cause| {
+        if cause.is::<Unreadable>() { Panicked::Unreadable } else { Panicked::Bug }
+    })
 }
 
-/// Counts and logs a panic, and returns the reply.
-#[cold]
-pub(super) fn reply(store: &Store, command: &str) -> Frame {
-    store.panics.add(1);
-    log::error!(
-        "command '{command}' panicked and got an error reply; the node continues. Please report \
-         this bug with the lines above, and run `kvctl check`"
-    );
-    error!("ERR internal error in '{command}': the command may have been executed in part")
+impl Panicked {
+    /// Counts and logs it, and returns the reply.
+    #[cold]
+    pub fn reply(self, store: &Store, command: &str) -> Frame {
+        if let Panicked::Unreadable = self {
+            store.count_tier_failure();
+            return Unreadable.into();
+        }
+        store.panics.add(1);
+        log::error!(
+            "command '{command}' panicked and got an error reply; the node continues. Please \
+             report this bug with the lines above, and run `kvctl check`"
+        );
+        error!("ERR internal error in '{command}': the command may have been executed in part")
+    }
 }

@@ -4,7 +4,7 @@
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::{Engine, Limits, Run};
 
-use super::panics::{self, Panicked};
+use super::panics;
 use super::prelude::*;
 use super::script_host::{NOT_ALLOWED, StoreHost};
 use crate::host::planted_wall_clock;
@@ -43,10 +43,10 @@ fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
     let mut host = StoreHost::new(db, declared_keys(args));
     let reply = match panics::catch(|| engine.execute(&mut scripts, &mut host, run, args)) {
         Ok(reply) => reply,
-        Err(Panicked) => {
+        Err(panic) => {
             *engine = Engine::default();
             squall_script::Host::roll_back(&mut host);
-            panics::reply(host.store(), &name(args))
+            panic.reply(host.store(), &name(args))
         }
     };
     let misplaced = host.finish();

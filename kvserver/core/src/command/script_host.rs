@@ -11,8 +11,8 @@ use super::prelude::*;
 use super::{
     Call, Caller, Elsewhere, Footprint, Group, Local, Random, Slots, Spec, flag, size_cost,
 };
+use crate::store::Store;
 use crate::store::users::Edition;
-use crate::store::{ELEMENT_BYTES, Store};
 
 /// The steps for a call, and for each element that the call may visit.
 const CALL_STEPS: usize = 128;
@@ -60,11 +60,7 @@ pub(crate) enum ScriptCost {
 
 impl ScriptCost {
     fn elements(self, db: Reader, call: &Call) -> usize {
-        let size = |record: &Record| match record.large() {
-            Some(collection) => collection.len(),
-            None => record.value_slice().len() / ELEMENT_BYTES,
-        };
-        let sizes = call.keys().filter_map(|key| db.record(key)).map(size);
+        let sizes = call.keys().filter_map(|key| db.record(key)).map(Record::elements);
         match self {
             Self::Counted if call.spec.has(flag::LINEAR) && !db.store.has_safeguards() => {
                 sizes.sum()

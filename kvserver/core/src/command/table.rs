@@ -594,13 +594,15 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Runs the queued commands as one.";
     12 @1 "exget" 2 "string" [READONLY FAST] [one(1, GET)] read(version::exget)
         => "key" "Reads a string and its version.";
-    13 @1 "exists" -2 "generic" [READONLY FAST NO_TOUCH] [many(1, -1, 1, PEEK)] read(key::exists)
+    13 @1 "exists" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [many(1, -1, 1, PEEK)]
+        read(key::exists)
         => "key ..." "Counts the keys that exist.";
-    14 @1 "expire" -3 "generic" [WRITE FAST] [one(1, EDIT)] write(expiry::expire, EX)
+    14 @1 "expire" -3 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::expire, EX)
         => "key seconds [NX|XX|GT|LT]" "Sets the lifetime of a key.";
-    15 @1 "expireat" -3 "generic" [WRITE FAST] [one(1, EDIT)] write(expiry::expire, EXAT)
+    15 @1 "expireat" -3 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::expire, EXAT)
         => "key time [NX|XX|GT|LT]" "Sets when a key expires.";
-    16 @1 "expiretime" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, EXAT)
+    16 @1 "expiretime" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, GET)]
+        read(expiry::ttl, EXAT)
         => "key" "Reads when a key expires, in seconds.";
     490 @6 "export" -2 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Export)
         => "<CHANGES|RESUME revision|CHECKS>" "Serves `kvctl export --to`.";
@@ -860,7 +862,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Has no effect: a node returns freed memory by itself.";
         228 @4 "memory|stats" 2 "server" [] [] local(MemoryStats)
             => "" "Gives figures about this node.";
-        229 @4 "memory|usage" -3 "server" [READONLY NO_TOUCH] [one(2, PEEK)]
+        229 @4 "memory|usage" -3 "server" [READONLY NO_TOUCH NO_VALUES] [one(2, PEEK)]
             read(object::memory_usage)
             => "key [SAMPLES count]" "Gives the bytes counted for a key.";
     };
@@ -902,23 +904,25 @@ pub(super) static COMMANDS: &[Spec] = table! {
         237 @4 "object|encoding" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)]
             read(object::encoding)
             => "key" "Names the encoding that Redis would use.";
-        238 @4 "object|freq" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)] read(object::freq)
+        238 @4 "object|freq" 3 "generic" [READONLY NO_TOUCH NO_VALUES] [one(2, PEEK)]
+            read(object::freq)
             local(ObjectFreq) => "key" "Gives the logarithmic counter of an LFU policy.";
         239 @4 "object|help" 2 "generic" [] [] local(Help) => "" "Lists the subcommands.";
-        240 @4 "object|idletime" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)]
+        240 @4 "object|idletime" 3 "generic" [READONLY NO_TOUCH NO_VALUES] [one(2, PEEK)]
             local(ObjectIdletime)
             => "key" "Gives a lower bound of the seconds without access.";
         241 @4 "object|refcount" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)]
             read(object::refcount)
             => "key" "Gives the reference count that Redis would have.";
     };
-    29 @1 "persist" 2 "generic" [WRITE FAST] [one(1, EDIT)] write(expiry::persist)
+    29 @1 "persist" 2 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::persist)
         => "key" "Removes the expiry of a key.";
-    30 @1 "pexpire" -3 "generic" [WRITE FAST] [one(1, EDIT)] write(expiry::expire, PX)
+    30 @1 "pexpire" -3 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::expire, PX)
         => "key ms [NX|XX|GT|LT]" "Sets the lifetime of a key.";
-    31 @1 "pexpireat" -3 "generic" [WRITE FAST] [one(1, EDIT)] write(expiry::expire, PXAT)
+    31 @1 "pexpireat" -3 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::expire, PXAT)
         => "key time-ms [NX|XX|GT|LT]" "Sets when a key expires.";
-    32 @1 "pexpiretime" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PXAT)
+    32 @1 "pexpiretime" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, GET)]
+        read(expiry::ttl, PXAT)
         => "key" "Reads when a key expires, in milliseconds.";
     242 @4 "pfadd" -2 "hyperloglog" [WRITE DENYOOM FAST LINEAR] [one(1, ADD)]
         write(hyperloglog::pfadd)
@@ -936,7 +940,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Checks the encodings and the estimator.";
     247 @4 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(Ping)
         => "[message]" "Tests the connection.";
-    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS] []
+    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES] []
         reach(Database(Merge::Prefix)) acl(Prefix) read(range::prefix)
         => "prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads the keys with a prefix.";
@@ -947,7 +951,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "pattern ..." "Subscribes to patterns.";
     491 @6 "psync" -3 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(Psync)
         => "replicationid offset" "Refuses a replica.";
-    35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PX)
+    35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, GET)] read(expiry::ttl, PX)
         => "key" "Reads the milliseconds that a key has left.";
     249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] []
         acl(Channel) write(server::publish)
@@ -972,7 +976,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] []
         reach(Database(Merge::Random)) read(database::randomkey)
         => "" "Picks a key.";
-    37 @1 "range" -3 "generic" [READONLY ALL_KEYS] []
+    37 @1 "range" -3 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES] []
         reach(Database(Merge::Range)) acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
@@ -1185,7 +1189,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     493 @6 "sync" 1 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Sync)
         => "" "Sends an RDB file, and closes the connection.";
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
-    314 @4 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, PEEK)] read(key::exists)
+    314 @4 "touch" -2 "generic" [READONLY FAST NO_VALUES] [many(1, -1, 1, PEEK)] read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";
     44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI TRANSACTION] []
         acl(Guards) write(transaction::guards)
@@ -1193,9 +1197,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Runs commands if keys have their versions.";
     543 @6 "trimslots" -5 "server" [ADMIN NOSCRIPT] [] local(Cluster(ClusterCommand::Change))
         => "RANGES numranges <startslot endslot> ..." "Fails: `kvctl` manages the cluster.";
-    45 @1 "ttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, EX)
+    45 @1 "ttl" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, GET)] read(expiry::ttl, EX)
         => "key" "Reads the seconds that a key has left.";
-    46 @1 "type" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, PEEK)] read(key::type_of)
+    46 @1 "type" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, PEEK)] read(key::type_of)
         => "key" "Names the type of a key.";
     47 @1 "unlink" -2 "generic" [WRITE FAST] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
@@ -1203,14 +1207,15 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Unsubscribe(Channel)) => "[channel ...]" "Leaves channels.";
     316 @4 "unwatch" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY] [] local(Unwatch)
         => "" "Forgets the watched keys.";
-    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH] [many(1, -1, 1, PEEK)]
+    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [many(1, -1, 1, PEEK)]
         read(version::version)
         => "key ..." "Reads the versions of keys.";
     317 @4 "wait" 3 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(Wait)
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
     486 @6 "waitaof" 4 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(WaitAof)
         => "numlocal numreplicas timeout" "Counts the nodes that have synced all writes.";
-    318 @4 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, PEEK)]
+    318 @4 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE NO_VALUES]
+        [many(1, -1, 1, PEEK)]
         local(Watch) => "key ..." "Makes EXEC depend on keys.";
     319 @4 "xack" -4 "stream" [WRITE FAST] [one(1, EDIT)] write(stream::xack)
         => "key group id ..." "Acknowledges pending entries.";

@@ -47,12 +47,19 @@ pub(super) struct ChecksumReader<'a> {
     /// `buffer[start..end]` is unread.
     start: usize,
     end: usize,
+    /// The bytes before the buffer's.
+    earlier_bytes: u64,
     checksum: u32,
 }
 
 impl<'a> ChecksumReader<'a> {
     pub fn with_capacity(capacity: usize, input: &'a mut dyn Read) -> Self {
-        Self { input, buffer: vec![0; capacity], summed: 0, start: 0, end: 0, checksum: 0 }
+        let buffer = vec![0; capacity];
+        Self { input, buffer, summed: 0, start: 0, end: 0, earlier_bytes: 0, checksum: 0 }
+    }
+
+    pub fn consumed_bytes(&self) -> u64 {
+        self.earlier_bytes + self.start as u64
     }
 
     /// Returns the checksum of all consumed bytes.
@@ -80,6 +87,7 @@ impl BufRead for ChecksumReader<'_> {
         if self.start == self.end {
             self.sum_consumed();
             self.end = self.input.read(&mut self.buffer)?;
+            self.earlier_bytes = self.consumed_bytes();
             self.start = 0;
             self.summed = 0;
         }

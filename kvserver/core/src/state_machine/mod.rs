@@ -15,6 +15,7 @@
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
 //! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
 //! | `split.rs` | Passes the state to the children of a split. |
+//! | `tier.rs` | Keeps cold values on disk. |
 //! | `snapshot.rs`, `checksum.rs` | The format of a snapshot. |
 
 mod apply;
@@ -30,6 +31,7 @@ mod snapshot;
 mod split;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod waiters;
 
 use alloc::boxed::Box;

@@ -5,7 +5,7 @@
 //! with an earlier stamp, or the next leader, could still find that key. The node then advances log
 //! time and repeats the read.
 
-use core::ops::ControlFlow::{Break, Continue};
+use core::ops::ControlFlow::{self, Break, Continue};
 
 use squall_raft_core::bugs::{Bug, planted};
 
@@ -13,7 +13,8 @@ use super::{BatchOutcome, KvStateMachine, Stop};
 use crate::command::REPEATED_BYTES_MAX;
 use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, reply_bytes};
 use crate::command::prelude::*;
-use crate::command::{Batch, Context, Random, ScriptObserver, Unlogged};
+use crate::command::{Batch, Call, Context, Random, ScriptObserver, Unlogged};
+use crate::store::Store;
 
 /// The result of [`KvStateMachine::query_scripts`].
 #[non_exhaustive]
@@ -36,29 +37,12 @@ impl KvStateMachine {
     /// Runs a batch of reads without scripts.
     #[doc(hidden)]
     pub fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> BatchOutcome {
-        let store = &self.store;
-        if !store.placement.admits(batch) && !planted(Bug::SealedGroupServes) {
-            return BatchOutcome::stopped(Vec::new(), Stop::Moved);
+        match Reads::begin(self, now_ms, batch) {
+            Some(mut reads) => {
+                BatchOutcome::collect(&batch.calls, |call| reads.run(&self.store, call, random))
+            }
+            None => BatchOutcome::stopped(Vec::new(), Stop::Moved),
         }
-        let database = store.database(batch.database.into());
-        let now_ms = now_ms.max(self.log_time_ms);
-        let mut copied_bytes = 0;
-        BatchOutcome::collect(&batch.calls, |call| {
-            if batch.may_postpone && copied_bytes > PIPELINE_BYTES_MAX {
-                return Break(Stop::Postponed);
-            }
-            if copied_bytes > REPEATED_BYTES_MAX {
-                return Continue(REPLIES_TOO_LARGE);
-            }
-            let random = random.split();
-            let db = Reader { store, database, now_ms, protocol: batch.protocol, random };
-            let reply = call.query(db);
-            let shares_stored_string = matches!(&reply, Frame::Bulk(string) if !string.is_unique());
-            if !shares_stored_string {
-                copied_bytes += reply_bytes(&reply);
-            }
-            Continue(reply)
-        })
     }
 
     /// Runs a batch of reads with scripts; see `command/unlogged.rs`. The store then has the reads
@@ -90,6 +74,52 @@ impl KvStateMachine {
             && !planted(Bug::UnloggedExpiryShown);
         self.store.select(0);
         ScriptRead { outcome, shows_unlogged_expiry }
+    }
+}
+
+/// The state while a batch of reads without scripts runs.
+pub(super) struct Reads<'a> {
+    batch: &'a Batch,
+    now_ms: u64,
+    /// The memory that only the replies so far hold.
+    copied_bytes: usize,
+}
+
+impl<'a> Reads<'a> {
+    /// Returns `None` if the group does not have the keys.
+    #[inline]
+    pub fn begin(machine: &KvStateMachine, now_ms: u64, batch: &'a Batch) -> Option<Self> {
+        let is_admitted = machine.store.placement.admits(batch) || planted(Bug::SealedGroupServes);
+        is_admitted.then(|| Self {
+            batch,
+            now_ms: now_ms.max(machine.log_time_ms),
+            copied_bytes: 0,
+        })
+    }
+
+    #[inline(always)] // It is the body of two loops, which each read passes.
+    pub fn run(
+        &mut self,
+        store: &Store,
+        call: &Call,
+        random: &mut Random,
+    ) -> ControlFlow<Stop, Frame> {
+        let Self { batch, now_ms, copied_bytes } = *self;
+        if batch.may_postpone && copied_bytes > PIPELINE_BYTES_MAX {
+            return Break(Stop::Postponed);
+        }
+        if copied_bytes > REPEATED_BYTES_MAX {
+            return Continue(REPLIES_TOO_LARGE);
+        }
+        let (database, random) = (store.database(batch.database.into()), random.split());
+        let reply =
+            call.query(Reader { store, database, now_ms, protocol: batch.protocol, random });
+        // With a tier, the store may drop its share at any time. A postponement limits those.
+        let shares_stored_string = matches!(&reply, Frame::Bulk(string) if !string.is_unique());
+        if !shares_stored_string || (store.has_tier() && batch.may_postpone) {
+            self.copied_bytes += reply_bytes(&reply);
+        }
+        Continue(reply)
     }
 }
 

@@ -16,6 +16,7 @@
 //! Equal states are equal bytes. The stream must end where the snapshot does.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use squall_api::features::{LAYOUT, LEVEL_FIRST, PARTITIONS, TYPES};
@@ -27,7 +28,9 @@ use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
 use crate::command::acl;
 use crate::host::io::{self, BufWriter, Read, Write};
-use crate::store::{Placement, SnapshotError, Store, StoreView};
+use crate::store::{
+    ColdLoad, ColdRule, ColdSource, Manifest, Placement, SnapshotError, Store, StoreView,
+};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 /// The version of releases without feature levels.
@@ -51,14 +54,26 @@ impl MachineView {
     /// Writes the snapshot, and releases each bucket once it is written.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Those of `out`, or a cold value is unreadable.
     ///
     /// # Blocking
     /// As `out` does. Yields after each write of about 64 KiB.
     pub fn write_snapshot(self, out: &mut dyn Write) -> io::Result<()> {
+        self.write(out, None)
+    }
+
+    /// As [`Self::write_snapshot`], and returns where it has the values that can be cold.
+    #[doc(hidden)]
+    pub fn write_with_manifest(self, out: &mut dyn Write) -> io::Result<Manifest> {
+        let mut manifest = Manifest::default();
+        self.write(out, Some(&mut manifest)).map(|()| manifest)
+    }
+
+    fn write(self, out: &mut dyn Write, manifest: Option<&mut Manifest>) -> io::Result<()> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter::new(out));
-        out.write_all(&self.header.encode())?;
-        self.store.write(&mut out)?;
+        let header = self.header.encode();
+        out.write_all(&header)?;
+        self.store.write_listed(&mut out, header.len() as u64, manifest)?;
         self.sessions.write(&mut out)?;
         if self.header.level >= TYPES {
             out.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
@@ -110,9 +125,31 @@ impl KvStateMachine {
         options: MachineOptions,
         input: &mut dyn Read,
     ) -> Result<Self, SnapshotError> {
+        Self::read(options, input, None)
+    }
+
+    /// As [`Self::read_snapshot`], with a tier. The values that `rule` admits stay in `source`,
+    /// which has the same bytes as `input`.
+    #[doc(hidden)]
+    pub fn read_cold_snapshot(
+        options: MachineOptions,
+        input: &mut dyn Read,
+        rule: ColdRule,
+        source: Arc<dyn ColdSource>,
+    ) -> Result<Self, SnapshotError> {
+        Self::read(options, input, Some((rule, source)))
+    }
+
+    fn read(
+        options: MachineOptions,
+        input: &mut dyn Read,
+        tier: Option<(ColdRule, Arc<dyn ColdSource>)>,
+    ) -> Result<Self, SnapshotError> {
         let mut input = ChecksumReader::with_capacity(BUFFER_BYTES, input);
         let Header { level, log_time_ms, placement } = Header::read(&mut input)?;
-        let mut store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
+        let offset = input.consumed_bytes();
+        let cold = tier.map(|(rule, source)| ColdLoad { rule, source, offset });
+        let mut store = Store::read(options.hash_key, level, acl::find_commands, cold, &mut input)?;
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);

@@ -14,6 +14,10 @@ impl Counter {
         self.0.store(self.0.load(Relaxed).saturating_add(count), Relaxed);
     }
 
+    pub fn is_zero(&self) -> bool {
+        self.0.load(Relaxed) == 0
+    }
+
     /// Returns the count since the last call.
     #[inline]
     pub fn take(&self) -> usize {

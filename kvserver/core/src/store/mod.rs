@@ -1,4 +1,4 @@
-//! The keys and values of one node, in memory. Commands and the state machine call it.
+//! The keys and values of one node. Commands and the state machine call it.
 //!
 //! **Order.** Iteration goes by position (slot and keyed hash, see `hash.rs`), then by key, alike
 //! on every replica. A scan cursor is the next position, so a scan returns a key that exists
@@ -13,6 +13,8 @@
 //!
 //! **Versions.** Each change increments the revision, which becomes the record's version. The store
 //! buffers changes for watchers until its owner takes them.
+//!
+//! **Tier.** With one, values leave memory once a snapshot has them; see `tier/`.
 //!
 //! **Time.** The store has no clock: callers pass the time. An expired record is invisible, and
 //! stays in memory until [`Store::purge_expired`], so all replicas hold the same records.
@@ -48,6 +50,7 @@ mod snapshot;
 mod split;
 #[cfg(test)]
 mod tests;
+mod tier;
 pub(crate) mod types;
 mod undo;
 pub mod users;
@@ -84,6 +87,13 @@ pub use self::record::Record;
 pub(crate) use self::record::StringLayout;
 use self::removed::RemovedVersions;
 pub use self::settings::{Eviction, EvictionOrder, Setting, Settings, parse_amount};
+pub(crate) use self::snapshot::ColdLoad;
+pub(crate) use self::tier::Pass;
+use self::tier::Tier;
+#[doc(hidden)]
+pub use self::tier::{
+    ColdRule, ColdSource, ColdValue, Fetched, Manifest, TierSizes, TierUses, Unreadable,
+};
 use self::undo::UndoLog;
 use self::users::Users;
 pub use self::view::StoreView;
@@ -146,6 +156,8 @@ pub struct Store {
     cleared: Vec<Database>,
     /// Saves an allocation for each new record. Its content does not matter.
     scratch: Vec<u8>,
+    /// `None` if all values stay in memory.
+    tier: Option<Box<Tier>>,
 
     // For the released functions in `compat/store.rs`.
     pub(crate) string_layout: StringLayout,
@@ -182,6 +194,7 @@ impl Store {
             undo: None,
             cleared: Vec::new(),
             scratch: Vec::new(),
+            tier: None,
             string_layout: StringLayout::PackedIfShort,
             taken_changes: Vec::new(),
         };

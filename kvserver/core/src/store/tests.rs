@@ -168,7 +168,7 @@ fn snapshot_of_each_level_round_trips_and_migrates() {
         store.delete(b"removed", 0, Event::DEL);
 
         let bytes = snapshot(&store);
-        let mut restored = Store::read(7, level, no_commands, &mut &bytes[..]).unwrap();
+        let mut restored = Store::read(7, level, no_commands, None, &mut &bytes[..]).unwrap();
         assert_eq!(snapshot(&restored), bytes, "level {level}");
         restored.raise_level(LEVEL);
         check_invariants(&restored);

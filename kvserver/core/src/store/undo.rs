@@ -155,7 +155,8 @@ impl Store {
         let database = &mut self.databases[self.selected];
         match undo {
             Undo::RemoveKey(key) => drop(database.take(&key)),
-            Undo::RestoreRecord(record) => drop(database.put(record.key(), record.clone())),
+            // The tier may have forgotten a warm record while it was gone.
+            Undo::RestoreRecord(record) => drop(database.put(record.key(), record.cooled())),
             Undo::RestoreBytes { key, offset, bytes, length, version } => {
                 self.patch_record(&key, Patch { offset, bytes: &bytes, length }, version);
             }
@@ -172,7 +173,10 @@ impl Store {
                 }
             }
             Undo::RestoreRemovedVersions(removed) => database.removed = removed,
-            Undo::RestoreDatabase(old) => *database = *old,
+            Undo::RestoreDatabase(old) => {
+                *database = *old;
+                database.cool_all();
+            }
             Undo::SwapDatabases(first, second) => self.databases.swap(first, second),
         }
     }

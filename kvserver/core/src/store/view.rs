@@ -6,7 +6,7 @@ use squall_script::Catalog;
 
 use super::database::DatabaseView;
 use super::hash::HASH_BITS;
-use super::{Database, Record, Store, bucket};
+use super::{ColdRule, Database, Record, Store, bucket};
 
 /// A point-in-time view of all records; see [`Store::view`].
 #[derive(Clone, Debug)]
@@ -18,6 +18,9 @@ pub struct StoreView {
     /// What lies between the records and the scripts in a snapshot.
     pub(super) trailer: Vec<u8>,
     pub(super) scripts: Catalog,
+    pub(super) cold_rule: ColdRule,
+    /// A command has lacked a cold value, so no snapshot may have this state.
+    pub(super) is_broken: bool,
 }
 
 impl Store {
@@ -31,6 +34,8 @@ impl Store {
             revision: self.revision,
             trailer: self.encode_trailer(),
             scripts: self.scripts.clone(),
+            cold_rule: self.cold_rule(),
+            is_broken: self.has_tier_failure(),
         }
     }
 }

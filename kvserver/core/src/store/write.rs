@@ -10,10 +10,6 @@ use super::record::{Edit, PACKED_STRING_BYTES_MAX, Value};
 use super::types::{Collection, Hash, Typed};
 use super::undo::Undo;
 use super::{Event, Record, Store, WrongType};
-use crate::host::offload_if;
-
-/// Freeing this much takes too long for a fiber.
-const LONG_FREE_BYTES: usize = 8 << 20;
 
 impl Store {
     /// Sets `key` to a copy of `value`. A slice would keep its whole log entry in memory.
@@ -205,11 +201,17 @@ impl Store {
     /// Changes when the record of `key` expires; does nothing if there is none in memory.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
         let Some(record) = self.selected().stored(key).cloned() else { return };
-        self.put_record(record.position(), key, record.stored_value(), expires_at_ms);
-        if let Some(log) = &mut self.undo
-            && record.shared().is_some()
-        {
-            log.keep_only_expiry();
+        if record.is_saved() {
+            let changed = record.with_expiry(expires_at_ms, self.next_revision());
+            self.databases[self.selected].put(key, changed);
+            self.retire(record);
+        } else {
+            self.put_record(record.position(), key, record.stored_value(), expires_at_ms);
+            if let Some(log) = &mut self.undo
+                && record.shared().is_some()
+            {
+                log.keep_only_expiry();
+            }
         }
         let change = ChangeRef { expires_at_ms, ..ChangeRef::of_key(Kind::Expiry, key) };
         let event = if expires_at_ms.is_some() { "expire" } else { "persist" };
@@ -284,10 +286,7 @@ impl Store {
     fn retire(&mut self, record: Record) {
         match &mut self.undo {
             Some(log) => log.push(self.selected, Undo::RestoreRecord(record)),
-            None => {
-                let is_long = record.large().is_some_and(|large| large.bytes() >= LONG_FREE_BYTES);
-                offload_if(is_long, || drop(record));
-            }
+            None => record.free(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Each group has its own. Only the root's sets the node's origin, its log clock and the sites.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use squall_api::partitions::GroupId;
 use squall_raft::core::types::NodeId;
@@ -21,7 +22,7 @@ use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
 use super::wire;
-use crate::node::replica::RaftGroup;
+use crate::node::replica::{RaftGroup, Tier};
 
 pub(crate) struct RaftTransport {
     pub group: GroupId,
@@ -36,6 +37,7 @@ pub(crate) struct RaftTransport {
     pub leader_watch: LeaderWatch,
     pub chunk_sizes: ChunkSizes,
     pub copies: Arc<Copies>,
+    pub tier: Option<Arc<Tier>>,
 }
 
 impl RaftTransport {
@@ -80,7 +82,12 @@ impl RaftTransport {
         // A candidate that was restored counts the vote of any disk, also of one that has lost
         // data.
         let withholds_vote = self.votes_by_incarnation && is_receiver_unbound;
+        let refuses_entries = self.refuses_entries(group);
         for message in batch.messages {
+            // To Raft that is a lost message, which the leader sends again.
+            if refuses_entries && matches!(message.body, Some(Body::Append(_))) {
+                continue;
+            }
             if withholds_vote && matches!(message.body, Some(Body::PreVote(_) | Body::Vote(_))) {
                 continue;
             }
@@ -91,6 +98,16 @@ impl RaftTransport {
                 ),
             }
         }
+    }
+
+    /// Whether more entries would exceed `hot_bytes_max`. On a full disk they may free space.
+    #[inline]
+    fn refuses_entries(&self, group: &RaftGroup) -> bool {
+        self.tier.as_ref().is_some_and(|tier| {
+            let unsaved_bytes = tier.gauges.unsaved_bytes.load(Relaxed);
+            tier.budget.refuses_entries(unsaved_bytes, group.unsaved_log_bytes())
+                && !self.disks.is_own_short()
+        })
     }
 }
 

@@ -26,7 +26,9 @@ use crate::node::cluster::{
 };
 use crate::node::error::NodeError;
 use crate::node::options::{self, NodeOptions};
-use crate::node::replica::{LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Traces};
+use crate::node::replica::{
+    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, Traces,
+};
 use crate::node::request::Replica;
 use crate::node::shared::Shared;
 
@@ -72,7 +74,7 @@ impl Startup {
 }
 
 /// How many groups write a snapshot at once. More would take disk and cores from the logs.
-const SNAPSHOT_WRITERS_MAX: usize = 2;
+pub(super) const SNAPSHOT_WRITERS_MAX: usize = 2;
 
 pub(super) struct Factory {
     pub file: Arc<ConfigFile>,
@@ -91,6 +93,7 @@ pub(super) struct Factory {
     levels: Arc<FeatureLevels>,
     snapshot_turns: Arc<Semaphore>,
     pace: Arc<Pace>,
+    tier: Option<Arc<Tier>>,
 }
 
 /// The partitions in a node's directory.
@@ -128,7 +131,13 @@ impl Factory {
         if file.server.partitions > 1 {
             levels = levels.assuming(features::PARTITIONS);
         }
+        let node_gauges = Arc::<NodeGauges>::default();
+        let tier = file.server.hot_bytes_max_of(id).map(|bytes_max| {
+            let log_bytes = file.cluster.settings.snapshot_log_bytes;
+            Arc::new(Tier::new(bytes_max, log_bytes, node_gauges.tiers.clone()))
+        });
         let factory = Self {
+            tier,
             pace: Arc::new(Pace::new(file.server.move_bytes_per_second)),
             root_peers,
             file,
@@ -138,7 +147,7 @@ impl Factory {
             root_members: Arc::default(),
             offspring,
             front_state: Arc::new(front_state),
-            node_gauges: Arc::default(),
+            node_gauges,
             sites,
             origins: Arc::new(origins),
             clock: Arc::new(Clock::new(id)),
@@ -245,7 +254,10 @@ impl Factory {
         let machine_options =
             MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
         let machine = ReplicatedMachine::new(
-            state.unwrap_or_else(|| KvStateMachine::new(machine_options)),
+            state.unwrap_or_else(|| match &self.tier {
+                Some(tier) => KvStateMachine::with_tier(machine_options, tier.rule()),
+                None => KvStateMachine::new(machine_options),
+            }),
             self.startup.identity.feature_level,
             outlets,
             ApplyObserver::new(
@@ -254,7 +266,8 @@ impl Factory {
                 (!group_id.is_root()).then(|| backlog.clone()),
             ),
             self.front_state.owner.run ^ u64::from(u8::from(group_id)),
-        );
+        )
+        .with_tier(self.tier.clone(), group_id);
 
         let config = GroupConfig {
             disk_space,
@@ -296,6 +309,7 @@ impl Factory {
             origins: self.origins.clone(),
             clock: self.clock.clone(),
             levels: self.levels.clone(),
+            tier: self.tier.clone(),
         });
         Ok(Replica::start(shared, epoch, settings))
     }
@@ -327,6 +341,7 @@ impl Factory {
             origins: self.origins.clone(),
             leader_watch: LeaderWatch::new(id, settings),
             chunk_sizes: ChunkSizes::new(settings),
+            tier: self.tier.clone(),
             copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }

@@ -29,6 +29,7 @@
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
 mod balance;
+mod cooler;
 mod factory;
 pub(crate) mod files;
 mod fresh_snapshots;
@@ -151,6 +152,9 @@ impl Partitions {
         spawn("splitter", splitter::run);
         spawn("steward", steward::run);
         spawn("balancer", balance::run);
+        if root.tier.is_some() {
+            spawn("cooler", cooler::run);
+        }
         spawn("progress", Self::report_progress);
         spawn_named(root.task_name("keeper"), move || keeper.run());
     }

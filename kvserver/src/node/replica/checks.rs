@@ -47,7 +47,7 @@ impl Checks {
         }
         let checks = Arc::clone(self);
         spawn_named("check", move || {
-            let check = compute(number, index, view, None);
+            let Some(check) = compute(number, index, view, None) else { return };
             *checks.requested.lock() = Some(check.clone());
             if is_comparable {
                 checks.keep(check);
@@ -58,7 +58,9 @@ impl Checks {
     /// Computes the periodic check that waits, if any. Blocks for as long as the rate requires.
     pub fn compute_periodic(&self, bytes_per_second: u64) {
         let Some((index, view)) = self.waiting.lock().take() else { return };
-        self.keep(compute(PERIODIC_CHECK, index, view, Some(bytes_per_second)));
+        if let Some(check) = compute(PERIODIC_CHECK, index, view, Some(bytes_per_second)) {
+            self.keep(check);
+        }
     }
 
     /// Releases the state that a periodic check holds.
@@ -90,11 +92,17 @@ impl Checks {
 }
 
 /// Computes the checksum. Without a limit on the rate it takes about 1 s per GB, and yields.
-fn compute(number: u64, index: Index, view: MachineView, bytes_per_second: Option<u64>) -> Check {
+/// Returns `None` for a damaged cold value, which has its own repair.
+fn compute(
+    number: u64,
+    index: Index,
+    view: MachineView,
+    bytes_per_second: Option<u64>,
+) -> Option<Check> {
     let mut sink = SnapshotSink { tail: [0; 4], bytes: 0, bytes_per_second };
-    view.write_snapshot(&mut sink).expect("the sink accepts every write");
+    view.write_snapshot(&mut sink).ok()?;
     let checksum = format!("{:08x}", u32::from_le_bytes(sink.tail));
-    Check { number, index, checksum, bytes: sink.bytes }
+    Some(Check { number, index, checksum, bytes: sink.bytes })
 }
 
 /// Discards a snapshot, except for its size and its checksum.
@@ -140,7 +148,7 @@ mod tests {
             let proposal =
                 Proposal { now_ms: 1, value_bytes_max: 100, commands, ..Proposal::default() };
             machine.apply(&proposal.encode()).unwrap();
-            compute(1, 2, machine.view(), None)
+            compute(1, 2, machine.view(), None).unwrap()
         };
         assert_eq!(sum(&[&["SET", "a", "1"]]), sum(&[&["SET", "a", "1"]]));
         assert_ne!(sum(&[&["SET", "a", "1"]]).checksum, sum(&[&["SET", "a", "2"]]).checksum);

@@ -14,6 +14,7 @@ use squall_kvserver_core::store::{DatabaseStats, Placement, Setting, Store};
 
 use super::checks::Checks;
 use super::figures::Figures;
+use super::tier::TierState;
 use crate::frontend::StoreStats;
 
 /// Returning less memory is not worth the pause of the allocator.
@@ -44,6 +45,8 @@ pub(crate) struct Gauges {
     /// Whether `details` has any `user_bytes`. Otherwise other partitions need not take that lock.
     has_user_bytes: AtomicBool,
     pub checks: Arc<Checks>,
+    /// Only on a node with `hot_bytes_max`.
+    pub tier: Mutex<TierState>,
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
     pub has_unsaved_children: AtomicBool,

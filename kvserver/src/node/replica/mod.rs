@@ -9,6 +9,7 @@ mod last_entries;
 mod node_gauges;
 mod raft_adapter;
 mod repair;
+mod tier;
 mod tier_gauges;
 mod traces;
 
@@ -18,10 +19,11 @@ pub(super) use self::gauges::Gauges;
 pub(super) use self::last_entries::{Excerpt, LastEntries};
 pub(super) use self::node_gauges::{GroupGauges, NodeGauges};
 pub(super) use self::raft_adapter::{
-    Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved, stop_group,
-    visit,
+    ColdRead, Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved,
+    stop_group, visit,
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;
+pub(super) use self::tier::{Tier, TierState, fetch_all};
 pub(crate) use self::tier_gauges::TierGauges;
 pub(super) use self::traces::{TraceReport, Traces};

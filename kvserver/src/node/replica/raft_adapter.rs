@@ -11,6 +11,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_fiber::offload_if;
 use squall_hook::Rounded;
 use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
@@ -19,11 +20,14 @@ use squall_kvserver_core::state_machine::{
     Offspring, ProposalError, RemovalCounts, Stop,
 };
 use squall_kvserver_core::store::export::ExportView;
+use squall_kvserver_core::store::{ColdValue, SnapshotError, Unreadable};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, Term};
-use squall_raft::group::{GroupHandle, SnapshotView, StateMachine};
+use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine};
+use squall_raft::snapshot::StateFile;
 
 use super::gauges::Gauges;
+use super::tier::{ReplicaTier, Tier};
 use super::traces::Traces;
 use crate::change_feed::ChangeFeed;
 use crate::frontend::ApplyObserver;
@@ -80,6 +84,8 @@ pub(crate) struct Query {
     /// Bounds the arguments of the commands of scripts.
     pub value_bytes_max: u64,
     pub batches: Vec<Arc<Batch>>,
+    /// The applier reads cold values itself; see [`Unserved::Cold`].
+    pub waits_for_disk: bool,
     /// See [`visit`].
     pub visitor: Option<Visitor>,
 }
@@ -107,7 +113,19 @@ pub(crate) type Served = Result<BatchOutcome, Unserved>;
 pub(crate) enum Unserved {
     /// Of a read: log time must first reach the reader's time.
     NeedsTick,
+    /// Of a read: its task must fetch values from the disk, and repeat it.
+    Cold(Box<ColdRead>),
+    /// Of a read: a cold value is damaged.
+    Unreadable,
     Skipped(ApplyError),
+}
+
+/// The values that a read lacks, and the fields of its [`Query`].
+pub(crate) struct ColdRead {
+    pub values: Vec<ColdValue>,
+    pub is_strict: bool,
+    pub now_ms: u64,
+    pub value_bytes_max: u64,
 }
 
 /// Where the applier passes on what entries produce, apart from the front end.
@@ -133,6 +151,10 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     observer: O,
     /// For reads, which need not agree with other nodes.
     random: Random,
+    /// Invariant: present exactly if the store has a tier.
+    tier: Option<Box<ReplicaTier>>,
+    /// A write has lacked a cold value. Nothing of this state may leave it from then on.
+    is_broken: bool,
 }
 
 impl<O: Observer> ReplicatedMachine<O> {
@@ -157,7 +179,15 @@ impl<O: Observer> ReplicatedMachine<O> {
             spent: 0,
             random: Random(seed),
             observer,
+            tier: None,
+            is_broken: false,
         }
+    }
+
+    /// Lets the values of a store with a tier leave memory.
+    pub fn with_tier(self, tier: Option<Arc<Tier>>, group: GroupId) -> Self {
+        debug_assert_eq!(tier.is_some(), self.machine.store().has_tier());
+        Self { tier: tier.map(|tier| Box::new(ReplicaTier::new(tier, group))), ..self }
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -176,10 +206,17 @@ impl<O: Observer> ReplicatedMachine<O> {
     fn apply_entry(
         &mut self,
         index: Index,
+        entry: &Bytes,
         apply: impl FnOnce(&mut Self) -> Result<Vec<Served>, ProposalError>,
     ) -> io::Result<Output> {
         let level_before = self.machine.level();
         let results = apply(self).map_err(io::Error::other)?;
+        if let Some(tier) = &self.tier {
+            tier.count_entry(entry);
+            if self.is_broken {
+                return Err(Unreadable.into());
+            }
+        }
         self.observer.entry_applied(index, self.machine.store());
         let removed_keys = self.machine.take_removal_counts();
         self.check_level()?;
@@ -246,6 +283,9 @@ impl<O: Observer> ReplicatedMachine<O> {
             this.observer.keys_used(&batch.calls, this.machine.store());
             result
         });
+        if self.tier.is_some() && self.has_broken() {
+            return Err(Unserved::Unreadable);
+        }
         let notifications = self.machine.take_notifications();
         let caller = batch.caller.as_deref();
         self.observer.request_applied(position.index, caller, notifications, self.machine.store());
@@ -253,7 +293,30 @@ impl<O: Observer> ReplicatedMachine<O> {
         result.map_err(Unserved::Skipped)
     }
 
+    #[inline(never)]
+    fn has_broken(&mut self) -> bool {
+        let has_failed = self.machine.store().take_tier_failure().is_err();
+        self.is_broken |= has_failed && !planted(Bug::UnreadableValueSkipped);
+        self.is_broken
+    }
+
+    /// Runs one batch of `query` on a store with a tier, unless it would wait for the disk.
+    #[inline(never)]
+    fn read_unless_cold(&mut self, query: &Query, batch: &Batch) -> Served {
+        let Query { is_strict, now_ms, value_bytes_max, waits_for_disk, .. } = *query;
+        if !waits_for_disk {
+            let values = self.run(cost(batch), |this| this.machine.cold_values([batch]));
+            if !values.is_empty() {
+                let read = ColdRead { values, is_strict, now_ms, value_bytes_max };
+                return Err(Unserved::Cold(read.into()));
+            }
+        }
+        let served = self.read(query, batch);
+        self.machine.store().take_tier_failure().map_err(|_| Unserved::Unreadable).and(served)
+    }
+
     /// Runs one batch of `query`.
+    #[inline(always)] // Each read passes here.
     fn read(&mut self, query: &Query, batch: &Batch) -> Served {
         self.run(cost(batch), |this| {
             let served = if batch.has(flag::LUA) {
@@ -274,7 +337,10 @@ impl<O: Observer> ReplicatedMachine<O> {
         if query.is_strict && self.machine.shows_unlogged_expiry(query.now_ms, batch) {
             return Err(Unserved::NeedsTick);
         }
-        Ok(self.machine.query_batch(query.now_ms, batch, &mut self.random))
+        Ok(match self.tier {
+            Some(_) => self.machine.query_warming(query.now_ms, batch, &mut self.random),
+            None => self.machine.query_batch(query.now_ms, batch, &mut self.random),
+        })
     }
 
     fn read_with_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
@@ -289,6 +355,34 @@ impl<O: Observer> ReplicatedMachine<O> {
             return Err(Unserved::NeedsTick);
         }
         Ok(ran.outcome)
+    }
+
+    /// Has `restore` replace the state by `content`, and then publishes the new one.
+    fn load(
+        &mut self,
+        content: &mut dyn Read,
+        restore: impl FnOnce(&mut Self, &mut dyn Read) -> Result<(), SnapshotError>,
+    ) -> io::Result<()> {
+        let started = Instant::now();
+        let mut content = ProgressLog { content, bytes: 0, logged_at: Instant::now() };
+        restore(self, &mut content).map_err(io::Error::other)?;
+        let keys = self.machine.stats(0).keys;
+        let took = Rounded(started.elapsed());
+        log::info!("loaded {keys} keys from a snapshot of {} MiB in {took}", content.mib());
+        self.check_level()?;
+        self.gauges.publish(&self.machine, RemovalCounts::default());
+        self.observer.state_restored(self.machine.store());
+        self.change_feed.restart(self.machine.revision());
+        Ok(())
+    }
+
+    /// Runs `work` on the tier, and then publishes its state.
+    fn in_tier<R>(&mut self, work: impl FnOnce(&mut ReplicaTier, &mut KvStateMachine) -> R) -> R {
+        let tier = self.tier.as_mut().expect("only a machine with a tier is backed by files");
+        let result = work(tier, &mut self.machine);
+        let state = tier.report(&self.machine);
+        *self.gauges.tier.lock() = state;
+        result
     }
 
     /// Fails if the cluster's feature level is above this node's.
@@ -314,8 +408,11 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
-        self.machine
-            .prefetch_entries(commands.filter(|entry| !command::is_large_message(entry.len())));
+        let small = commands.filter(|entry| !command::is_large_message(entry.len()));
+        match &mut self.tier {
+            Some(tier) => tier.fetch_for(&self.machine, small),
+            None => self.machine.prefetch_entries(small),
+        }
     }
 
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Query>) {
@@ -327,21 +424,22 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Output> {
-        self.apply_entry(index, |this| this.apply_encoded(LogPosition { index, term }, command))
+        self.apply_entry(index, command, |this| {
+            this.apply_encoded(LogPosition { index, term }, command)
+        })
     }
 
     fn apply_parsed(
         &mut self,
         index: Index,
         term: Term,
-        _: &Bytes,
+        command: &Bytes,
         parsed: Box<dyn Any + Send>,
     ) -> io::Result<Output> {
         let requests = parsed.downcast::<Parsed>().expect("the leader proposes no other type");
-        self.apply_entry(
-            index,
-            |this| Ok(this.apply_bundle(LogPosition { index, term }, &requests)),
-        )
+        self.apply_entry(index, command, |this| {
+            Ok(this.apply_bundle(LogPosition { index, term }, &requests))
+        })
     }
 
     fn query(&mut self, query: Query) -> Output {
@@ -351,7 +449,10 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
             if query.batches.len() > 1 {
                 self.machine.prefetch_batches(next.iter().map(Arc::as_ref));
             }
-            results.extend(next.iter().map(|batch| self.read(&query, batch)));
+            results.extend(next.iter().map(|batch| match self.tier {
+                Some(_) => self.read_unless_cold(&query, batch),
+                None => self.read(&query, batch),
+            }));
         }
         let export_view = query.wants_export_view.then(|| Box::new(self.machine.export_view()));
         if let Some(visitor) = query.visitor {
@@ -369,17 +470,37 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()> {
-        let started = Instant::now();
-        let mut content = ProgressLog { content, bytes: 0, logged_at: Instant::now() };
-        self.machine.restore(&mut content).map_err(io::Error::other)?;
-        let keys = self.machine.stats(0).keys;
-        let took = Rounded(started.elapsed());
-        log::info!("loaded {keys} keys from a snapshot of {} MiB in {took}", content.mib());
-        self.check_level()?;
-        self.gauges.publish(&self.machine, RemovalCounts::default());
-        self.observer.state_restored(self.machine.store());
-        self.change_feed.restart(self.machine.revision());
-        Ok(())
+        self.load(content, |this, content| this.machine.restore(content))
+    }
+
+    fn file_backed(&mut self) -> Option<&mut dyn FileBacked> {
+        if self.tier.is_some() { Some(self) } else { None }
+    }
+}
+
+impl<O: Observer> FileBacked for ReplicatedMachine<O> {
+    fn view_to_save(&mut self) -> Box<dyn SnapshotView> {
+        self.in_tier(ReplicaTier::view_to_save)
+    }
+
+    fn saved(&mut self, file: Option<StateFile>) {
+        self.in_tier(|tier, machine| tier.saved(machine, file));
+    }
+
+    fn discard(&mut self) {
+        // It would keep the keys of the old state.
+        self.gauges.checks.skip_periodic();
+        self.in_tier(ReplicaTier::discard);
+    }
+
+    fn restore_from(&mut self, content: &mut dyn Read, file: StateFile) -> io::Result<()> {
+        self.load(content, |this, content| {
+            this.in_tier(|tier, machine| tier.restore(machine, content, file))
+        })
+    }
+
+    fn tidy(&mut self) -> bool {
+        self.in_tier(ReplicaTier::tidy)
     }
 }
 

@@ -3,9 +3,11 @@
 //! The appliers and the readers of cold values store them, and `INFO` and the admin port read them.
 
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use squall_client::latency::Histogram;
+use squall_api::status::{TierCounts, TierStatus};
+use squall_client::latency::{Counted, Histogram};
 
 /// The counters begin at 0 with the process.
 #[derive(Debug, Default)]
@@ -40,5 +42,36 @@ impl TierGauges {
     /// Counts the duration of one read from disk. The caller counts the miss.
     pub fn record_read(&self, took: Duration) {
         self.reads.record(took);
+    }
+
+    pub fn reads(&self) -> Counted {
+        self.reads.counted()
+    }
+
+    /// Returns `None` if the node keeps all values in memory.
+    pub fn status(&self) -> Option<TierStatus> {
+        let hot_bytes_max = Some(self.hot_bytes_max.load(Relaxed)).filter(|bytes| *bytes > 0)?;
+        let counts = TierCounts {
+            hits: self.hits.load(Relaxed),
+            misses: self.misses.load(Relaxed),
+            changed_bytes: self.changed_bytes.load(Relaxed),
+            snapshot_bytes: self.snapshot_bytes.load(Relaxed),
+            delayed_writes: self.delayed_writes.load(Relaxed),
+            write_delay_us: self.write_delay_us.load(Relaxed),
+            failed_reads: self.failed_reads.load(Relaxed),
+        };
+        let reads = self.reads();
+        let read_us = |share| (reads.count() > 0).then(|| reads.quantile(share).as_micros() as u64);
+        Some(TierStatus {
+            hot_bytes_max,
+            hot_bytes: self.hot_bytes.load(Relaxed),
+            unsaved_bytes: self.unsaved_bytes.load(Relaxed),
+            cold_bytes: self.cold_bytes.load(Relaxed),
+            counts,
+            hit_rate: counts.hit_rate(),
+            write_amplification: counts.write_amplification(),
+            read_p50_us: read_us(0.5),
+            read_p99_us: read_us(0.99),
+        })
     }
 }

@@ -14,6 +14,9 @@ pub(super) fn from_unserved(reason: Unserved) -> ExecuteFailure {
     match reason {
         Unserved::Skipped(ApplyError::Session(error)) => ExecuteFailure::Session(error),
         Unserved::Skipped(error) => ExecuteFailure::Refused(error.to_string()),
+        Unserved::Cold(_) | Unserved::Unreadable => {
+            ExecuteFailure::Overloaded("a value on disk was not read".into())
+        }
         Unserved::NeedsTick => ExecuteFailure::Overloaded("log time lags behind".into()),
     }
 }

@@ -8,10 +8,10 @@ use squall_kvserver_core::command::{Batch, flag};
 use squall_raft::core::types::{Index, NodeId};
 use squall_resp::Frame;
 
-use super::bundles;
 use super::failure::{NO_LEADER, from_read_error, from_unserved};
 use super::forward::{Destination, Forwarder, Stale};
 use super::read_index::{self, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
+use super::{bundles, cold};
 use crate::node::bundler::Bundler;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
@@ -43,7 +43,12 @@ impl Follower {
         leader: NodeId,
         request: &Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
-        match bundles::read(&self.reads, request, |batches| self.read_all(batches))? {
+        let mut served = bundles::read(&self.reads, request, |batches| self.read_all(batches))?;
+        if let Some(read) = served.take_if(|served| matches!(served, Err(Unserved::Cold(_)))) {
+            served = Some(cold::finish_read(&self.shared, &request.commands, read)?);
+        }
+        // Another node has the value. This one is about to restart.
+        match served.filter(|served| !matches!(served, Err(Unserved::Unreadable))) {
             // Only the leader can advance log time.
             Some(Err(Unserved::NeedsTick)) => self.forward(leader, request),
             Some(served) => {
@@ -72,6 +77,7 @@ impl Follower {
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,
+            waits_for_disk: false,
             visitor: None,
         };
         let (sender, receiver) = oneshot::pair();

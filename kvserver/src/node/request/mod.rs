@@ -11,6 +11,7 @@
 mod access;
 mod admission;
 mod bundles;
+mod cold;
 mod eviction;
 mod failure;
 mod follower;

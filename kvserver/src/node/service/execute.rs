@@ -98,7 +98,7 @@ impl ExecuteService {
             Ok(Write { request, parsed: received })
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
-        let results = replica.leader.write_bundle(&writes);
+        let results = replica.leader.write_forwarded(&writes);
 
         let mut bundle = BundleResponse::default();
         let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;

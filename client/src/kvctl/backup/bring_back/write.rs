@@ -27,7 +27,7 @@ pub fn write(job: &Job, steps: &[Step], tally: &mut Tally) -> Result<()> {
             std::mem::take(&mut batch).send(job, tally)?;
         }
         let key = &step.key;
-        match job.backup.dump(key.source, key.name, job.clock.now_ms()) {
+        match job.backup.try_dump(key.source, key.name, job.clock.now_ms())? {
             None => tally.count_key(key, Outcome::Expired),
             Some((payload, expiry_ms)) if payload.len() as u64 <= payload_bytes_max => {
                 batch.push(step, payload, expiry_ms, job.if_present);

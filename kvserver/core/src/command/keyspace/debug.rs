@@ -7,6 +7,7 @@ use crate::command::acl;
 use crate::command::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use crate::command::prelude::*;
 use crate::host::thread;
+use crate::store::Pass;
 use crate::store::hash::{key_slot, siphash_1_3};
 
 /// A script's sleep delays every replica.
@@ -64,12 +65,16 @@ pub fn digest_value(args: &[Bytes]) -> Parsed<impl Query> {
 /// `DEBUG DIGEST`. It is a sum, so the order of the records does not count.
 pub fn digest(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
-        let digests = db.store.used_databases().iter().zip(0..).flat_map(|(database, index)| {
-            database.records_from(0).map(move |record| {
-                siphash_1_3(index, Digest::of(record).checksum.into(), record.key())
-            })
+        let records = db.store.used_databases().iter().zip(0..).flat_map(|(database, index)| {
+            database.records_from(0).map(move |record| (index, record))
         });
-        Ok(digest_reply(paced(digests).fold(0, u64::wrapping_add)))
+        let (mut sum, mut pass) = (0_u64, Pass::default());
+        for (index, record) in paced(records) {
+            let loaded = pass.load(record).inspect_err(|_| db.store.count_tier_failure())?;
+            let checksum = Digest::of(&loaded).checksum;
+            sum = sum.wrapping_add(siphash_1_3(index, checksum.into(), record.key()));
+        }
+        Ok(digest_reply(sum))
     })
 }
 

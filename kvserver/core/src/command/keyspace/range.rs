@@ -70,11 +70,39 @@ impl<'a> Range<'a> {
     fn command(self) -> impl Query {
         move |db: Reader| {
             let is_long = self.limit.saturating_add(skipped_max(db)) >= LONG_COST;
-            Ok(offload_if(is_long, || self.read(db.database, db.now_ms)))
+            offload_if(is_long, || self.reply(db))
         }
     }
 
-    fn read(&self, database: &Database, now_ms: u64) -> Frame {
+    /// Replies with the `from` of the next page (nil after the last), and the items.
+    fn reply(&self, db: Reader) -> Outcome {
+        let mut items = Vec::new();
+        let next = self.visit_page(db.database, db.now_ms, &mut |record| {
+            items.push(record.key().into());
+            if self.shows_value(record) {
+                items.push(db.store.load(record)?.to_value().into());
+            } else if self.with_values {
+                items.push(Frame::Nil);
+            }
+            if self.with_versions {
+                items.push(Frame::Integer(record.version() as i64));
+            }
+            Ok(())
+        })?;
+        Ok(array![next, Frame::Array(items)])
+    }
+
+    fn shows_value(&self, record: &Record) -> bool {
+        self.with_values && record.value_type() == Type::String
+    }
+
+    /// Visits the records of the page, and returns the `from` of the next one.
+    fn visit_page(
+        &self,
+        database: &Database,
+        now_ms: u64,
+        visit: &mut dyn FnMut(&Record) -> Parsed<()>,
+    ) -> Outcome {
         let end;
         let to = match self.to {
             RangeEnd::At(to) => to,
@@ -90,32 +118,36 @@ impl<'a> Range<'a> {
         };
         // Only one key can be empty. One more record shows whether there is another page.
         let count = self.limit.min(PAGE_BYTES + 2) + 1;
-        database.read_range(bounds, direction, count, now_ms, |records| self.page(records))
+        database.read_range(bounds, direction, count, now_ms, |records| {
+            let mut bytes = 0;
+            let mut last_key: &[u8] = &[];
+            for (count, record) in records.enumerate() {
+                if count == self.limit || bytes > PAGE_BYTES {
+                    return Ok([b"(", last_key].concat().into());
+                }
+                last_key = record.key();
+                bytes += last_key.len() + if self.with_values { record.slice_len() } else { 0 };
+                visit(record)?;
+            }
+            Ok(Frame::Nil)
+        })
     }
+}
 
-    /// Replies with the `from` of the next page (nil after the last), and the items.
-    fn page<'s>(&self, records: impl Iterator<Item = &'s Record>) -> Frame {
-        let mut items = Vec::new();
-        let mut bytes = 0;
-        let mut last_key: &[u8] = &[];
-        for (count, record) in records.enumerate() {
-            if count == self.limit || bytes > PAGE_BYTES {
-                return array![[b"(", last_key].concat(), Frame::Array(items)];
-            }
-            last_key = record.key();
-            items.push(last_key.into());
-            bytes += last_key.len();
-            if self.with_values {
-                let is_string = record.value_type() == Type::String;
-                items.push(if is_string { record.to_value().into() } else { Frame::Nil });
-                bytes += record.value_slice().len();
-            }
-            if self.with_versions {
-                items.push(Frame::Integer(record.version() as i64));
-            }
+/// Visits the records whose values a call of `RANGE` or `PREFIX` would reply with.
+pub(crate) fn visit_values(
+    args: &[Bytes],
+    database: &Database,
+    now_ms: u64,
+    visit: &mut dyn FnMut(&Record),
+) {
+    let Some(range) = parse_either(args).ok().filter(|range| range.with_values) else { return };
+    let _ = range.visit_page(database, now_ms, &mut |record| {
+        if range.shows_value(record) {
+            visit(record);
         }
-        array![Frame::Nil, Frame::Array(items)]
-    }
+        Ok(())
+    });
 }
 
 /// Parses `-` or `+` (unbounded), `[key` (inclusive) or `(key` (exclusive), as `ZRANGE` does.
@@ -142,6 +174,10 @@ fn parse_prefix(args: &[Bytes]) -> Parsed<Range<'_>> {
     Range::parse(Bound::Included(prefix), RangeEnd::Prefix(prefix), &args[2..])
 }
 
+fn parse_either(args: &[Bytes]) -> Parsed<Range<'_>> {
+    if is(&args[0], "RANGE") { parse_range(args) } else { parse_prefix(args) }
+}
+
 /// `RANGE from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`
 pub fn range(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(parse_range(args)?.command())
@@ -154,7 +190,7 @@ pub fn prefix(args: &[Bytes]) -> Parsed<impl Query> {
 
 /// Merges the pages that several partitions have returned for `RANGE` or `PREFIX`.
 pub fn merge_ranges(args: &[Bytes], pages: Vec<Frame>) -> Outcome {
-    let range = if is(&args[0], "RANGE") { parse_range(args)? } else { parse_prefix(args)? };
+    let range = parse_either(args)?;
     let order = |a: &Bytes, b: &Bytes| if range.is_reverse { b.cmp(a) } else { a.cmp(b) };
     let width = 1 + usize::from(range.with_values) + usize::from(range.with_versions);
     let mut rows: Vec<(Bytes, &[Frame])> = Vec::new();

@@ -10,20 +10,25 @@ use crate::store::types::{Hash, List, Set, SortedSet};
 const ELEMENT: &[u8] = b"#";
 
 /// Reads the string or the field (`key->field`) that `pattern` names, with `element` for its `*`.
-fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
+fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Parsed<Option<Bytes>> {
     if pattern == ELEMENT {
-        return Some(element.clone());
+        return Ok(Some(element.clone()));
     }
-    let star = memchr::memchr(b'*', pattern)?;
-    let key = |suffix: &[u8]| [&pattern[..star], element, suffix].concat();
+    let Some(star) = memchr::memchr(b'*', pattern) else { return Ok(None) };
     let rest = &pattern[star + 1..];
-    match memchr::memmem::find(rest, b"->") {
-        Some(arrow) if arrow + 2 < rest.len() => {
-            let hash = db.get::<Hash>(&key(&rest[..arrow])).ok()?;
-            hash.get(&rest[arrow + 2..]).map(Bytes::copy_from_slice)
-        }
-        _ => db.string(&key(rest)).ok()?.map(Record::to_value),
-    }
+    let (suffix, field) = match memchr::memmem::find(rest, b"->") {
+        Some(arrow) if arrow + 2 < rest.len() => (&rest[..arrow], Some(&rest[arrow + 2..])),
+        _ => (rest, None),
+    };
+    let key = [&pattern[..star], element, suffix].concat();
+    let wanted = if field.is_some() { Type::Hash } else { Type::String };
+    let Some(record) = db.record(&key).filter(|record| record.value_type() == wanted) else {
+        return Ok(None);
+    };
+    let record = db.store.load(record)?;
+    let Some(field) = field else { return Ok(Some(record.to_value())) };
+    let hash = db.database.open::<Hash>(&record, db.now_ms)?;
+    Ok(hash.get(field).map(Bytes::copy_from_slice))
 }
 
 /// Looks up patterns, and bounds the sum of what they return.
@@ -34,7 +39,7 @@ struct Lookups<'a> {
 
 impl Lookups<'_> {
     fn get(&mut self, pattern: &[u8], element: &Bytes) -> Parsed<Option<Bytes>> {
-        let value = look_up(self.db, pattern, element);
+        let value = look_up(self.db, pattern, element)?;
         self.bytes += size_of::<Bytes>() + value.as_ref().map_or(0, Bytes::len);
         ensure!(self.bytes <= REPEATED_BYTES_MAX, TOO_LARGE);
         Ok(value)

@@ -4,6 +4,7 @@
 
 mod replies;
 mod table;
+mod tier;
 mod transcripts;
 
 use bytes::Bytes;
@@ -15,6 +16,8 @@ use super::{Batch, Call, Random};
 use crate::state_machine::{
     Entry, KvStateMachine, LeaderMemory, LogPosition, MachineOptions, Proposal,
 };
+
+const OPTIONS: MachineOptions = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
 
 /// A state machine with a manual clock, and the state of one connection to it.
 struct Client {
@@ -30,9 +33,8 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        let options = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
         let mut client = Self {
-            machine: KvStateMachine::new(options),
+            machine: KvStateMachine::new(OPTIONS),
             index: 0,
             now_ms: 1_000_000,
             value_bytes_max: Limits::DEFAULT.value_bytes_max,
@@ -63,7 +65,11 @@ impl Client {
         if !is_query {
             return Ok(self.log(&batch));
         }
-        Ok(self.machine.query_batch(self.now_ms, &batch, &mut self.random).replies.remove(0))
+        let mut outcome = match self.machine.store().has_tier() {
+            true => self.machine.query_warming(self.now_ms, &batch, &mut self.random),
+            false => self.machine.query_batch(self.now_ms, &batch, &mut self.random),
+        };
+        Ok(outcome.replies.remove(0))
     }
 
     fn log(&mut self, batch: &Batch) -> Frame {

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_resp::Frame;
+use squall_resp::{Frame, Protocol};
 use squall_transcripts::{Folder, NoReply, Server, on_the_wire};
 
 use super::Client;
-use crate::command::Spec;
 use crate::command::prelude::{is, parse_integer};
+use crate::command::{Call, Spec};
 
 /// 2026-01-01. Patterns for the present time expect a plausible one.
 const START_MS: u64 = 1_767_225_600_000;
@@ -45,11 +45,53 @@ impl Server for StoreServer {
     }
 }
 
+impl StoreServer {
+    fn new(protocol: Protocol, client: Client) -> Self {
+        Self { client: Client { protocol, now_ms: START_MS, ..client }, reply: None }
+    }
+}
+
+/// Runs each command on cold values, and compares the state with that of a store without a tier.
+struct ColdServer {
+    tiered: StoreServer,
+    plain: StoreServer,
+}
+
+impl Server for ColdServer {
+    fn send(&mut self, client: usize, arguments: Vec<Bytes>) {
+        let is_write = Call::find(arguments.clone()).is_ok_and(|call| !call.is_query());
+        self.tiered.send(client, arguments.clone());
+        self.plain.send(client, arguments.clone());
+        let (tiered, plain) = (&mut self.tiered.client, &self.plain.client);
+        if is_write {
+            assert!(tiered.save(0).bytes() == plain.snapshot(), "{arguments:?}");
+        }
+        while tiered.machine.tidy(0) {}
+        let [store, plain] = [&tiered.machine, &plain.machine].map(|machine| machine.store());
+        assert_eq!((store.bytes(), store.take_panics()), (plain.bytes(), plain.take_panics()));
+        assert_eq!((store.tier_sizes().unsaved_bytes, store.tier_sizes().warm_bytes), (0, 0));
+    }
+
+    fn receive(&mut self, client: usize) -> Result<Frame, NoReply> {
+        self.tiered.receive(client)
+    }
+
+    fn sleep(&mut self, duration: Duration) {
+        self.tiered.sleep(duration);
+        self.plain.sleep(duration);
+    }
+}
+
 #[test]
 fn store_transcripts_match() {
-    Folder::Store.check(|protocol| StoreServer {
-        client: Client { protocol, now_ms: START_MS, ..Client::new() },
-        reply: None,
+    Folder::Store.check(|protocol| StoreServer::new(protocol, Client::new()));
+}
+
+#[test]
+fn store_transcripts_match_with_cold_values() {
+    Folder::Store.check(|protocol| ColdServer {
+        tiered: StoreServer::new(protocol, Client::with_tier()),
+        plain: StoreServer::new(protocol, Client::new()),
     });
 }
 

@@ -35,6 +35,7 @@ impl Division {
         let emptied = |account: &Account| Account { bytes: 0, ..account.clone() };
         let part = |_| Database {
             counts_names: database.counts_names,
+            cold_rule: database.cold_rule,
             accounts: database.accounts.iter().map(emptied).collect(),
             ..Database::new(database.order)
         };

@@ -19,6 +19,7 @@ use super::deadlines::Deadlines;
 use super::hash::{HASH_BITS, Order, SLOTS, position_in_slot, slot_of};
 use super::index::{KeyChange, LazyIndex};
 use super::removed::RemovedVersions;
+use super::tier::{ColdRule, Temperature, TierSizes};
 use super::types::{Collection, Hash, Typed};
 use super::{Record, WrongType};
 use crate::host::{catch_unwind, resume_unwind};
@@ -91,6 +92,10 @@ pub struct Database {
     pub(super) removed: Option<RemovedVersions>,
     /// `Some` while a split is prepared.
     division: Option<Box<Division>>,
+    /// Invariant: the same for all databases of a store.
+    pub(super) cold_rule: ColdRule,
+    /// Invariant: those of the records that are saved, or that the rule admits.
+    tier_sizes: TierSizes,
 }
 
 /// What the totals and the indexes hold for one record. The default is that of an absent one.
@@ -99,6 +104,7 @@ struct Indexed {
     bytes: u64,
     expiry_ms: Option<u64>,
     field_expiry_ms: Option<u64>,
+    temperature: Temperature,
 }
 
 impl Indexed {
@@ -108,7 +114,12 @@ impl Indexed {
             bytes: record.bytes() + name_bytes,
             expiry_ms: record.expires_at_ms(),
             field_expiry_ms: record.field_expiry_ms(),
+            temperature: record.temperature(),
         }
+    }
+
+    fn counts_in_tier(self, rule: ColdRule) -> bool {
+        self.temperature != Temperature::Unsaved || rule.admits(self.bytes, self.field_expiry_ms)
     }
 }
 
@@ -141,6 +152,10 @@ impl Database {
     #[inline]
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn tier_sizes(&self) -> TierSizes {
+        self.tier_sizes
     }
 
     /// Returns the memory accounted to a record.
@@ -203,6 +218,14 @@ impl Database {
         self.buckets.get(slot_of(position))?.get(position, key)
     }
 
+    /// Returns the records with exactly this position: rarely more than one.
+    pub(super) fn records_at(&self, position: u64) -> impl Iterator<Item = &Record> {
+        let bucket = self.buckets.get(slot_of(position));
+        let (records, guess) = bucket.map_or((&[][..], 0), |bucket| bucket.around(position));
+        let from = &records[bucket::lower_bound(records, guess, position)..];
+        from.iter().take_while(move |record| record.position() == position)
+    }
+
     /// Returns the record of `key` if it is visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Record> {
         self.stored(key).filter(|record| record.is_live(now_ms))
@@ -214,15 +237,24 @@ impl Database {
         key: &[u8],
         now_ms: u64,
     ) -> Result<Option<Cow<'_, T>>, WrongType> {
-        let Some(record) = self.get(key, now_ms) else { return Ok(None) };
+        self.get(key, now_ms).map(|record| self.open(record, now_ms)).transpose()
+    }
+
+    /// As [`Database::collection`], for one of its records.
+    #[inline]
+    pub(crate) fn open<'a, T: Typed>(
+        &self,
+        record: &'a Record,
+        now_ms: u64,
+    ) -> Result<Cow<'a, T>, WrongType> {
         if !record.has_expired_fields(now_ms) {
-            return record.collection(self.order.seed).map(Some);
+            return record.collection(self.order.seed);
         }
         // A read may not change the store, so it purges a copy.
         let mut hash = record.collection::<Hash>(self.order.seed)?.into_owned();
         hash.purge(now_ms);
         let purged = T::of(&Collection::Hash(hash)).ok_or(WrongType)?.clone();
-        Ok(Some(Cow::Owned(purged)))
+        Ok(Cow::Owned(purged))
     }
 
     /// Prefetches several records, so that their cache misses overlap.
@@ -369,6 +401,8 @@ impl Database {
             accounts: Vec::new(),
             removed: None,
             division: None,
+            cold_rule: ColdRule::NEVER,
+            tier_sizes: TierSizes::default(),
         }
     }
 
@@ -417,6 +451,22 @@ impl Database {
         Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
+    /// Replaces a record by another form of itself.
+    pub(super) fn exchange(&mut self, record: Record) {
+        let replaced = self.put(record.clone().key(), record);
+        debug_assert!(replaced.is_some());
+    }
+
+    /// Makes all warm records cold, for when the tier loses track of them.
+    pub(super) fn cool_all(&mut self) {
+        if self.tier_sizes.warm_len > 0 {
+            let warm = self.records_from(0).filter(|one| one.temperature() == Temperature::Warm);
+            Vec::from_iter(warm.map(Record::cooled))
+                .into_iter()
+                .for_each(|cold| self.exchange(cold));
+        }
+    }
+
     /// Removes the record of `key`, and returns it.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         let position = self.stored(key)?.position();
@@ -438,6 +488,7 @@ impl Database {
         let emptied = |account: &Account| Account { bytes: 0, ..account.clone() };
         let empty = Database {
             counts_names: self.counts_names,
+            cold_rule: self.cold_rule,
             accounts: self.accounts.iter().map(emptied).collect(),
             removed: self.removed.as_ref().map(|_| RemovedVersions::new(revision)),
             ..Database::new(self.order)
@@ -453,12 +504,25 @@ impl Database {
         }
         self.expiries.reschedule(key, old.expiry_ms, new.expiry_ms);
         self.field_expiries.reschedule(key, old.field_expiry_ms, new.field_expiry_ms);
+        if self.cold_rule != ColdRule::NEVER {
+            self.recount_tier(old, new);
+        }
         if let Some(division) = &mut self.division {
             division.follow(self.order.position(key), key, old, new);
         }
 
         debug_assert_eq!(self.len == 0, self.bytes == 0);
         debug_assert!(self.expiries.len() <= self.len && self.field_expiries.len() <= self.len);
+    }
+
+    #[inline(never)]
+    fn recount_tier(&mut self, old: Indexed, new: Indexed) {
+        if old.counts_in_tier(self.cold_rule) {
+            self.tier_sizes.remove(old.temperature, old.bytes);
+        }
+        if new.counts_in_tier(self.cold_rule) {
+            self.tier_sizes.add(new.temperature, new.bytes);
+        }
     }
 
     /// Fills an empty database with records in the store's order.
@@ -469,6 +533,9 @@ impl Database {
             let indexed = Indexed::of(record, self.counts_names);
             self.len += 1;
             self.bytes += indexed.bytes;
+            if indexed.counts_in_tier(self.cold_rule) {
+                self.tier_sizes.add(indexed.temperature, indexed.bytes);
+            }
             if let Some(at_ms) = indexed.expiry_ms {
                 expiries.push((at_ms, Arc::from(record.key())));
             }
@@ -481,6 +548,7 @@ impl Database {
 
     /// Sorts the records by slot. No key or value is copied.
     pub(super) fn order_by_slot(&mut self) {
+        self.cool_all();
         self.order.is_by_slot = true;
         let moved = |record: &Record| record.clone().at(self.order.position(record.key()));
         let mut records: Vec<Record> = self.records_from(0).map(moved).collect();
@@ -529,6 +597,13 @@ impl Database {
         assert!(records.iter().all(|record| self.stored(record.key()).is_some()));
         assert_eq!(self.len, records.len());
         assert_eq!(self.bytes, records.iter().map(|record| self.bytes_of(record)).sum::<u64>());
+        let mut tier_sizes = TierSizes::default();
+        for indexed in records.iter().map(|record| Indexed::of(record, self.counts_names)) {
+            if indexed.counts_in_tier(self.cold_rule) {
+                tier_sizes.add(indexed.temperature, indexed.bytes);
+            }
+        }
+        assert_eq!(self.tier_sizes, tier_sizes);
         let deadlines = |time_of: fn(&Record) -> Option<u64>| {
             let deadline = |record: &&Record| Some((time_of(record)?, Arc::from(record.key())));
             Deadlines::from_iter(records.iter().filter_map(deadline))

@@ -9,7 +9,7 @@ use super::{ExportView, LONG_VALUE_BYTES};
 use crate::host::{io, offload_if, paced};
 use crate::store::hash::HASH_BITS;
 use crate::store::types::{Collection, Type};
-use crate::store::{Record, bucket};
+use crate::store::{Pass, Record, bucket};
 
 /// The output receives pieces of at least this size.
 const PIECE_BYTES_MIN: usize = 64 << 10;
@@ -30,7 +30,8 @@ impl ExportView {
     /// [`Format::Redis74`], which that extends.
     ///
     /// # Errors
-    /// Those of `out`, and [`io::ErrorKind::InvalidInput`] for an array in Valkey's format.
+    /// Those of `out`, an unreadable cold value, and [`io::ErrorKind::InvalidInput`] for an array
+    /// in Valkey's format.
     pub fn write_rdb(
         &self,
         content: Content,
@@ -61,8 +62,9 @@ impl ExportView {
             let is_full = buffer.len() >= PIECE_BYTES_MIN;
             if is_full { out.write_all(&core::mem::take(buffer)) } else { Ok(()) }
         };
-        let mut keys = 0;
+        let (mut keys, mut pass) = (0, Pass::default());
         for (index, record) in records() {
+            let record = &*pass.load(record)?;
             let expiry_ms = record.expires_at_ms().map(|at_ms| dumper.to_unix_ms(at_ms));
             if let Some((kind, len, elements)) = record.large().and_then(plain_elements) {
                 let key = Key { database: index, name: record.key().to_vec(), kind, expiry_ms };

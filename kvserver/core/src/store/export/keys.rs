@@ -5,10 +5,10 @@ use core::cmp::Ordering;
 use super::ExportView;
 use super::commands::{KeyCommands, Output, word};
 use crate::host::{io, thread};
-use crate::store::Record;
 use crate::store::bucket::Bucket;
 use crate::store::hash::{HASH_BITS, SLOTS};
 use crate::store::types::Type;
+use crate::store::{Pass, Record};
 
 /// Other fibers run after this many records were compared.
 const RECORDS_PER_YIELD: usize = 1024;
@@ -44,7 +44,7 @@ impl Selection<'_> {
     }
 }
 
-/// All functions fail only with the errors of `out`.
+/// All functions fail only with the errors of `out`, or for an unreadable cold value.
 impl ExportView {
     /// Whether [`Self::write_changes`] can start from `old`. A corrected clock moves all expiries.
     pub fn continues(&self, old: &Self) -> bool {
@@ -58,12 +58,15 @@ impl ExportView {
     /// with 0, the key has expired at that server, and needs [`Self::write_keys`].
     pub fn write_changes(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
         let mut selection = Selection { out, database: None };
+        let [mut old_pass, mut pass] = [Pass::default(), Pass::default()];
         self.compare(old, &mut |database, difference| {
             let commands = &mut selection.of_key(database, difference.key())?;
             match difference {
                 Difference::Removed(_) => commands.delete(),
-                Difference::Written { old: None, new } => self.create(new, commands),
-                Difference::Written { old: Some(old), new } => self.update(old, new, commands),
+                Difference::Written { old: None, new } => self.create(&*pass.load(new)?, commands),
+                Difference::Written { old: Some(old), new } => {
+                    self.update(&*old_pass.load(old)?, &*pass.load(new)?, commands)
+                }
             }
         })
     }
@@ -78,7 +81,7 @@ impl ExportView {
         for (database, key) in keys {
             let commands = &mut selection.of_key(database, key)?;
             match self.databases[database].stored(key) {
-                Some(record) => self.replace(record, commands),
+                Some(record) => self.replace(&*Pass::default().load(record)?, commands),
                 None => commands.delete(),
             }?;
         }
@@ -91,11 +94,13 @@ impl ExportView {
     /// That command is `DUMP`. For a large value that `old` has too, it gives only the length, so
     /// that a busy queue does not take as long in each comparison as in the first.
     pub fn write_checks(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
+        let mut pass = Pass::default();
         self.compare(old, &mut |database, difference| {
             let (database, key) = (word(database), difference.key());
             let Difference::Written { old, new } = difference else {
                 return out(&[&database, key, b"", b"DUMP", b""]);
             };
+            let new = &*pass.load(new)?;
             let expiry = self.expiry_word(new.expires_at_ms()).unwrap_or_default();
             match length_check(new).filter(|_| old.is_some() && new.bytes() >= LARGE_BYTES_MIN) {
                 Some((name, len)) => out(&[&database, key, &expiry, name.as_bytes(), &word(len)]),

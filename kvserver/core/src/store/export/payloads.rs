@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::ExportView;
-use crate::store::Record;
+use crate::store::{Pass, Record, Unreadable};
 
 impl ExportView {
     /// Returns the database and the name of each key, in the order of the databases.
@@ -19,16 +19,20 @@ impl ExportView {
     }
 
     /// Returns the replies of `DUMP` and `PEXPIRETIME` at a Unix time; `None` if the key is gone.
+    ///
+    /// # Errors
+    /// The value is cold, and cannot be read.
     pub fn dump_at(
         &self,
         database: u64,
         key: &[u8],
         unix_ms: u64,
-    ) -> Option<(Vec<u8>, Option<u64>)> {
+    ) -> Result<Option<(Vec<u8>, Option<u64>)>, Unreadable> {
         let now_ms = self.log_time_ms(unix_ms);
-        let record = self.record(database, key, now_ms)?;
+        let Some(record) = self.record(database, key, now_ms) else { return Ok(None) };
+        let record = &*Pass::default().load(record)?;
         let payload = self.dumper.payload(record, now_ms).expect("a record has its own type");
-        Some((payload, record.expires_at_ms().map(|at_ms| self.dumper.to_unix_ms(at_ms))))
+        Ok(Some((payload, record.expires_at_ms().map(|at_ms| self.dumper.to_unix_ms(at_ms)))))
     }
 
     fn record(&self, database: u64, key: &[u8], now_ms: u64) -> Option<&Record> {

@@ -22,7 +22,9 @@
 //! Format 7 adds `put_backs.rs` after these.
 
 mod restore;
+mod write;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use squall_api::features::{REMOVED_VERSIONS, TYPES};
@@ -31,72 +33,23 @@ use squall_script::Catalog;
 use super::ids::Ids;
 use super::put_backs::PutBacks;
 use super::removed::RemovedVersions;
+use super::tier::ColdFile;
 use super::users::{FindCommands, Users};
-use super::{DATABASES, Record, Settings, SnapshotError, Store, StoreView};
+use super::{ColdRule, ColdSource, DATABASES, Settings, SnapshotError, Store};
 use crate::codec::{self, Varint};
-use crate::host::io::{self, BufRead, Write};
+use crate::host::io::BufRead;
 
 /// The lowest bits of a stored version, which hold the record's type.
 const TYPE_BITS: u32 = 3;
 /// The protocol's limit for a bulk string.
 const KEY_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-impl StoreView {
-    pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
-        let has_types = self.level >= TYPES;
-        let mut buffer = Vec::with_capacity(64);
-        codec::put_varint(&mut buffer, self.revision);
-        codec::put_varint(&mut buffer, self.len() as u64);
-        out.write_all(&buffer)?;
-        for database in self.databases {
-            if has_types {
-                out.write_all(&Varint::new(database.len as u64))?;
-            }
-            // Each is dropped when it is written: freeing all at the end would take a while.
-            for bucket in database.buckets {
-                for record in bucket.prefetched() {
-                    write_record(record, has_types, &mut buffer, out)?;
-                }
-            }
-        }
-        out.write_all(&self.trailer)?;
-        if has_types {
-            buffer.clear();
-            self.scripts.encode(&mut buffer);
-            out.write_all(&Varint::new(buffer.len() as u64))?;
-            out.write_all(&buffer)?;
-        }
-        Ok(())
-    }
-}
-
-/// `header` saves an allocation; its content does not matter.
-fn write_record(
-    record: &Record,
-    has_types: bool,
-    header: &mut Vec<u8>,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    let mut version = record.version();
-    if has_types {
-        version = version << TYPE_BITS | record.value_type() as u64;
-    }
-    // A collection is encoded twice, first for its length, so that it needs no buffer.
-    let mut value_bytes = 0;
-    record.encode_value(&mut |bytes| value_bytes += bytes.len());
-
-    header.clear();
-    codec::put_varint(header, version);
-    codec::put_optional(header, record.expires_at_ms());
-    codec::put_bytes(header, record.key());
-    codec::put_varint(header, value_bytes as u64);
-    let mut result = out.write_all(header);
-    record.encode_value(&mut |bytes| {
-        if result.is_ok() {
-            result = out.write_all(bytes);
-        }
-    });
-    result
+/// Makes a store that is read from a snapshot leave its values there.
+pub(crate) struct ColdLoad {
+    pub rule: ColdRule,
+    pub source: Arc<dyn ColdSource>,
+    /// Where the store's part begins in `source`.
+    pub offset: u64,
 }
 
 impl Store {
@@ -131,16 +84,17 @@ impl Store {
         trailer
     }
 
-    /// Reads what [`StoreView::write`] has written at a feature level.
+    /// Reads what [`StoreView::write`](super::StoreView::write) has written at a feature level.
     pub(crate) fn read(
         hash_key: u128,
         level: u32,
         find_commands: FindCommands,
+        cold: Option<ColdLoad>,
         input: &mut impl BufRead,
     ) -> Result<Self, SnapshotError> {
         // No later level changes the encoding of records.
         let mut store = Self::at_level(hash_key, level.min(TYPES));
-        store.read_records(input)?;
+        store.read_records(cold, input)?;
         // The trailer then replaces what the migrations have started, such as a generation of ids.
         store.raise_level(level);
         if level >= REMOVED_VERSIONS {
@@ -149,13 +103,26 @@ impl Store {
         Ok(store)
     }
 
-    fn read_records(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
-        self.revision = codec::read_varint(input)?;
-        let total = codec::read_varint(input)?;
-        let format = restore::Format::of(self);
+    fn read_records(
+        &mut self,
+        cold: Option<ColdLoad>,
+        input: &mut impl BufRead,
+    ) -> Result<(), SnapshotError> {
+        let mut offset = cold.as_ref().map_or(0, |cold| cold.offset);
+        let file = cold.map(|cold| {
+            self.enable_tier(cold.rule);
+            ColdFile::new(cold.source, self.seed())
+        });
+        // A number has only one encoding.
+        let read_number = |input: &mut _, offset: &mut u64| {
+            codec::read_varint(input).inspect(|number| *offset += Varint::new(*number).len() as u64)
+        };
+        self.revision = read_number(input, &mut offset)?;
+        let total = read_number(input, &mut offset)?;
+        let format = restore::Format::of(self, file.as_ref());
         for index in 0..self.snapshot_databases() {
-            let count = if self.has_types() { codec::read_varint(input)? } else { total };
-            restore::read(&mut self.databases[index], format, count, input)?;
+            let count = if self.has_types() { read_number(input, &mut offset)? } else { total };
+            restore::read(&mut self.databases[index], format, count, &mut offset, input)?;
             if count > 0 {
                 self.used = index + 1;
             }
@@ -203,9 +170,13 @@ impl Store {
 
     /// Writes the store to memory and reads it back, which must change nothing.
     pub(crate) fn reload(&mut self, find_commands: FindCommands) -> Result<(), SnapshotError> {
+        // Its values may not fit, and each snapshot passes them through that encoding anyway.
+        if self.has_tier() {
+            return Ok(());
+        }
         let mut bytes = Vec::new();
         self.view().write(&mut bytes)?;
-        let copy = Self::read(self.hash_key(), self.level, find_commands, &mut &bytes[..])?;
+        let copy = Self::read(self.hash_key(), self.level, find_commands, None, &mut &bytes[..])?;
         // The copy has packed strings, which a store of the other layout cannot take.
         if self.string_layout == copy.string_layout {
             self.databases = copy.databases;

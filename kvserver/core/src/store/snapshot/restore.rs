@@ -3,6 +3,7 @@
 //! The caller splits the stream into chunks of whole records. Threads decode the chunks, whose
 //! records are then put back in the order of the stream.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -12,9 +13,10 @@ use crate::host::io::{self, BufRead};
 use crate::host::sync::mpsc::{self, Receiver};
 use crate::host::thread;
 use crate::store::hash::Order;
-use crate::store::record::Value;
+use crate::store::record::{Place, Value};
+use crate::store::tier::ColdFile;
 use crate::store::types::{Collection, Type};
-use crate::store::{Database, Record, SnapshotError, Store, StringLayout};
+use crate::store::{ColdRule, Database, Record, SnapshotError, Store, StringLayout};
 
 /// More threads gain little: one thread reads and checksums the stream.
 const THREADS: usize = 3;
@@ -27,46 +29,62 @@ const QUEUED_CHUNKS_MAX: usize = 2;
 
 /// What decoding needs to know of the store.
 #[derive(Clone, Copy)]
-pub(super) struct Format {
+pub(super) struct Format<'a> {
     order: Order,
     /// Whether each version has the type in its lowest bits.
     has_types: bool,
     /// No record's version is higher.
     revision: u64,
+    cold_rule: ColdRule,
+    /// The same snapshot, if values are to stay there.
+    file: Option<&'a Arc<ColdFile>>,
 }
 
-impl Format {
-    pub fn of(store: &Store) -> Self {
+impl<'a> Format<'a> {
+    pub fn of(store: &Store, file: Option<&'a Arc<ColdFile>>) -> Self {
         Self {
             order: store.databases[0].order,
             has_types: store.has_types(),
             revision: store.revision,
+            cold_rule: store.cold_rule(),
+            file,
         }
     }
+}
+
+/// Whole records.
+struct Chunk {
+    /// In the snapshot.
+    offset: u64,
+    bytes: Vec<u8>,
 }
 
 /// The records of one chunk.
 type Decoded = Vec<Record>;
 
-/// Reads `count` records into an empty database.
+/// Reads `count` records into an empty database, and advances `offset` by their size.
 pub(super) fn read(
     database: &mut Database,
     format: Format,
     count: u64,
+    offset: &mut u64,
     input: &mut impl BufRead,
 ) -> Result<(), SnapshotError> {
     let decoded = if count < PARALLEL_RECORDS_MIN {
         let mut decoded = Vec::new();
-        split(count, input, |chunk| decode(&chunk, format).map(|records| decoded.push(records)))?;
+        split(count, offset, input, |chunk| {
+            decode(&chunk, format).map(|records| decoded.push(records))
+        })?;
         decoded
     } else {
-        decode_in_parallel(count, input, format)?
+        decode_in_parallel(count, offset, input, format)?
     };
     assemble(database, decoded)
 }
 
 fn decode_in_parallel(
     count: u64,
+    offset: &mut u64,
     input: &mut impl BufRead,
     format: Format,
 ) -> Result<Vec<Decoded>, SnapshotError> {
@@ -80,7 +98,7 @@ fn decode_in_parallel(
         }
         // Round robin: the chunks have about the same size.
         let mut next = 0;
-        let result = split(count, input, |chunk| {
+        let result = split(count, offset, input, |chunk| {
             senders[next % THREADS].send(chunk).expect("a thread drains its channel");
             next += 1;
             Ok(())
@@ -94,7 +112,7 @@ fn decode_in_parallel(
     })
 }
 
-fn decode_all(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Vec<Decoded>, SnapshotError> {
+fn decode_all(chunks: &Receiver<Chunk>, format: Format) -> Result<Vec<Decoded>, SnapshotError> {
     let decoded = chunks.iter().map(|chunk| decode(&chunk, format)).collect();
     // Drain the channel after an error, too: the reader keeps sending.
     chunks.iter().for_each(drop);
@@ -104,8 +122,9 @@ fn decode_all(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Vec<Decoded>
 /// Splits the stream into chunks of whole records.
 fn split(
     count: u64,
+    offset: &mut u64,
     input: &mut impl BufRead,
-    mut emit: impl FnMut(Vec<u8>) -> Result<(), SnapshotError>,
+    mut emit: impl FnMut(Chunk) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let mut left = count;
     let mut chunk = Vec::new();
@@ -130,7 +149,9 @@ fn split(
         }
         if chunk.len() >= CHUNK_BYTES || left == 0 {
             let next_chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
-            emit(mem::replace(&mut chunk, next_chunk))?;
+            let full = Chunk { offset: *offset, bytes: mem::replace(&mut chunk, next_chunk) };
+            *offset += full.bytes.len() as u64;
+            emit(full)?;
         }
     }
     Ok(())
@@ -178,11 +199,13 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
     Ok(())
 }
 
-fn decode(mut chunk: &[u8], format: Format) -> Result<Decoded, SnapshotError> {
+fn decode(chunk: &Chunk, format: Format) -> Result<Decoded, SnapshotError> {
     let mut records = Vec::new();
     let mut scratch = Vec::new();
-    while !chunk.is_empty() {
-        let record = take_record(&mut chunk, format, &mut scratch)
+    let end = chunk.offset + chunk.bytes.len() as u64;
+    let mut rest = &chunk.bytes[..];
+    while !rest.is_empty() {
+        let record = take_record(&mut rest, end, format, &mut scratch)
             .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
         if !(1..=format.revision).contains(&record.version()) {
             return Err(SnapshotError::Damaged("a version that the store has not reached"));
@@ -193,19 +216,32 @@ fn decode(mut chunk: &[u8], format: Format) -> Result<Decoded, SnapshotError> {
     Ok(records)
 }
 
-fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Option<Record> {
-    let StoredRecord { version, expires_at_ms, key, value } = StoredRecord::take(bytes)?;
+/// `end` is the offset in the snapshot at which `bytes` end.
+fn take_record(
+    bytes: &mut &[u8],
+    end: u64,
+    format: Format,
+    scratch: &mut Vec<u8>,
+) -> Option<Record> {
+    let StoredRecord { version, expires_at_ms, key, value: encoded } = StoredRecord::take(bytes)?;
     let type_bits = if format.has_types { TYPE_BITS } else { 0 };
     let type_number = (version % (1 << type_bits)) as u8;
     let version = version >> type_bits;
     let collection;
     let value = if type_number == Type::String as u8 {
-        StringLayout::PackedIfShort.copy(value)
+        StringLayout::PackedIfShort.copy(encoded)
     } else {
-        collection = Collection::decode(type_number, value, format.order.seed)?;
+        collection = Collection::decode(type_number, encoded, format.order.seed)?;
         Value::Collection(&collection)
     };
-    Some(Record::new(format.order.position(key), key, value, expires_at_ms, version, scratch))
+    let record =
+        Record::new(format.order.position(key), key, value, expires_at_ms, version, scratch);
+    let Some(file) = format.file.filter(|_| format.cold_rule.admits_record(&record)) else {
+        return Some(record);
+    };
+    let place =
+        Place { file: Arc::clone(file), offset: end - (bytes.len() + encoded.len()) as u64 };
+    Some(record.save(place, encoded.len(), crc32c::crc32c(encoded)))
 }
 
 /// Moves the records of the chunks into an empty database.
@@ -254,11 +290,14 @@ mod tests {
         let mut store = Store::at_level(hash_key, LEVEL_FIRST);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
-        let format = Format::of(&store);
+        let format = Format::of(&store, None);
         if parallel {
-            assemble(&mut store.databases[0], decode_in_parallel(count, &mut input, format)?)?;
+            assemble(
+                &mut store.databases[0],
+                decode_in_parallel(count, &mut 0, &mut input, format)?,
+            )?;
         } else {
-            read(&mut store.databases[0], format, count, &mut input)?;
+            read(&mut store.databases[0], format, count, &mut 0, &mut input)?;
         }
         Ok(store)
     }

@@ -11,7 +11,7 @@ use super::Leader;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
 use crate::node::request::failure::{self, from_propose_error, from_read_error, from_unserved};
-use crate::node::request::{ExecuteResult, bundles};
+use crate::node::request::{ExecuteResult, bundles, cold};
 
 impl Leader {
     pub(super) fn read(&self, request: &Request<Batch>) -> ExecuteResult {
@@ -19,8 +19,8 @@ impl Leader {
         let started = request.trace.map_or(request.received, |_| Instant::now());
         let read_all = |batches| self.read_at_time(batches, self.log_time_ms()?);
         let served = match bundles::read(&self.reads, request, read_all)? {
-            Err(Unserved::NeedsTick) => self.read_after_tick(request)?,
-            served => served,
+            served @ Ok(_) => served,
+            Err(reason) => self.read_again(request, reason)?,
         };
         let replies = served.map_err(from_unserved)?.encode(&request.commands);
         self.trace(request, started);
@@ -43,6 +43,7 @@ impl Leader {
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,
+            waits_for_disk: false,
             visitor: None,
         };
         let (sender, receiver) = oneshot::pair();
@@ -50,8 +51,25 @@ impl Leader {
         Ok(receiver.wait().ok_or(ExecuteFailure::Stopped)?.map_err(from_read_error)?.results)
     }
 
-    /// Repeats a read after log time has reached its time.
+    /// Removes what has kept a read from running: cold values, and a lag of log time.
     #[cold]
+    fn read_again(
+        &self,
+        request: &Request<Batch>,
+        reason: Unserved,
+    ) -> Result<Served, ExecuteFailure> {
+        let finish = |served| cold::finish_read(&self.shared, &request.commands, served);
+        let mut served = finish(Err(reason))?;
+        if let Err(Unserved::NeedsTick) = served {
+            served = finish(self.read_after_tick(request)?)?;
+        }
+        match served {
+            Err(Unserved::Unreadable) => Err(cold::unreadable(&self.shared)),
+            served => Ok(served),
+        }
+    }
+
+    /// Repeats a read after log time has reached its time.
     fn read_after_tick(&self, request: &Request<Batch>) -> Result<Served, ExecuteFailure> {
         let now_ms = self.log_time_ms()?;
         let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());

@@ -10,6 +10,7 @@ use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
+use squall_kvserver_core::store::Fetched;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
@@ -19,7 +20,7 @@ use crate::node::replica::{Output, Parsed, Served};
 use crate::node::request::admission::{check_disk_space, wait_for_level};
 use crate::node::request::eviction::Eviction;
 use crate::node::request::failure::{self, from_propose_error, from_unserved};
-use crate::node::request::{ExecuteResult, bundles};
+use crate::node::request::{ExecuteResult, bundles, cold};
 
 /// A write on its way into the log.
 pub(crate) struct Write {
@@ -84,6 +85,7 @@ fn encode_bundle(requests: &Parsed) -> Bytes {
 
 impl Leader {
     pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
+        let _fetched = self.prepare([&request.commands].into_iter())?;
         let write = Write { request: request.clone(), parsed: Instant::now() };
         match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
@@ -94,9 +96,27 @@ impl Leader {
         }
     }
 
+    /// As [`Self::write_bundle`], for the writes that a follower has sent together.
+    pub fn write_forwarded(&self, writes: &[Write]) -> Vec<ExecuteResult> {
+        match self.prepare(writes.iter().map(|write| &write.request.commands)) {
+            Ok(_fetched) => self.write_bundle(writes),
+            Err(failure) => failure::for_each(writes.len(), &failure),
+        }
+    }
+
+    /// See [`cold::prepare_writes`].
+    #[inline]
+    fn prepare<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a Arc<Batch>> + Clone,
+    ) -> Result<Option<Vec<Fetched>>, ExecuteFailure> {
+        let tier = self.shared.tier.as_ref();
+        tier.map(|tier| cold::prepare_writes(&self.shared, tier, batches)).transpose()
+    }
+
     /// Proposes writes as one entry, and returns the result of each. They must have sessions,
     /// and no traces. One that is refused does not hold up the others.
-    pub fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
+    fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let (admissions, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));

@@ -3,7 +3,9 @@
 //! A record is immutable and shared with views: 16 bytes in its bucket, and one allocation with
 //! the key's length, the key, the expiry, the version, and a short value. Numbers are varints.
 //! A small collection is such a value, in its encoding. A large one is changed in place, unless a
-//! view shares its record.
+//! view shares its record. `saved.rs` has the records whose value is on disk.
+
+mod saved;
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
@@ -13,13 +15,19 @@ use core::fmt;
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
-use super::WrongType;
+use self::saved::{Cold, Warm};
+pub(super) use self::saved::{Place, Saved};
 use super::hash::POSITION_BITS;
 use super::types::{Collection, Contents, Hash, Stream, Type, Typed};
+use super::{ELEMENT_BYTES, WrongType};
 use crate::codec::{self, Sink};
+use crate::host::offload_if;
 
 /// A longer value has an allocation of its own, which replies share and `APPEND` grows in place.
 pub(super) const PACKED_STRING_BYTES_MAX: usize = 256;
+
+/// Freeing this much takes too long for a fiber.
+const LONG_FREE_BYTES: usize = 8 << 20;
 
 // The parts of `Record::bytes`. Limits on memory depend on them, so they change only with a feature
 // level.
@@ -44,6 +52,9 @@ enum Layout {
     /// The header is a string, and the slice has the key, the expiry and the version.
     Shared(Position, ThinArc<Bytes, u8>),
     Large(Position, Arc<Large>),
+    /// The slices have the key, the expiry, the version and a [`Saved`].
+    Warm(Position, Type, ThinArc<Warm, u8>),
+    Cold(Position, Type, ThinArc<Cold, u8>),
 }
 
 /// Little-endian.
@@ -55,6 +66,28 @@ struct Large {
     encoded: Vec<u8>,
     /// Invariant: not [`Collection::is_small`].
     collection: Collection,
+}
+
+/// The size of a value, by the layout that it has in memory.
+#[derive(Clone, Copy)]
+enum ValueSize {
+    Packed(usize),
+    Shared(usize),
+    Large(LargeSize),
+}
+
+#[derive(Clone, Copy)]
+struct LargeSize {
+    bytes: usize,
+    len: usize,
+    name_bytes: usize,
+}
+
+impl LargeSize {
+    fn of(collection: &Collection) -> Self {
+        let name_bytes = Stream::of(collection).map_or(0, Stream::name_bytes);
+        Self { bytes: collection.bytes(), len: collection.len(), name_bytes }
+    }
 }
 
 /// The value of a new record.
@@ -147,9 +180,7 @@ impl Record {
     ) -> Self {
         let position = pack_position(position);
         scratch.clear();
-        codec::put_bytes(scratch, key);
-        codec::put_optional(scratch, expires_at_ms);
-        codec::put_varint(scratch, version);
+        Self::encode_head(scratch, key, expires_at_ms, version);
         Self(match value {
             Value::Packed(value_type, value) => {
                 scratch.extend_from_slice(value);
@@ -168,6 +199,13 @@ impl Record {
                 Layout::Large(position, Arc::new(large))
             }
         })
+    }
+
+    #[inline(always)] // Each write passes here.
+    fn encode_head(out: &mut Vec<u8>, key: &[u8], expires_at_ms: Option<u64>, version: u64) {
+        codec::put_bytes(out, key);
+        codec::put_optional(out, expires_at_ms);
+        codec::put_varint(out, version);
     }
 
     /// Returns the key.
@@ -191,6 +229,8 @@ impl Record {
             Layout::Packed(_, _, record) => &record.slice,
             Layout::Shared(_, record) => &record.slice,
             Layout::Large(_, large) => &large.encoded,
+            Layout::Warm(_, _, record) => &record.slice,
+            Layout::Cold(_, _, record) => &record.slice,
         }
     }
 
@@ -221,18 +261,28 @@ impl Record {
         rest
     }
 
-    pub(super) fn position(&self) -> u64 {
+    #[inline]
+    fn packed_position(&self) -> Position {
         let (Layout::Packed(position, ..)
         | Layout::Shared(position, _)
-        | Layout::Large(position, _)) = self.0;
-        let [a, b, c, d, e, f] = position;
+        | Layout::Large(position, _)
+        | Layout::Warm(position, ..)
+        | Layout::Cold(position, ..)) = self.0;
+        position
+    }
+
+    pub(super) fn position(&self) -> u64 {
+        let [a, b, c, d, e, f] = self.packed_position();
         u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
     }
 
     /// Returns the same record at another position.
     pub(super) fn at(mut self, position: u64) -> Self {
-        let (Layout::Packed(own, ..) | Layout::Shared(own, _) | Layout::Large(own, _)) =
-            &mut self.0;
+        let (Layout::Packed(own, ..)
+        | Layout::Shared(own, _)
+        | Layout::Large(own, _)
+        | Layout::Warm(own, ..)
+        | Layout::Cold(own, ..)) = &mut self.0;
         *own = pack_position(position);
         self
     }
@@ -242,32 +292,89 @@ impl Record {
         self.position().cmp(&other.position()).then_with(|| self.key().cmp(other.key()))
     }
 
-    /// Whether both are one allocation, and therefore equal.
+    /// Whether both are known to be equal: they are one allocation, or forms of one saved record.
     pub(super) fn is_shared_with(&self, other: &Self) -> bool {
         core::ptr::eq(self.encoded(), other.encoded())
+            || ((self.is_saved() || other.is_saved())
+                && (self.version(), self.key()) == (other.version(), other.key()))
     }
 
     pub(crate) fn value_type(&self) -> Type {
         match &self.0 {
-            Layout::Packed(_, value_type, _) => *value_type,
+            Layout::Packed(_, value_type, _)
+            | Layout::Warm(_, value_type, _)
+            | Layout::Cold(_, value_type, _) => *value_type,
             Layout::Shared(..) => Type::String,
             Layout::Large(_, large) => large.collection.value_type(),
         }
     }
 
+    /// Returns the record that has the value. All reads of a value pass here.
+    #[inline]
+    fn hot(&self) -> &Record {
+        if self.is_saved() { self.saved_value() } else { self }
+    }
+
     /// Returns the string if it has an allocation of its own.
     pub(crate) fn shared(&self) -> Option<&Bytes> {
-        if let Layout::Shared(_, record) = &self.0 { Some(&record.header.header) } else { None }
+        if let Layout::Shared(_, record) = &self.hot().0 {
+            Some(&record.header.header)
+        } else {
+            None
+        }
     }
 
     /// Returns the collection if it has an allocation of its own.
     pub(crate) fn large(&self) -> Option<&Collection> {
+        self.hot().unsaved_large()
+    }
+
+    #[inline]
+    fn unsaved_large(&self) -> Option<&Collection> {
         if let Layout::Large(_, large) = &self.0 { Some(&large.collection) } else { None }
     }
 
     /// Returns a string, or the encoding of a small collection. Empty for a large one.
     pub(crate) fn value_slice(&self) -> &[u8] {
-        if let Some(value) = self.shared() { value } else { self.after_version() }
+        let hot = self.hot();
+        if let Layout::Shared(_, record) = &hot.0 {
+            &record.header.header
+        } else {
+            hot.after_version()
+        }
+    }
+
+    /// Reads no cold value.
+    fn value_size(&self) -> ValueSize {
+        match (self.saved(), &self.0) {
+            (Some(saved), _) => saved.size(self.value_type()),
+            (_, Layout::Shared(_, record)) => ValueSize::Shared(record.header.header.len()),
+            (_, Layout::Large(_, large)) => ValueSize::Large(LargeSize::of(&large.collection)),
+            _ => ValueSize::Packed(self.after_version().len()),
+        }
+    }
+
+    /// Returns the length of [`Record::value_slice`], also of a cold value.
+    pub(crate) fn slice_len(&self) -> usize {
+        match self.value_size() {
+            ValueSize::Packed(len) | ValueSize::Shared(len) => len,
+            ValueSize::Large(_) => 0,
+        }
+    }
+
+    /// Returns the number of elements for which a script is charged, also of a cold value.
+    pub(crate) fn elements(&self) -> usize {
+        match self.value_size() {
+            ValueSize::Packed(len) | ValueSize::Shared(len) => len / ELEMENT_BYTES,
+            ValueSize::Large(large) => large.len,
+        }
+    }
+
+    /// Drops it, without delaying other fibers for a long collection.
+    #[inline]
+    pub(super) fn free(self) {
+        let in_memory = self.as_warm().map_or(&self, |warm| &warm.hot).unsaved_large();
+        offload_if(in_memory.is_some_and(|large| large.bytes() >= LONG_FREE_BYTES), || drop(self));
     }
 
     /// Returns a string for a reply: a copy of a short one, a share of a long one.
@@ -281,6 +388,7 @@ impl Record {
             Layout::Packed(_, value_type, _) => Value::Packed(*value_type, self.value_slice()),
             Layout::Shared(_, record) => Value::Shared(record.header.header.clone()),
             Layout::Large(_, large) => Value::Collection(&large.collection),
+            Layout::Warm(..) | Layout::Cold(..) => self.saved_value().stored_value(),
         }
     }
 
@@ -312,6 +420,9 @@ impl Record {
         scratch: &mut Vec<u8>,
         change: impl FnOnce(&mut T) -> R,
     ) -> Option<(R, Edit)> {
+        if self.is_saved() {
+            *self = self.saved_value().clone().at(self.position());
+        }
         let version_offset = self.encoded().len() - self.after_expiry().len();
         let Layout::Large(_, large) = &mut self.0 else { return None };
         let Large { encoded, collection } = Arc::make_mut(large);
@@ -331,8 +442,8 @@ impl Record {
     /// Returns when the first field of a hash expires.
     #[doc(hidden)]
     pub fn field_expiry_ms(&self) -> Option<u64> {
-        // A hash with such a field is never packed.
-        self.large()?.next_expiry_ms()
+        // A hash with such a field is neither packed nor saved.
+        self.unsaved_large()?.next_expiry_ms()
     }
 
     pub(super) fn has_expired_fields(&self, now_ms: u64) -> bool {
@@ -343,16 +454,16 @@ impl Record {
     pub(crate) fn is_live(&self, now_ms: u64) -> bool {
         let has_live_field = |hash: &Hash| hash.expired_len(now_ms) < hash.len();
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
-            && self.large().and_then(Hash::of).is_none_or(has_live_field)
+            && self.unsaved_large().and_then(Hash::of).is_none_or(has_live_field)
     }
 
-    /// Estimates the memory that the record takes in the store, the same on every replica.
+    /// Estimates the memory that the record takes in the store, the same on every replica. A cold
+    /// value counts as if it were in memory.
     pub(crate) fn bytes(&self) -> u64 {
         let key_bytes = self.key().len();
-        let encoded_bytes = HEADER_BYTES + self.encoded().len();
-        let allocations = match self.shared() {
-            Some(value) => allocated(encoded_bytes + size_of::<Bytes>()) + allocated(value.len()),
-            None => allocated(encoded_bytes),
+        let allocations = match &self.0 {
+            Layout::Packed(_, _, record) => allocated(HEADER_BYTES + record.slice.len()),
+            _ => self.allocated_bytes(),
         };
         // The key, its length, and a quarter for the unused space of leaves. It counts without an
         // index, too: any node may build one at any time.
@@ -361,20 +472,45 @@ impl Record {
             Some(_) => EXPIRY_BYTES + allocated(HEADER_BYTES + key_bytes),
             None => 0,
         };
+        (PLACE_BYTES + allocations + key_index + expiry_index) as u64
+    }
+
+    /// Estimates the allocations of the record and its value.
+    fn allocated_bytes(&self) -> usize {
+        let encoded_bytes = HEADER_BYTES + self.encoded().len();
         // A quarter more for the unused space of leaves, and for the inner nodes.
-        let collection = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
-        (PLACE_BYTES + allocations + collection + key_index + expiry_index) as u64
+        let large = |head_bytes, bytes| allocated(head_bytes) + LARGE_BYTES + bytes * 5 / 4;
+        let shared = |head_bytes, len| allocated(head_bytes + size_of::<Bytes>()) + allocated(len);
+        match &self.0 {
+            Layout::Shared(_, record) => shared(encoded_bytes, record.header.header.len()),
+            Layout::Large(_, record) => large(encoded_bytes, record.collection.bytes()),
+            _ => {
+                let head_bytes = encoded_bytes - self.after_version().len();
+                match self.value_size() {
+                    ValueSize::Packed(len) => allocated(head_bytes + len),
+                    ValueSize::Shared(len) => shared(head_bytes, len),
+                    ValueSize::Large(size) => large(head_bytes, size.bytes),
+                }
+            }
+        }
     }
 
     /// Returns the size of the names of a stream's groups and consumers, which `bytes` omits.
+    #[inline]
     pub(super) fn name_bytes(&self) -> u64 {
-        self.large().and_then(Stream::of).map_or(0, Stream::name_bytes) as u64
+        if self.value_type() != Type::Stream {
+            return 0;
+        }
+        if let ValueSize::Large(large) = self.value_size() { large.name_bytes as u64 } else { 0 }
     }
 
     /// Returns what is compared and shown: all but the position and the layout.
     fn fields(&self) -> (&[u8], Type, Vec<u8>, Option<u64>, u64) {
         let mut value = Vec::new();
-        self.encode_value(&mut |bytes| value.extend_from_slice(bytes));
+        let loaded = self.is_cold().then(|| self.load().ok());
+        if let Some(record) = loaded.as_ref().map_or(Some(self), Option::as_ref) {
+            record.encode_value(&mut |bytes| value.extend_from_slice(bytes));
+        }
         (self.key(), self.value_type(), value, self.expires_at_ms(), self.version())
     }
 }

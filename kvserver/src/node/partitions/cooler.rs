@@ -1,0 +1,139 @@
+//! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
+//!
+//! Each round divides the room for warm values, starts the snapshot that frees most, and sets the
+//! pace of writes. It also restarts the node if a replica has lost cold values.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use squall_api::partitions::GroupId;
+use squall_raft::RaftError;
+
+use super::Partitions;
+use super::factory::SNAPSHOT_WRITERS_MAX;
+use crate::node::replica::{Query, Tier, TierState};
+use crate::node::request::Replica;
+
+const INTERVAL: Duration = Duration::from_millis(10);
+/// The task checks this often whether the node has stopped.
+const ROUNDS_PER_CHECK: usize = 25;
+/// A group that has not begun its snapshot after this time is asked again.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A replica in one round.
+struct Observed {
+    replica: Arc<Replica>,
+    state: TierState,
+    /// With its log.
+    unsaved_bytes: u64,
+}
+
+impl Observed {
+    fn of(replica: Arc<Replica>) -> Self {
+        let state = *replica.shared.gauges.tier.lock();
+        let unsaved_bytes = state.sizes.unsaved_bytes + replica.shared.group.unsaved_log_bytes();
+        Self { replica, state, unsaved_bytes }
+    }
+}
+
+struct Cooler<'a> {
+    partitions: &'a Partitions,
+    tier: &'a Tier,
+    /// The latest request of a snapshot, and how many the group had begun by then.
+    requests: BTreeMap<GroupId, (Instant, u64)>,
+    last_round: Instant,
+}
+
+pub(super) fn run(partitions: &Partitions) {
+    let root = &partitions.replicas.root().shared;
+    let Some(tier) = &root.tier else { return };
+    let mut cooler =
+        Cooler { partitions, tier, requests: BTreeMap::new(), last_round: Instant::now() };
+    while root.is_running() {
+        for _ in 0..ROUNDS_PER_CHECK {
+            cooler.run_round();
+            std::thread::sleep(INTERVAL);
+        }
+    }
+}
+
+impl Cooler<'_> {
+    fn run_round(&mut self) {
+        let all = Vec::from_iter(self.partitions.replicas.all().map(Observed::of));
+        let unsaved_bytes = all.iter().map(|one| one.unsaved_bytes).sum();
+        let warm_bytes = Vec::from_iter(all.iter().map(|one| one.state.sizes.warm_bytes));
+        let gauges = &self.tier.gauges;
+        gauges.unsaved_bytes.store(unsaved_bytes, Relaxed);
+        gauges.hot_bytes.store(unsaved_bytes + warm_bytes.iter().sum::<u64>(), Relaxed);
+        gauges.cold_bytes.store(all.iter().map(|one| one.state.sizes.cold_bytes).sum(), Relaxed);
+
+        self.limit_warm_bytes(&all, self.tier.budget.warm_bytes_max(unsaved_bytes, warm_bytes));
+        self.request_snapshot(&all);
+        self.pace_writes(&all, unsaved_bytes);
+        self.tier.close_unused_files();
+        if let Some(reason) = self.lost_values(&all) {
+            self.partitions.fail(Arc::new(RaftError::StateLost { reason }));
+        }
+    }
+
+    fn limit_warm_bytes(&self, all: &[Observed], bytes_max: u64) {
+        self.tier.warm_bytes_max.store(bytes_max, Relaxed);
+        for one in all.iter().filter(|one| one.state.sizes.warm_bytes > bytes_max) {
+            // An applier looks at the limit after each job.
+            one.replica.shared.group.read_at(0, Query::barrier(), drop);
+        }
+    }
+
+    /// A snapshot costs the whole size of its group, so the one with the most changes goes first.
+    fn request_snapshot(&mut self, all: &[Observed]) {
+        let is_saving = |one: &&Observed| one.state.saving_since.is_some();
+        let is_requested = |one: &&Observed| {
+            let request = self.requests.get(&one.replica.group_id());
+            request.is_some_and(|(at, saves)| {
+                *saves == one.state.saves && at.elapsed() < REQUEST_PATIENCE
+            })
+        };
+        let others = || all.iter().filter(|one| !is_saving(one) && !is_requested(one));
+        if all.iter().filter(is_saving).count() < SNAPSHOT_WRITERS_MAX
+            && self.tier.budget.wants_snapshot(others().map(|one| one.unsaved_bytes).sum())
+            && let Some(fullest) = others().max_by_key(|one| one.unsaved_bytes)
+        {
+            fullest.replica.shared.group.schedule_snapshot();
+            self.requests.insert(fullest.replica.group_id(), (Instant::now(), fullest.state.saves));
+        }
+    }
+
+    fn pace_writes(&mut self, all: &[Observed], unsaved_bytes: u64) {
+        let with_keys = all.iter().filter(|one| !one.replica.shared.has_children());
+        let snapshot_time = with_keys.map(|one| one.state.save_time).max().unwrap_or_default();
+        let rate = self.tier.budget.write_rate(unsaved_bytes, snapshot_time);
+        let now = Instant::now();
+        // A round that is late must not let a burst pass.
+        let elapsed = (now - std::mem::replace(&mut self.last_round, now)).min(2 * INTERVAL);
+        self.tier.pace.allow(rate.map(|rate| (rate * elapsed.as_secs_f64()) as u64));
+        for one in all {
+            one.replica.shared.group.set_snapshots_urgent(rate.is_some());
+        }
+    }
+
+    /// Returns why the node must restart. A start verifies each snapshot, and a replica without an
+    /// intact one gets the leader's.
+    fn lost_values(&self, all: &[Observed]) -> Option<String> {
+        // The only voter could not start again. It serves its other keys.
+        let has_source = |group: &GroupId| {
+            self.partitions.replicas.get(*group).is_none_or(|own| own.shared.has_other_voter())
+        };
+        if let Some(group) = self.tier.damaged_groups().into_iter().find(has_source) {
+            return Some(format!("a value of group {group} on disk is damaged or unreadable"));
+        }
+        // A file that is open keeps its space.
+        let has_discarded = |one: &&Observed| {
+            let sizes = one.state.sizes;
+            one.replica.shared.group.lacks_snapshot() && sizes.cold_bytes + sizes.warm_bytes > 0
+        };
+        let group = all.iter().find(has_discarded)?.replica.group_id();
+        Some(format!("the full disk needs the space of the values of group {group}"))
+    }
+}
