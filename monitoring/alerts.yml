@@ -140,6 +140,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 90 % of its memory limit"
           description: "Delete keys, raise the limit, or set maxmemory-policy."
+      - alert: SquallColdReadsFail
+        expr: increase(squall_tier_failed_reads_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or unreadable cold values"
+          description: "It fetches the data from a peer. Replace the disk if this recurs."
+      - alert: SquallWritesWaitForSnapshots
+        expr: rate(squall_tier_write_delay_seconds_total[5m]) > 0.01
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} delays writes, because its snapshots lag"
+          description: "Raise hot_bytes_max, or run `kvctl database split`."
       - alert: SquallReadOnly
         expr: squall_read_only == 1 and squall_raft_is_leader == 1
         for: 5m

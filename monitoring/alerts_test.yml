@@ -336,3 +336,21 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="SquallHotPartition",group="1"}', value: 1 }
+
+  # Only node 1 has a failed read, and delays that last. Node 2 delays writes for 5 minutes.
+  - interval: 1m
+    input_series:
+      - series: squall_tier_failed_reads_total{job="squall",instance="1"}
+        values: "0x10 1x20"
+      - series: squall_tier_failed_reads_total{job="squall",instance="2"}
+        values: "0x30"
+      - series: squall_tier_write_delay_seconds_total{job="squall",instance="1"}
+        values: "0+6x30"
+      - series: squall_tier_write_delay_seconds_total{job="squall",instance="2"}
+        values: "0x24 0+60x5"
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SquallColdReadsFail",instance="1"}', value: 1 }
+          - { labels: '{alertname="SquallWritesWaitForSnapshots",instance="1"}', value: 1 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 /// The whole page.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
     /// The part of the cluster's id that clients may know.
@@ -60,6 +60,9 @@ pub struct NodeStatus {
     /// and its role, indexes, members, check and comparison are the root's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partitions: Vec<PartitionStatus>,
+    /// `None` if the node keeps all values in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiers: Option<TierStatus>,
     /// `None` once the node has stopped.
     #[serde(flatten)]
     pub raft: Option<RaftStatus>,
@@ -115,6 +118,90 @@ pub struct PartitionStatus {
     pub snapshot_bytes: u64,
     pub check: Option<Check>,
     pub comparison: Option<Comparison>,
+}
+
+/// The hot and cold values of a node with `hot_bytes_max`, summed over its replicas.
+///
+/// Counts, ratios and quantiles cover the time since the node's start. The latter two are `None`
+/// without a sample.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TierStatus {
+    pub hot_bytes_max: u64,
+    /// Values in memory that can become cold, and the log entries since the last snapshots.
+    pub hot_bytes: u64,
+    /// The part of `hot_bytes` that needs a snapshot before it can leave memory.
+    pub unsaved_bytes: u64,
+    /// The part of `store_bytes` of the keys whose value is only on disk.
+    pub cold_bytes: u64,
+    #[serde(flatten)]
+    pub counts: TierCounts,
+    /// See [`TierCounts::hit_rate`].
+    pub hit_rate: Option<f64>,
+    /// See [`TierCounts::write_amplification`].
+    pub write_amplification: Option<f64>,
+    /// The median duration of a read from disk.
+    pub read_p50_us: Option<u64>,
+    pub read_p99_us: Option<u64>,
+}
+
+/// What a node with `hot_bytes_max` has counted in a period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TierCounts {
+    /// Uses of a value that can be cold, and was in memory.
+    pub hits: u64,
+    /// Uses of a value that was read from disk.
+    pub misses: u64,
+    /// Bytes of committed log entries.
+    pub changed_bytes: u64,
+    /// Bytes of the snapshots that the node has written.
+    pub snapshot_bytes: u64,
+    /// Writes that were slowed because snapshots lag.
+    pub delayed_writes: u64,
+    /// The sum of their delays.
+    pub write_delay_us: u64,
+    /// Reads of a cold value that was damaged or unreadable.
+    pub failed_reads: u64,
+}
+
+impl TierCounts {
+    /// Returns the share of the uses that found their value in memory, from 0 to 1.
+    pub fn hit_rate(&self) -> Option<f64> {
+        let uses = self.hits as f64 + self.misses as f64;
+        (uses > 0.0).then(|| self.hits as f64 / uses)
+    }
+
+    /// Returns the bytes of log and snapshots that were written for each byte changed.
+    pub fn write_amplification(&self) -> Option<f64> {
+        (self.changed_bytes > 0)
+            .then(|| 1.0 + self.snapshot_bytes as f64 / self.changed_bytes as f64)
+    }
+
+    pub fn is_zero(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn plus(&self, other: &Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    /// Returns what was counted after `earlier`.
+    pub fn since(&self, earlier: &Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn combine(&self, other: &Self, each: fn(u64, u64) -> u64) -> Self {
+        Self {
+            hits: each(self.hits, other.hits),
+            misses: each(self.misses, other.misses),
+            changed_bytes: each(self.changed_bytes, other.changed_bytes),
+            snapshot_bytes: each(self.snapshot_bytes, other.snapshot_bytes),
+            delayed_writes: each(self.delayed_writes, other.delayed_writes),
+            write_delay_us: each(self.write_delay_us, other.write_delay_us),
+            failed_reads: each(self.failed_reads, other.failed_reads),
+        }
+    }
 }
 
 /// The three ports of a node.

@@ -9,7 +9,7 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, archives, partitions, placement, replicas, sites};
+use crate::{SlowRequests, Workload, archives, partitions, placement, replicas, sites, tiers};
 
 pub(crate) const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Besides the space for a snapshot of the store.
@@ -74,6 +74,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     findings.extend(replicas::examine(&statuses, language));
     findings.extend(archives::examine(&statuses, language));
     findings.extend(sites::examine(&statuses, language));
+    findings.extend(tiers::examine(reports, &statuses, language));
     findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     findings
 }
@@ -387,6 +388,8 @@ mod tests {
         });
         let overview = json!({ "nodes": [lost], "partitions": [view], "stalled_seconds": 999 });
         busy.overview = serde_json::from_value(overview).unwrap();
+        busy.status["tiers"] = json!({});
+        busy.workload.tiers.misses = 1_000_000;
         busy.status["read_only"] = json!(true);
         busy.status["members"] = json!([
             { "peer_role": "voter", "site": "east" },

@@ -28,6 +28,7 @@ pub enum Kind {
     DiskLow,
     DamagedFiles,
     Memory,
+    Tiers,
     Clock,
     CertificateExpires,
     Transition,

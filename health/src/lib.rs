@@ -20,6 +20,7 @@ mod placement;
 mod replicas;
 mod report;
 mod sites;
+mod tiers;
 mod workload;
 
 pub use advice::{examine, examine_own_certificates};
@@ -30,4 +31,5 @@ pub use inspect::{InspectError, InspectRequest};
 pub use placement::{newest_overview, rack_dependent_partitions};
 pub use report::{HISTORY_MS, PartitionsReport, Report, Reports, Sample, Window};
 pub use sites::standby_lag_ms;
+pub use tiers::describe_tiers;
 pub use workload::{SlowRequests, Tally, Workload};

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use squall_api::status::TierCounts;
 
 use crate::Kind;
 
@@ -23,6 +24,9 @@ pub struct Workload {
     /// By group, as its leaders have counted them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub writes_by_partition: BTreeMap<u8, u64>,
+    /// Up to the node's last sample.
+    #[serde(skip_serializing_if = "TierCounts::is_zero")]
+    pub tiers: TierCounts,
 }
 
 /// The slow requests with one command and one likely cause.
@@ -43,6 +47,7 @@ impl Workload {
     pub fn merge(&mut self, other: &Workload) {
         self.commands += other.commands;
         self.leader_changes += other.leader_changes;
+        self.tiers = self.tiers.plus(&other.tiers);
         add_tally(&mut self.by_client, &other.by_client);
         add_tally(&mut self.by_command, &other.by_command);
         add_tally(&mut self.by_key, &other.by_key);

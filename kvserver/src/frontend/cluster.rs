@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
+use squall_api::status::TierStatus;
 use squall_kvserver_core::command::{Batch, Call, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
@@ -320,6 +321,11 @@ pub(crate) trait Cluster: Send + Sync {
     /// Whether this node lacks the space to write its log.
     fn is_disk_full(&self) -> bool {
         false
+    }
+
+    /// Returns `None` if this node keeps all values in memory.
+    fn tiers(&self) -> Option<TierStatus> {
+        None
     }
 
     fn member_addresses(&self) -> Vec<MemberAddress> {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_api::features;
 use squall_api::partitions::GroupId;
+use squall_api::status::TierStatus;
 use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
@@ -491,6 +492,10 @@ impl Cluster for Gateway {
             }
         };
         self.replicas.serving().filter(|_| self.is_split()).map(describe).collect()
+    }
+
+    fn tiers(&self) -> Option<TierStatus> {
+        self.shared.node_gauges.tiers.status()
     }
 
     fn info(&self) -> ServerInfo {

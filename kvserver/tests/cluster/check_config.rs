@@ -74,11 +74,16 @@ fn errors_and_warnings_decide_the_exit_code() {
         assert!(out.contains(part), "{out}");
     }
     assert_eq!(check(dir.path(), NODE, &["--strict"]).0, 0);
+    let tiered = format!("{NODE}hot_bytes_max=16mb\nmemory_bytes_max=1gb\nnode0hotbytesmax=0\n");
+    assert_eq!(check(dir.path(), &tiered, &["--strict"]).0, 0);
     assert_eq!(check(dir.path(), NODE, &["--id", "2"]).0, 2);
     for (lines, warning) in [
         ("node1ip=127.0.0.1\nnode1port=7002", "use an odd number"),
         ("listen=0.0.0.0", "without a password"),
         ("memory_bytes_max=512", "as in 512mb"),
+        ("hot_bytes_max=15mb", "a.conf:3: hot_bytes_max: with only 15728640 bytes"),
+        ("hot_bytes_max=1gb\nnode0hot_bytes_max=1kb", "a.conf:4: node0hotbytesmax: with only"),
+        ("hot_bytes_max=1gb\nmemory_bytes_max=1gb", "limits hot and cold values together"),
         ("password=a\nsecond_password=b", "a.conf:4: second_password: nodes also accept"),
     ] {
         let text = format!("{NODE}{lines}\n");

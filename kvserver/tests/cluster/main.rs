@@ -85,6 +85,7 @@ mod split_messages;
 mod split_operations;
 mod stop;
 mod stored;
+mod tier_reports;
 mod tracking;
 mod transactions;
 mod unique_ids;

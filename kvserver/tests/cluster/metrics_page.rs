@@ -29,7 +29,7 @@ fn page_matches_the_metrics_of_a_node() {
         assert_eq!(cluster.redis(id).call(&["SET", "a", "1"]), Reply::ok());
         metrics += &http_get(cluster.admin_address(id), "/metrics").unwrap().1;
     }
-    let mut divided = Cluster::prepare_to_grow(1, 1, &["partitions=2"]);
+    let mut divided = Cluster::prepare_to_grow(1, 1, &["partitions=2", "hot_bytes_max=64mb"]);
     divided.start_all();
     metrics += &eventually("the balancer knows the partitions", || {
         let page = http_get(divided.admin_address(1), "/metrics").ok()?.1;

@@ -463,6 +463,25 @@ await scenario("the overview shows an archive until it is forgotten", {}, async 
   await page.getByText("Continuous backups").waitFor({ state: "detached" });
 });
 
+await scenario("the overview shows the nodes that have cold values", {}, async () => {
+  await row(/leader/);
+  assert.equal(await page.getByText("Hot and cold values").count(), 0);
+  const sizes = { hot_bytes: 2 ** 20, hot_bytes_max: 2 ** 24, cold_bytes: 2 ** 30 };
+  const unused = { hit_rate: null, read_p50_us: null, read_p99_us: null };
+  const used = { hit_rate: 0.975, read_p50_us: 90, read_p99_us: 2000, write_amplification: 12 };
+  await page.route("**/console", async (route) => {
+    if (!route.request().postDataJSON().action.report) return route.continue();
+    const report = await (await route.fetch()).json();
+    report.nodes[1].Ok.status.tiers = { ...sizes, ...used };
+    report.nodes[2].Ok.status.tiers = { ...sizes, ...unused, write_amplification: null };
+    await route.fulfill({ json: report });
+  });
+  await row(/^1 1 MiB 16 MiB 1 GiB 97.5\s% 90 µs 2 ms 12$/);
+  await row("2 1 MiB 16 MiB 1 GiB – – – –");
+  await assertAccessible();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
 const phone = { locale: "zh-CN", colorScheme: "dark", viewport: { width: 340, height: 700 } };
 for (const [name, options, title] of [
   ["desktop", {}, "Overview"],

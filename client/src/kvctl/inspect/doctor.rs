@@ -1,12 +1,13 @@
 //! `kvctl doctor`: prints the findings about a cluster, and reports the worst as the exit code.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde_json::json;
 use squall_health::{
     Finding, HISTORY_MS, InspectRequest, Language, Report, Severity, Window, describe_archive,
-    examine, examine_own_certificates, latest_archives,
+    describe_tiers, examine, examine_own_certificates, latest_archives,
 };
 
 use crate::kvctl::Cluster;
@@ -37,6 +38,8 @@ impl Doctor {
         findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
         let statuses = Vec::from_iter(reports.values().flatten().map(Report::node_status));
         let archives = latest_archives(&statuses);
+        let tiers = statuses.iter().filter_map(|status| Some((status.node_id, status.tiers?)));
+        let tiers = BTreeMap::from_iter(tiers);
         match cluster.format {
             OutputFormat::Text => {
                 if findings.is_empty() {
@@ -47,9 +50,12 @@ impl Doctor {
                 }
                 findings.iter().for_each(print_finding);
                 print_healthy_archives(&archives);
+                for (id, tiers) in &tiers {
+                    say!("{}", describe_tiers(*id, tiers));
+                }
             }
             OutputFormat::Json => {
-                say!("{:#}", json!({ "findings": findings, "archives": archives }));
+                say!("{:#}", json!({ "findings": findings, "archives": archives, "tiers": tiers }));
             }
         }
         let worst = findings.iter().map(|finding| finding.severity).max();

@@ -13,7 +13,7 @@ use squall_kvserver_core::store::{DatabaseStats, Setting};
 use squall_resp::Frame;
 
 use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
-use super::memory::{ResidentMemory, store_stats, system_bytes};
+use super::memory::{ResidentMemory, allocated_bytes, store_stats, system_bytes};
 use super::replication::{Role, replication_offset};
 use super::sentinel::master_summary;
 use crate::frontend::clients::{ClientState, Dismissal};
@@ -27,6 +27,8 @@ const LRU_CLOCK_BITS: u32 = 24;
 const REPLID_DIGITS: usize = 40;
 /// A store that was never split lacks this section.
 const PARTITIONS: &str = "Partitions";
+/// A node that keeps all values in memory lacks this section.
+const TIERS: &str = "Tiers";
 
 /// The text so far, and the state that its sections show.
 struct Report<'a> {
@@ -80,6 +82,7 @@ const SECTIONS: &[Section] = &[
     section("Cluster", cluster),
     section("Raft", raft),
     section(PARTITIONS, partitions),
+    section(TIERS, tiers),
     section("Keyspace", keyspace),
 ];
 
@@ -103,7 +106,11 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     };
     let sections = if port == Port::Sentinel { SENTINEL_SECTIONS } else { SECTIONS };
     for &Section { title, add_fields, is_default } in sections {
-        let exists = title != PARTITIONS || front.cluster.is_split();
+        let exists = match title {
+            PARTITIONS => front.cluster.is_split(),
+            TIERS => front.cluster.tiers().is_some(),
+            _ => true,
+        };
         if exists && (wants_all || is_named(title) || (wants_default && is_default)) {
             report.text += &format!("\r\n# {title}\r\n");
             add_fields(&mut report);
@@ -189,8 +196,9 @@ fn memory(report: &mut Report) {
     let peak = store.peak_bytes.max(store.used_bytes());
     let percent =
         |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
-    let excess_bytes = resident as i64 - store.used_bytes() as i64;
-    let fragmentation = resident as f64 / store.used_bytes() as f64;
+    let allocated = allocated_bytes(store, report.front.cluster.tiers());
+    let excess_bytes = resident as i64 - allocated as i64;
+    let fragmentation = resident as f64 / allocated as f64;
     for (name, bytes) in [
         ("used_memory", store.used_bytes()),
         ("used_memory_rss", resident),
@@ -210,7 +218,7 @@ fn memory(report: &mut Report) {
         ("used_memory_lua", &store.scripts.bytes),
         ("used_memory_lua_human", &human_size(store.scripts.bytes)),
         // As in a Redis that uses libc's allocator.
-        ("allocator_allocated", &store.used_bytes()),
+        ("allocator_allocated", &allocated),
         ("allocator_active", &resident),
         ("allocator_resident", &resident),
         ("allocator_frag_ratio", &format_args!("{fragmentation:.2}")),
@@ -488,6 +496,33 @@ fn partitions(report: &mut Report) {
              applied_index={applied_index},revision={revision},keys={keys},bytes={bytes}"
         );
         report.add(&[(&format!("partition{}", partition.group), &fields)]);
+    }
+}
+
+fn tiers(report: &mut Report) {
+    let Some(tiers) = report.front.cluster.tiers() else { return };
+    let counts = tiers.counts;
+    report.add(&[
+        ("tier_hot_bytes_max", &tiers.hot_bytes_max),
+        ("tier_hot_bytes", &tiers.hot_bytes),
+        ("tier_unsaved_bytes", &tiers.unsaved_bytes),
+        ("tier_cold_bytes", &tiers.cold_bytes),
+        ("tier_hits", &counts.hits),
+        ("tier_misses", &counts.misses),
+        ("tier_failed_reads", &counts.failed_reads),
+        ("tier_changed_bytes", &counts.changed_bytes),
+        ("tier_snapshot_bytes", &counts.snapshot_bytes),
+        ("tier_delayed_writes", &counts.delayed_writes),
+        ("tier_write_delay_usec", &counts.write_delay_us),
+    ]);
+    if let Some(rate) = tiers.hit_rate {
+        report.add(&[("tier_hit_rate", &format_args!("{rate:.4}"))]);
+    }
+    if let Some((median, p99)) = tiers.read_p50_us.zip(tiers.read_p99_us) {
+        report.add(&[("tier_read_p50_usec", &median), ("tier_read_p99_usec", &p99)]);
+    }
+    if let Some(factor) = tiers.write_amplification {
+        report.add(&[("tier_write_amplification", &format_args!("{factor:.2}"))]);
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each node knows only the reads of its own clients, so the use is combined from all nodes.
 
 use bytes::Bytes;
+use squall_api::status::TierStatus;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure};
 use squall_kvserver_core::command::{Call, Local};
 use squall_kvserver_core::store::{DatabaseStats, EvictionOrder};
@@ -72,6 +73,17 @@ pub fn store_stats(connection: &Connection) -> StoreStats {
     stats
 }
 
+/// Estimates the part of `used_memory` that is in memory. Dashboards divide the resident memory by
+/// it, and take a ratio below 1 for swapping.
+pub fn allocated_bytes(store: &StoreStats, tiers: Option<TierStatus>) -> u64 {
+    /// What a key with a cold value keeps in memory.
+    const COLD_KEY_BYTES: u64 = 115;
+    let cold_bytes = tiers.map_or(0, |tiers| tiers.cold_bytes).min(store.bytes);
+    // The number of cold keys is not known, and this is its upper bound.
+    let keys = store.databases.iter().map(|database| database.keys as u64).sum::<u64>();
+    store.used_bytes() - cold_bytes.saturating_sub(keys * COLD_KEY_BYTES)
+}
+
 /// The resident memory of this process. A size that the kernel does not report is 0.
 pub struct ResidentMemory {
     pub bytes: u64,
@@ -107,6 +119,7 @@ pub fn stats(connection: &mut Connection) -> Outcome {
     let keys = store.databases.iter().map(|database| database.keys as u64).sum::<u64>();
     let used = store.used_bytes();
     let peak = store.peak_bytes.max(used);
+    let allocated = allocated_bytes(&store, connection.front.cluster.tiers());
     Ok(Frame::fields([
         ("peak.allocated", peak.into()),
         ("total.allocated", used.into()),
@@ -123,8 +136,8 @@ pub fn stats(connection: &mut Connection) -> Outcome {
         ("dataset.percentage", (100.0 * store.bytes as f64 / used as f64).into()),
         ("peak.percentage", (100.0 * used as f64 / peak as f64).into()),
         ("allocator.resident", resident.into()),
-        ("fragmentation", (resident as f64 / used as f64).into()),
-        ("fragmentation.bytes", (resident as i64 - used as i64).into()),
+        ("fragmentation", (resident as f64 / allocated as f64).into()),
+        ("fragmentation.bytes", (resident as i64 - allocated as i64).into()),
     ]))
 }
 
@@ -134,8 +147,11 @@ pub fn advice(connection: &mut Connection) -> Outcome {
     let resident = ResidentMemory::read();
     let resident_mib = resident.bytes >> 20;
     let peak_mib = resident.peak_bytes >> 20;
+    let cold = connection.front.cluster.tiers().map_or_else(String::new, |tiers| {
+        format!(", of which {} MiB are only on disk", tiers.cold_bytes >> 20)
+    });
     Ok(Frame::text(&format!(
-        "The data take {data_mib} MiB. The process has {resident_mib} MiB resident, and had \
+        "The data take {data_mib} MiB{cold}. The process has {resident_mib} MiB resident, and had \
          {peak_mib} MiB at most.\nThe rest is the recent log, the change feed, connections, and \
          memory that the allocator keeps.\n"
     )))

@@ -58,6 +58,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         origin: origins.own().map(|origin| origin.to_string()),
         refused_nodes: origins.refused(),
         archives: admin.history.archives(shared.cluster_time_ms()),
+        tiers: shared.node_gauges.tiers.status(),
         ..NodeStatus::default()
     };
     // This waits for the Raft loops.

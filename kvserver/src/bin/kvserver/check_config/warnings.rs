@@ -11,6 +11,8 @@ use squall_rpc::tls::Tls;
 
 /// A smaller limit on the store probably lacks its unit.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// With less memory for values, a node takes a snapshot after every few writes.
+const HOT_BYTES_MIN: u64 = 16 << 20;
 /// Bits of a file's mode.
 const OTHERS_READ: u32 = 0o004;
 const OTHERS_SEARCH: u32 = 0o001;
@@ -31,6 +33,7 @@ pub fn find(
         search.check_exposure(&report.file);
     }
     search.check_values(&report.file);
+    search.check_tiers(&report.file);
     search.check_partitions(&report.file, data.or(path.parent()).unwrap_or(Path::new("")));
     search.check_secrets(path);
     search.warnings.extend(super::sockets::warnings(&report.file, id));
@@ -122,6 +125,27 @@ impl Search<'_> {
         if settings.feature_level_max < LEVEL.into() {
             let message = "newer features stay off; remove the key when no rollback is needed";
             self.warn_of("feature_level_max", message);
+        }
+    }
+
+    fn check_tiers(&mut self, ConfigFile { cluster, .. }: &ConfigFile) {
+        let store_bytes_max = cluster.settings.memory_bytes_max;
+        // That of the cluster, and those of the nodes in either form of the file.
+        let is_limit = |key: &str| key.replace('_', "").ends_with("hotbytesmax");
+        for setting in self.report.settings.iter().filter(|setting| is_limit(&setting.key)) {
+            let message = match setting.number {
+                Some(bytes @ 1..HOT_BYTES_MIN) => format!(
+                    "with only {bytes} bytes, a node rewrites its data after every few writes; \
+                     set 16mb or more"
+                ),
+                Some(bytes) if (1..=bytes).contains(&store_bytes_max) => {
+                    "is not below memory_bytes_max, which limits hot and cold values together; \
+                     raise or remove that to store more than fits in memory"
+                        .to_owned()
+                }
+                _ => continue,
+            };
+            self.warn_of(&setting.key, message);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use squall_api::status::TierCounts;
 use squall_client::latency::{Counted, Stage};
 use squall_health::{HISTORY_MS, Sample, Window, Workload};
 
@@ -68,6 +69,7 @@ struct Counters {
     stages: Vec<Counted>,
     /// By partition: the writes that this node has led.
     writes: BTreeMap<u8, u64>,
+    tiers: TierCounts,
 }
 
 impl Counters {
@@ -81,6 +83,7 @@ impl Counters {
             requests: shared.front_state.stats.latency(),
             stages: stages.map(|(_, counted)| counted).collect(),
             writes: partitions.map(|own| (own.group_id().into(), totals::writes_of(own))).collect(),
+            tiers: shared.node_gauges.tiers.status().unwrap_or_default().counts,
         }
     }
 }
@@ -103,6 +106,7 @@ impl<'a> Sampler<'a> {
         let mut samples = samples.0.lock();
         let mut workload = self.replicas.root().shared.front_state.stats.take_workload();
         workload.keep_largest(NAMES_MAX);
+        workload.tiers = now.tiers.since(&self.last.tiers);
         for (group, writes) in &now.writes {
             let new = writes - self.last.writes.get(group).unwrap_or(&0);
             workload.writes_by_partition.extend((new > 0).then_some((*group, new)));

@@ -1,6 +1,7 @@
 //! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
 
 mod placement;
+mod tiers;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,6 +53,7 @@ fn collect(admin: &Admin) -> Registry {
     register_raft_gauges(&mut registry, replicas, &groups);
     register_partitions(&mut registry, replicas, &groups);
     placement::register(&mut registry, admin);
+    tiers::register(&mut registry, &admin.shared.node_gauges.tiers);
     register_crossings(&mut registry, admin.shared.front_state.crossings.report());
     let fibers = squall_fiber::current_metrics();
     let process = squall_fiber::metrics();

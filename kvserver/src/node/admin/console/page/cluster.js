@@ -211,6 +211,40 @@ function partitionCards(report) {
   return [card(t("Databases"), databaseTable(report)), card(t("Partitions"), table(heads, rows))];
 }
 
+/** Returns nothing if all nodes keep all values in memory. @param {any} report */
+function tierCard({ nodes }) {
+  /** @type {(value: number | null, format: (value: number) => string) => string} */
+  const ifKnown = (value, format) => (typeof value === "number" ? format(value) : "–");
+  const rows = Object.entries(nodes).flatMap(([id, { Ok: node }]) => {
+    const tiers = node?.status.tiers;
+    if (!tiers) return [];
+    const row = [
+      id,
+      size(tiers.hot_bytes),
+      size(tiers.hot_bytes_max),
+      size(tiers.cold_bytes),
+      ifKnown(tiers.hit_rate, (rate) => `${count(100 * rate)}\u00a0%`),
+      ifKnown(tiers.read_p50_us, duration),
+      ifKnown(tiers.read_p99_us, duration),
+      ifKnown(tiers.write_amplification, count),
+    ];
+    return [row];
+  });
+  if (rows.length === 0) return [];
+  const heads = [
+    t("Node"),
+    t("Hot"),
+    t("Limit"),
+    t("Cold"),
+    t("Hit rate"),
+    t("Cold read, p50"),
+    t("Cold read, p99"),
+    t("Bytes written per byte changed"),
+  ];
+  const note = h("small", {}, t("Rates and latencies cover the time since each node's start."));
+  return card(t("Hot and cold values"), table(heads, rows), note);
+}
+
 /** @param {any} report */
 function archiveCard({ archives }) {
   if (archives.length === 0) return [];
@@ -236,6 +270,7 @@ function overviewView() {
   const top = h("section");
   const nodes = h("div");
   const partitions = h("div", { class: "stack" });
+  const tiers = h("div");
   const archives = h("div");
   const charts = h("div", { class: "grid" });
   timeline.momentMs = null;
@@ -246,6 +281,7 @@ function overviewView() {
       top,
       card(t("Nodes"), nodes),
       partitions,
+      tiers,
       archives,
       periodControls(false),
       charts,
@@ -255,6 +291,7 @@ function overviewView() {
       patch(top, summary(report));
       patch(nodes, nodeTable(report));
       patch(partitions, partitionCards(report));
+      patch(tiers, tierCard(report));
       patch(archives, archiveCard(report));
       patch(
         charts,
