@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn each_finding_begins_at_its_threshold() {
-        let writes = |changed: u64, snapshots: u64| json!({ "changed_bytes": changed, "snapshot_bytes": snapshots });
+        let writes =
+            |log: u64, saved: u64| json!({ "changed_bytes": log, "snapshot_bytes": saved });
         let mut delayed = writes(GIB / 16, 3 * GIB);
         delayed["delayed_writes"] = json!(7);
         delayed["write_delay_us"] = json!(1_000_000);
