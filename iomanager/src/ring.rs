@@ -23,7 +23,7 @@ const READS_MAX: u32 = 192;
 /// The delay before a failed submission is retried.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(1);
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Read,
     Write,
@@ -40,6 +40,7 @@ struct Transfer {
 }
 
 struct Call {
+    operation: Operation,
     waker: Waker,
     /// Bytes transferred, or a negative errno.
     result: i32,
@@ -55,6 +56,8 @@ pub(crate) enum Ring {
     Ready {
         ring: heap::Box<IoUring>,
         calls: u32,
+        /// Those of `calls` that write.
+        writes: u32,
         chooser: PathChooser,
     },
 }
@@ -82,6 +85,7 @@ impl Ring {
         Ok(Ring::Ready {
             ring: heap::boxed(ring),
             calls: 0,
+            writes: 0,
             chooser: PathChooser::new(Instant::now()),
         })
     }
@@ -92,9 +96,9 @@ impl Ring {
 
     /// Returns the path for a small write that begins now.
     fn choose(&mut self) -> Option<Path> {
-        let Ring::Ready { chooser, calls, .. } = self else { return None };
+        let Ring::Ready { chooser, writes, .. } = self else { return None };
         let now = Instant::now();
-        if *calls > 0 {
+        if *writes > 0 {
             chooser.record_overlap(now);
         }
         Some(chooser.choose(now))
@@ -118,7 +122,9 @@ impl Ring {
     /// # Safety
     /// `has_capacity` is true. `call`, the vectors and their buffers stay valid until completion.
     unsafe fn submit(&mut self, transfer: Transfer, call: *mut Call) {
-        let Ring::Ready { ring, calls, .. } = self else { unreachable!("the ring has capacity") };
+        let Ring::Ready { ring, calls, writes, .. } = self else {
+            unreachable!("the ring has capacity")
+        };
         let Transfer { operation, fd, vectors, count, offset } = transfer;
         let (fd, count, offset) = (types::Fd(fd), count as u32, offset as u64);
         let entry = match operation {
@@ -129,6 +135,7 @@ impl Ring {
         // SAFETY: by the contract. The queue has `CALLS_MAX` entries.
         unsafe { ring.submission().push(&entry).expect("the ring has capacity") };
         *calls += 1;
+        *writes += u32::from(operation == Operation::Write);
         // `collect` retries a submission that fails for lack of memory or because of a signal.
         let _ = ring.submit();
     }
@@ -136,13 +143,14 @@ impl Ring {
     /// Wakes the fibers of completed calls. Returns a limit for the worker's next sleep.
     #[inline]
     pub(crate) fn collect(&mut self) -> Option<Duration> {
-        let Ring::Ready { ring, calls: calls @ 1.., .. } = self else { return None };
+        let Ring::Ready { ring, calls: calls @ 1.., writes, .. } = self else { return None };
         let calls_before = *calls;
         for ended in ring.completion() {
             *calls -= 1;
             let call = ended.user_data() as *mut Call;
             // SAFETY: the call's fiber waits until its waker fires, which only this does.
             let waker = unsafe {
+                *writes -= u32::from((*call).operation == Operation::Write);
                 (*call).result = ended.result();
                 (*call).waker.clone()
             };
@@ -261,7 +269,7 @@ unsafe fn run_in_ring(current: Current<'_>, transfer: Transfer) -> Option<i32> {
         Operation::Write => WaitKind::Writable,
     };
     let wait = current.begin_wait(kind, fd as u64);
-    let mut call = Call { waker: wait.waker(), result: 0 };
+    let mut call = Call { operation, waker: wait.waker(), result: 0 };
     let address = &raw mut call;
     // SAFETY: no fiber ran since the capacity check, and all memory outlives the wait.
     let submitted = with_ring(|_, ring| unsafe { ring.submit(transfer, address) });

@@ -1,24 +1,24 @@
-//! Loads a snapshot file outside a node, and leaves its values there. So a restore, an export and a
-//! recovery need memory for the keys only.
+//! Lets tools outside a node leave values on disk: in the snapshot that they load, and in temporary
+//! files. So a restore, an import, an export and a recovery need memory for the keys only.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions};
-use squall_kvserver_core::store::{ColdRule, ColdSource, SnapshotError};
+use squall_kvserver_core::store::{ColdRule, ColdSource, SnapshotError, Store};
 use squall_raft::snapshot::StateFile;
 
-/// The values that a replay of the log keeps after it has read them.
-const WARM_BYTES_MAX: u64 = 64 << 20;
-/// A replay keeps this much of changed values. Each spill rewrites the whole state.
-const UNSAVED_BYTES_MAX: u64 = 256 << 20;
+/// Changed values may take this fraction of the memory, and those that were only read half of it.
+const MEMORY_FRACTION: u64 = 5;
+/// They may always take this much.
+const UNSAVED_BYTES_MIN: u64 = 64 << 20;
 
-struct Source(StateFile);
+struct Snapshot(StateFile);
 
-impl ColdSource for Source {
+impl ColdSource for Snapshot {
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.0.read_at(offset, length)
     }
@@ -30,22 +30,45 @@ pub(crate) fn load(
     file: StateFile,
     content: &mut dyn Read,
 ) -> Result<KvStateMachine, SnapshotError> {
-    let source = Arc::new(Source(file));
-    let mut machine =
-        KvStateMachine::read_cold_snapshot(options, content, ColdRule::WORTHWHILE, source)?;
-    machine.tidy(WARM_BYTES_MAX);
-    Ok(machine)
+    KvStateMachine::read_cold_snapshot(
+        options,
+        content,
+        ColdRule::WORTHWHILE,
+        Arc::new(Snapshot(file)),
+    )
 }
 
-/// Moves the values that a replay has changed to a temporary file in `dir`, if they are many.
-pub(crate) fn spill(machine: &mut KvStateMachine, dir: &Path) -> io::Result<()> {
-    if machine.store().tier_sizes().unsaved_bytes > UNSAVED_BYTES_MAX {
-        let mut file = tempfile::tempfile_in(dir)?;
-        let manifest = machine.view().write_with_manifest(&mut file)?;
-        machine.adopt_snapshot(manifest, Arc::new(Spill(file)));
+/// Keeps the values of a store that replays commands within a part of this process's memory.
+#[derive(Default)]
+pub(crate) struct Spiller {
+    /// Determined when it first matters.
+    unsaved_bytes_max: Option<u64>,
+}
+
+impl Spiller {
+    /// Moves the values to a temporary file in `dir`, if many have changed. That rewrites all.
+    ///
+    /// # Errors
+    /// Those of that file, or a command has failed to read its value since the last call.
+    pub fn tidy(&mut self, store: &mut Store, dir: &Path) -> io::Result<()> {
+        store.take_tier_failure()?;
+        let sizes = store.tier_sizes();
+        if sizes.unsaved_bytes + sizes.warm_bytes <= UNSAVED_BYTES_MIN {
+            return Ok(());
+        }
+        let share = || (available_bytes().unwrap_or(0) / MEMORY_FRACTION).max(UNSAVED_BYTES_MIN);
+        let bytes_max = *self.unsaved_bytes_max.get_or_insert_with(share);
+        if sizes.unsaved_bytes > bytes_max {
+            let file = tempfile::tempfile_in(dir)?;
+            let mut out = BufWriter::with_capacity(1 << 20, &file);
+            let manifest = store.view().write_with_manifest(&mut out)?;
+            out.flush()?;
+            drop(out);
+            store.adopt_snapshot(manifest, Arc::new(Spill(file)));
+        }
+        while store.tidy(bytes_max / 2) {}
+        Ok(())
     }
-    while machine.tidy(WARM_BYTES_MAX) {}
-    Ok(())
 }
 
 struct Spill(File);
@@ -55,5 +78,63 @@ impl ColdSource for Spill {
         let left_bytes = self.0.metadata()?.len().saturating_sub(offset);
         let mut bytes = vec![0; left_bytes.min(length as u64) as usize];
         self.0.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
+}
+
+/// Returns the memory that the host has available, or a lower limit of the process's cgroups.
+fn available_bytes() -> Option<u64> {
+    let host = fs::read_to_string("/proc/meminfo").ok()?;
+    let kib = host.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    let host_bytes = kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10;
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limits = limit_files(&groups).into_iter().filter_map(|file| fs::read_to_string(file).ok());
+    Some(limits.filter_map(|text| text.trim().parse().ok()).fold(host_bytes, u64::min))
+}
+
+/// Returns the files with the limits of the cgroups that `/proc/self/cgroup` lists, and of their
+/// parents.
+fn limit_files(groups: &str) -> Vec<String> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let (mount, name, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        let file = |group: &Path| format!("{mount}{}", group.join(name).display());
+        files.extend(Path::new(group).ancestors().map(file));
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use squall_api::features::LEVEL;
+
+    use super::*;
+
+    #[test]
+    fn limits_of_both_versions_of_cgroups_and_of_their_parents_count() {
+        let expected = [
+            "/sys/fs/cgroup/memory/a/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory.max",
+        ];
+        assert_eq!(limit_files("4:memory:/a\n1:cpu:/b\n0::/\n"), expected);
+    }
+
+    #[test]
+    fn changed_values_beyond_the_limit_move_to_a_file_and_stay_equal() {
+        let (mut store, mut plain) = (Store::at_level(1, LEVEL), Store::at_level(1, LEVEL));
+        store.enable_tier(ColdRule::WORTHWHILE);
+        let mut spiller = Spiller { unsaved_bytes_max: Some(UNSAVED_BYTES_MIN) };
+        for key in 0..100 {
+            let value = vec![key; 1 << 20];
+            store.set(&[key], &value, None);
+            plain.set(&[key], &value, None);
+            spiller.tidy(&mut store, &std::env::temp_dir()).unwrap();
+        }
+        assert!(store.tier_sizes().cold_bytes >= UNSAVED_BYTES_MIN / 2);
+        assert!(store.view().records().eq(plain.view().records()));
     }
 }

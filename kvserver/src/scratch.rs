@@ -2,27 +2,34 @@
 //! files.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use squall_api::limits::Limits;
 use squall_client::kvctl::ScratchStore;
 use squall_kvserver_core::command::prelude::{Writer, database_index};
 use squall_kvserver_core::command::{Call, Context, flag};
-use squall_kvserver_core::store::Store;
 use squall_kvserver_core::store::export::Content;
+use squall_kvserver_core::store::{ColdRule, Store};
 use squall_rdb::Format;
 use squall_resp::Frame;
 use squall_script::{Engine, STACK_BYTES_MIN};
 
+use crate::cold_load::Spiller;
+
 /// Returns an empty store that follows the rules of a feature level, at least 5. Its time stays at
 /// `now_ms`, a Unix time.
 pub fn scratch_store(level: u32, limits: Limits, now_ms: u64) -> Box<dyn ScratchStore> {
-    let store = Store::at_level(0, level.max(squall_api::features::USERS));
-    Box::new(Scratch { store, engine: Engine::default(), limits, now_ms })
+    let mut store = Store::at_level(0, level.max(squall_api::features::USERS));
+    store.enable_tier(ColdRule::WORTHWHILE);
+    let (spiller, temp_dir) = (Spiller::default(), std::env::temp_dir());
+    Box::new(Scratch { store, spiller, temp_dir, engine: Engine::default(), limits, now_ms })
 }
 
 struct Scratch {
     store: Store,
+    spiller: Spiller,
+    temp_dir: PathBuf,
     engine: Engine,
     limits: Limits,
     now_ms: u64,
@@ -53,6 +60,9 @@ impl ScratchStore for Scratch {
         let reply = self.run(database, command).unwrap_or_else(|error| error);
         self.store.discard_output();
         self.store.free_cleared();
+        let tidied = self.spiller.tidy(&mut self.store, &self.temp_dir);
+        tidied
+            .map_err(|error| format!("a temporary file in {}: {error}", self.temp_dir.display()))?;
         if let Frame::Error(text) = reply { Err(text.to_string()) } else { Ok(()) }
     }
 

@@ -317,8 +317,15 @@ fn the_replicated_state_has_one_owner() {
         scanned.extend(sources(folder));
     }
     // None holds replicated state: a counter with one user, the handover of an index that a thread
-    // builds from a view, and a test's observer.
-    let exceptions = ["store/counter.rs", "store/index/mod.rs", "state_machine/tests/scripts.rs"];
+    // builds from a view, the place of a value on disk, copies of such values, and parts of tests.
+    let exceptions = [
+        "store/counter.rs",
+        "store/index/mod.rs",
+        "store/record/saved.rs",
+        "store/record/file.rs",
+        "state_machine/tests/scripts.rs",
+        "command/tests/tier.rs",
+    ];
     scanned.retain(|(path, _)| !exceptions.iter().any(|file| path.ends_with(file)));
     report("the replicated state", &scanned, 8);
     for (path, code) in &scanned {

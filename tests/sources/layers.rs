@@ -23,6 +23,7 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "scratch",
             "export",
             "backup",
+            "cold_load",
             "node",
             "frontend",
             "change_feed",

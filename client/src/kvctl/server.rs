@@ -60,7 +60,7 @@ pub trait Server {
     fn replayer(&self) -> Result<&'static dyn Replayer> {
         anyhow::bail!("this program has no store to replay an archive in")
     }
-    /// Verifies a backup and loads it into memory. `progress` receives the bytes read so far.
+    /// Verifies a backup and loads its keys. `progress` receives the bytes read so far.
     fn open_backup(
         &self,
         _file: &Path,

@@ -20,6 +20,7 @@ use squall_raft::core::types::{self, EntryKind, Index, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::Identity;
 
+use crate::cold_load::{self, Spiller};
 use crate::features::LEVEL;
 
 /// Entries per prefetch: enough to overlap cache misses, few enough to stay in the cache.
@@ -94,7 +95,7 @@ impl State {
             if planted(Bug::ReplayWithOtherHashKey) { 0 } else { snapshot.name.cluster_id };
         let options = MachineOptions { hash_key, sessions: SessionLimits::DEFAULT };
         let machine =
-            crate::cold_load::load(options, reader.state_file(), &mut reader).map_err(|error| {
+            cold_load::load(options, reader.state_file(), &mut reader).map_err(|error| {
                 match error {
                     store::SnapshotError::UnknownVersion { found, .. } => {
                         ArchiveError::NewerFormat {
@@ -164,6 +165,7 @@ impl State {
         let log = &log[..log.partition_point(|name| name.after < last)];
         // Damage after the requested time does no harm.
         let mut is_covered = false;
+        let mut spiller = Spiller::default();
         let ended = job.archive.read_log(log, |name, object| {
             let missing = ArchiveError::LogMissing(self.last.index + 1..=name.after);
             let object = match if name.after > self.last.index { Err(missing) } else { object } {
@@ -176,11 +178,12 @@ impl State {
             for entries in wanted.chunks(PREFETCHED_MAX) {
                 self.machine.prefetch_entries(entries.iter().map(|entry| &entry.data));
                 for entry in entries {
-                    self.apply(name, entry, point)?;
+                    let flow = self.apply(name, entry, point);
+                    if let Err(error) = spiller.tidy(self.machine.store_mut(), job.dir) {
+                        return Break(Err(error.into()));
+                    }
+                    flow?;
                 }
-            }
-            if let Err(error) = crate::cold_load::spill(&mut self.machine, job.dir) {
-                return Break(Err(error.into()));
             }
             (job.progress)(Step::Replaying { index: self.last.index, time_ms: self.time_ms() });
             is_covered = matches!(point, Point::At(time_ms) if time_ms <= name.until_ms);

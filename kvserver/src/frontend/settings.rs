@@ -70,6 +70,8 @@ pub(crate) struct NodeLimits {
     pub idle_timeout_seconds: u64,
     pub keepalive_seconds: u64,
     pub memory_bytes_max: u64,
+    /// The node has `hot_bytes_max`.
+    pub has_tier: bool,
     pub log_format: LogFormat,
     pub unix_socket: Option<PathBuf>,
     pub unix_socket_permissions: Option<u32>,

@@ -176,6 +176,7 @@ pub(super) fn node_limits(
         idle_timeout_seconds: settings.timeout_seconds,
         keepalive_seconds: settings.tcp_keepalive_seconds,
         memory_bytes_max: settings.memory_bytes_max,
+        has_tier: server.hot_bytes_max_of(id).is_some(),
         log_format: server.log_format,
         unix_socket: server.nodes.get(&id).and_then(|node| node.unix_socket.clone()),
         unix_socket_permissions: server.unix_socket_permissions,

@@ -252,6 +252,10 @@ impl Replayed {
         let position = LogPosition { index: self.report.last.index, term: self.report.last.term };
         // An error means that every replica has skipped the entry.
         let _ = self.machine.apply_entry(entry, position, None);
+        let failure = self.machine.store().take_tier_failure();
+        failure
+            .map_err(|error| RaftError::Apply { index: position.index, source: error.into() })
+            .map_err(RecoverError::Unreadable)?;
         drop(self.machine.take_notifications());
         self.machine.take_changes().for_each(drop);
         if let Some(offspring) = self.machine.take_offspring() {

@@ -86,6 +86,7 @@ mod split_operations;
 mod stop;
 mod stored;
 mod tier_reports;
+mod tiers;
 mod tracking;
 mod transactions;
 mod unique_ids;

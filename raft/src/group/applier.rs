@@ -52,6 +52,8 @@ pub(super) struct Applier<M: StateMachine> {
     /// Reads that wait for their index, roughly in ascending order.
     pub reads: VecDeque<(Index, Vec<PendingRead<M>>)>,
     pub replay_time: ReplayTime,
+    /// A snapshot waits for [`FileBacked::is_adopting`].
+    pub is_snapshot_deferred: bool,
     pub jobs: Receiver<ApplyJob<M>>,
     pub events: Sender<Event<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
@@ -88,6 +90,7 @@ impl<M: StateMachine> Applier<M> {
                     let failure = TakeSnapshotError::Failed { reason, disk_full: false };
                     let _ = self.events.send(Event::SnapshotTaken(Err(failure)));
                 }
+                ApplyJob::Snapshot if self.is_adopting() => self.is_snapshot_deferred = true,
                 ApplyJob::Snapshot => {
                     self.replay_time = ReplayTime::default();
                     let kept = self.machine.file_backed().map(FileBacked::view_to_save);
@@ -124,13 +127,24 @@ impl<M: StateMachine> Applier<M> {
 
     /// Alternates between jobs and the steps of the state machine's own work.
     fn next_job(&mut self) -> Option<ApplyJob<M>> {
-        while self.machine.file_backed().is_some_and(FileBacked::tidy) {
+        loop {
+            let has_work = self.machine.file_backed().is_some_and(FileBacked::tidy);
+            if self.is_snapshot_deferred && !self.is_adopting() {
+                self.is_snapshot_deferred = false;
+                return Some(ApplyJob::Snapshot);
+            }
+            if !has_work {
+                return self.jobs.recv().ok();
+            }
             std::thread::yield_now();
             if let Ok(job) = self.jobs.try_recv() {
                 return Some(job);
             }
         }
-        self.jobs.recv().ok()
+    }
+
+    fn is_adopting(&mut self) -> bool {
+        self.machine.file_backed().is_some_and(|machine| machine.is_adopting())
     }
 
     fn answer(&mut self, PendingRead { query, reply, read_check }: PendingRead<M>) {

@@ -257,6 +257,7 @@ impl Group {
         let name = MemberName { id, group: options.group, worker: options.worker };
         let votes_by_incarnation = options.votes_by_incarnation;
         let snapshot_turns = options.snapshot_turns.clone();
+        let held_bytes_max = options.held_bytes_max;
         let restart = recovery::restart(
             &mut *log,
             recovered,
@@ -359,6 +360,7 @@ impl Group {
             members,
             reads: VecDeque::new(),
             replay_time: Default::default(),
+            is_snapshot_deferred: false,
             jobs: apply_queue,
             events: events.clone(),
             snapshot_jobs: snapshot_jobs.clone(),
@@ -387,7 +389,8 @@ impl Group {
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
         let raft_loop =
-            RaftLoop::new(core, config, channels, transport, shared.clone(), seed, log_snapshot);
+            RaftLoop::new(core, config, channels, transport, shared.clone(), seed, log_snapshot)
+                .holding_at_most(held_bytes_max);
         name.task("owner").stack_bytes(stack).spawn(move || {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
@@ -804,6 +807,13 @@ impl<M: StateMachine> GroupHandle<M> {
     #[must_use]
     pub fn unsaved_log_bytes(&self) -> u64 {
         self.shared.unsaved_log_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the Raft loop has ended. Does not block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.shared.stopping.load(Ordering::Relaxed)
     }
 
     /// Returns whether the member has removed its files to make space for the leader's snapshot.

@@ -165,6 +165,12 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
+    /// See [`StartOptions::held_bytes_max`](super::StartOptions::held_bytes_max).
+    pub fn holding_at_most(mut self, bytes_max: Option<u64>) -> Self {
+        self.held = bytes_max.map_or(self.held, HeldEntries::new);
+        self
+    }
+
     /// Runs until shutdown or failure. Dropping `self` fails waiting clients and closes the queues.
     pub fn run(mut self) -> Result<(), RaftError> {
         let result = self.serve();

@@ -27,6 +27,9 @@ pub struct StartOptions {
     /// The member holds a permit while it writes a snapshot, so groups that share a disk take
     /// turns.
     pub snapshot_turns: Option<Arc<Semaphore>>,
+    /// The bytes of compacted entries that stay in memory for
+    /// [readers](super::GroupHandle::hold_entries). Default: `snapshot_log_bytes`.
+    pub held_bytes_max: Option<u64>,
 }
 
 /// A state in memory that takes the place of a group's first snapshot. All members must have the

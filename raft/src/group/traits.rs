@@ -92,6 +92,9 @@ pub trait StateMachine: Send + 'static {
 /// for the snapshots on disk, in place of those of [`StateMachine`].
 #[doc(hidden)]
 pub trait FileBacked: Send {
+    /// Returns whether [`tidy`](Self::tidy) still works on the last file. The next view waits.
+    fn is_adopting(&self) -> bool;
+
     /// Returns the view for the next file. [`saved`](Self::saved) follows before the next call.
     fn view_to_save(&mut self) -> Box<dyn SnapshotView>;
 

@@ -32,6 +32,14 @@ impl StateFile {
         self.file.path()
     }
 
+    /// Returns the size of the whole file.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn size_bytes(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
     /// Reads `length` bytes from `offset` of the state. Those beyond its end are missing or
     /// meaningless.
     ///

@@ -25,7 +25,7 @@ pub const WHOLE_STATE: &str =
     "a restore has all databases; give --db to `kvctl backup bring-back`, which selects from it";
 
 const HELP: &str = "\
-Without --at and --before, it restores all that the archive has. It needs as much memory as a node,
+Without --at and --before, it restores all that the archive has. It needs memory for the keys,
 and changes neither the archive nor a cluster. Give the result to `kvctl backup bring-back` for a
 running cluster, or to `kvctl snapshot restore` for a new one. With partitions, all of them stop at
 one time, and the result is a directory.

@@ -15,7 +15,7 @@ use crate::kvctl::output::{OutputFormat, Progress, or_dash};
 
 const HELP: &str = "\
 It loads each snapshot, replays the log up to the next one, and compares the two byte by byte. It
-needs as much memory as a node, and space for one snapshot in TMPDIR.
+needs memory for the keys, and space for up to three snapshots in TMPDIR.
 
 Example, for a nightly job:
   kvctl backup verify --from s3://bucket/shop --since '1 day ago'";

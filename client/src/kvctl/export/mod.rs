@@ -57,7 +57,7 @@ const HELP: &str = "\
 FILE has the keys and functions of one moment, with every write that was acknowledged before. It
 replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
 if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs memory for
-all keys, and disk space for a temporary backup next to the file. With --url, the server
+the keys, and disk space for a temporary backup next to the file. With --url, the server
 writes the file instead, for SYNC. If the store has partitions, each has its own moment.
 
 With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`

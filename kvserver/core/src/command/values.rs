@@ -48,17 +48,17 @@ impl Call {
         if self.spec.has(flag::LUA) { Ok(()) } else { store.warm(database, self.value_keys()) }
     }
 
-    /// Passes the values that it and the calls within it would wait for to `add`, with their sizes.
+    /// Passes the values that it and the calls within it would wait for to `add`.
     pub(crate) fn find_cold_values<'a>(
         &self,
         store: &'a Store,
         mut database: &'a Database,
         now_ms: u64,
-        add: &mut dyn FnMut(ColdValue, u64),
+        add: &mut dyn FnMut(ColdValue),
     ) {
         let mut add_cold = |record: &Record| {
-            if let Some(value) = Store::cold_value(record) {
-                add(value, record.bytes());
+            if let Some(value) = record.cold_value() {
+                add(value);
             }
         };
         for call in paced(self.all()) {

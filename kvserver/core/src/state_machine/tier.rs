@@ -8,7 +8,10 @@ use super::query::Reads;
 use super::{BatchOutcome, KvStateMachine, MachineOptions, Stop};
 use crate::command::budget::PIPELINE_BYTES_MAX;
 use crate::command::{Batch, Call, Random};
-use crate::store::{ColdRule, ColdSource, ColdValue, Manifest};
+use crate::store::{ColdRule, ColdSource, ColdValue, Manifest, Store};
+
+/// One call, such as a transaction, fetches this much. The applier reads the rest one by one.
+const CALL_BYTES_MAX: u64 = 64 << 20;
 
 #[doc(hidden)]
 impl KvStateMachine {
@@ -34,28 +37,52 @@ impl KvStateMachine {
         self.store.tidy(warm_bytes_max)
     }
 
-    /// Returns the values for which `batches` would wait, in their order. It stops after the call
-    /// with which they exceed what a pipeline may take.
-    pub fn cold_values<'a>(&self, batches: impl IntoIterator<Item = &'a Batch>) -> Vec<ColdValue> {
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// Returns the values for which writes would wait.
+    pub fn cold_values_of_writes<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a Batch>,
+    ) -> Vec<ColdValue> {
+        self.cold_values(batches, u64::MAX, u64::MAX)
+    }
+
+    /// Returns the values for which the first calls of a read would wait. After these, the rest of
+    /// a pipeline is postponed.
+    pub fn cold_values_of_read(&self, batch: &Batch) -> Vec<ColdValue> {
+        self.cold_values([batch].into_iter(), PIPELINE_BYTES_MAX as u64, CALL_BYTES_MAX)
+    }
+
+    /// Takes no call after `calls_bytes_max`, and no value after `bytes_max`.
+    fn cold_values<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a Batch>,
+        calls_bytes_max: u64,
+        bytes_max: u64,
+    ) -> Vec<ColdValue> {
         let (mut values, mut bytes) = (Vec::new(), 0);
         if self.store.tier_sizes().cold_bytes == 0 {
             return values;
         }
-        for batch in batches {
-            for call in &batch.calls {
-                self.find_cold_values(batch, call, &mut |value, value_bytes| {
+        for (batch, call) in
+            batches.flat_map(|batch| batch.calls.iter().map(move |call| (batch, call)))
+        {
+            self.find_cold_values(batch, call, &mut |value| {
+                if bytes <= bytes_max {
+                    bytes += value.bytes();
                     values.push(value);
-                    bytes += value_bytes;
-                });
-                if bytes > PIPELINE_BYTES_MAX as u64 {
-                    return values;
                 }
+            });
+            if bytes > calls_bytes_max {
+                break;
             }
         }
         values
     }
 
-    fn find_cold_values(&self, batch: &Batch, call: &Call, add: &mut dyn FnMut(ColdValue, u64)) {
+    fn find_cold_values(&self, batch: &Batch, call: &Call, add: &mut dyn FnMut(ColdValue)) {
         let database = self.store.database(batch.database.into());
         call.find_cold_values(&self.store, database, self.log_time_ms, add);
     }
@@ -74,7 +101,7 @@ impl KvStateMachine {
         let (mut is_first, mut has_missed) = (true, false);
         BatchOutcome::collect(&batch.calls, |call| {
             if !core::mem::take(&mut is_first) && batch.may_postpone {
-                self.find_cold_values(batch, call, &mut |_, _| has_missed = true);
+                self.find_cold_values(batch, call, &mut |_| has_missed = true);
                 if has_missed {
                     return Break(Stop::Postponed);
                 }

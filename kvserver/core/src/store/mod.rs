@@ -51,6 +51,7 @@ mod split;
 #[cfg(test)]
 mod tests;
 mod tier;
+mod tier_sizes;
 pub(crate) mod types;
 mod undo;
 pub mod users;
@@ -84,16 +85,17 @@ pub use self::placement::Placement;
 pub(crate) use self::put_backs::Fingerprint;
 use self::put_backs::PutBacks;
 pub use self::record::Record;
-pub(crate) use self::record::StringLayout;
+#[doc(hidden)]
+pub use self::record::{ColdSource, ColdValue, Fetched, Unreadable};
+pub(crate) use self::record::{Pass, StringLayout};
 use self::removed::RemovedVersions;
 pub use self::settings::{Eviction, EvictionOrder, Setting, Settings, parse_amount};
 pub(crate) use self::snapshot::ColdLoad;
-pub(crate) use self::tier::Pass;
 use self::tier::Tier;
 #[doc(hidden)]
-pub use self::tier::{
-    ColdRule, ColdSource, ColdValue, Fetched, Manifest, TierSizes, TierUses, Unreadable,
-};
+pub use self::tier::{Manifest, TierUses};
+#[doc(hidden)]
+pub use self::tier_sizes::{ColdRule, TierSizes};
 use self::undo::UndoLog;
 use self::users::Users;
 pub use self::view::StoreView;

@@ -13,6 +13,8 @@ use super::publish::publish;
 /// The pipeline is drained at either limit, even if more requests have arrived.
 pub(in crate::frontend) const BATCH_COMMANDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// With cold values, a short write can bring a large value into memory until the next snapshot.
+const BATCH_VALUE_WRITES_MAX: usize = 32;
 /// A connection keeps the allocation of a batch with up to this many calls.
 const SPARE_CALLS_MAX: usize = 16;
 
@@ -41,7 +43,7 @@ impl Pipeline {
     }
 
     fn push(&mut self, call: Call) {
-        debug_assert!(self.accepts(&call) && !self.is_full());
+        debug_assert!(self.accepts(&call) && self.calls.len() < BATCH_COMMANDS_MAX);
         self.bytes += if call.inner.is_empty() {
             call.args.iter().map(Bytes::len).sum()
         } else {
@@ -79,6 +81,9 @@ impl Connection<'_> {
         }
         // Monitors must see the commands of a script before the client's next one.
         let must_run_now = call.spec.has(flag::LUA) && self.front.shared.is_monitored();
+        if self.front.config.node.has_tier && !call.is_query() && call.uses_values() {
+            self.pipeline.bytes += BATCH_BYTES_MAX / BATCH_VALUE_WRITES_MAX;
+        }
         self.pipeline.push(call);
         if self.pipeline.is_full() || must_run_now {
             self.drain_pipeline();

@@ -22,7 +22,7 @@ use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
 use super::wire;
-use crate::node::replica::{RaftGroup, Tier};
+use crate::node::replica::{Gauges, RaftGroup, Tier};
 
 pub(crate) struct RaftTransport {
     pub group: GroupId,
@@ -38,6 +38,7 @@ pub(crate) struct RaftTransport {
     pub chunk_sizes: ChunkSizes,
     pub copies: Arc<Copies>,
     pub tier: Option<Arc<Tier>>,
+    pub gauges: Arc<Gauges>,
 }
 
 impl RaftTransport {
@@ -100,13 +101,13 @@ impl RaftTransport {
         }
     }
 
-    /// Whether more entries would exceed `hot_bytes_max`. On a full disk they may free space.
+    /// Whether more entries would exceed `hot_bytes_max`.
     #[inline]
     fn refuses_entries(&self, group: &RaftGroup) -> bool {
         self.tier.as_ref().is_some_and(|tier| {
             let unsaved_bytes = tier.gauges.unsaved_bytes.load(Relaxed);
-            tier.budget.refuses_entries(unsaved_bytes, group.unsaved_log_bytes())
-                && !self.disks.is_own_short()
+            let own_bytes = self.gauges.tier.lock().sizes.unsaved_bytes + group.unsaved_log_bytes();
+            tier.budget.refuses_entries(unsaved_bytes, own_bytes, self.disks.is_own_short())
         })
     }
 }

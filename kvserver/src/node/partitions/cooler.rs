@@ -1,7 +1,7 @@
 //! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
 //!
 //! Each round divides the room for warm values, starts the snapshot that frees most, and sets the
-//! pace of writes. It also restarts the node if a replica has lost cold values.
+//! pace of writes. If a replica has lost cold values, it hands over and restarts the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::GroupId;
+use squall_hook::spawn_named;
 use squall_raft::RaftError;
 
 use super::Partitions;
@@ -19,8 +20,11 @@ use crate::node::request::Replica;
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The task checks this often whether the node has stopped.
 const ROUNDS_PER_CHECK: usize = 25;
-/// A group that has not begun its snapshot after this time is asked again.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(1);
+/// A group that has not begun its snapshot after this time gets another request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A transfer of leadership holds the group's writes, so one that fails is repeated only slowly.
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A replica in one round.
 struct Observed {
@@ -44,24 +48,33 @@ struct Cooler<'a> {
     /// The latest request of a snapshot, and how many the group had begun by then.
     requests: BTreeMap<GroupId, (Instant, u64)>,
     last_round: Instant,
+    handed_over: BTreeMap<GroupId, Instant>,
 }
 
 pub(super) fn run(partitions: &Partitions) {
     let root = &partitions.replicas.root().shared;
     let Some(tier) = &root.tier else { return };
-    let mut cooler =
-        Cooler { partitions, tier, requests: BTreeMap::new(), last_round: Instant::now() };
+    let mut cooler = Cooler {
+        partitions,
+        tier,
+        requests: BTreeMap::new(),
+        last_round: Instant::now(),
+        handed_over: BTreeMap::new(),
+    };
     while root.is_running() {
         for _ in 0..ROUNDS_PER_CHECK {
             cooler.run_round();
             std::thread::sleep(INTERVAL);
         }
+        tier.close_superseded_files(|| partitions.disk_free_bytes());
     }
 }
 
 impl Cooler<'_> {
     fn run_round(&mut self) {
-        let all = Vec::from_iter(self.partitions.replicas.all().map(Observed::of));
+        // A parent that has retired keeps its last figures.
+        let running = self.partitions.replicas.all().filter(|one| !one.shared.group.is_stopping());
+        let all = Vec::from_iter(running.map(Observed::of));
         let unsaved_bytes = all.iter().map(|one| one.unsaved_bytes).sum();
         let warm_bytes = Vec::from_iter(all.iter().map(|one| one.state.sizes.warm_bytes));
         let gauges = &self.tier.gauges;
@@ -73,7 +86,7 @@ impl Cooler<'_> {
         self.request_snapshot(&all);
         self.pace_writes(&all, unsaved_bytes);
         self.tier.close_unused_files();
-        if let Some(reason) = self.lost_values(&all) {
+        if let Some(reason) = all.iter().find_map(lost_values) {
             self.partitions.fail(Arc::new(RaftError::StateLost { reason }));
         }
     }
@@ -92,7 +105,7 @@ impl Cooler<'_> {
         let is_requested = |one: &&Observed| {
             let request = self.requests.get(&one.replica.group_id());
             request.is_some_and(|(at, saves)| {
-                *saves == one.state.saves && at.elapsed() < REQUEST_PATIENCE
+                *saves == one.state.saves && at.elapsed() < REQUEST_TIMEOUT
             })
         };
         let others = || all.iter().filter(|one| !is_saving(one) && !is_requested(one));
@@ -108,32 +121,51 @@ impl Cooler<'_> {
     fn pace_writes(&mut self, all: &[Observed], unsaved_bytes: u64) {
         let with_keys = all.iter().filter(|one| !one.replica.shared.has_children());
         let snapshot_time = with_keys.map(|one| one.state.save_time).max().unwrap_or_default();
-        let rate = self.tier.budget.write_rate(unsaved_bytes, snapshot_time);
+        let Tier { budget, pace, .. } = self.tier;
+        let led = || all.iter().filter(|one| one.replica.shared.is_leader());
+        let led_bytes: u64 = led().map(|one| one.unsaved_bytes).sum();
+        let pressure = budget
+            .pressure(led_bytes + pace.admitted_bytes(), unsaved_bytes.saturating_sub(led_bytes));
         let now = Instant::now();
         // A round that is late must not let a burst pass.
-        let elapsed = (now - std::mem::replace(&mut self.last_round, now)).min(2 * INTERVAL);
-        self.tier.pace.allow(rate.map(|rate| (rate * elapsed.as_secs_f64()) as u64));
-        for one in all {
-            one.replica.shared.group.set_snapshots_urgent(rate.is_some());
+        let round = (now - std::mem::replace(&mut self.last_round, now)).min(2 * INTERVAL);
+        pace.allow(budget.write_allowance(pressure, round, snapshot_time));
+        let is_slowed = budget.slows_writes(pressure);
+        all.iter().for_each(|one| one.replica.shared.group.set_snapshots_urgent(is_slowed));
+        for one in led() {
+            let disks = &one.replica.shared.disks;
+            let lacks_space = is_slowed && disks.is_own_short() && disks.has_quorum();
+            if lacks_space || one.state.is_damaged {
+                self.hand_over(&one.replica);
+            }
         }
     }
 
-    /// Returns why the node must restart. A start verifies each snapshot, and a replica without an
-    /// intact one gets the leader's.
-    fn lost_values(&self, all: &[Observed]) -> Option<String> {
-        // The only voter could not start again. It serves its other keys.
-        let has_source = |group: &GroupId| {
-            self.partitions.replicas.get(*group).is_none_or(|own| own.shared.has_other_voter())
-        };
-        if let Some(group) = self.tier.damaged_groups().into_iter().find(has_source) {
-            return Some(format!("a value of group {group} on disk is damaged or unreadable"));
+    fn hand_over(&mut self, replica: &Replica) {
+        let last = self.handed_over.get(&replica.group_id());
+        if replica.shared.has_other_voter()
+            && last.is_none_or(|at| at.elapsed() >= HAND_OVER_INTERVAL)
+        {
+            self.handed_over.insert(replica.group_id(), Instant::now());
+            let group = replica.shared.group.clone();
+            spawn_named(replica.shared.task_name("hand-over"), move || {
+                drop(group.transfer_leadership(None));
+            });
         }
-        // A file that is open keeps its space.
-        let has_discarded = |one: &&Observed| {
-            let sizes = one.state.sizes;
-            one.replica.shared.group.lacks_snapshot() && sizes.cold_bytes + sizes.warm_bytes > 0
-        };
-        let group = all.iter().find(has_discarded)?.replica.group_id();
-        Some(format!("the full disk needs the space of the values of group {group}"))
     }
+}
+
+/// Returns why the node must restart for a replica. A start verifies each snapshot, and a replica
+/// without an intact one gets the leader's.
+fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
+    let (shared, group) = (&replica.shared, replica.group_id());
+    // Until another node leads, this log may have the only copy of an entry, and the other keys
+    // are worth serving.
+    let has_other_leader = || shared.unless_lost(shared.leader()).is_some_and(|id| id != shared.id);
+    if state.is_damaged && has_other_leader() {
+        return Some(format!("a value of group {group} on disk is damaged or unreadable"));
+    }
+    // A file that is open keeps its space.
+    (shared.group.lacks_snapshot() && state.sizes.cold_bytes + state.sizes.warm_bytes > 0)
+        .then(|| format!("the full disk needs the space of the values of group {group}"))
 }

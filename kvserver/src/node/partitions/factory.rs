@@ -267,7 +267,7 @@ impl Factory {
             ),
             self.front_state.owner.run ^ u64::from(u8::from(group_id)),
         )
-        .with_tier(self.tier.clone(), group_id);
+        .with_tier(self.tier.clone());
 
         let config = GroupConfig {
             disk_space,
@@ -281,6 +281,9 @@ impl Factory {
         // A majority may need a member that has missed the seal.
         start_options.votes_by_incarnation = inherits_members;
         start_options.snapshot_turns = Some(self.snapshot_turns.clone());
+        let held_bytes_max =
+            |tier: &Tier| tier.budget.held_bytes_max() / options::share_of(partition);
+        start_options.held_bytes_max = self.tier.as_deref().map(held_bytes_max);
         if !group_id.is_root() {
             start_options.expected_members = (*self.root_members.get()).clone();
         }
@@ -342,6 +345,7 @@ impl Factory {
             leader_watch: LeaderWatch::new(id, settings),
             chunk_sizes: ChunkSizes::new(settings),
             tier: self.tier.clone(),
+            gauges: self.node_gauges.of(group).own.clone(),
             copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }

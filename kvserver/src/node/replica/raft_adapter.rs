@@ -11,7 +11,6 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::partitions::GroupId;
 use squall_fiber::offload_if;
 use squall_hook::Rounded;
 use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
@@ -86,6 +85,8 @@ pub(crate) struct Query {
     pub batches: Vec<Arc<Batch>>,
     /// The applier reads cold values itself; see [`Unserved::Cold`].
     pub waits_for_disk: bool,
+    /// The sender has failed to read a cold value of this replica.
+    pub reports_damage: bool,
     /// See [`visit`].
     pub visitor: Option<Visitor>,
 }
@@ -185,9 +186,9 @@ impl<O: Observer> ReplicatedMachine<O> {
     }
 
     /// Lets the values of a store with a tier leave memory.
-    pub fn with_tier(self, tier: Option<Arc<Tier>>, group: GroupId) -> Self {
+    pub fn with_tier(self, tier: Option<Arc<Tier>>) -> Self {
         debug_assert_eq!(tier.is_some(), self.machine.store().has_tier());
-        Self { tier: tier.map(|tier| Box::new(ReplicaTier::new(tier, group))), ..self }
+        Self { tier: tier.map(|tier| Box::new(ReplicaTier::new(tier))), ..self }
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -305,14 +306,18 @@ impl<O: Observer> ReplicatedMachine<O> {
     fn read_unless_cold(&mut self, query: &Query, batch: &Batch) -> Served {
         let Query { is_strict, now_ms, value_bytes_max, waits_for_disk, .. } = *query;
         if !waits_for_disk {
-            let values = self.run(cost(batch), |this| this.machine.cold_values([batch]));
+            let values = self.run(cost(batch), |this| this.machine.cold_values_of_read(batch));
             if !values.is_empty() {
                 let read = ColdRead { values, is_strict, now_ms, value_bytes_max };
                 return Err(Unserved::Cold(read.into()));
             }
         }
         let served = self.read(query, batch);
-        self.machine.store().take_tier_failure().map_err(|_| Unserved::Unreadable).and(served)
+        if self.machine.store().take_tier_failure().is_ok() {
+            return served;
+        }
+        self.in_tier(|tier, _| tier.note_damage());
+        Err(Unserved::Unreadable)
     }
 
     /// Runs one batch of `query`.
@@ -455,6 +460,9 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
             }));
         }
         let export_view = query.wants_export_view.then(|| Box::new(self.machine.export_view()));
+        if query.reports_damage {
+            self.in_tier(|tier, _| tier.note_damage());
+        }
         if let Some(visitor) = query.visitor {
             visitor(&mut self.machine);
         }
@@ -479,6 +487,10 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
 }
 
 impl<O: Observer> FileBacked for ReplicatedMachine<O> {
+    fn is_adopting(&self) -> bool {
+        self.machine.store().is_relocating()
+    }
+
     fn view_to_save(&mut self) -> Box<dyn SnapshotView> {
         self.in_tier(ReplicaTier::view_to_save)
     }

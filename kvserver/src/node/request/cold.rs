@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
-use squall_kvserver_core::command::{Batch, Call, flag};
-use squall_kvserver_core::store::{Fetched, Unreadable};
+use squall_kvserver_core::command::{Batch, Call, Shortage, flag};
+use squall_kvserver_core::store::{ColdValue, Fetched, Unreadable};
 
+use super::admission::check_disk_space;
 use super::failure::{NO_LEADER, from_read_error};
 use crate::node::oneshot;
-use crate::node::replica::{ColdRead, Query, Served, Tier, Unserved, fetch_all, visit};
+use crate::node::replica::{Admitted, ColdRead, Query, Served, Tier, Unserved, fetch_all, visit};
 use crate::node::shared::Shared;
 
 /// Values may move to a new snapshot, or go cold, while others are read. After this many rounds the
@@ -31,15 +32,21 @@ pub(super) fn finish_read(
     batch: &Arc<Batch>,
     served: Served,
 ) -> Result<Served, ExecuteFailure> {
-    let Err(Unserved::Cold(mut read)) = served else { return Ok(served) };
-    let mut fetched = Vec::new();
-    for round in 1.. {
+    let (Err(Unserved::Cold(read)), Some(tier)) = (&served, &shared.tier) else {
+        return Ok(served);
+    };
+    let _permit = tier.reads.acquire(&read.values);
+    let (mut served, mut fetched) = (served, Vec::new());
+    for round in 1..=ROUNDS_MAX {
+        let Err(Unserved::Cold(read)) = served else { break };
         let ColdRead { values, is_strict, now_ms, value_bytes_max } = *read;
-        match fetch_all(&values) {
+        match fetch(shared, &values) {
             Ok(more) => fetched.extend(more),
-            Err(Unreadable) => break,
+            Err(Unreadable) => return Ok(Err(Unserved::Unreadable)),
         }
-        let (batches, waits_for_disk) = (vec![Arc::clone(batch)], round == ROUNDS_MAX);
+        // A pipeline stops by itself before the first call whose values are missing.
+        let waits_for_disk = round == ROUNDS_MAX || (batch.may_postpone && !batch.has(flag::LUA));
+        let batches = vec![Arc::clone(batch)];
         let query = Query {
             is_strict,
             now_ms,
@@ -51,18 +58,21 @@ pub(super) fn finish_read(
         let (sender, receiver) = oneshot::pair();
         shared.group.read_at(0, query, move |output| sender.send(output));
         let output = receiver.wait().ok_or(ExecuteFailure::Stopped)?.map_err(from_read_error)?;
-        match output.results.into_iter().next().expect("a read has a result for each batch") {
-            Err(Unserved::Cold(next)) => read = next,
-            served => return Ok(served),
-        }
+        served = output.results.into_iter().next().expect("a read has a result for each batch");
     }
-    Ok(Err(Unserved::Unreadable))
+    Ok(served)
+}
+
+fn fetch(shared: &Shared, values: &[ColdValue]) -> Result<Vec<Fetched>, Unreadable> {
+    fetch_all(values).inspect_err(|_| {
+        shared.group.read_at(0, Query { reports_damage: true, ..Query::barrier() }, drop);
+    })
 }
 
 /// Returns the failure of a request that needs a damaged value at the leader.
 pub(super) fn unreadable(shared: &Shared) -> ExecuteFailure {
     if shared.has_other_voter() {
-        // This node is about to hand over and restart, and the next leader has the value.
+        // This node is about to hand over, and the next leader has the value.
         return NO_LEADER;
     }
     ExecuteFailure::Refused(format!(
@@ -70,53 +80,81 @@ pub(super) fn unreadable(shared: &Shared) -> ExecuteFailure {
     ))
 }
 
-/// Waits for the turn of writes, and reads their cold values. Keep those until they are applied.
+/// What writes hold until they are applied.
+pub(super) struct Prepared<'a> {
+    _admitted: Option<Admitted<'a>>,
+    _fetched: Vec<Fetched>,
+}
+
+/// Waits for the turn of writes, and reads their cold values.
 #[inline(never)] // Its frame would deepen the stack of every connection.
-pub(super) fn prepare_writes<'a>(
+pub(super) fn prepare_writes<'a, 't>(
     shared: &Shared,
-    tier: &Tier,
+    tier: &'t Tier,
     batches: impl Iterator<Item = &'a Arc<Batch>> + Clone,
-) -> Result<Vec<Fetched>, ExecuteFailure> {
-    if tier.pace.is_on() {
-        let growing = batches.clone().filter(|batch| batch.calls.iter().any(adds_unsaved_bytes));
-        let bytes = growing.map(|batch| REQUEST_BYTES + 2 * batch.bytes() as u64).sum();
-        if bytes > 0 {
-            wait_for_turn(shared, tier, bytes)?;
-        }
+) -> Result<Prepared<'t>, ExecuteFailure> {
+    let state = *shared.gauges.tier.lock();
+    let reading = batches.clone().filter(|batch| batch.calls.iter().any(Call::uses_values));
+    let reading = Vec::from_iter(reading.filter(|_| state.sizes.cold_bytes > 0).cloned());
+    let values = match reading.is_empty() {
+        true => Vec::new(),
+        false => visit(&shared.group, move |machine| {
+            machine.cold_values_of_writes(reading.iter().map(Arc::as_ref))
+        })
+        .ok_or(ExecuteFailure::Stopped)?,
+    };
+    // Without snapshots no room returns, and a deletion may be what lets one succeed.
+    let paced_flags = match state.is_damaged || shared.disks.is_own_short() {
+        true => Shortage::Disk.refused_flags(),
+        false => flag::WRITE | flag::MAY_REPLICATE,
+    };
+    let mut paced = batches.filter(|batch| batch.has(paced_flags)).peekable();
+    let mut admitted = None;
+    if let Some(first) = paced.peek().copied() {
+        // A write makes its whole value unsaved.
+        let own_bytes: u64 = paced.map(|batch| REQUEST_BYTES + 2 * batch.bytes() as u64).sum();
+        let bytes = own_bytes + values.iter().map(ColdValue::bytes).sum::<u64>();
+        admitted = wait_for_turn(shared, tier, first, bytes)?;
     }
-    let reading = batches.filter(|batch| batch.calls.iter().any(Call::uses_values));
-    let reading = Vec::from_iter(reading.cloned());
-    if reading.is_empty() || shared.gauges.tier.lock().sizes.cold_bytes == 0 {
-        return Ok(Vec::new());
-    }
-    let values =
-        visit(&shared.group, move |state| state.cold_values(reading.iter().map(Arc::as_ref)));
-    fetch_all(&values.ok_or(ExecuteFailure::Stopped)?).map_err(|Unreadable| unreadable(shared))
+    let _permit = (!values.is_empty()).then(|| tier.reads.acquire(&values));
+    let fetched = fetch(shared, &values).map_err(|Unreadable| unreadable(shared))?;
+    Ok(Prepared { _admitted: admitted, _fetched: fetched })
 }
 
-/// A deletion does not, so it can remove a damaged value that keeps snapshots from succeeding.
-fn adds_unsaved_bytes(call: &Call) -> bool {
-    call.has(flag::DENYOOM | flag::LUA) || call.uses_values()
-}
-
-fn wait_for_turn(shared: &Shared, tier: &Tier, bytes: u64) -> Result<(), ExecuteFailure> {
-    let (turn, started) = (tier.pace.take_turn(bytes), Instant::now());
-    if tier.pace.has_come(turn) {
-        return Ok(());
+/// Returns `None` if a disk is full, so that the admission decides about each write.
+fn wait_for_turn<'t>(
+    shared: &Shared,
+    tier: &'t Tier,
+    batch: &Batch,
+    bytes: u64,
+) -> Result<Option<Admitted<'t>>, ExecuteFailure> {
+    let turn = tier.pace.take_turn(bytes);
+    if let Some(admitted) = tier.pace.try_pass(turn) {
+        return Ok(Some(admitted));
     }
+    let started = Instant::now();
     let result = loop {
-        // No snapshot may fit on a full disk, and the admission then has its own rules.
-        if tier.pace.has_come(turn) || shared.disks.is_own_short() {
-            break Ok(());
+        std::thread::sleep(WRITE_POLL_INTERVAL);
+        if let Some(admitted) = tier.pace.try_pass(turn) {
+            break Ok(Some(admitted));
         } else if !shared.is_leader() {
             break Err(ExecuteFailure::NotLeader { leader: shared.leader() });
+        } else if check_disk_space(shared, batch).is_err() || frees_space(shared, batch) {
+            break Ok(None);
         } else if started.elapsed() >= WRITE_DELAY_MAX {
-            let reason = "snapshots lag behind the writes, which have filled hot_bytes_max";
+            let reason = match shared.gauges.tier.lock().is_damaged {
+                true => "snapshots fail for a damaged value; delete the key that the log names",
+                false => "snapshots lag behind the writes, which have filled hot_bytes_max",
+            };
             break Err(ExecuteFailure::Overloaded(reason.into()));
         }
-        std::thread::sleep(WRITE_POLL_INTERVAL);
     };
     tier.gauges.delayed_writes.fetch_add(1, Relaxed);
     tier.gauges.write_delay_us.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
     result
+}
+
+/// Whether the disk has become full while a deletion waits.
+fn frees_space(shared: &Shared, batch: &Batch) -> bool {
+    shared.disks.is_own_short() && !batch.has(Shortage::Disk.refused_flags())
 }

@@ -78,6 +78,7 @@ impl Follower {
             value_bytes_max: self.value_bytes_max,
             batches,
             waits_for_disk: false,
+            reports_damage: false,
             visitor: None,
         };
         let (sender, receiver) = oneshot::pair();

@@ -33,7 +33,7 @@ use tally::{Ending, Listing, Tally};
 const UNCHANGED: &str = "nothing was written";
 
 const HELP: &str = "\
-FILE is a backup from `kvctl backup restore` or `kvctl snapshot save`. kvctl loads it into memory.
+FILE is a backup from `kvctl backup restore` or `kvctl snapshot save`. kvctl loads its keys.
 --db N takes only that database, and --match only some keys. Without both, the keys of all databases
 and the function libraries come back.
 

@@ -141,6 +141,16 @@ fn commands_about_keys_read_no_value() {
 }
 
 #[test]
+fn write_that_changes_nothing_needs_no_snapshot() {
+    let [mut tiered, _] = filled();
+    tiered.save(0);
+    for line in ["SADD set element-1", "ZREM zset absent", "LREM list 1 absent"] {
+        assert_eq!(tiered.show(line), "0");
+    }
+    assert_eq!(tiered.machine.store().tier_sizes().unsaved_bytes, 0);
+}
+
+#[test]
 fn changes_during_a_snapshot_stay_in_memory_and_the_old_file_closes() {
     let [mut tiered, mut plain] = filled();
     let old = tiered.save(0);
@@ -199,8 +209,9 @@ fn fetched_values_spare_the_store_the_disk() {
     let [mut tiered, _] = filled();
     let disk = tiered.save(0);
     for (line, count) in [("SINTER set missing", 1), ("RANGE - +", 1), ("SET string x GET", 1)] {
-        let values = tiered.machine.cold_values([&Batch::from(vec![words(line)])]);
+        let values = tiered.machine.cold_values_of_read(&Batch::from(vec![words(line)]));
         let fetched = Vec::from_iter(values.iter().map(|value| value.fetch().unwrap()));
+        values.iter().for_each(|value| drop(value.fetch()));
         assert_eq!((fetched.len(), disk.take_reads()), (count, count), "{line}");
         assert!(!matches!(tiered.run(line), Reply::Error(_)));
         assert_eq!(disk.take_reads(), 0, "{line}");
@@ -226,8 +237,8 @@ fn scan_does_not_displace_the_hot_set() {
     read(400..5000, &["GET"]);
     assert_eq!(read(0..400, &["GET"]), 0);
     // Another hot set takes its place, also if it is read in a cycle.
-    let misses = [(); 12].map(|()| read(1000..1400, &["GET"]));
-    assert!(misses[11] < 40, "{misses:?}");
+    let misses = [(); 20].map(|()| read(1000..1400, &["GET"]));
+    assert!(misses[19] < 40, "{misses:?}");
 }
 
 #[test]

@@ -6,6 +6,9 @@ use alloc::vec::Vec;
 use super::ExportView;
 use crate::store::{Pass, Record, Unreadable};
 
+/// A reply of `DUMP`, and an expiry.
+type Dumped = (Vec<u8>, Option<u64>);
+
 impl ExportView {
     /// Returns the database and the name of each key, in the order of the databases.
     pub fn keys(&self) -> impl Iterator<Item = (u64, &[u8])> {
@@ -27,7 +30,7 @@ impl ExportView {
         database: u64,
         key: &[u8],
         unix_ms: u64,
-    ) -> Result<Option<(Vec<u8>, Option<u64>)>, Unreadable> {
+    ) -> Result<Option<Dumped>, Unreadable> {
         let now_ms = self.log_time_ms(unix_ms);
         let Some(record) = self.record(database, key, now_ms) else { return Ok(None) };
         let record = &*Pass::default().load(record)?;

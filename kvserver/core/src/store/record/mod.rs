@@ -3,8 +3,10 @@
 //! A record is immutable and shared with views: 16 bytes in its bucket, and one allocation with
 //! the key's length, the key, the expiry, the version, and a short value. Numbers are varints.
 //! A small collection is such a value, in its encoding. A large one is changed in place, unless a
-//! view shares its record. `saved.rs` has the records whose value is on disk.
+//! view shares its record. `saved.rs` has the records whose value is on disk, and `file.rs` reads
+//! such values.
 
+mod file;
 mod saved;
 
 use alloc::borrow::Cow;
@@ -15,8 +17,11 @@ use core::fmt;
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
+pub(crate) use self::file::Pass;
+pub(super) use self::file::{ColdFile, Digest, Place};
+pub use self::file::{ColdSource, ColdValue, Fetched, Unreadable};
+pub(super) use self::saved::Temperature;
 use self::saved::{Cold, Warm};
-pub(super) use self::saved::{Place, Saved};
 use super::hash::POSITION_BITS;
 use super::types::{Collection, Contents, Hash, Stream, Type, Typed};
 use super::{ELEMENT_BYTES, WrongType};
@@ -52,7 +57,7 @@ enum Layout {
     /// The header is a string, and the slice has the key, the expiry and the version.
     Shared(Position, ThinArc<Bytes, u8>),
     Large(Position, Arc<Large>),
-    /// The slices have the key, the expiry, the version and a [`Saved`].
+    /// The slices have the key, the expiry, the version and a [`Saved`](saved::Saved).
     Warm(Position, Type, ThinArc<Warm, u8>),
     Cold(Position, Type, ThinArc<Cold, u8>),
 }
@@ -420,9 +425,10 @@ impl Record {
         scratch: &mut Vec<u8>,
         change: impl FnOnce(&mut T) -> R,
     ) -> Option<(R, Edit)> {
-        if self.is_saved() {
-            *self = self.saved_value().clone().at(self.position());
-        }
+        let saved = self.is_saved().then(|| {
+            let hot = self.saved_value().clone().at(self.position());
+            core::mem::replace(self, hot)
+        });
         let version_offset = self.encoded().len() - self.after_expiry().len();
         let Layout::Large(_, large) = &mut self.0 else { return None };
         let Large { encoded, collection } = Arc::make_mut(large);
@@ -435,6 +441,9 @@ impl Record {
                 let expiry_ms = self.expires_at_ms();
                 *self = Self::new(self.position(), self.key(), value, expiry_ms, version, scratch);
             }
+        } else if let Some(saved) = saved.filter(|_| T::TYPE != Type::Stream) {
+            // Only a stream is never packed, and so may change without counting that as an edit.
+            *self = saved;
         }
         Some((result, edit))
     }

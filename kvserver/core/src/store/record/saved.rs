@@ -4,7 +4,6 @@
 //! no more than that. A *warm* one wraps a cold one, and the same key as an ordinary record.
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::sync::atomic::AtomicU8;
 use core::sync::atomic::Ordering::Relaxed;
@@ -12,25 +11,30 @@ use core::sync::atomic::Ordering::Relaxed;
 use once_cell::race::OnceBox;
 use triomphe::ThinArc;
 
+use super::file::{Digest, Place, Unreadable};
 use super::{LargeSize, Layout, PACKED_STRING_BYTES_MAX, Record, StringLayout, Value, ValueSize};
 use crate::codec;
 use crate::host::resume_unwind;
 use crate::host::sync::{Mutex, MutexGuard, PoisonError};
-use crate::store::tier::{ColdFile, Temperature};
 use crate::store::types::{Collection, Type};
 
 /// A count of uses stops here, so a value that is no longer used soon leaves memory.
 const USES_MAX: u8 = 3;
 
-/// Where a value is on disk.
-#[derive(Clone)]
-pub(in crate::store) struct Place {
-    pub file: Arc<ColdFile>,
-    pub offset: u64,
+/// Where the value of a record is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::store) enum Temperature {
+    /// Only in memory: it has changed since the last snapshot, or must stay.
+    #[default]
+    Unsaved,
+    /// In memory, and in a snapshot.
+    Warm,
+    /// Only in a snapshot.
+    Cold,
 }
 
 pub(super) struct Cold {
-    /// It moves to each new snapshot. Views share the record, so they hold no older file for it.
+    /// It moves to each new snapshot while the store has the record, also for the views.
     place: Mutex<Place>,
     /// The value, if code has used it without loading it first; see [`Record::saved_value`].
     stray: OnceBox<Record>,
@@ -47,17 +51,15 @@ pub(super) struct Warm {
 pub(in crate::store) struct Saved {
     /// The record's version when the value was saved. A new expiry keeps it.
     pub value_version: u64,
-    /// Of the value's encoding, as the CRC-32C is.
-    pub length: usize,
-    pub checksum: u32,
+    pub digest: Digest,
     large: Option<LargeSize>,
 }
 
 impl Saved {
     fn encode(&self, version: u64, out: &mut Vec<u8>) {
         codec::put_varint(out, version - self.value_version);
-        codec::put_varint(out, self.length as u64);
-        out.extend(self.checksum.to_le_bytes());
+        codec::put_varint(out, self.digest.length as u64);
+        out.extend(self.digest.checksum.to_le_bytes());
         codec::put_optional(out, self.large.map(|large| large.bytes as u64));
         if let Some(large) = self.large {
             codec::put_varint(out, large.len as u64);
@@ -77,17 +79,17 @@ impl Saved {
             }
             None => None,
         };
-        Some(Self { value_version, length, checksum, large })
+        Some(Self { value_version, digest: Digest { length, checksum }, large })
     }
 
     /// Returns the size that the value has in an ordinary record.
     pub(super) fn size(&self, value_type: Type) -> ValueSize {
         match self.large {
             Some(large) => ValueSize::Large(large),
-            None if value_type == Type::String && self.length > PACKED_STRING_BYTES_MAX => {
-                ValueSize::Shared(self.length)
+            None if value_type == Type::String && self.digest.length > PACKED_STRING_BYTES_MAX => {
+                ValueSize::Shared(self.digest.length)
             }
-            None => ValueSize::Packed(self.length),
+            None => ValueSize::Packed(self.digest.length),
         }
     }
 }
@@ -126,10 +128,10 @@ impl Record {
     }
 
     /// Returns the cold form of an ordinary record, whose encoded value is at `place`.
-    pub(in crate::store) fn save(&self, place: Place, length: usize, checksum: u32) -> Record {
+    pub(in crate::store) fn save(&self, place: Place, digest: Digest) -> Record {
         debug_assert!(!self.is_saved() && self.field_expiry_ms().is_none());
         let large = self.large().map(LargeSize::of);
-        let saved = Saved { value_version: self.version(), length, checksum, large };
+        let saved = Saved { value_version: self.version(), digest, large };
         self.cold(place, saved, self.expires_at_ms(), self.version())
     }
 
@@ -214,7 +216,7 @@ impl Record {
     /// still be that of the other replicas. So this reads the value, which then stays in memory.
     ///
     /// # Panics
-    /// Unwinds with [`Unreadable`](crate::store::Unreadable) if that read fails.
+    /// Unwinds with [`Unreadable`] if that read fails.
     #[cold]
     pub(super) fn saved_value(&self) -> &Record {
         let record = match &self.0 {
@@ -227,7 +229,7 @@ impl Record {
             log::warn!(
                 "a cold value is used without a load, and stays in memory; please report this"
             );
-            Box::new(self.load().unwrap_or_else(|error| resume_unwind(Box::new(error))))
+            Box::new(self.load().unwrap_or_else(|error: Unreadable| resume_unwind(Box::new(error))))
         })
     }
 }

@@ -32,8 +32,8 @@ use squall_script::Catalog;
 
 use super::ids::Ids;
 use super::put_backs::PutBacks;
+use super::record::ColdFile;
 use super::removed::RemovedVersions;
-use super::tier::ColdFile;
 use super::users::{FindCommands, Users};
 use super::{ColdRule, ColdSource, DATABASES, Settings, SnapshotError, Store};
 use crate::codec::{self, Varint};

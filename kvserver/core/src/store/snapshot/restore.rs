@@ -13,8 +13,7 @@ use crate::host::io::{self, BufRead};
 use crate::host::sync::mpsc::{self, Receiver};
 use crate::host::thread;
 use crate::store::hash::Order;
-use crate::store::record::{Place, Value};
-use crate::store::tier::ColdFile;
+use crate::store::record::{ColdFile, Digest, Place, Value};
 use crate::store::types::{Collection, Type};
 use crate::store::{ColdRule, Database, Record, SnapshotError, Store, StringLayout};
 
@@ -241,7 +240,7 @@ fn take_record(
     };
     let place =
         Place { file: Arc::clone(file), offset: end - (bytes.len() + encoded.len()) as u64 };
-    Some(record.save(place, encoded.len(), crc32c::crc32c(encoded)))
+    Some(record.save(place, Digest { length: encoded.len(), checksum: crc32c::crc32c(encoded) }))
 }
 
 /// Moves the records of the chunks into an empty database.

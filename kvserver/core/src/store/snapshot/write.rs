@@ -7,12 +7,20 @@ use squall_api::features::TYPES;
 use super::TYPE_BITS;
 use crate::codec::{self, Varint};
 use crate::host::io::{self, Write};
-use crate::store::tier::{Digest, Item, ValueId};
+use crate::store::record::Digest;
+use crate::store::tier::{Item, ValueId};
 use crate::store::{ColdRule, Manifest, Pass, Record, StoreView, Unreadable};
 
 impl StoreView {
     pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
         self.write_listed(out, 0, None)
+    }
+
+    /// Writes the store alone, and returns where that has the values that can be cold.
+    #[doc(hidden)]
+    pub fn write_with_manifest(self, out: &mut impl Write) -> io::Result<Manifest> {
+        let mut manifest = Manifest::default();
+        self.write_listed(out, 0, Some(&mut manifest)).map(|()| manifest)
     }
 
     /// Also lists the values that can be cold in `manifest`. `out` has `offset` bytes already.
@@ -77,7 +85,7 @@ impl<W: Write> RecordWriter<'_, '_, W> {
         // A collection is encoded twice, first for its length, so that it needs no buffer.
         let mut digest = Digest::default();
         match saved {
-            Some(saved) => digest.length = saved.length,
+            Some(saved) => digest = saved.digest,
             None if is_listed => record.encode_value(&mut |bytes| digest.add(bytes)),
             None => record.encode_value(&mut |bytes| digest.length += bytes.len()),
         }

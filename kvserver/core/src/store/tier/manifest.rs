@@ -8,24 +8,11 @@ use alloc::vec::Vec;
 
 use super::ValueId;
 use crate::codec;
+use crate::store::record::Digest;
 
 /// The list frees its memory in pieces of this size, as it is read.
 const CHUNK_BYTES: usize = 64 << 10;
 const ITEM_BYTES_MAX: usize = 5 * codec::VARINT_BYTES_MAX;
-
-/// The length and the CRC-32C of a value's encoding.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::store) struct Digest {
-    pub length: usize,
-    pub checksum: u32,
-}
-
-impl Digest {
-    pub fn add(&mut self, bytes: &[u8]) {
-        self.length += bytes.len();
-        self.checksum = crc32c::crc32c_append(self.checksum, bytes);
-    }
-}
 
 #[derive(Clone, Copy, Default)]
 pub(in crate::store) struct Item {

@@ -6,36 +6,28 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `file.rs` | Reads and verifies values, in any task. |
 //! | `queues.rs` | Chooses the values that leave. |
 //! | `manifest.rs`, `relocation.rs` | The places in a new snapshot; points the records at them. |
-//! | `totals.rs` | The sizes of a database by temperature. |
+//! | `../record/` | The warm and the cold form of a record; reads and verifies values. |
+//! | `../tier_sizes.rs` | Which records can be cold, and their sizes. |
 
-mod file;
 mod manifest;
 mod queues;
 mod relocation;
-mod totals;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 
 use squall_api::partitions::Scope;
 
-pub(super) use self::file::ColdFile;
-pub(crate) use self::file::Pass;
-pub use self::file::{ColdSource, ColdValue, Fetched, Unreadable};
+pub(super) use self::manifest::Item;
 pub use self::manifest::Manifest;
-pub(super) use self::manifest::{Digest, Item};
 use self::queues::{Queue, Queues};
 use self::relocation::Relocation;
-pub(super) use self::totals::Temperature;
-pub use self::totals::TierSizes;
 use super::hash::slot_of;
-use super::{Counter, Database, Record, Store};
+use super::record::Temperature;
+use super::{ColdRule, Counter, Database, Record, Store, TierSizes, Unreadable};
 
-/// A smaller record stays in memory: as a cold one it would take a third of that.
-const COLD_BYTES_MIN: u64 = 384;
 /// The entries of the queues that one step examines.
 const STEP_ENTRIES: usize = 256;
 
@@ -49,34 +41,6 @@ pub(super) struct ValueId {
 impl ValueId {
     pub fn of(record: &Record) -> Self {
         Self { position: record.position(), version: record.value_version() }
-    }
-}
-
-/// Which records of a store can be cold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ColdRule {
-    bytes_min: u64,
-}
-
-impl ColdRule {
-    /// That of a store without a tier.
-    pub(super) const NEVER: Self = Self { bytes_min: u64::MAX };
-    /// Every record that saves memory by it.
-    pub const WORTHWHILE: Self = Self { bytes_min: COLD_BYTES_MIN };
-
-    /// Returns the rule for a limit on hot values. No record may stay that alone exceeds it.
-    pub fn within(hot_bytes_max: u64) -> Self {
-        Self { bytes_min: COLD_BYTES_MIN.min(hot_bytes_max).max(1) }
-    }
-
-    /// The store needs a hash with expiring fields to know whether its key exists.
-    #[inline]
-    pub(super) fn admits(self, bytes: u64, field_expiry_ms: Option<u64>) -> bool {
-        bytes >= self.bytes_min && field_expiry_ms.is_none()
-    }
-
-    pub(super) fn admits_record(self, record: &Record) -> bool {
-        self.admits(record.bytes() + record.name_bytes(), record.field_expiry_ms())
     }
 }
 
@@ -107,7 +71,7 @@ pub(super) struct Tier {
 #[doc(hidden)]
 impl Store {
     /// Lets the values of an empty store leave memory. All of them stay until the first limit.
-    pub(crate) fn enable_tier(&mut self, rule: ColdRule) {
+    pub fn enable_tier(&mut self, rule: ColdRule) {
         debug_assert_eq!(self.stored_len(), 0);
         self.databases.iter_mut().for_each(|database| database.cold_rule = rule);
         self.tier = Some(Box::new(Tier { warm_bytes_max: u64::MAX, ..Tier::default() }));
@@ -148,7 +112,7 @@ impl Store {
 
     /// Does a short step towards at most `warm_bytes_max`, and towards the latest snapshot. Returns
     /// whether more is left.
-    pub(crate) fn tidy(&mut self, warm_bytes_max: u64) -> bool {
+    pub fn tidy(&mut self, warm_bytes_max: u64) -> bool {
         let Some(tier) = &mut self.tier else { return false };
         tier.warm_bytes_max = warm_bytes_max;
         self.relocate_some();
@@ -160,11 +124,6 @@ impl Store {
 
 /// What commands use.
 impl Store {
-    /// Returns what must be fetched, so that using `record` does not wait for the disk.
-    pub(crate) fn cold_value(record: &Record) -> Option<ColdValue> {
-        record.needs_disk().then(|| ColdValue(record.clone()))
-    }
-
     /// Brings the values of keys of a database into memory, and counts their use. They stay until
     /// the next call. Waits for the disk, unless they were fetched.
     pub(crate) fn warm<'k>(

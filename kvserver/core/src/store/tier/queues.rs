@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::ValueId;
+use crate::store::hash::siphash_1_3;
 
 /// Probation gives up values first while it has more than this fraction of all.
 const PROBATION_FRACTION: usize = 10;
@@ -27,6 +28,8 @@ pub(super) struct Queues {
     main: VecDeque<ValueId>,
     /// Fingerprints of positions. A later one replaces an earlier one in its cell.
     ghosts: Vec<u16>,
+    /// Seeds the choice of the half of the values that become ghosts.
+    draws: u64,
 }
 
 impl Queues {
@@ -80,7 +83,10 @@ impl Queues {
         if !(self.len() / 3..=self.len()).contains(&self.ghosts.len()) {
             self.ghosts = vec![0; self.len() / 2];
         }
-        if let Some((cell, fingerprint)) = self.ghost_of(id) {
+        // Otherwise the values of one cell that are read in a cycle would always erase each other.
+        self.draws += 1;
+        let is_drawn = siphash_1_3(self.draws, 0, &[]).is_multiple_of(2);
+        if let Some((cell, fingerprint)) = self.ghost_of(id).filter(|_| is_drawn) {
             *cell = fingerprint;
         }
     }
@@ -94,6 +100,6 @@ impl Queues {
     /// Returns the entries that `keeps` selects.
     pub fn filtered(&self, keeps: impl Fn(&ValueId) -> bool) -> Self {
         let filter = |queue: &VecDeque<ValueId>| queue.iter().copied().filter(&keeps).collect();
-        Self { probation: filter(&self.probation), main: filter(&self.main), ghosts: Vec::new() }
+        Self { probation: filter(&self.probation), main: filter(&self.main), ..Self::default() }
     }
 }

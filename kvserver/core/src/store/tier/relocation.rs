@@ -4,16 +4,15 @@ use alloc::sync::Arc;
 
 use squall_raft_core::bugs::{Bug, planted};
 
-use super::manifest::{Digest, Item};
-use super::{ColdFile, ColdSource, Manifest, ValueId};
+use super::{Item, Manifest, ValueId};
 use crate::host::offload_if;
-use crate::store::record::Place;
-use crate::store::{Record, Store};
+use crate::store::record::{ColdFile, Digest, Place};
+use crate::store::{ColdSource, Record, Store};
 
 /// The values of one step: about 0.2 ms.
 const STEP_VALUES: usize = 512;
-/// Summing a larger collection takes too long for a fiber.
-const LONG_COLLECTION_BYTES: usize = 1 << 20;
+/// A step ends after changed values of this size, and a larger collection is summed on a thread.
+const STEP_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Relocation {
@@ -23,7 +22,8 @@ pub(super) struct Relocation {
 
 impl Store {
     /// Begins to use a durable snapshot of this store. [`Store::tidy`] does the work.
-    pub(crate) fn adopt_snapshot(&mut self, manifest: Manifest, source: Arc<dyn ColdSource>) {
+    #[doc(hidden)]
+    pub fn adopt_snapshot(&mut self, manifest: Manifest, source: Arc<dyn ColdSource>) {
         let file = ColdFile::new(source, self.seed());
         if let Some(tier) = &mut self.tier {
             tier.relocation = Some(Relocation { manifest, file });
@@ -38,9 +38,14 @@ impl Store {
 
     pub(super) fn relocate_some(&mut self) {
         let Some(mut relocation) = self.tier_mut().relocation.take() else { return };
+        let mut changed_bytes = 0;
         for _ in 0..STEP_VALUES {
             let Some(item) = relocation.manifest.pop() else { return };
             self.relocate(item, &relocation.file);
+            changed_bytes += item.digest.map_or(0, |digest| digest.length);
+            if changed_bytes >= STEP_BYTES {
+                break;
+            }
         }
         self.tier_mut().relocation = Some(relocation);
     }
@@ -57,7 +62,7 @@ impl Store {
             // The lock is released first: this may close a file.
             let _old = core::mem::replace(&mut *record.place(), place);
         } else if let Some(digest) = digest.filter(|digest| is_unchanged(record, *digest)) {
-            let warm = record.save(place, digest.length, digest.checksum).warm(record.clone());
+            let warm = record.save(place, digest).warm(record.clone());
             self.tier_mut().queues.admit(ValueId::of(&warm));
             self.databases[index].exchange(warm);
         }
@@ -68,7 +73,7 @@ impl Store {
 fn is_unchanged(record: &Record, saved: Digest) -> bool {
     record.large().is_none_or(|large| {
         let mut digest = Digest::default();
-        let is_long = large.bytes() >= LONG_COLLECTION_BYTES;
+        let is_long = large.bytes() >= STEP_BYTES;
         offload_if(is_long, || large.encode(&mut |bytes| digest.add(bytes)));
         digest == saved
     })

@@ -1,19 +1,22 @@
 //! Connects one replica's store with its snapshot files. Only the applier runs this code.
 
 use std::io::{self, Read, Write};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::partitions::GroupId;
 use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineView};
-use squall_kvserver_core::store::{Fetched, Manifest, SnapshotError, TierSizes};
+use squall_kvserver_core::store::{Fetched, Manifest, SnapshotError, TierSizes, Unreadable};
 use squall_raft::group::SnapshotView;
 use squall_raft::snapshot::StateFile;
 
 use super::{SnapshotSource, Tier, fetch_all};
 use crate::node::oneshot;
+
+/// The applier reads this much ahead of its entries.
+const PREFETCHED_BYTES_MAX: u64 = 8 << 20;
 
 /// What a replica publishes of its tier.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,21 +28,36 @@ pub(crate) struct TierState {
     pub saving_since: Option<Instant>,
     /// How long that took the last time.
     pub save_time: Duration,
+    /// A cold value was unreadable, and no snapshot has succeeded since.
+    pub is_damaged: bool,
 }
 
 pub(crate) struct ReplicaTier {
     tier: Arc<Tier>,
-    group: GroupId,
     state: TierState,
-    /// Of the snapshot that is being written.
-    manifest: Option<oneshot::Receiver<Manifest>>,
+    /// The snapshot that is being written.
+    saving: Option<Saving>,
+    /// The files that it has opened, the latest last. Records decide how long they stay open.
+    files: Vec<Weak<SnapshotSource>>,
     /// For the next entries.
     fetched: Vec<Fetched>,
 }
 
+struct Saving {
+    outcome: oneshot::Receiver<Result<Manifest, Unreadable>>,
+    /// Ends the write.
+    is_abandoned: Arc<AtomicBool>,
+}
+
 impl ReplicaTier {
-    pub fn new(tier: Arc<Tier>, group: GroupId) -> Self {
-        Self { tier, group, state: TierState::default(), manifest: None, fetched: Vec::new() }
+    pub fn new(tier: Arc<Tier>) -> Self {
+        let state = TierState::default();
+        Self { tier, state, saving: None, files: Vec::new(), fetched: Vec::new() }
+    }
+
+    /// Records that a request has met a damaged value.
+    pub fn note_damage(&mut self) {
+        self.state.is_damaged = true;
     }
 
     /// Reads the cold values of the next entries together, which would otherwise wait in turn.
@@ -53,7 +71,13 @@ impl ReplicaTier {
             return;
         }
         let requests = entries.flat_map(|entry| Entry::decode_all(entry).unwrap_or_default());
-        let values = machine.cold_values(Vec::from_iter(requests).iter().map(Entry::batch));
+        let mut values =
+            machine.cold_values_of_writes(Vec::from_iter(requests).iter().map(Entry::batch));
+        let mut bytes = 0;
+        values.retain(|value| {
+            bytes += value.bytes();
+            bytes <= PREFETCHED_BYTES_MAX
+        });
         // The entry that needs a damaged value fails by itself.
         self.fetched = fetch_all(&values).unwrap_or_default();
     }
@@ -63,28 +87,34 @@ impl ReplicaTier {
     }
 
     pub fn view_to_save(&mut self, machine: &mut KvStateMachine) -> Box<dyn SnapshotView> {
-        // The next manifest replaces this one. Snapshots in quick succession would free nothing.
-        while machine.store().is_relocating() {
-            machine.tidy(self.tier.warm_bytes_max.load(Relaxed));
-            std::thread::yield_now();
-        }
-        let (sender, manifest) = oneshot::pair();
-        self.manifest = Some(manifest);
+        let ((sender, outcome), is_abandoned) = (oneshot::pair(), Arc::<AtomicBool>::default());
+        self.saving = Some(Saving { outcome, is_abandoned: is_abandoned.clone() });
         self.state.saves += 1;
         self.state.saving_since = Some(Instant::now());
-        Box::new(ListedView { view: machine.view(), manifest: sender, tier: self.tier.clone() })
+        let (view, tier) = (machine.view(), self.tier.clone());
+        Box::new(ListedView { view, outcome: sender, is_abandoned, tier })
     }
 
     pub fn saved(&mut self, machine: &mut KvStateMachine, file: Option<StateFile>) {
-        if let Some((manifest, file)) = self.manifest.take().zip(file)
-            && let Some(manifest) = manifest.wait()
-        {
-            machine.adopt_snapshot(manifest, self.open(file));
+        // Also a file that is not used: the node closes it.
+        let source = file.map(|file| self.tier.open(file));
+        match (self.saving.take().and_then(|saving| saving.outcome.wait()), source) {
+            (Some(Ok(manifest)), Some(source)) => {
+                self.files.push(Arc::downgrade(&source));
+                self.state.is_damaged = false;
+                machine.adopt_snapshot(manifest, source);
+            }
+            (Some(Err(Unreadable)), _) => self.note_damage(),
+            _ => {}
         }
     }
 
     pub fn discard(&mut self, machine: &mut KvStateMachine) {
-        self.manifest = None;
+        // Its view would keep the keys of the old state.
+        if let Some(saving) = self.saving.take() {
+            saving.is_abandoned.store(true, Relaxed);
+        }
+        self.state.is_damaged = false;
         *machine = KvStateMachine::with_tier(machine.options(), self.tier.rule);
         // The threads that load the next state allocate elsewhere.
         squall_hook::release_free_memory();
@@ -97,14 +127,10 @@ impl ReplicaTier {
         file: StateFile,
     ) -> Result<(), SnapshotError> {
         let (options, rule) = (machine.options(), self.tier.rule);
-        *machine = KvStateMachine::read_cold_snapshot(options, content, rule, self.open(file))?;
+        let source = self.tier.open(file);
+        *machine = KvStateMachine::read_cold_snapshot(options, content, rule, source.clone())?;
+        self.files.push(Arc::downgrade(&source));
         Ok(())
-    }
-
-    fn open(&self, file: StateFile) -> Arc<SnapshotSource> {
-        let source = Arc::new(SnapshotSource::new(self.group, file, self.tier.gauges.clone()));
-        self.tier.files.lock().push(source.clone());
-        source
     }
 
     /// Does a step of the store's own work. Returns whether more is left.
@@ -122,7 +148,13 @@ impl ReplicaTier {
                 counter.fetch_add(count, Relaxed);
             }
         }
-        let is_saving = self.manifest.is_some() || store.is_relocating();
+        if !store.is_relocating() {
+            let earlier = self.files.drain(..self.files.len().saturating_sub(1));
+            for file in earlier.filter_map(|file| file.upgrade()) {
+                file.is_superseded.store(true, Relaxed);
+            }
+        }
+        let is_saving = self.saving.is_some() || store.is_relocating();
         if let Some(since) = self.state.saving_since.take_if(|_| !is_saving) {
             self.state.save_time = since.elapsed();
         }
@@ -134,25 +166,40 @@ impl ReplicaTier {
 /// A view that reports where it has written the values.
 struct ListedView {
     view: MachineView,
-    manifest: oneshot::Sender<Manifest>,
+    /// Other failures send nothing.
+    outcome: oneshot::Sender<Result<Manifest, Unreadable>>,
+    is_abandoned: Arc<AtomicBool>,
     tier: Arc<Tier>,
 }
 
 impl SnapshotView for ListedView {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let manifest = self.view.write_with_manifest(&mut Counted { out, tier: &self.tier })?;
-        self.manifest.send(manifest);
+        let Self { view, outcome, is_abandoned, tier } = *self;
+        let mut out = Counted { out, is_abandoned: &is_abandoned, tier: &tier };
+        match view.write_with_manifest(&mut out) {
+            Ok(manifest) => outcome.send(Ok(manifest)),
+            Err(error) => {
+                if error.get_ref().is_some_and(|cause| cause.is::<Unreadable>()) {
+                    outcome.send(Err(Unreadable));
+                }
+                return Err(error);
+            }
+        }
         Ok(())
     }
 }
 
 struct Counted<'a> {
     out: &'a mut dyn Write,
+    is_abandoned: &'a AtomicBool,
     tier: &'a Tier,
 }
 
 impl Write for Counted<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_abandoned.load(Relaxed) {
+            return Err(io::Error::other("the leader's snapshot replaces it"));
+        }
         let written = self.out.write(bytes)?;
         self.tier.gauges.snapshot_bytes.fetch_add(written as u64, Relaxed);
         Ok(written)

@@ -26,19 +26,39 @@ impl Budget {
         unsaved_bytes > self.hot_bytes_max / 8 * 3
     }
 
-    /// Returns the unsaved bytes that writes may add in a second; `None` below half of the limit.
-    /// The rate falls with the room, so that this lasts for a snapshot of `snapshot_time`.
-    pub fn write_rate(self, unsaved_bytes: u64, snapshot_time: Duration) -> Option<f64> {
-        let room_bytes = self.unsaved_bytes_max.saturating_sub(unsaved_bytes);
+    /// Returns the unsaved bytes that hold back the writes which this node leads. Other leaders do
+    /// not slow down for this node, so their writes count only in part: they would take all room.
+    pub fn pressure(self, led_bytes: u64, followed_bytes: u64) -> u64 {
+        led_bytes + followed_bytes.min(self.unsaved_bytes_max / 4 * 3)
+    }
+
+    /// From half of the limit on.
+    pub fn slows_writes(self, pressure: u64) -> bool {
+        pressure > self.unsaved_bytes_max / 3 * 2
+    }
+
+    /// Returns the unsaved bytes that writes may add within `round`. Once they are slowed, the rate
+    /// falls with the room, so that this lasts for a snapshot of `snapshot_time`.
+    pub fn write_allowance(self, pressure: u64, round: Duration, snapshot_time: Duration) -> u64 {
+        let room_bytes = self.unsaved_bytes_max.saturating_sub(pressure);
         let horizon = (snapshot_time / 2).clamp(HORIZON_MIN, HORIZON_MAX);
-        (room_bytes < self.unsaved_bytes_max / 3).then(|| room_bytes as f64 / horizon.as_secs_f64())
+        match self.slows_writes(pressure) {
+            true => (room_bytes as f64 * round.div_duration_f64(horizon).min(1.0)).ceil() as u64,
+            false => room_bytes / 2,
+        }
     }
 
     /// Whether a follower must stop taking entries: its leader, which has another limit or a faster
-    /// disk, has let the whole limit fill. A group with a short log is not the cause.
-    pub fn refuses_entries(self, unsaved_bytes: u64, own_log_bytes: u64) -> bool {
-        unsaved_bytes > self.unsaved_bytes_max / 3 * 4
-            && own_log_bytes > self.unsaved_bytes_max / 1024
+    /// disk, has let the whole limit fill. A group with few `own_bytes` is not the cause. A full
+    /// disk doubles the room, because deletions may be what lets a snapshot fit.
+    pub fn refuses_entries(self, unsaved_bytes: u64, own_bytes: u64, is_disk_full: bool) -> bool {
+        let bytes_max = self.unsaved_bytes_max / 3 * if is_disk_full { 8 } else { 4 };
+        unsaved_bytes > bytes_max && own_bytes > self.unsaved_bytes_max / 1024
+    }
+
+    /// Returns the bytes of compacted entries that a node may hold for a backup process.
+    pub fn held_bytes_max(self) -> u64 {
+        self.unsaved_bytes_max / 3
     }
 
     /// Returns the limit on the warm bytes of each replica, which now have `warm_bytes`. The room
@@ -75,10 +95,20 @@ mod tests {
     #[test]
     fn writes_slow_down_and_stop_before_a_follower_refuses_entries() {
         let budget = Budget::new(96 * MIB, 256 * MIB);
-        let rate = |mib| budget.write_rate(mib * MIB, Duration::from_secs(4));
+        let (round, snapshot_time) = (Duration::from_secs(1), Duration::from_secs(4));
+        let allowed = |mib| budget.write_allowance(mib * MIB, round, snapshot_time) / MIB;
         assert!(!budget.wants_snapshot(36 * MIB) && budget.wants_snapshot(37 * MIB));
-        assert_eq!([rate(48), rate(60), rate(72)], [None, Some(6.0 * MIB as f64), Some(0.0)]);
-        assert!(!budget.refuses_entries(96 * MIB, MIB) && budget.refuses_entries(97 * MIB, MIB));
-        assert!(!budget.refuses_entries(97 * MIB, 100));
+        assert_eq!([0, 48, 60, 72].map(allowed), [36, 12, 6, 0]);
+        let refuses =
+            |mib, own_bytes, is_full| budget.refuses_entries(mib * MIB, own_bytes, is_full);
+        assert!(!refuses(96, MIB, false) && refuses(97, MIB, false) && !refuses(97, 100, false));
+        assert!(!refuses(192, MIB, true) && refuses(193, MIB, true));
+    }
+
+    #[test]
+    fn groups_of_other_leaders_leave_room_for_own_writes() {
+        let budget = Budget::new(96 * MIB, 256 * MIB);
+        let second = Duration::from_secs(1);
+        assert!(budget.write_allowance(budget.pressure(0, 96 * MIB), second, second) > 0);
     }
 }

@@ -21,15 +21,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use squall_api::partitions::GroupId;
 use squall_kvserver_core::store::ColdRule;
+use squall_raft::snapshot::StateFile;
 
 pub(super) use self::applier::ReplicaTier;
 pub(crate) use self::applier::TierState;
 pub(crate) use self::budget::Budget;
+pub(crate) use self::pace::Admitted;
 use self::pace::WritePace;
-use self::source::SnapshotSource;
 pub(crate) use self::source::fetch_all;
+use self::source::{ReadLimit, SnapshotSource};
 use super::TierGauges;
 use crate::sync::StdMutex;
 
@@ -37,6 +38,7 @@ use crate::sync::StdMutex;
 pub(crate) struct Tier {
     pub budget: Budget,
     pub pace: WritePace,
+    pub reads: ReadLimit,
     pub gauges: Arc<TierGauges>,
     /// For each replica.
     pub warm_bytes_max: AtomicU64,
@@ -55,6 +57,7 @@ impl Tier {
         Self {
             budget: Budget::new(hot_bytes_max.get(), snapshot_log_bytes),
             pace: WritePace::default(),
+            reads: ReadLimit::default(),
             gauges,
             warm_bytes_max: AtomicU64::new(0),
             rule: ColdRule::within(hot_bytes_max.get()),
@@ -66,20 +69,37 @@ impl Tier {
         self.rule
     }
 
-    /// Returns the groups whose open files have a damaged value.
-    pub fn damaged_groups(&self) -> Vec<GroupId> {
-        self.files.lock().iter().filter(|file| file.is_damaged()).map(|file| file.group).collect()
+    fn open(&self, file: StateFile) -> Arc<SnapshotSource> {
+        let source = Arc::new(SnapshotSource::new(file, self.gauges.clone()));
+        self.files.lock().push(source.clone());
+        source
     }
 
-    /// Closes the files that no record needs. That frees their space, which can take a second, so
-    /// no applier may be the last owner.
+    /// Closes the files that no record needs.
     pub fn close_unused_files(&self) {
         let is_unused = |file: &mut Arc<SnapshotSource>| Arc::strong_count(file) == 1;
-        let unused = Vec::from_iter(self.files.lock().extract_if(.., is_unused));
-        if !unused.is_empty() {
-            squall_hook::spawn_named("close-snapshots", || {
-                squall_fiber::run_blocking(|| drop(unused))
-            });
+        close(Vec::from_iter(self.files.lock().extract_if(.., is_unused)));
+    }
+
+    /// Closes the files that only views need, once they have taken half of the disk's free space.
+    /// An export that is slower than the writes holds one of each snapshot, and then fails.
+    pub fn close_superseded_files(&self, free_bytes: impl FnOnce() -> Option<u64>) {
+        let mut files = self.files.lock().clone();
+        files.retain(|file| file.is_superseded.load(Relaxed));
+        let bytes: u64 = files.iter().map(|file| file.size_bytes()).sum();
+        if bytes > 0 && free_bytes().is_some_and(|free_bytes| free_bytes < bytes) {
+            log::warn!(
+                "exports or checks hold {bytes} bytes of deleted snapshots, more than the disk has \
+                 free; they may now fail"
+            );
+            close(Vec::from_iter(files.iter().filter_map(|file| file.revoke())));
         }
+    }
+}
+
+/// Closing a deleted file frees its space, which can take a second. So no applier may do it.
+fn close<File: Send + 'static>(files: Vec<File>) {
+    if !files.is_empty() {
+        squall_hook::spawn_named("close-snapshots", || squall_fiber::run_blocking(|| drop(files)));
     }
 }

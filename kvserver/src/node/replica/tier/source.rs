@@ -6,52 +6,93 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use squall_api::partitions::GroupId;
+use squall_fiber::sync::{Semaphore, SemaphorePermit};
 use squall_kvserver_core::store::{ColdSource, ColdValue, Fetched, Unreadable};
 use squall_raft::snapshot::StateFile;
 
 use crate::node::replica::TierGauges;
+use crate::sync::StdMutex;
 
 /// The reads that one request has in flight.
 const READERS_MAX: usize = 32;
+/// The values that all requests of a node read at once. A larger request is alone.
+const READ_BYTES_MAX: usize = 32 << 20;
+/// A read counts as at least this. So reads leave room for the log in the ring and in the pool.
+const READER_BYTES: usize = READ_BYTES_MAX / 96;
+/// The log shows this much of a key.
+const LOGGED_KEY_BYTES_MAX: usize = 200;
 
 pub(super) struct SnapshotSource {
-    pub group: GroupId,
-    file: StateFile,
+    /// `None` once it is closed for its space.
+    file: StdMutex<Option<Arc<StateFile>>>,
+    /// The store has moved on to a later file, so only views still need this one.
+    pub is_superseded: AtomicBool,
     gauges: Arc<TierGauges>,
-    is_damaged: AtomicBool,
+    /// Requests and snapshots meet the same damage again and again.
+    logged_key: StdMutex<Option<Vec<u8>>>,
 }
 
 impl SnapshotSource {
-    pub fn new(group: GroupId, file: StateFile, gauges: Arc<TierGauges>) -> Self {
-        Self { group, file, gauges, is_damaged: AtomicBool::new(false) }
+    pub fn new(file: StateFile, gauges: Arc<TierGauges>) -> Self {
+        let (file, is_superseded) = (StdMutex::new(Some(Arc::new(file))), AtomicBool::new(false));
+        Self { file, is_superseded, gauges, logged_key: StdMutex::default() }
     }
 
-    pub fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Relaxed)
+    fn file(&self) -> io::Result<Arc<StateFile>> {
+        self.file.lock().clone().ok_or_else(|| io::Error::other("the file is closed"))
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.file().and_then(|file| file.size_bytes()).unwrap_or(0)
+    }
+
+    /// Makes later reads fail, and returns the file.
+    pub fn revoke(&self) -> Option<Arc<StateFile>> {
+        self.file.lock().take()
     }
 }
 
 impl ColdSource for SnapshotSource {
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let started = Instant::now();
-        self.file.read_at(offset, length).inspect(|_| self.gauges.record_read(started.elapsed()))
+        self.read_ahead(offset, length).inspect(|_| self.gauges.record_read(started.elapsed()))
     }
 
     fn read_ahead(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        self.file.read_at(offset, length)
+        self.file()?.read_at(offset, length)
     }
 
-    fn report_damage(&self, offset: u64, cause: Option<&io::Error>) {
+    fn report_damage(&self, key: &[u8], cause: Option<&io::Error>) {
+        let Ok(file) = self.file() else { return };
         self.gauges.failed_reads.fetch_add(1, Relaxed);
-        if !self.is_damaged.swap(true, Relaxed) {
+        let key = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
+        if self.logged_key.lock().replace(key.to_vec()).as_deref() != Some(key) {
             let cause = cause.map_or("it does not match its checksum".into(), io::Error::to_string);
             log::error!(
-                "cannot read the value at byte {offset} of the state in {}: {cause}. Replace the \
-                 disk if it is failing",
-                self.file.path().display()
+                "cannot read the value of the key \"{}\" in {}: {cause}. Replace the disk if it is \
+                 failing",
+                key.escape_ascii(),
+                file.path().display()
             );
         }
+    }
+}
+
+/// Bounds the memory and the number of the reads that a node's requests have in flight.
+pub(crate) struct ReadLimit(Semaphore);
+
+impl Default for ReadLimit {
+    fn default() -> Self {
+        Self(Semaphore::new(READ_BYTES_MAX))
+    }
+}
+
+impl ReadLimit {
+    /// Waits for room to read `values`. The caller must not hold another permit.
+    pub fn acquire(&self, values: &[ColdValue]) -> Option<SemaphorePermit<'_>> {
+        let bytes = values.iter().map(ColdValue::bytes).sum::<u64>() as usize;
+        let readers_bytes = values.len().min(READERS_MAX) * READER_BYTES;
+        self.0.acquire_many(bytes.max(readers_bytes).min(READ_BYTES_MAX)).ok()
     }
 }
 

@@ -44,6 +44,7 @@ impl Leader {
             value_bytes_max: self.value_bytes_max,
             batches,
             waits_for_disk: false,
+            reports_damage: false,
             visitor: None,
         };
         let (sender, receiver) = oneshot::pair();

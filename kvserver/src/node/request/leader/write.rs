@@ -10,7 +10,6 @@ use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
-use squall_kvserver_core::store::Fetched;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
@@ -85,7 +84,7 @@ fn encode_bundle(requests: &Parsed) -> Bytes {
 
 impl Leader {
     pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
-        let _fetched = self.prepare([&request.commands].into_iter())?;
+        let _prepared = self.prepare([&request.commands].into_iter())?;
         let write = Write { request: request.clone(), parsed: Instant::now() };
         match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
@@ -99,7 +98,7 @@ impl Leader {
     /// As [`Self::write_bundle`], for the writes that a follower has sent together.
     pub fn write_forwarded(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         match self.prepare(writes.iter().map(|write| &write.request.commands)) {
-            Ok(_fetched) => self.write_bundle(writes),
+            Ok(_prepared) => self.write_bundle(writes),
             Err(failure) => failure::for_each(writes.len(), &failure),
         }
     }
@@ -109,7 +108,7 @@ impl Leader {
     fn prepare<'a>(
         &self,
         batches: impl Iterator<Item = &'a Arc<Batch>> + Clone,
-    ) -> Result<Option<Vec<Fetched>>, ExecuteFailure> {
+    ) -> Result<Option<cold::Prepared<'_>>, ExecuteFailure> {
         let tier = self.shared.tier.as_ref();
         tier.map(|tier| cold::prepare_writes(&self.shared, tier, batches)).transpose()
     }

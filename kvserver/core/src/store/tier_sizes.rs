@@ -1,15 +1,36 @@
-//! How much of a database is in memory, and how much on disk.
+//! Which records can be cold, and how much of a database is in memory and on disk; see `tier/`.
 
-/// Where the value of a record is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) enum Temperature {
-    /// Only in memory: it has changed since the last snapshot, or must stay.
-    #[default]
-    Unsaved,
-    /// In memory, and in a snapshot.
-    Warm,
-    /// Only in a snapshot.
-    Cold,
+use super::record::{Record, Temperature};
+
+/// A smaller record stays in memory: as a cold one it would take a third of that.
+const COLD_BYTES_MIN: u64 = 384;
+
+/// Which records of a store can be cold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ColdRule {
+    bytes_min: u64,
+}
+
+impl ColdRule {
+    /// That of a store without a tier.
+    pub(super) const NEVER: Self = Self { bytes_min: u64::MAX };
+    /// Every record that saves memory by it.
+    pub const WORTHWHILE: Self = Self { bytes_min: COLD_BYTES_MIN };
+
+    /// Returns the rule for a limit on hot values. No record may stay that alone exceeds it.
+    pub fn within(hot_bytes_max: u64) -> Self {
+        Self { bytes_min: COLD_BYTES_MIN.min(hot_bytes_max).max(1) }
+    }
+
+    /// The store needs a hash with expiring fields to know whether its key exists.
+    #[inline]
+    pub(super) fn admits(self, bytes: u64, field_expiry_ms: Option<u64>) -> bool {
+        bytes >= self.bytes_min && field_expiry_ms.is_none()
+    }
+
+    pub(super) fn admits_record(self, record: &Record) -> bool {
+        self.admits(record.bytes() + record.name_bytes(), record.field_expiry_ms())
+    }
 }
 
 /// The memory accounted to the records that can be cold, by where their values are.
@@ -27,12 +48,12 @@ pub struct TierSizes {
 }
 
 impl TierSizes {
-    pub(in crate::store) fn add(&mut self, temperature: Temperature, bytes: u64) {
+    pub(super) fn add(&mut self, temperature: Temperature, bytes: u64) {
         *self.bytes_mut(temperature) += bytes;
         self.warm_len += u64::from(temperature == Temperature::Warm);
     }
 
-    pub(in crate::store) fn remove(&mut self, temperature: Temperature, bytes: u64) {
+    pub(super) fn remove(&mut self, temperature: Temperature, bytes: u64) {
         *self.bytes_mut(temperature) -= bytes;
         self.warm_len -= u64::from(temperature == Temperature::Warm);
     }

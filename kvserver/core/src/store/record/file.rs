@@ -9,10 +9,9 @@ use core::fmt;
 
 use squall_raft_core::bugs::{Bug, planted};
 
-use crate::host::sync::{Mutex, MutexGuard, PoisonError};
+use super::Record;
+use crate::host::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::host::{io, offload_if};
-use crate::store::Record;
-use crate::store::record::{Place, Saved};
 
 /// A value counts as damaged after this many wrong reads: one may be a fault of the bus.
 const ATTEMPTS: usize = 3;
@@ -38,8 +37,8 @@ pub trait ColdSource: Send + Sync {
         self.read_value(offset, length)
     }
 
-    /// Receives the failure to read a value, which `cause` explains unless the bytes were wrong.
-    fn report_damage(&self, _offset: u64, _cause: Option<&io::Error>) {}
+    /// Receives the failure to read a key's value. Without a `cause`, the bytes were wrong.
+    fn report_damage(&self, _key: &[u8], _cause: Option<&io::Error>) {}
 }
 
 /// A cold value is damaged, or the disk cannot read it.
@@ -53,13 +52,37 @@ impl From<Unreadable> for io::Error {
     }
 }
 
+/// Where a value is on disk.
+#[derive(Clone)]
+pub(in crate::store) struct Place {
+    pub file: Arc<ColdFile>,
+    pub offset: u64,
+}
+
+/// The length and the CRC-32C of a value's encoding.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::store) struct Digest {
+    pub length: usize,
+    pub checksum: u32,
+}
+
+impl Digest {
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.length += bytes.len();
+        self.checksum = crc32c::crc32c_append(self.checksum, bytes);
+    }
+}
+
+/// A value that a task reads, or has read. Other tasks wait for that result.
+type Loading = Arc<OnceLock<Result<Record, Unreadable>>>;
+
 /// A snapshot that has values of a store. The last record that needs it closes it.
 pub(in crate::store) struct ColdFile {
     source: Arc<dyn ColdSource>,
     /// That of the store's collections.
     seed: u64,
-    /// By offset: the records that a [`Fetched`] holds, each with the number of its holders.
-    fetched: Mutex<BTreeMap<u64, (Record, usize)>>,
+    /// By offset: the values that a [`Fetched`] holds, each with the number of its holders.
+    fetched: Mutex<BTreeMap<u64, (Loading, usize)>>,
 }
 
 impl fmt::Debug for ColdFile {
@@ -73,12 +96,12 @@ impl ColdFile {
         Arc::new(Self { source, seed, fetched: Mutex::default() })
     }
 
-    fn fetched(&self) -> MutexGuard<'_, BTreeMap<u64, (Record, usize)>> {
+    fn fetched(&self) -> MutexGuard<'_, BTreeMap<u64, (Loading, usize)>> {
         self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the verified encoding of a value.
-    fn read(&self, offset: u64, saved: &Saved) -> Result<Vec<u8>, Unreadable> {
+    fn read(&self, key: &[u8], offset: u64, saved: Digest) -> Result<Vec<u8>, Unreadable> {
         let mut cause = None;
         for _ in 0..ATTEMPTS {
             match self.source.read_value(offset, saved.length) {
@@ -86,7 +109,7 @@ impl ColdFile {
                 result => cause = result.err(),
             }
         }
-        self.source.report_damage(offset, cause.as_ref());
+        self.source.report_damage(key, cause.as_ref());
         Err(Unreadable)
     }
 
@@ -96,43 +119,59 @@ impl ColdFile {
     }
 }
 
-fn is_intact(encoded: &[u8], saved: &Saved) -> bool {
+fn is_intact(encoded: &[u8], saved: Digest) -> bool {
     let checksum = offload_if(encoded.len() >= LONG_VALUE_BYTES, || crc32c::crc32c(encoded));
     encoded.len() == saved.length
         && (checksum == saved.checksum || planted(Bug::ColdValueUnverified))
 }
 
 impl Record {
-    fn whereabouts(&self) -> (Place, Saved) {
-        (self.place().clone(), self.saved().expect("it has a place"))
+    fn whereabouts(&self) -> (Place, Digest) {
+        (self.place().clone(), self.saved().expect("it has a place").digest)
     }
 
     /// Whether using its value would wait for the disk.
-    pub(crate) fn needs_disk(&self) -> bool {
+    fn needs_disk(&self) -> bool {
         self.is_cold() && {
             let place = self.place().clone();
-            !place.file.fetched().contains_key(&place.offset)
+            let fetched = place.file.fetched();
+            fetched.get(&place.offset).is_none_or(|(loading, _)| loading.get().is_none())
         }
     }
 
     /// Returns the ordinary form of a cold record. Waits for the disk, unless it was fetched.
     pub(in crate::store) fn load(&self) -> Result<Record, Unreadable> {
-        let (Place { file, offset }, saved) = self.whereabouts();
-        let fetched = file.fetched().get(&offset).map(|(record, _)| record.clone());
-        match fetched {
-            Some(hot) if hot.version() == self.version() => Ok(hot.at(self.position())),
-            // The expiry has changed since.
-            Some(hot) => Ok(self.with_value(hot.stored_value())),
-            None => file.decode(self, &file.read(offset, &saved)?),
-        }
+        let (place, saved) = self.whereabouts();
+        let loading = place.file.fetched().get(&place.offset).map(|(loading, _)| loading.clone());
+        let hot = match loading {
+            Some(loading) => loading.get_or_init(|| self.read(&place, saved)).clone()?,
+            None => self.read(&place, saved)?,
+        };
+        // The expiry may have changed since another task has read it.
+        let is_current = hot.version() == self.version();
+        Ok(if is_current { hot.at(self.position()) } else { self.with_value(hot.stored_value()) })
+    }
+
+    fn read(&self, Place { file, offset }: &Place, saved: Digest) -> Result<Record, Unreadable> {
+        file.decode(self, &file.read(self.key(), *offset, saved)?)
+    }
+
+    /// Returns what must be fetched, so that using its value does not wait for the disk.
+    pub(crate) fn cold_value(&self) -> Option<ColdValue> {
+        self.needs_disk().then(|| ColdValue(self.clone()))
     }
 }
 
 /// A value that a request needs from the disk.
 #[derive(Clone)]
-pub struct ColdValue(pub(super) Record);
+pub struct ColdValue(Record);
 
 impl ColdValue {
+    /// Returns the memory accounted to it and its key.
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
     /// Reads the value. While the result lives, the store finds the value without the disk.
     ///
     /// # Errors
@@ -141,10 +180,15 @@ impl ColdValue {
     /// # Blocking
     /// For the disk.
     pub fn fetch(&self) -> Result<Fetched, Unreadable> {
-        let hot = self.0.load()?;
-        let place = self.0.place().clone();
-        place.file.fetched().entry(place.offset).or_insert((hot, 0)).1 += 1;
-        Ok(Fetched(place))
+        let (place, saved) = self.0.whereabouts();
+        let mut all = place.file.fetched();
+        let (loading, holders) = all.entry(place.offset).or_default();
+        *holders += 1;
+        let loading = loading.clone();
+        drop(all);
+        let fetched = Fetched(place);
+        loading.get_or_init(|| self.0.read(&fetched.0, saved)).as_ref().map_err(|error| *error)?;
+        Ok(fetched)
     }
 }
 
@@ -157,9 +201,11 @@ impl Drop for Fetched {
         let Entry::Occupied(mut entry) = fetched.entry(self.0.offset) else { return };
         entry.get_mut().1 -= 1;
         if entry.get().1 == 0 {
-            let (record, _) = entry.remove();
+            let (loading, _) = entry.remove();
             drop(fetched);
-            record.free();
+            if let Some(Ok(record)) = Arc::into_inner(loading).and_then(OnceLock::into_inner) {
+                record.free();
+            }
         }
     }
 }
@@ -191,8 +237,8 @@ impl Pass {
             let read = place.file.source.read_ahead(place.offset, saved.length + self.ahead_bytes);
             (self.start, self.window, at) = (Some(place.clone()), read.unwrap_or_default(), 0);
         }
-        if !self.window.get(at..at + saved.length).is_some_and(|value| is_intact(value, &saved)) {
-            (self.window, at) = (place.file.read(place.offset, &saved)?, 0);
+        if !self.window.get(at..at + saved.length).is_some_and(|value| is_intact(value, saved)) {
+            (self.window, at) = (place.file.read(record.key(), place.offset, saved)?, 0);
             self.start = Some(place);
         }
         Ok(&self.window[at..at + saved.length])

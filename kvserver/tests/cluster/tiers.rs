@@ -1,0 +1,231 @@
+//! Nodes with `hot_bytes_max`: cold values through restarts, splits and backups, under fast writes,
+//! and on a disk that damages them.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+
+use crate::harness::history::Clients;
+use crate::harness::load::Load;
+use crate::harness::{Cluster, Redis, Reply, eventually};
+
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
+const ALL_COLD: &str = "hot_bytes_max=1";
+const KEYS: usize = 200;
+
+fn value(key: usize) -> String {
+    format!("value of {key}. ").repeat(100)
+}
+
+/// Returns a field `tier_<name>` of `INFO`; `None` while the node is down.
+fn figure(cluster: &Cluster, id: u64, name: &str) -> Option<u64> {
+    let info = Redis::connect(cluster.redis_address(id)).ok()?.try_call(&["INFO"]).ok()?.text();
+    info.lines().find_map(|line| line.strip_prefix(&format!("tier_{name}:"))?.parse().ok())
+}
+
+fn wait_until_cold(cluster: &Cluster, id: u64) {
+    eventually("all values are cold", || {
+        (figure(cluster, id, "hot_bytes")? == 0 && figure(cluster, id, "cold_bytes")? > 0)
+            .then_some(())
+    });
+}
+
+fn commands(command: impl Fn(usize) -> String) -> Vec<Vec<String>> {
+    (0..KEYS).map(|key| command(key).split('|').map(String::from).collect()).collect()
+}
+
+fn fill(cluster: &Cluster) {
+    let mut redis = cluster.redis(1);
+    redis.pipeline(&commands(|key| format!("SET|string-{key}|{}", value(key)))).unwrap();
+    redis.pipeline(&commands(|key| format!("HSET|hash-{key}|field|{}", value(key)))).unwrap();
+}
+
+#[track_caller]
+fn check(cluster: &Cluster, id: u64) {
+    let expected = Vec::from_iter((0..KEYS).map(|key| Reply::bulk(value(key))));
+    for read in [
+        commands(|key| format!("GET|string-{key}")),
+        commands(|key| format!("HGET|hash-{key}|field")),
+    ] {
+        assert!(cluster.redis(id).pipeline(&read).unwrap() == expected, "node {id}");
+    }
+}
+
+/// Changes one byte of a key's string in the node's snapshot.
+fn rot(cluster: &Cluster, id: u64, key: usize) {
+    eventually("a snapshot has the value", || {
+        let files = fs::read_dir(cluster.node_dir(id).join("snapshots")).unwrap();
+        let names = files.map(|file| file.unwrap().path());
+        let newest = names.filter(|name| name.extension().is_some_and(|it| it == "snap")).max()?;
+        let name = format!("string-{key}");
+        let bytes = fs::read(&newest).ok()?;
+        let has_key = |part: &[u8]| part.starts_with(name.as_bytes()) && part[name.len()] >= 0x80;
+        let at = bytes.windows(name.len() + 1).position(has_key)? + 100;
+        let file = fs::File::options().write(true).open(newest).ok()?;
+        file.write_all_at(b"#", at as u64).and_then(|()| file.sync_all()).ok()
+    });
+}
+
+fn start_cold(settings: &[&str]) -> Cluster {
+    let cluster = Cluster::start(&[&[LONG_LEADER_WAIT, ALL_COLD], settings].concat());
+    cluster.wait_for_all_features();
+    cluster.make_leader(1);
+    fill(&cluster);
+    cluster.wait_until_replicas_agree();
+    cluster
+}
+
+#[test]
+fn nodes_with_different_limits_stay_equal_through_restarts_and_a_lost_snapshot() {
+    let mut cluster = start_cold(&["node1hotbytesmax=0", "node2hotbytesmax=200kb"]);
+    let clients = Clients::of(&cluster, None);
+    for id in cluster.ids() {
+        clients.wait_for_operations(100);
+        cluster.kill_node(id);
+        if id == 3 {
+            cluster.kvctl_ok(&["compact", "1"]);
+            fs::write(cluster.node_dir(id).join("diverged"), "").unwrap();
+        }
+        cluster.start_node(id);
+        eventually("the node serves", || cluster.status(id));
+        cluster.wait_for_leader();
+        check(&cluster, id);
+    }
+    clients.check();
+    cluster.wait_until_replicas_agree();
+    assert!(figure(&cluster, 1, "misses").unwrap() >= 2 * KEYS as u64);
+    assert!(figure(&cluster, 3, "misses").unwrap() > 0);
+}
+
+#[test]
+fn transactions_scripts_and_ranges_see_cold_values_at_any_node() {
+    let cluster = start_cold(&[]);
+    for id in cluster.ids() {
+        let (mut redis, key) = (cluster.redis(id), id as usize);
+        let name = format!("string-{key}");
+        wait_until_cold(&cluster, id);
+        let undeclared = format!("return redis.call('get', '{name}')");
+        assert_eq!(redis.call(&["EVAL", &undeclared, "0"]), Reply::bulk(value(key)));
+        let Reply::Array(page) = redis.call(&["PREFIX", "string-199"]) else { panic!() };
+        assert_eq!(page[1], Reply::Array(vec![Reply::bulk("string-199"), Reply::bulk(value(199))]));
+        redis.call(&["MULTI"]);
+        redis.call(&["APPEND", &name, "!"]);
+        redis.call(&["HSTRLEN", &format!("hash-{key}"), "field"]);
+        let length = value(key).len() as i64;
+        let lengths = [length + 1, length].map(Reply::Integer).to_vec();
+        assert_eq!(redis.call(&["EXEC"]), Reply::Array(lengths));
+    }
+    cluster.wait_until_replicas_agree();
+}
+
+#[test]
+fn split_under_load_and_its_backup_keep_cold_values() {
+    let cluster = start_cold(&[]);
+    let load = Load::start(&cluster);
+    load.wait_for_rounds(&cluster.ids(), 3);
+    cluster.kvctl_ok(&["database", "split", "0", "--into", "4"]);
+    load.wait_for_rounds(&cluster.ids(), 3);
+    load.stop().check(&cluster, &cluster.ids());
+    for id in cluster.ids() {
+        wait_until_cold(&cluster, id);
+        check(&cluster, id);
+        // The files of the parent and of earlier snapshots are closed.
+        eventually("no deleted snapshot is open", || {
+            let open = fs::read_dir(format!("/proc/{}/fd", cluster.pid(id))).unwrap();
+            let mut names = open.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+            names.all(|name| !name.to_string_lossy().ends_with(".snap (deleted)")).then_some(())
+        });
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup").display().to_string();
+    cluster.kvctl_ok(&["snapshot", "save", &backup]);
+    let new_id = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
+    let mut new = Cluster::prepare(&[LONG_LEADER_WAIT, ALL_COLD, new_id]);
+    let data = new.data_dir().display().to_string();
+    new.kvctl_ok(&["snapshot", "restore", &backup, "--data-dir", &data]);
+    new.start_all();
+    check(&new, 2);
+}
+
+#[test]
+fn damaged_value_reaches_no_client_and_its_node_repairs_itself() {
+    let cluster = start_cold(&["snapshot_log_bytes=1mb"]);
+    // The log must not reach back to the start, or a node would replay that.
+    for _ in 0..5 {
+        fill(&cluster);
+    }
+    // At a follower by a read, at the leader by a write, and in a follower's applier.
+    for (id, key) in [(2, 10), (1, 11), (3, 12)] {
+        cluster.ids().into_iter().for_each(|id| wait_until_cold(&cluster, id));
+        rot(&cluster, id, key);
+        let name = format!("string-{key}");
+        let mut redis = cluster.redis(2);
+        match id {
+            2 => match redis.try_call(&["GET", &name]) {
+                Ok(Reply::Error(_)) | Err(_) => {}
+                Ok(reply) => assert_eq!(reply, Reply::bulk(value(key))),
+            },
+            _ => drop(redis.call(&["SETRANGE", &name, "0", "value"])),
+        }
+        eventually("the node has the leader's snapshot", || {
+            let log = cluster.log(&format!("node-{id}"));
+            log.split_once("cannot read the value")?
+                .1
+                .contains("installs the snapshot")
+                .then_some(())
+        });
+        cluster.wait_until_replicas_agree();
+        check(&cluster, id);
+    }
+}
+
+#[test]
+fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[LONG_LEADER_WAIT, ALL_COLD]);
+    cluster.start_all();
+    fill(&cluster);
+    wait_until_cold(&cluster, 1);
+    rot(&cluster, 1, 10);
+    let mut redis = cluster.redis(1);
+    for command in [&["GET", "string-10"][..], &["APPEND", "string-10", "x"]] {
+        let Reply::Error(text) = redis.call(command) else { panic!("{command:?} has run") };
+        assert!(text.contains("no other node has it"), "{text}");
+    }
+    assert_eq!(redis.call(&["GET", "string-11"]), Reply::bulk(value(11)));
+    assert_eq!(redis.call(&["SET", "string-10", &value(10)]), Reply::ok());
+    wait_until_cold(&cluster, 1);
+    cluster.kill_node(1);
+    cluster.start_all();
+    check(&cluster, 1);
+}
+
+#[test]
+fn fast_writes_are_slowed_and_a_follower_stays_within_a_lower_limit() {
+    const MIB: u64 = 1 << 20;
+    let cluster = Cluster::start(&[LONG_LEADER_WAIT, "hot_bytes_max=8mb", "node1hotbytesmax=6mb"]);
+    cluster.make_leader(2);
+    let value = "v".repeat(64 << 10);
+    let mut highest = 0;
+    std::thread::scope(|scope| {
+        let writers = [2, 2, 3].into_iter().enumerate().map(|(writer, id)| {
+            let (mut redis, value) = (cluster.redis(id), &value);
+            scope.spawn(move || {
+                for key in 0..200 {
+                    assert_eq!(
+                        redis.call(&["SET", &format!("{writer}-{key}"), value]),
+                        Reply::ok()
+                    );
+                }
+            })
+        });
+        let writers = Vec::from_iter(writers);
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            let unsaved = cluster.ids().into_iter().map(|id| figure(&cluster, id, "unsaved_bytes"));
+            highest = highest.max(unsaved.max().flatten().unwrap());
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    });
+    // The writes make 75 MiB. A follower may take one window of entries beyond its limit.
+    assert!(highest < 24 * MIB, "{highest}");
+    assert!(figure(&cluster, 2, "delayed_writes").unwrap() > 0);
+    cluster.wait_until_replicas_agree();
+}
