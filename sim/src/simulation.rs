@@ -519,6 +519,34 @@ impl Host {
             rotten
         })
     }
+
+    /// Returns the bytes of a file, without a fault or a delay.
+    #[doc(hidden)]
+    pub fn content(&self, path: &str) -> Option<Vec<u8>> {
+        self.world.state(|state| {
+            let disk = &state.hosts[self.id].disk;
+            Some(disk.read(disk.find(path.as_bytes()).ok()?, 0, usize::MAX).ok()?.to_vec())
+        })
+    }
+
+    /// As [`Host::break_sector`], for the sector with this byte.
+    #[doc(hidden)]
+    pub fn break_sector_at(&self, path: &str, offset: usize) -> bool {
+        self.world.state(|state| {
+            state.note(Some(self.id), format!("byte {offset} of {path} is unreadable"));
+            state.break_sector_at(self.id, path.as_bytes(), offset)
+        })
+    }
+
+    /// As [`Host::rot`], for the lowest bit of this byte.
+    #[doc(hidden)]
+    pub fn rot_at(&self, path: &str, offset: usize) -> bool {
+        self.world.state(|state| {
+            state.note(Some(self.id), format!("byte {offset} of {path} has changed"));
+            let disk = &mut state.hosts[self.id].disk;
+            disk.find(path.as_bytes()).and_then(|inode| disk.flip(inode, offset, 1)) == Ok(true)
+        })
+    }
 }
 
 /// A program on a host.

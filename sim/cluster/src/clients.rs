@@ -1,7 +1,7 @@
 //! The clients of the linearizability check. They use `KvClient` or the unmodified `redis` crate.
 
 use crate::changes::Changes;
-use crate::history::{History, Operation, Token, decode, encode};
+use crate::history::{History, LONG, Operation, Token, decode, encode};
 use crate::lock;
 use OpResult::{Done, Invalid, Refused, Unknown};
 use bytes::Bytes;
@@ -29,6 +29,8 @@ pub(crate) struct Traffic {
     pub(crate) stop: AtomicBool,
     /// The store has partitions, or may get some.
     pub(crate) has_splits: bool,
+    /// Some nodes may have `hot_bytes_max`.
+    pub(crate) has_tiers: bool,
     tokens: AtomicU32,
     /// Replies that a correct cluster never gives.
     pub(crate) invalid_replies: std::sync::Mutex<Vec<String>>,
@@ -43,6 +45,7 @@ impl Traffic {
             changes: Changes::default(),
             stop: AtomicBool::new(false),
             has_splits,
+            has_tiers: false,
             tokens: AtomicU32::new(1),
             invalid_replies: std::sync::Mutex::default(),
         }
@@ -50,6 +53,16 @@ impl Traffic {
 
     pub(crate) fn token(&self) -> Token {
         self.tokens.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn with_tiers(self, has_tiers: bool) -> Self {
+        Self { has_tiers, ..self }
+    }
+
+    /// Returns a token that replaces a value. Appended ones stay short, to keep snapshots small.
+    fn first_token(&self) -> Token {
+        let token = self.token();
+        if self.has_tiers && !token.is_multiple_of(4) { token | LONG } else { token }
     }
 
     pub(crate) fn fail(&self, text: String) {
@@ -154,8 +167,8 @@ pub(crate) fn work(traffic: &Traffic, world: &World, client: usize, with_redis: 
             continue;
         }
         let op = match random.below(12) {
-            0..4 => ClientOp::Set(traffic.token()),
-            4..6 => ClientOp::SetIfAbsent(traffic.token()),
+            0..4 => ClientOp::Set(traffic.first_token()),
+            4..6 => ClientOp::SetIfAbsent(traffic.first_token()),
             6..9 => ClientOp::Append(traffic.token()),
             9 => ClientOp::Delete,
             _ => match step(traffic, &mut kind, client, &key, ClientOp::Get) {

@@ -7,6 +7,7 @@ use crate::clients::Traffic;
 use crate::placement::{self, Parties, Placement};
 use crate::plan::Target;
 use crate::replicas::Foreign;
+use crate::tiers::{self, DiskTrouble, Limits};
 use crate::workloads::Kind;
 use crate::{lock, sites};
 use squall_kvserver::config::ClusterConfig;
@@ -16,9 +17,9 @@ use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::WalError;
-use squall_sim::{Host, Process, World};
+use squall_sim::{DiskFaults, Host, Process, World};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -42,6 +43,12 @@ pub struct Member {
     pub host: Host,
     process: Mutex<Option<Process>>,
     start: Mutex<Start>,
+    /// How many processes it has had.
+    pub starts: AtomicU64,
+    /// That of its latest process.
+    pub hot_bytes_max: AtomicU64,
+    /// The disk's current faults, and what it has had since the latest start.
+    disk: Mutex<(DiskFaults, DiskTrouble)>,
     /// The operator has requested its removal.
     pub leaves: AtomicBool,
     /// Its disk was replaced by an empty one while it was a member.
@@ -52,6 +59,8 @@ pub struct Member {
     pub is_foreign: AtomicBool,
     /// Its disk has a flipped bit or an unreadable sector.
     pub rotten: AtomicBool,
+    /// That damage is only in snapshots with cold values, so the node must not reject its data.
+    pub must_repair: AtomicBool,
     /// It lost power and has not recovered its log since.
     pub has_lost_power: AtomicBool,
     /// Its reads may be misdirected.
@@ -74,11 +83,15 @@ impl Member {
             host,
             process,
             start,
+            starts: AtomicU64::new(0),
+            hot_bytes_max: AtomicU64::new(0),
+            disk: Mutex::default(),
             leaves: no(),
             wiped: no(),
             is_gone: no(),
             is_foreign: no(),
             rotten: no(),
+            must_repair: no(),
             has_lost_power: no(),
             misreads: no(),
             has_misread: no(),
@@ -112,6 +125,24 @@ impl Member {
         *lock(&self.start) = start;
     }
 
+    pub fn set_disk_faults(&self, faults: DiskFaults) {
+        self.host.set_disk_faults(faults);
+        let mut disk = lock(&self.disk);
+        *disk = (faults, disk.1.with(&faults));
+    }
+
+    /// Returns what its disk has had since the latest start.
+    pub fn disk_trouble(&self) -> DiskTrouble {
+        lock(&self.disk).1
+    }
+
+    fn note_start(&self, hot_bytes_max: u64) {
+        self.starts.fetch_add(1, Relaxed);
+        self.hot_bytes_max.store(hot_bytes_max, Relaxed);
+        let mut disk = lock(&self.disk);
+        disk.1 = DiskTrouble::default().with(&disk.0);
+    }
+
     pub fn kill(&self) {
         if let Some(process) = self.process() {
             process.kill();
@@ -132,6 +163,7 @@ pub struct Cluster {
     /// The configuration file of the initial members.
     pub bootstrap: ClusterConfig,
     pub tuning: Tuning,
+    pub limits: Limits,
     pub checker: Arc<Checker>,
     pub traffic: Arc<Traffic>,
     /// `None` unless the plan has faults of the archive.
@@ -175,7 +207,11 @@ impl Cluster {
     /// Handles a node that rejects its data. Bit rot is permanent, a misdirected read is not, and
     /// any other cause is a bug.
     fn note_refusal(&self, member: &Member, error: &NodeError) {
-        if member.rotten.load(Relaxed) {
+        let is_rotten = member.rotten.load(Relaxed);
+        if is_rotten && member.must_repair.load(Relaxed) && !member.has_misread.load(Relaxed) {
+            self.fail(format!("node {} does not repair its cold values: {error}", member.id));
+        }
+        if is_rotten {
             member.retired.store(true, Relaxed);
             self.world.note(format!("node {} is retired", member.id));
         } else if !member.misreads.load(Relaxed) {
@@ -323,6 +359,7 @@ impl Cluster {
 /// Restarts a node whenever it is down and its host has power, like a service manager.
 pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     let mut random = cluster.world.random(&format!("supervisor of node {}", member.id));
+    let mut limits = cluster.world.random(&format!("limits of node {}", member.id));
     loop {
         let start = member.start();
         if !member.host.is_up() || member.is_retired() || start == Start::Not {
@@ -337,7 +374,14 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         if member.is_damaged() || is_marked {
             cluster.checker.may_lack_entries(member.id);
         }
+        let hot_bytes_max = cluster.limits.draw(member.id, &mut limits);
+        member.note_start(hot_bytes_max);
+        if cluster.limits.exist() {
+            cluster.world.note(format!("node {} gets hot_bytes_max {hot_bytes_max}", member.id));
+        }
+        let restarts_itself = Arc::new(AtomicBool::new(false));
         let (inner, own) = (Arc::clone(cluster), Arc::clone(member));
+        let restarts = Arc::clone(&restarts_itself);
         let process = member.host.start("node", move || {
             let observer: Arc<dyn Observer> = match own.is_foreign.load(Relaxed) {
                 true => Arc::new(Foreign(Arc::downgrade(&inner))),
@@ -355,6 +399,8 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
             config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
             config.server.partitions = inner.partitions;
+            config.server.hot_bytes_max = hot_bytes_max;
+            config.cluster.settings.snapshot_log_bytes = tiers::log_bytes(&inner, hot_bytes_max);
             placement::configure(&inner, own.id, &mut config);
             if inner.has_standby {
                 sites::configure(&inner, &mut config);
@@ -369,7 +415,14 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                         (Arc::clone(&inner), Arc::clone(&own), Arc::clone(&node));
                     squall_hook::spawn(move || cluster.stop_on_request(&member, &node))
                 });
-                node.wait().map(|()| drop(stopper.map(|stopper| stopper.join())))
+                let ended = node.wait();
+                if let Some(error) = ended.as_ref().err().filter(|it| tiers::has_lost_values(it)) {
+                    tiers::note_lost_values(&inner, &own, error);
+                    // The real program stops in order, and then replaces itself.
+                    node.stop();
+                    restarts.store(true, Relaxed);
+                }
+                ended.map(|()| drop(stopper.map(|stopper| stopper.join())))
             });
             if let Err(error) = ended {
                 log::error!("{error}");
@@ -382,6 +435,9 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         });
         *lock(&member.process) = Some(process.clone());
         process.wait();
+        if restarts_itself.load(Relaxed) {
+            continue;
+        }
         let longest = if cluster.faults_ended.load(Relaxed) { 200 } else { 3_000 };
         std::thread::sleep(Duration::from_millis(random.below(longest)));
     }

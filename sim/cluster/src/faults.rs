@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Target};
 use crate::splits::{self, SPREAD_KEYS};
-use crate::{lock, members, placement, replicas};
+use crate::{lock, members, placement, replicas, tiers};
 use squall_kvserver::client::KvClient;
 use squall_sim::{Counted, DiskFaults, Host};
 use std::ops::RangeInclusive;
@@ -20,9 +20,9 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
     let healthy = DiskFaults::default();
     let set_disk = |target, faults, time, name| {
         cluster.world.count_fault(name);
-        let host = cluster.find(target).host.clone();
-        host.set_disk_faults(faults);
-        cluster.later(time, move |_| host.set_disk_faults(healthy));
+        let member = Arc::clone(cluster.find(target));
+        member.set_disk_faults(faults);
+        cluster.later(time, move |_| member.set_disk_faults(healthy));
     };
     match fault {
         Fault::Kill(target) => cluster.find(target).kill(),
@@ -149,6 +149,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Diverge(node) => replicas::diverge(cluster, node),
         Fault::Archive(fault) => cluster.backups.iter().for_each(|backups| backups.inject(fault)),
         Fault::Placement(fault) => placement::inject(cluster, fault),
+        Fault::Tier(fault) => tiers::inject(cluster, fault),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
             let member = cluster.find(node);
             if !CLOCK_NEAR_MS.contains(&ahead_ms) {
@@ -276,11 +277,11 @@ impl Cluster {
 
     /// Restarts a node, so that it recovers from a disk with these faults.
     fn restart_with(self: &Arc<Self>, member: &Arc<Member>, faults: DiskFaults, time: Duration) {
-        member.host.set_disk_faults(faults);
+        member.set_disk_faults(faults);
         member.kill();
         let member = Arc::clone(member);
         self.later(time, move |_| {
-            member.host.set_disk_faults(DiskFaults::default());
+            member.set_disk_faults(DiskFaults::default());
             member.misreads.store(false, Relaxed);
         });
     }
@@ -297,6 +298,7 @@ impl Cluster {
         if !files.is_empty() && harm(&member.host, random.choice::<String>(&files)) {
             self.checker.excuses(member.id);
             member.rotten.store(true, Relaxed);
+            member.must_repair.store(false, Relaxed);
         }
     }
 }

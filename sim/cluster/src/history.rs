@@ -24,8 +24,11 @@ pub enum Operation {
     Delete(Option<bool>),
 }
 
+/// Marks a token whose text is long enough to leave memory under any `hot_bytes_max`.
+pub const LONG: Token = 1 << 30;
+
 pub fn encode(token: Token) -> String {
-    format!("{token},")
+    if token & LONG == 0 { format!("{token},") } else { format!("{token:0400},") }
 }
 
 /// Returns `None` for a value that no client can have written.

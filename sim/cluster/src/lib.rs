@@ -3,7 +3,7 @@
 //! [`run`] runs one seed. [`plan`] describes its faults as data, which [`shrink`] minimizes after a
 //! failure. The checks are in `checker/` (Raft's invariants, and seals), `history.rs`
 //! (linearizability), `changes.rs` (the change feed), `probes.rs`, `workloads/`, `balance.rs` (the
-//! places of replicas) and `archive/` (restores).
+//! places of replicas), `tiers.rs` (cold values) and `archive/` (restores).
 
 #![forbid(unsafe_code)]
 
@@ -35,6 +35,7 @@ pub mod run;
 pub mod shrink;
 mod sites;
 mod splits;
+mod tiers;
 mod workloads;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

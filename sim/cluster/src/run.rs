@@ -7,7 +7,8 @@ use crate::clients::{Traffic, read_all, watch, work};
 use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
 use crate::placement::Placement;
-use crate::plan::{Fault, NODES, PlacementFault, Profile, SPARES, Step, draw, sweep};
+use crate::plan::{Fault, NODES, PlacementFault, Profile, SPARES, Step, add_tiers, draw, sweep};
+use crate::tiers::{self, Limits};
 use crate::workloads::{Kind, Running};
 use crate::{balance, lock, members, probes, replicas, sites, splits};
 use squall_kvserver::config::ClusterConfig;
@@ -86,8 +87,12 @@ pub struct Report {
 
 /// Returns the faults of a seed.
 pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
-    let drawn =
-        || draw(options.profile, options.nodes, options.length, &mut Random::new(seed, "plan"));
+    let Options { profile, nodes, length, .. } = *options;
+    let drawn = || {
+        let mut steps = draw(profile, nodes, length, &mut Random::new(seed, "plan"));
+        add_tiers(&mut steps, profile, nodes, length, &mut Random::new(seed, "tiers"));
+        steps
+    };
     options.steps.clone().unwrap_or_else(drawn)
 }
 
@@ -198,6 +203,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         has_splits || steps.iter().any(|step| matches!(step.fault, Fault::Placement(_)));
     let placement = has_layout.then(|| Placement::draw(racks, &mut world.random("placement")));
     placement.iter().for_each(|placement| world.note(format!("{placement:?}")));
+    let limits = Limits::of(steps);
     const CLIENTS: usize = 6;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
@@ -206,7 +212,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         bootstrap,
         tuning,
         checker: Arc::default(),
-        traffic: Arc::new(Traffic::new(config, PASSWORD, has_splits)),
+        traffic: Arc::new(Traffic::new(config, PASSWORD, has_splits).with_tiers(limits.exist())),
+        limits,
         backups,
         faults_ended: AtomicBool::new(false),
         operator: Mutex::new(false),
@@ -226,6 +233,10 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     for member in &cluster.members {
         let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
         squall_hook::spawn(move || supervise(&cluster, &member));
+    }
+    for member in cluster.members.iter().filter(|_| cluster.limits.exist()) {
+        let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
+        squall_hook::spawn(move || tiers::count(&cluster, &member));
     }
     if has_splits {
         let cluster = Arc::clone(&cluster);
@@ -312,7 +323,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     world.heal_all();
     cluster.checker.set_cut(false);
     for member in &cluster.members {
-        member.host.set_disk_faults(DiskFaults::default());
+        member.set_disk_faults(DiskFaults::default());
         if !member.host.is_up() && !member.is_gone.load(Relaxed) {
             member.host.power_on();
         }

@@ -81,6 +81,19 @@ fn caches_stay_fresh_at_a_follower_with_a_slow_disk() {
     run_checked(4, &Options { length, steps: Some(steps), ..Options::default() });
 }
 
+/// The scenarios would also pass if no value were cold.
+#[test]
+#[ignore = "long: `make test-long`"]
+fn cold_values_are_read_and_repaired() {
+    let Scenario { steps, .. } = include_str!("../scenarios/rotten_values.txt").parse().unwrap();
+    let length = Duration::from_secs(22);
+    let Report { faults, .. } =
+        run_checked(1, &Options { length, steps: Some(steps), ..Options::default() });
+    for name in ["tier: cold read", "tier: restart for damage"] {
+        assert!(faults.contains_key(name), "{faults:?}");
+    }
+}
+
 #[test]
 fn five_nodes_run_as_well_as_three() {
     passes(4, &Options { nodes: 5, ..options(Profile::Swarm) });
@@ -123,7 +136,10 @@ scenarios! {
     chained;
     churn;
     clock_years_ahead;
+    clock_ahead_without_a_root;
     clocks;
+    cold_values;
+    cold_values_on_bad_disks;
     constrained_election;
     crashes_between_names;
     crash_in_a_first_split;
@@ -176,6 +192,7 @@ scenarios! {
     restart_in_a_joint_configuration;
     root_unreachable;
     rotten_disk;
+    rotten_values;
     served_while_away;
     single_server_change;
     site_switches;
@@ -186,5 +203,6 @@ scenarios! {
     stale_suffix;
     stop_while_cut_off;
     total_power_loss;
+    unreadable_values;
     wrong_removal;
 }

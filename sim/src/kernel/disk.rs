@@ -538,9 +538,18 @@ impl Disk {
         }
         let places: Vec<usize> = (0..50).map(|_| random.index(length)).collect();
         let at = places.iter().copied().find(|at| file.bytes[*at] != 0).unwrap_or(places[0]);
-        let bit = 1 << random.below(8);
-        file.bytes[at] ^= bit;
-        file.durable[at] ^= bit;
+        self.flip(inode, at, 1 << random.below(8))
+    }
+
+    /// Flips bits of one byte in the cache and on disk. Returns false if that is not durable.
+    pub(crate) fn flip(&mut self, inode: Inode, offset: usize, bits: u8) -> Result<bool> {
+        let file = self.file_mut(inode)?;
+        let Some((seen, durable)) = file.bytes.get_mut(offset).zip(file.durable.get_mut(offset))
+        else {
+            return Ok(false);
+        };
+        *seen ^= bits;
+        *durable ^= bits;
         Ok(true)
     }
 }

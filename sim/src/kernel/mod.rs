@@ -523,6 +523,11 @@ impl State {
         disk.pages(inode).map(|pages| pages.break_page(page)).is_ok()
     }
 
+    pub(crate) fn break_sector_at(&mut self, host: HostId, path: &[u8], offset: usize) -> bool {
+        let (disk, page) = (&mut self.hosts[host].disk, offset / cache::PAGE_BYTES);
+        disk.find(path).and_then(|inode| disk.pages(inode)).map(|it| it.break_page(page)).is_ok()
+    }
+
     /// Reads up to `length` bytes of a file, past the page cache if `direct`.
     pub(crate) fn read_file(
         &mut self,

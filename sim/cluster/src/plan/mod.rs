@@ -3,8 +3,11 @@
 //! A step is one line, such as `12.5s isolate leader for 3s`. [`Fault`] lists the syntax.
 
 mod placement;
+mod tiers;
 
 pub use self::placement::{PlacementFault, REPLICAS, Victims};
+pub use self::tiers::TierFault;
+pub(crate) use self::tiers::add_tiers;
 use core::fmt;
 use core::str::FromStr;
 use squall_sim::{Counted, Random};
@@ -122,6 +125,8 @@ pub enum Fault {
     Archive(ArchiveFault),
     /// A change of the places of replicas, or the loss of nodes.
     Placement(PlacementFault),
+    /// A limit on the values in memory, or damage to the others.
+    Tier(TierFault),
 }
 
 /// A fault of the backup process or its bucket, with its syntax in scenario files.
@@ -587,6 +592,7 @@ impl fmt::Display for Fault {
             SwitchSite => f.write_str("switch site"),
             Archive(fault) => fault.fmt(f),
             Placement(fault) => fault.fmt(f),
+            Tier(fault) => fault.fmt(f),
         }
     }
 }
@@ -673,6 +679,9 @@ fn parse_step(line: &str) -> Option<Step> {
     let at = parse_time(words[0])?;
     if let Some(fault) = placement::parse(&words[1..]) {
         return Some(Step { at, fault: Placement(fault) });
+    }
+    if let Some(fault) = tiers::parse(&words[1..]) {
+        return Some(Step { at, fault: Tier(fault) });
     }
     let fault = match words[1..] {
         [_, "archiver" | "bucket", ..] => Archive(parse_archive_fault(&words[1..])?),
