@@ -1,5 +1,6 @@
 //! What a node uses to keep cold values on disk; see `store/tier/`. None of it is replicated.
 
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::ControlFlow::{Break, Continue};
@@ -55,14 +56,15 @@ impl KvStateMachine {
         self.cold_values([batch].into_iter(), PIPELINE_BYTES_MAX as u64, CALL_BYTES_MAX)
     }
 
-    /// Takes no call after `calls_bytes_max`, and no value after `bytes_max`.
+    /// Returns each value once. It takes no call after `calls_bytes_max`, and no value after
+    /// `bytes_max`.
     fn cold_values<'a>(
         &self,
         batches: impl Iterator<Item = &'a Batch>,
         calls_bytes_max: u64,
         bytes_max: u64,
     ) -> Vec<ColdValue> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let (mut values, mut bytes, mut seen) = (Vec::new(), 0, BTreeSet::new());
         if self.store.tier_sizes().cold_bytes == 0 {
             return values;
         }
@@ -70,7 +72,7 @@ impl KvStateMachine {
             batches.flat_map(|batch| batch.calls.iter().map(move |call| (batch, call)))
         {
             self.find_cold_values(batch, call, &mut |value| {
-                if bytes <= bytes_max {
+                if bytes <= bytes_max && seen.insert(value.id()) {
                     bytes += value.bytes();
                     values.push(value);
                 }

@@ -70,6 +70,16 @@ impl Pipeline {
     }
 }
 
+/// Returns what a call counts for the cold values that it may change.
+#[inline(never)]
+fn bytes_for_values(call: &Call) -> usize {
+    if !call.is_query() && call.uses_values() {
+        BATCH_BYTES_MAX / BATCH_VALUE_WRITES_MAX
+    } else {
+        0
+    }
+}
+
 fn publishes(call: &Call) -> bool {
     call.spec.has(flag::PUBSUB)
 }
@@ -81,8 +91,8 @@ impl Connection<'_> {
         }
         // Monitors must see the commands of a script before the client's next one.
         let must_run_now = call.spec.has(flag::LUA) && self.front.shared.is_monitored();
-        if self.front.config.node.has_tier && !call.is_query() && call.uses_values() {
-            self.pipeline.bytes += BATCH_BYTES_MAX / BATCH_VALUE_WRITES_MAX;
+        if self.front.config.node.has_tier {
+            self.pipeline.bytes += bytes_for_values(&call);
         }
         self.pipeline.push(call);
         if self.pipeline.is_full() || must_run_now {

@@ -141,16 +141,20 @@ impl Cooler<'_> {
         }
     }
 
+    /// The only voter tries snapshots instead: one succeeds once the damaged key is deleted.
     fn hand_over(&mut self, replica: &Replica) {
-        let last = self.handed_over.get(&replica.group_id());
-        if replica.shared.has_other_voter()
-            && last.is_none_or(|at| at.elapsed() >= HAND_OVER_INTERVAL)
-        {
-            self.handed_over.insert(replica.group_id(), Instant::now());
-            let group = replica.shared.group.clone();
-            spawn_named(replica.shared.task_name("hand-over"), move || {
-                drop(group.transfer_leadership(None));
+        let (shared, last) = (&replica.shared, self.handed_over.get(&replica.group_id()));
+        if last.is_some_and(|at| at.elapsed() < HAND_OVER_INTERVAL) {
+            return;
+        }
+        self.handed_over.insert(replica.group_id(), Instant::now());
+        let group = shared.group.clone();
+        if shared.has_other_voter() {
+            spawn_named(shared.task_name("hand-over"), move || {
+                drop(group.transfer_leadership(None))
             });
+        } else {
+            group.schedule_snapshot();
         }
     }
 }

@@ -232,6 +232,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         }
         if let Some(offspring) = self.machine.take_offspring() {
             self.gauges.has_unsaved_children.store(true, Relaxed);
+            self.tier.iter_mut().for_each(|tier| tier.pass_files_on());
             // Only a node that stops has no keeper. Its next start applies the seal again.
             let _ = self.offspring.send(offspring);
         }

@@ -32,20 +32,16 @@ pub(super) fn finish_read(
     batch: &Arc<Batch>,
     served: Served,
 ) -> Result<Served, ExecuteFailure> {
-    let (Err(Unserved::Cold(read)), Some(tier)) = (&served, &shared.tier) else {
-        return Ok(served);
-    };
-    let _permit = tier.reads.acquire(&read.values);
+    let Some(tier) = &shared.tier else { return Ok(served) };
     let (mut served, mut fetched) = (served, Vec::new());
     for round in 1..=ROUNDS_MAX {
         let Err(Unserved::Cold(read)) = served else { break };
         let ColdRead { values, is_strict, now_ms, value_bytes_max } = *read;
-        match fetch(shared, &values) {
-            Ok(more) => fetched.extend(more),
-            Err(Unreadable) => return Ok(Err(Unserved::Unreadable)),
-        }
+        // After a failure the applier decides whether the store's own value is damaged.
+        let has_failed = fetch(tier, &values).map(|more| fetched.extend(more)).is_err();
         // A pipeline stops by itself before the first call whose values are missing.
-        let waits_for_disk = round == ROUNDS_MAX || (batch.may_postpone && !batch.has(flag::LUA));
+        let may_stop = batch.may_postpone && !batch.has(flag::LUA);
+        let waits_for_disk = has_failed || may_stop || round == ROUNDS_MAX;
         let batches = vec![Arc::clone(batch)];
         let query = Query {
             is_strict,
@@ -63,10 +59,9 @@ pub(super) fn finish_read(
     Ok(served)
 }
 
-fn fetch(shared: &Shared, values: &[ColdValue]) -> Result<Vec<Fetched>, Unreadable> {
-    fetch_all(values).inspect_err(|_| {
-        shared.group.read_at(0, Query { reports_damage: true, ..Query::barrier() }, drop);
-    })
+fn fetch(tier: &Tier, values: &[ColdValue]) -> Result<Vec<Fetched>, Unreadable> {
+    let _permit = (!values.is_empty()).then(|| tier.reads.acquire(values));
+    fetch_all(values)
 }
 
 /// Returns the failure of a request that needs a damaged value at the leader.
@@ -76,7 +71,8 @@ pub(super) fn unreadable(shared: &Shared) -> ExecuteFailure {
         return NO_LEADER;
     }
     ExecuteFailure::Refused(format!(
-        "{Unreadable}, and no other node has it: delete or overwrite the key, or restore a backup"
+        "{Unreadable}, and no other node has it: delete the key that the log names and run `kvctl \
+         compact` before any restart, or restore a backup"
     ))
 }
 
@@ -96,13 +92,7 @@ pub(super) fn prepare_writes<'a, 't>(
     let state = *shared.gauges.tier.lock();
     let reading = batches.clone().filter(|batch| batch.calls.iter().any(Call::uses_values));
     let reading = Vec::from_iter(reading.filter(|_| state.sizes.cold_bytes > 0).cloned());
-    let values = match reading.is_empty() {
-        true => Vec::new(),
-        false => visit(&shared.group, move |machine| {
-            machine.cold_values_of_writes(reading.iter().map(Arc::as_ref))
-        })
-        .ok_or(ExecuteFailure::Stopped)?,
-    };
+    let values = find_cold_values(shared, &reading)?;
     // Without snapshots no room returns, and a deletion may be what lets one succeed.
     let paced_flags = match state.is_damaged || shared.disks.is_own_short() {
         true => Shortage::Disk.refused_flags(),
@@ -116,9 +106,29 @@ pub(super) fn prepare_writes<'a, 't>(
         let bytes = own_bytes + values.iter().map(ColdValue::bytes).sum::<u64>();
         admitted = wait_for_turn(shared, tier, first, bytes)?;
     }
-    let _permit = (!values.is_empty()).then(|| tier.reads.acquire(&values));
-    let fetched = fetch(shared, &values).map_err(|Unreadable| unreadable(shared))?;
+    let fetched = match fetch(tier, &values) {
+        Ok(fetched) => fetched,
+        // The key may have changed during the wait, and its old file may be closed.
+        Err(Unreadable) => fetch(tier, &find_cold_values(shared, &reading)?).map_err(|_| {
+            shared.group.read_at(0, Query { reports_damage: true, ..Query::barrier() }, drop);
+            unreadable(shared)
+        })?,
+    };
     Ok(Prepared { _admitted: admitted, _fetched: fetched })
+}
+
+fn find_cold_values(
+    shared: &Shared,
+    writes: &[Arc<Batch>],
+) -> Result<Vec<ColdValue>, ExecuteFailure> {
+    if writes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let writes = writes.to_vec();
+    visit(&shared.group, move |machine| {
+        machine.cold_values_of_writes(writes.iter().map(Arc::as_ref))
+    })
+    .ok_or(ExecuteFailure::Stopped)
 }
 
 /// Returns `None` if a disk is full, so that the admission decides about each write.

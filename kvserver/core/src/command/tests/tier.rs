@@ -208,7 +208,8 @@ fn damaged_value_fails_what_needs_it_and_nothing_else() {
 fn fetched_values_spare_the_store_the_disk() {
     let [mut tiered, _] = filled();
     let disk = tiered.save(0);
-    for (line, count) in [("SINTER set missing", 1), ("RANGE - +", 1), ("SET string x GET", 1)] {
+    for (line, count) in [("SINTER set missing set", 1), ("RANGE - +", 1), ("SET string x GET", 1)]
+    {
         let values = tiered.machine.cold_values_of_read(&Batch::from(vec![words(line)]));
         let fetched = Vec::from_iter(values.iter().map(|value| value.fetch().unwrap()));
         values.iter().for_each(|value| drop(value.fetch()));

@@ -111,9 +111,10 @@ struct Indexed {
 impl Indexed {
     fn of(record: &Record, counts_names: bool) -> Self {
         let name_bytes = if counts_names { record.name_bytes() } else { 0 };
+        let (bytes, expiry_ms) = record.bytes_and_expiry();
         Self {
-            bytes: record.bytes() + name_bytes,
-            expiry_ms: record.expires_at_ms(),
+            bytes: bytes + name_bytes,
+            expiry_ms,
             field_expiry_ms: record.field_expiry_ms(),
             temperature: record.temperature(),
         }

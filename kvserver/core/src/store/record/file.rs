@@ -172,6 +172,11 @@ impl ColdValue {
         self.0.bytes()
     }
 
+    /// Identifies it among the values of its store.
+    pub(crate) fn id(&self) -> u64 {
+        self.0.value_version()
+    }
+
     /// Reads the value. While the result lives, the store finds the value without the disk.
     ///
     /// # Errors

@@ -49,8 +49,10 @@ const EXPIRY_BYTES: usize = 46;
 #[derive(Clone)]
 pub struct Record(Layout);
 
-/// Each variant has the position, so that it shares a word with the tag.
+/// Each variant has the position, so that it shares a word with the tag. The `repr` gives it one
+/// offset, so a search reads it without a branch.
 #[derive(Clone)]
+#[repr(u8)]
 enum Layout {
     /// The slice has the key, the expiry, the version and the value.
     Packed(Position, Type, ThinArc<(), u8>),
@@ -61,6 +63,8 @@ enum Layout {
     Warm(Position, Type, ThinArc<Warm, u8>),
     Cold(Position, Type, ThinArc<Cold, u8>),
 }
+
+const _: () = assert!(size_of::<Option<Record>>() == 16);
 
 /// Little-endian.
 type Position = [u8; POSITION_BITS as usize / 8];
@@ -350,6 +354,7 @@ impl Record {
     }
 
     /// Reads no cold value.
+    #[inline(never)]
     fn value_size(&self) -> ValueSize {
         match (self.saved(), &self.0) {
             (Some(saved), _) => saved.size(self.value_type()),
@@ -469,22 +474,32 @@ impl Record {
     /// Estimates the memory that the record takes in the store, the same on every replica. A cold
     /// value counts as if it were in memory.
     pub(crate) fn bytes(&self) -> u64 {
-        let key_bytes = self.key().len();
-        let allocations = match &self.0 {
-            Layout::Packed(_, _, record) => allocated(HEADER_BYTES + record.slice.len()),
-            _ => self.allocated_bytes(),
+        self.bytes_and_expiry().0
+    }
+
+    /// Returns [`Record::bytes`] and [`Record::expires_at_ms`], which each write needs twice.
+    #[inline]
+    pub(super) fn bytes_and_expiry(&self) -> (u64, Option<u64>) {
+        let (mut rest, allocations) = match &self.0 {
+            Layout::Packed(_, _, record) => {
+                (&record.slice, allocated(HEADER_BYTES + record.slice.len()))
+            }
+            _ => (self.encoded(), self.allocated_bytes()),
         };
+        let key_bytes = codec::take_slice(&mut rest).expect("`new` wrote a key").len();
+        let expiry_ms = codec::take_optional(&mut rest).expect("`new` wrote an expiry");
         // The key, its length, and a quarter for the unused space of leaves. It counts without an
         // index, too: any node may build one at any time.
         let key_index = key_bytes + 1 + key_bytes.min(PACKED_STRING_BYTES_MAX) / 4;
-        let expiry_index = match self.expires_at_ms() {
+        let expiry_index = match expiry_ms {
             Some(_) => EXPIRY_BYTES + allocated(HEADER_BYTES + key_bytes),
             None => 0,
         };
-        (PLACE_BYTES + allocations + key_index + expiry_index) as u64
+        ((PLACE_BYTES + allocations + key_index + expiry_index) as u64, expiry_ms)
     }
 
     /// Estimates the allocations of the record and its value.
+    #[inline(never)]
     fn allocated_bytes(&self) -> usize {
         let encoded_bytes = HEADER_BYTES + self.encoded().len();
         // A quarter more for the unused space of leaves, and for the inner nodes.
@@ -507,10 +522,8 @@ impl Record {
     /// Returns the size of the names of a stream's groups and consumers, which `bytes` omits.
     #[inline]
     pub(super) fn name_bytes(&self) -> u64 {
-        if self.value_type() != Type::Stream {
-            return 0;
-        }
-        if let ValueSize::Large(large) = self.value_size() { large.name_bytes as u64 } else { 0 }
+        let size = (self.value_type() == Type::Stream).then(|| self.value_size());
+        if let Some(ValueSize::Large(large)) = size { large.name_bytes as u64 } else { 0 }
     }
 
     /// Returns what is compared and shown: all but the position and the layout.

@@ -55,6 +55,11 @@ impl ReplicaTier {
         Self { tier, state, saving: None, files: Vec::new(), fetched: Vec::new() }
     }
 
+    /// Follows a split. The children may need any of the files, so none is superseded.
+    pub fn pass_files_on(&mut self) {
+        self.files.clear();
+    }
+
     /// Records that a request has met a damaged value.
     pub fn note_damage(&mut self) {
         self.state.is_damaged = true;

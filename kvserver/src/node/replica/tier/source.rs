@@ -88,7 +88,7 @@ impl Default for ReadLimit {
 }
 
 impl ReadLimit {
-    /// Waits for room to read `values`. The caller must not hold another permit.
+    /// Waits for room to read `values`.
     pub fn acquire(&self, values: &[ColdValue]) -> Option<SemaphorePermit<'_>> {
         let bytes = values.iter().map(ColdValue::bytes).sum::<u64>() as usize;
         let readers_bytes = values.len().min(READERS_MAX) * READER_BYTES;
