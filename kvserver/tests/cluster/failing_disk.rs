@@ -29,11 +29,11 @@ fn can_trace() -> bool {
 /// Starts a node whose `calls` on `file` fail with EIO from the `first` on.
 fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first: u32) {
     let (trace, inject) =
-        (format!("--trace={calls}"), format!("--inject={calls}:error=EIO:when={first}+"));
-    cluster.start_node_under(
-        id,
-        &["strace", "-Dfqq", "-o/dev/null", "-P", file.to_str().unwrap(), &trace, &inject],
-    );
+        (format!("--trace=mmap,{calls}"), format!("--inject={calls}:error=EIO:when={first}+"));
+    let failing = ["strace", "-Dfqq", "-o/dev/null", "-P", file.to_str().unwrap(), &trace, &inject];
+    // strace cannot fail the reads in an io_uring, so the node must not get one.
+    let without_ring = ["-P", "anon_inode:[io_uring]", "--inject=mmap:error=ENOMEM"];
+    cluster.start_node_under(id, &[&failing[..], &without_ring].concat());
 }
 
 #[test]
