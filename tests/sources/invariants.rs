@@ -94,6 +94,8 @@ fn the_server_is_plain_blocking_rust() {
         let scanned = sources(folder);
         report(folder, &scanned, 3);
         for (path, code) in &scanned {
+            // A test gives strace the kernel's name of a ring, which is no use of one.
+            let code = &code.replace("\"anon_inode:[io_uring]\"", "");
             let words = words(code);
             for banned in EVENT_LOOPS {
                 assert!(!words.contains(banned), "{}: `{banned}`", path.display());
