@@ -36,7 +36,7 @@ const YCSB: [(&str, u8); 3] = [("C", 0), ("B", 5), ("A", 50)];
 #[derive(clap::Args)]
 #[command(after_help = "\
 Only the node with the tier and Kvrocks have the limit. The run needs 3 times --data of free memory
-and 7 times of disk space. A missed goal does not change the exit code.
+and 7 times of disk space.
 
 Examples:
   tier_bench figures --before OLD/kvserver --kvrocks DIR/bin/kvrocks --renew perf/tiers.md
@@ -144,14 +144,6 @@ struct Sample {
 struct Ratio {
     what: String,
     measured: Summary,
-    goal: Option<Goal>,
-}
-
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Goal {
-    AtLeast(f64),
-    AtMost(f64),
 }
 
 struct Benchmark<'a> {
@@ -290,7 +282,7 @@ impl Benchmark<'_> {
         if arguments.wants(Experiment::Hot) {
             let [tier, memory] = self.compare("hot reads", [(Tier, hot), (Memory, hot)])?;
             let what = "hot reads ÷ all in memory";
-            self.judge(what, Some(Goal::AtLeast(0.9)), ratio(&tier.0, &memory.0));
+            self.add_ratio(what, ratio(&tier.0, &memory.0));
         }
         if arguments.wants(Experiment::Latency) {
             let alone = Load { clients: LATENCY_CLIENTS, ..hot };
@@ -299,15 +291,15 @@ impl Benchmark<'_> {
             let [a, b, c, d] =
                 self.compare(&format!("hot reads, {LATENCY_CLIENTS} clients"), cases)?;
             let what = "p99 of hot reads during cold reads ÷ without";
-            self.judge(what, Some(Goal::AtMost(2.0)), ratio(&b.1, &a.1));
-            self.judge("the same with all in memory", None, ratio(&d.1, &c.1));
+            self.add_ratio(what, ratio(&b.1, &a.1));
+            self.add_ratio("the same with all in memory", ratio(&d.1, &c.1));
         }
         if arguments.wants(Experiment::Cold) {
             let cases = [Tier, Memory, Contender::Disk].map(|who| (who, all));
             let [tier, memory, disk] = self.compare("uniform reads", cases)?;
             let lower = Vec::from_iter(memory.0.iter().zip(disk.0).map(|(a, b)| a.min(b)));
             let what = "uniform cold reads ÷ the lower of disk and memory";
-            self.judge(what, Some(Goal::AtLeast(0.5)), ratio(&tier.0, &lower));
+            self.add_ratio(what, ratio(&tier.0, &lower));
         }
         self.memory("after the reads")?;
         if self.cluster(Before).is_some() {
@@ -315,7 +307,7 @@ impl Benchmark<'_> {
                 let cases = [Memory, Before].map(|who| (who, Load { put_percent, ..all }));
                 let [now, before] = self.compare(&format!("tier disabled: {name}"), cases)?;
                 let what = format!("tier disabled ÷ before: {name}");
-                self.judge(&what, Some(Goal::AtLeast(0.98)), ratio(&now.0, &before.0));
+                self.add_ratio(&what, ratio(&now.0, &before.0));
             }
             self.clusters.retain(|(who, _)| *who != Before);
         }
@@ -334,7 +326,7 @@ impl Benchmark<'_> {
                     (format!("YCSB {name}, {keys}"), Load { put_percent, is_zipfian, ..all });
                 let cases = [Contender::Tier, peer, Contender::Memory].map(|who| (who, load));
                 let [tier, other, _] = self.compare(&title, cases)?;
-                self.judge(&format!("{title} ÷ {}", peer.label()), None, ratio(&tier.0, &other.0));
+                self.add_ratio(&format!("{title} ÷ {}", peer.label()), ratio(&tier.0, &other.0));
             }
         }
         Ok(())
@@ -350,12 +342,12 @@ impl Benchmark<'_> {
             self.figures.push((format!("tier: cold bytes {when}, %"), percent));
         }
         let share = summarize(&[resident / self.data.bytes() as f64]);
-        self.judge(&format!("resident memory ÷ data, {when}"), Some(Goal::AtMost(0.25)), share);
+        self.add_ratio(&format!("resident memory ÷ data, {when}"), share);
         Ok(())
     }
 
-    fn judge(&mut self, what: &str, goal: Option<Goal>, measured: Option<Summary>) {
-        self.ratios.extend(measured.map(|measured| Ratio { what: what.into(), measured, goal }));
+    fn add_ratio(&mut self, what: &str, measured: Option<Summary>) {
+        self.ratios.extend(measured.map(|measured| Ratio { what: what.into(), measured }));
     }
 
     /// Measures the cases in turn. Returns the rates and the p99 of each one's rounds.
@@ -459,16 +451,8 @@ impl Benchmark<'_> {
             ("partitions", common.partitions.to_string()),
             ("rounds of a load", format!("{rounds} of {seconds:?}")),
         ];
-        let ratio = |Ratio { what, measured, goal }: &Ratio| {
-            let word = |is_met| if is_met { "met" } else { "missed" };
-            let (goal, verdict) = match *goal {
-                Some(Goal::AtLeast(limit)) => {
-                    (format!("≥ {limit}"), word(measured.median >= limit))
-                }
-                Some(Goal::AtMost(limit)) => (format!("≤ {limit}"), word(measured.median <= limit)),
-                None => ("-".into(), ""),
-            };
-            vec![what.clone(), number(measured.median), measured.range(), goal, verdict.into()]
+        let ratio = |Ratio { what, measured }: &Ratio| {
+            vec![what.clone(), number(measured.median), measured.range()]
         };
         let load = |title: &str, result: &Rounds<Sample>| {
             let median = |figure: fn(&Sample) -> Option<f64>| {
@@ -489,7 +473,7 @@ impl Benchmark<'_> {
         let figures = self.figures.iter().map(|(what, value)| vec![what.clone(), number(*value)]);
         [
             Table::new(&["the run", ""], run.map(|(what, value)| vec![what.into(), value])),
-            Table::new(&["ratio", "median", "min-max", "goal", ""], self.ratios.iter().map(ratio)),
+            Table::new(&["ratio", "median", "min-max"], self.ratios.iter().map(ratio)),
             Table::new(
                 &["load", "requests/s", "p99, ms", "hits, %", "snapshots, MiB", "refused"],
                 loads,
