@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What a server in blocking style is made of.
-const SERVER: [&str; 5] = ["rpc", "raft", "archive", "client", "kvserver"];
+const SERVER: [&str; 5] = ["rpc", "raft", "kvserver", "kvserver/archive", "kvserver/client"];
 /// Where `unsafe` may be written.
 const RUNTIME: [&str; 3] = ["fiber", "iomanager", "hook"];
 /// What rpc, raft and kvserver may neither name in their code nor depend on, directly or through
@@ -219,8 +219,8 @@ fn the_core_of_raft_has_no_std() {
 
 #[test]
 fn the_balancer_has_no_std() {
-    assert!(read(&root().join("balancer/src/lib.rs")).contains("\n#![no_std]\n"));
-    assert!(!read(&root().join("balancer/Cargo.toml")).contains("dependencies"));
+    assert!(read(&root().join("kvserver/balancer/src/lib.rs")).contains("\n#![no_std]\n"));
+    assert!(!read(&root().join("kvserver/balancer/Cargo.toml")).contains("dependencies"));
 }
 
 #[test]

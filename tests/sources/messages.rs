@@ -8,26 +8,26 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
 const FOLDERS: [&str; 20] = [
-    "api/src",
-    "archive/src",
-    "balancer/src",
-    "client/src",
     "doctor/src",
     "fiber/src",
-    "health/src",
     "hook/c/src",
     "hook/fiberize/src",
     "hook/src",
     "hook/world/src",
     "iomanager/src",
+    "kvserver/api/src",
+    "kvserver/archive/src",
+    "kvserver/balancer/src",
+    "kvserver/client/src",
     "kvserver/core/src",
+    "kvserver/health/src",
+    "kvserver/rdb/src",
+    "kvserver/resp/src",
+    "kvserver/script/src",
     "kvserver/src",
     "raft/core/src",
     "raft/src",
-    "rdb/src",
-    "resp/src",
     "rpc/src",
-    "script/src",
 ];
 
 /// Whether a format string has a placeholder such as `{:?}`, `{time:.1?}` or `{0:#?}`.

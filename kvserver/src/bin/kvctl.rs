@@ -1,4 +1,4 @@
-//! The `kvctl` executable: `client/src/kvctl/`, plus the command table and the store.
+//! The `kvctl` executable: `kvserver/client/src/kvctl/`, plus the command table and the store.
 
 #![forbid(unsafe_code)]
 

@@ -114,7 +114,7 @@ await test("every text has its Chinese", () => {
     [],
   );
   const withoutValues = (text) => text.replace(/\{\w*\}/g, "{}");
-  const balancer = withoutValues(read("../../../../../../balancer/src/display.rs"));
+  const balancer = withoutValues(read("../../../../../balancer/src/display.rs"));
   const sentences = new Function(`${read("chinese.js")} return CHINESE_OF_BALANCER`)();
   for (const text of Object.keys(sentences))
     assert(balancer.includes(`"${withoutValues(text)}"`), `the balancer no longer says: ${text}`);

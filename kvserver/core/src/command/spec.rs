@@ -180,7 +180,7 @@ mod tests {
         assert!(
             added == ADDED_AT_LEVEL,
             "the commands of a feature level have changed. If no release has that level (see \
-             LEVEL in api/src/features.rs), set ADDED_AT_LEVEL in spec.rs to\n&{added:?}\n\
+             LEVEL in kvserver/api/src/features.rs), set ADDED_AT_LEVEL in spec.rs to\n&{added:?}\n\
              Otherwise raise features::LEVEL, and give the new row in table.rs that level."
         );
     }

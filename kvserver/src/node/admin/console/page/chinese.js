@@ -302,7 +302,7 @@ const CHINESE = {
   "Partitions on nodes": "分区在节点上的分布",
 };
 
-/** The same for the sentences of balancer/src/display.rs. @type {Record<string, string>} */
+/** The same for the sentences of kvserver/balancer/src/display.rs. @type {Record<string, string>} */
 const CHINESE_OF_BALANCER = {
   "split database {0} into {1} partitions": "将数据库 {0} 分裂为 {1} 个分区",
   "node {0} is lost": "节点 {0} 已丢失",
