@@ -227,7 +227,7 @@ fn cluster_before_its_upgrade_takes_all_but_arrays() {
     let mut old = Cluster::prepare_to_grow(1, 1, &["feature_level_max=5"]);
     old.start_all();
     fs::write(backup_file(&old), backup).unwrap();
-    assert_prints(&old, "", 2, "an array needs the cluster's upgrade first");
+    assert_prints(&old, "", 2, "upgrade the cluster before you restore an array");
     assert_eq!(old.redis(1).run("KEYS *;XLEN stream"), "[stream], 1");
 }
 

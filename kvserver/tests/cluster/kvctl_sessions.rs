@@ -102,7 +102,7 @@ fn url_names_the_server_the_user_and_the_database() {
         assert!(code == 2 && messages.contains("NOPERM"), "{messages}");
     }
     let (code, _, messages) = finish(&mut command(ann, "status"), b"");
-    assert!(code == 2 && messages.contains("needs the nodes' file"), "{messages}");
+    assert!(code == 2 && messages.contains("needs the cluster's configuration file"), "{messages}");
 
     for line in [
         format!("--url redis://ann:hunter2@{address} get a"),

@@ -154,14 +154,14 @@ fn cluster_grows_and_shrinks_by_command() {
 
     operator.ok("balance pause");
     let added = add_fourth(&cluster);
-    assert!(added.contains("data follow after `kvctl balance resume`"), "{added}");
+    assert!(added.contains("move to it after `kvctl balance resume`"), "{added}");
     eventually("the plan has moves to the new node", || {
         let steps = operator.json("balance plan")["steps"].clone();
         let is_move = |step: &Value| step["kind"] == "move" && step["to"] == 4;
         steps.as_array()?.iter().any(is_move).then_some(())
     });
     operator.says("balance plan", "to node 4");
-    operator.fails("balance wait --timeout 1", "can do no more: the balancer is paused");
+    operator.fails("balance wait --timeout 1", "is blocked: the balancer is paused");
     assert_eq!(operator.nodes("replicas"), json!([4, 4, 4, 0]));
     operator.assert_replicas(3);
 
@@ -268,7 +268,7 @@ fn settings_place_the_replicas_and_a_forgotten_node_is_replaced() {
     cluster.signal(1, Signal::SIGSTOP);
     operator.says("node forget 1", "Node 1 is removed");
     cluster.kill_node(1);
-    operator.says("node forget 1", "Node 1 is no member");
+    operator.says("node forget 1", "Node 1 is not a member");
     operator.ok("balance wait");
     assert_eq!(operator.nodes("replicas"), json!([3, 3, 3]));
     operator.assert_replicas(3);

@@ -89,7 +89,7 @@ fn members_are_added_replaced_and_removed_in_every_partition() {
     wait_for_voters(&cluster, &[1, 2, 3, 4]);
 
     let note = cluster.kvctl_ok(&["transfer", "4"]);
-    assert!(note.contains("only the root's leader"), "{note}");
+    assert!(note.contains("only the root group's leader"), "{note}");
     cluster.kvctl_ok(&["member", "remove", "4"]);
     assert_eq!(cluster.wait_for_node(4).code(), Some(3));
     assert_members(&cluster, &[1, 2, 3], &[]);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use super::admin::{compact, log_level, members, partitions, placement, site, snapshot, wal};
 use super::data::{exec, keys, list, watch};
@@ -10,7 +10,30 @@ use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
 use super::{backup, bench, export, import};
 
+/// The headings in the list of subcommands, each with the first variant of [`Action`] below it.
+/// `packaging/manual` recognizes a heading by its first word.
+const GROUPS: [(&str, &str); 5] = [
+    ("Commands for keys and values:", "put"),
+    ("Commands for monitoring and troubleshooting:", "status"),
+    ("Commands for nodes, partitions and rebalancing:", "node"),
+    ("Commands for backups and migration:", "backup"),
+    ("Commands for maintenance and setup:", "compact"),
+];
+
 const AFTER_HELP: &str = "\
+Tasks:
+  Add a node                  kvctl member add 4 10.0.0.4:7001
+  Decommission a node         kvctl node drain 2 --wait && kvctl node forget 2
+  Remove a dead node          kvctl node forget 2
+  Shard a database            kvctl database split 0 --into 8
+  Watch rebalancing           kvctl balance wait
+  Back up continuously        kvctl backup run --to s3://bucket/shop
+  Point-in-time recovery      kvctl backup --help
+  Save a one-off backup       kvctl snapshot save monday.snap
+  Restore to a new cluster    kvctl snapshot restore --help
+  Migrate from Redis          kvctl import --from redis.example:6379
+  Recover from quorum loss    kvserver recover --help
+
 Examples:
   kvctl put greeting hello               kvctl get greeting
   kvctl append greeting ' world'         kvctl del greeting
@@ -18,28 +41,34 @@ Examples:
   kvctl list user: --values              kvctl watch --prefix user:
   kvctl bench --clients 64 --seconds 10  kvctl -f test.conf status
   kvctl exec INCR counter                kvctl shell
-  kvctl member list                      kvctl member add 4 10.0.0.4:7001
+  kvctl member list                      kvctl node list
   kvctl member promote 4                 kvctl transfer 4
   kvctl latency                          kvctl trace SET greeting hello
   kvctl slowlog --count 20               kvctl status --wait
   kvctl doctor                           kvctl status --since 30d
-  kvctl snapshot save monday.snap        kvctl snapshot restore --help
-  kvctl backup run --to s3://bucket/shop kvctl backup --help
-  kvctl database split 0 --into 8        kvctl partition list
-  kvctl node list                        kvctl node drain 2 --wait
-  kvctl balance plan                     kvctl partition move 3 --from 1 --to 4
+  kvctl partition list                   kvctl partition move 3 --from 1 --to 4
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
-With the nodes' file, writes are applied exactly once, even across failovers. With --url, --user or
---db, a write is sent once, and kvctl reports it if the outcome is unknown.
-Values go to standard output unchanged, messages to standard error.
-Exit codes: 0 done; 1 no such key, condition not met, nodes differ, or file damaged; 2 failed.";
+Terms:
+  partition     A shard: a part of the keys. A cluster has none until `kvctl database split`.
+  replica       One node's copy of the data, or of a partition. The leader's copy counts, too.
+  leader        The replica that accepts writes, like a Redis primary. The voters elect it.
+  voter         A replica that votes in elections and acknowledges writes. A learner does neither.
+  quorum        A majority of the voters, such as 2 of 3. Elections and writes need a quorum.
+  Raft group    A leader and the other replicas of the same data. Each partition is one.
+  root group    The first Raft group. After a split it has no keys, only the cluster's metadata.
+  log entry     A numbered record in a Raft group's log of writes, which is like Redis's AOF.
 
-/// Reads and writes keys of a Squall cluster, watches them, shows its status, and measures it.
+When kvctl connects with the configuration file, each write is applied exactly once, even across
+failovers. With --url, --user or --db, kvctl sends a write once, and reports an unknown outcome.
+Values go to standard output unchanged, messages to standard error.
+Exit codes: 0 done; 1 no such key, condition not met, replicas differ, or file damaged; 2 failed.";
+
+/// Reads and writes the keys of a Squall cluster, and monitors, scales and backs up the cluster.
 #[derive(Parser)]
 #[command(name = "kvctl", version, after_help = AFTER_HELP)]
 pub struct Arguments {
-    /// The configuration file. By default cluster.conf in ./squall-data or /etc/squall.
+    /// The cluster's configuration file. By default cluster.conf in ./squall-data or /etc/squall.
     #[arg(short, long = "config", value_name = "FILE", global = true)]
     pub file: Option<PathBuf>,
     /// Give up after this many seconds.
@@ -54,85 +83,121 @@ pub struct Arguments {
     pub action: Action,
 }
 
+impl Arguments {
+    /// Returns the parser with the headings of [`GROUPS`] in its help. clap has no headings for
+    /// subcommands, so this inserts them into the list that clap has rendered.
+    pub fn command_with_groups() -> clap::Command {
+        let mut help = Self::command().render_help().to_string().replacen("\nCommands:\n", "", 1);
+        for (heading, first) in GROUPS {
+            if let Some(line_end) = help.find(&format!("\n  {first} ")) {
+                help.insert_str(line_end, &format!("\n\n{heading}"));
+            }
+        }
+        Self::command().override_help(help)
+    }
+}
+
 #[derive(Subcommand)]
 pub enum Action {
-    /// Set a key, always or under a condition.
+    /// Set a key, optionally with an expiry or a condition.
     #[command(visible_alias = "set")]
     Put(keys::Put),
     /// Print the value of a key.
     Get(keys::Get),
-    /// Append to the value of a key; prints the new length.
+    /// Append to the value of a key, and print the new length.
     Append(keys::Append),
-    /// Delete a key, always or under a condition.
+    /// Delete a key, optionally only if it has a given value or version.
     Del(keys::Del),
-    /// List keys in the order of their bytes.
+    /// List keys in lexicographic order.
     List(list::List),
-    /// Execute a Redis command and print its reply.
+    /// Run any Redis command and print its reply.
     Exec(exec::Exec),
-    /// Print the changes of a key or a prefix as they happen.
+    /// Print changes to a key, or to all keys with a prefix, as they happen.
     Watch(watch::Watch),
-    /// Type commands at a prompt, with a history.
+    /// Open an interactive prompt with a history, like redis-cli.
     Shell,
-    /// Generate load, and measure throughput and latency.
-    Bench(bench::Bench),
-    /// Show every node: its role, term and progress.
+
+    /// Show each node's role, election term and replication progress.
     Status(status::Status),
-    /// Examine the cluster, and say what would help.
+    /// Check the cluster's health, and suggest a fix for each problem.
     Doctor(doctor::Doctor),
-    /// Show the latency of writes, stage by stage.
+    /// Check that replicas are consistent: compare their checksums at the same log entry.
+    Check,
+    /// Show the latency of writes, broken down by stage.
     Latency,
-    /// Show recent slow requests, with the time of each stage.
+    /// Show recent slow requests, with the time spent in each stage.
     Slowlog(slowlog::Slowlog),
-    /// Execute a Redis command, and show its timeline on every node.
+    /// Run a Redis write command, and show its timeline on every node.
     Trace(trace::Trace),
-    /// List or change the members.
-    #[command(subcommand)]
+    /// Run a benchmark: generate load, and measure throughput and latency.
+    Bench(bench::Bench),
+
+    /// List nodes, set a node's rack or weight, or decommission (drain and remove) a node.
+    #[command(subcommand, after_help = placement::NODE_HELP)]
+    Node(placement::Node),
+    /// Add a node to the cluster, promote it to a voter, or list or remove members.
+    #[command(subcommand, after_help = members::HELP)]
     Member(members::Member),
-    /// Transfer leadership to a node, by default to the most up-to-date one.
+    /// Transfer leadership to another node: a planned failover.
     Transfer(members::Transfer),
-    /// Show the sites, add a standby site, or switch to it.
+    /// Show the sites (data centers), add a standby site, or switch over to it.
     #[command(subcommand)]
     Site(site::Site),
-    /// Show the databases, split one into partitions, or set their numbers of replicas.
+    /// List databases, split (shard) one into partitions, or set the replication factor.
     #[command(subcommand)]
     Database(partitions::Database),
-    /// Show the partitions, find that of a key, or move a replica.
+    /// List partitions, find the partition of a key, or move a replica to another node.
     #[command(subcommand)]
     Partition(partitions::Partition),
-    /// Show what each node holds, set its rack or weight, empty it, or give it up.
-    #[command(subcommand)]
-    Node(placement::Node),
-    /// Show, pause or await the moves by which the cluster spreads its replicas.
+    /// Show, pause, resume or wait for automatic rebalancing and re-replication.
     #[command(subcommand, after_help = placement::BALANCE_HELP)]
     Balance(placement::Balance),
-    /// Compare the checksums of all replicas at the same log entry.
-    Check,
-    /// Save, verify or restore a backup.
-    #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    /// Back up continuously, and restore any moment.
+
+    /// Run continuous backups, and restore from them (point-in-time recovery).
     #[command(subcommand, after_help = backup::HELP)]
     Backup(backup::Subcommands),
-    /// Import an RDB file, or follow a running Redis and switch over.
+    /// Save or verify a one-off backup file, or create a new cluster from a backup file.
+    #[command(subcommand, after_help = snapshot::HELP)]
+    Snapshot(snapshot::Snapshot),
+    /// Migrate from Redis: load an RDB or AOF file, or replicate a live server.
     Import(import::Import),
-    /// Write all data as an RDB file that Redis loads.
+    /// Migrate to Redis: write an RDB file, or replicate to a live server.
     Export(export::Export),
+
+    /// Take a snapshot and compact the log now, like BGREWRITEAOF.
     Compact(compact::Compact),
+    /// Show or change the log level of running nodes.
     LogLevel(log_level::LogLevel),
-    /// Inspect a stopped node's files.
+    /// Inspect or verify the write-ahead log and snapshots of a stopped node.
     #[command(subcommand)]
     Wal(wal::Wal),
-    /// Print a completion script for a shell.
+    /// Print a tab completion script for a shell.
     Completions {
-        /// The shell to complete for.
+        /// The shell that will load the script.
         shell: clap_complete::Shell,
     },
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn no_option_of_a_subcommand_hides_a_global_one() {
-        <super::Arguments as clap::CommandFactory>::command().debug_assert();
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn help_lists_every_subcommand_below_a_heading() {
+        let help = Arguments::command_with_groups().render_help().to_string();
+        let groups: Vec<_> = help.split("\n\n").filter(|it| it.starts_with("Commands")).collect();
+        let headings = groups.iter().filter_map(|group| group.lines().next());
+        assert!(headings.eq(GROUPS.map(|(heading, _)| heading)), "{help}");
+
+        let rows = groups.iter().flat_map(|group| group.lines().skip(1));
+        let listed = rows.filter_map(|row| row.split_whitespace().next());
+        let command = Arguments::command();
+        let names = command.get_subcommands().map(clap::Command::get_name);
+        assert!(listed.eq(names.chain(["help"])), "{help}");
     }
 }

@@ -51,7 +51,7 @@ impl Cluster {
     pub fn execute(&self, command: Command) -> Result<Reply> {
         let read_only = match self.server.find_command(&command) {
             Ok((name, CommandKind::Connection)) => {
-                bail!("'{name}' concerns a connection; `kvctl exec` runs it")
+                bail!("'{name}' applies to one connection; run it with `kvctl exec`")
             }
             Ok((_, kind)) => kind == CommandKind::Read,
             Err(reply) => return Ok(reply),
@@ -96,7 +96,7 @@ impl Cluster {
         if let AdminError::NoLeader { last, .. } = error
             && is_refusal(last)
         {
-            let warn = || eprintln!("kvctl: the nodes refuse this file: {last}");
+            let warn = || eprintln!("kvctl: the nodes refuse this configuration file: {last}");
             self.refusal_warning.call_once(warn);
         }
     }

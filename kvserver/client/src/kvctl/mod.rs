@@ -37,6 +37,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::ensure;
+use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand};
 use clap::{CommandFactory, Parser};
 use squall_archive::ArchiveError;
 
@@ -67,11 +68,11 @@ const FAILED: u8 = 2;
 const LOG_FILTER: &str =
     "error,squall_archive=info,squall_client::kvctl::backup=info,squall_kvserver::archived=info";
 
-const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes; if it is lost for good, see \
-    `kvserver recover --help`";
+const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes to restore the quorum; if they \
+    are permanently lost, see `kvserver recover --help`";
 
-const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it needs the nodes' \
-    file: name that with -f, in place of --url";
+const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it needs the cluster's \
+    configuration file: pass that with -f instead of --url";
 
 /// Runs `kvctl` with the arguments of this process.
 pub fn main(server: &'static dyn Server) -> ExitCode {
@@ -94,6 +95,10 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
 /// As `Arguments::parse`, but its errors do not repeat a misplaced URL, which may have a password.
 fn parse_arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
+        if matches!(error.kind(), DisplayHelp | DisplayHelpOnMissingArgumentOrSubcommand) {
+            // Prints the help and exits. Other runs do not pay for rendering the groups.
+            Arguments::command_with_groups().get_matches();
+        }
         let has = |word: &str| std::env::args_os().any(|argument| argument == word);
         if error.kind() == clap::error::ErrorKind::MissingRequiredArgument
             && has("backup")

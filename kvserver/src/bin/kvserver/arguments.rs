@@ -12,12 +12,12 @@ const AFTER_HELP: &str = "\
 Examples:
   kvserver                                   three nodes on this machine, data in ./squall-data
   kvserver -f test.conf                      the nodes of test.conf that are on this machine
-  kvserver -f test.conf -n 5                 the same; a missing file is written, with five nodes
+  kvserver -f test.conf -n 5                 the same; creates a missing test.conf with five nodes
   kvserver -f test.conf --id 1               only node 1 (node0 in the file)
   kvserver -f test.conf --id 4 --join        a new node; then run `kvctl member add 4`
-  kvserver check-config test.conf            the effective settings, and what is wrong
+  kvserver check-config test.conf            the effective settings, and any errors
   kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
-  kvserver recover --help                    what to do if a majority of the nodes is lost
+  kvserver recover --help                    disaster recovery after a permanent loss of quorum
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
   kvctl status                               each node's role and progress
@@ -45,7 +45,7 @@ pub struct Arguments {
     /// The same as -f FILE.
     #[arg(conflicts_with = "file", value_name = "FILE")]
     pub bare_file: Option<PathBuf>,
-    /// Write the configuration file with this many nodes if it is missing.
+    /// If the configuration file does not exist, create it with this many nodes.
     #[arg(short, value_name = "NODES")]
     pub n: Option<usize>,
     #[command(flatten)]
@@ -55,16 +55,16 @@ pub struct Arguments {
 /// Each of these selects a single node.
 #[derive(Args, Default, PartialEq)]
 pub struct NodeArguments {
-    /// Run only this node. Ids count from 1: node 1 is node0 in the file. By default the node that
-    /// has an address of this host.
+    /// Run only this node. Ids count from 1: node 1 is node0 in the configuration file. By default
+    /// the node whose address belongs to this host.
     #[arg(long)]
     pub id: Option<u64>,
     /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
-    /// bootstrapping a new one. The cluster's id comes from the file or a running node.
+    /// bootstrapping a new one. The cluster's id comes from the configuration file or a running
+    /// node.
     #[arg(long)]
     pub join: bool,
-    /// Worker threads that run the node's fibers. By default one for each partition, as far as
-    /// the machine has cores.
+    /// The number of worker threads. By default one per partition, up to the number of CPU cores.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub workers: Option<u16>,
     /// Stop when standard input closes, so that the node cannot outlive its supervisor.
@@ -76,30 +76,31 @@ pub struct NodeArguments {
 pub enum Action {
     /// Run a cluster on this machine: one process per node, restarted if it fails.
     Cluster {
-        /// Write the configuration file with this many nodes if it is missing. By default 3.
+        /// If the configuration file does not exist, create it with this many nodes. By default 3.
         #[arg(short, value_name = "NODES")]
         n: Option<usize>,
     },
     /// Run one node in the foreground.
     Node(NodeArguments),
-    /// Check that a node has caught up with a leader; exit code 1 if not.
+    /// Readiness check: test that a node has caught up with a leader; exit code 1 if not.
     ///
     /// Without -f, reads cluster.conf in the data directory or in /etc/squall.
     Health {
-        /// The node's id. By default the node that has an address of this host.
+        /// The node's id. By default the node whose address belongs to this host.
         #[arg(long)]
         id: Option<u64>,
-        /// Also fail for a learner, which does not count towards the majority.
+        /// Also fail if the node is a learner: a non-voting node that does not count towards
+        /// quorum.
         #[arg(long)]
         voter: bool,
     },
-    /// Print the effective settings of a configuration file, and all that is wrong with it.
+    /// Validate a configuration file: print its effective settings, errors and warnings.
     CheckConfig(CheckConfig),
-    /// Make a new cluster from the data of one stopped node, if the old one cannot run again.
+    /// Disaster recovery: create a new cluster from a surviving node's data after quorum is lost.
     Recover(recover::Recover),
-    /// Print a completion script for a shell.
+    /// Print a tab completion script for a shell.
     Completions {
-        /// The shell to complete for.
+        /// The shell that will load the script.
         shell: clap_complete::Shell,
     },
 }

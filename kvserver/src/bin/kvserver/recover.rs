@@ -16,48 +16,51 @@ use crate::takeover::Takeover;
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 const AFTER_HELP: &str = "\
-Use it if a majority of the nodes is lost for good, as with the active one of two sites, or if a log
-entry stops every node that applies it. If the nodes can return, start them instead: that loses
-nothing.
+Use this command if the quorum (a majority of the nodes) is permanently lost, for example with the
+active site of a two-site cluster, or if a log entry crashes every node that applies it. If the
+nodes can be restarted, do that instead: it loses no data.
 
-The old directory is only read. The new cluster lacks the acknowledged writes that this node had not
-received, and may have writes whose clients got an error.
+The command does not change the old data directory. The new cluster lacks any acknowledged writes
+that the surviving node had not received, and may have writes whose clients got an error.
 
-  1. Stop all old nodes, and keep them stopped: an old majority would serve beside the new cluster.
+  1. Stop all old nodes, and keep them stopped: with a quorum, the old cluster would serve, too.
   2. If several nodes survive, choose the one with the highest term, then the highest entry:
        kvserver recover /var/lib/squall/node-1 --dry-run
   3. Write new.conf with the new cluster's nodes and a new cluster_id. Without one, step 4 proposes
      an id. The new nodes may have the old addresses.
-     With two sites, skip this, and name the old file in step 4. It writes cluster.recovered.conf
-     for the later steps: the survivor's site has the voters, and the other one is the standby.
+     With two sites, skip this step, and pass the old configuration file in step 4. That writes
+     cluster.recovered.conf for the later steps, in which the surviving site is active and the other
+     site is the standby.
   4. Create the new node of this host; without --id, all nodes of new.conf:
        kvserver recover /var/lib/squall/node-1 -f new.conf --data-dir /srv/new --id 1
   5. Copy /srv/new/recovered.snap to each other host, and restore it there:
        kvctl -f new.conf snapshot restore recovered.snap --data-dir /srv/new --id 2
   6. Start the nodes: kvserver -f new.conf --data-dir /srv/new
 
-If the store has partitions, each is recovered up to the end of its own log, and recovered.snap is a
-directory. Entry 7 of group 3 is written 3:7. If no node has every partition, copy the directories
-of the survivors to one host, and name all of them in steps 2 and 4. Each group then comes from the
-node with its best log:
+If the cluster has partitions, each is recovered up to the end of its own log, and recovered.snap is
+a directory. Log entry 7 of partition 3 is written 3:7. If no node has every partition, copy the
+directories of the survivors to one host, and name all of them in steps 2 and 4. Each partition then
+comes from the node that has its most up-to-date log:
   kvserver recover old/node-1 old/node-4 -f new.conf --data-dir /srv/new --id 1
 
 To find an entry that exhausts memory or aborts, replay under the nodes' memory limit. The last line
-names it. Then add --skip with its index to step 4:
+of output names the entry. Then add --skip with its index to step 4:
   prlimit --data=8000000000 kvserver recover /var/lib/squall/node-1 --dry-run --list";
 
 #[derive(clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct Recover {
-    /// The directory of a stopped node, such as squall-data/node-1.
+    /// The data directory of a stopped node, such as squall-data/node-1.
     node_dir: PathBuf,
-    /// Those of further survivors. Each group comes from the one with its best log.
+    /// The data directories of other surviving nodes. Each partition is recovered from the node
+    /// that has its most up-to-date log.
     #[arg(value_name = "NODE_DIR")]
     other_dirs: Vec<PathBuf>,
-    /// Create only this node of the new cluster; by default all nodes of the file but the standby.
+    /// Create only this node of the new cluster; by default all nodes in the configuration file,
+    /// except those at the standby site.
     #[arg(long)]
     id: Option<u64>,
-    /// With two sites: where to write the new cluster's file; by default beside the old one.
+    /// With two sites: where to write the new configuration file; by default beside the old one.
     #[arg(long, value_name = "FILE")]
     new_config: Option<PathBuf>,
     /// Replay the log and report the result, but write nothing. Needs no configuration.
@@ -70,7 +73,7 @@ pub struct Recover {
     /// entry, --list numbers their requests 7.1, 7.2, and each can be left out alone.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = place)]
     skip: Vec<Place>,
-    /// Leave out this log entry and all later ones. May be repeated for other groups.
+    /// Leave out this log entry and all later ones. May be repeated for other partitions.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = entry)]
     stop_before: Vec<Place>,
 }

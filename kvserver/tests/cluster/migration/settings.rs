@@ -92,7 +92,7 @@ fn settings_apply_or_are_listed() {
             "redis.conf:13): list all nodes",
             "redis.conf:14): slowlog_threshold_us",
             "redis.conf:16): unknown",
-            "1.conf:3): node 1 has not taken it",
+            "1.conf:3): node 1 has not accepted it",
             "give a user +keys",
             "    masterauth\n",
         ],

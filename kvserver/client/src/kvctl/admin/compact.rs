@@ -17,11 +17,14 @@ const COMPACTIONS: Table<5> = Table([
     Column::right("now", 8),
 ]);
 
-/// Take a snapshot and compact the log now. Nodes do so automatically at snapshot_log_bytes; use
-/// this before a disk backup or a restart, or when a disk is nearly full.
+const HELP: &str = "\
+A node does this automatically when its log reaches the setting snapshot_log_bytes. Run it by hand
+before a disk backup or a restart, or when a disk is nearly full.";
+
 #[derive(clap::Args)]
+#[command(after_help = HELP)]
 pub struct Compact {
-    /// Only these nodes; by default all members.
+    /// The ids of the nodes to compact; by default all members.
     nodes: Vec<u64>,
 }
 

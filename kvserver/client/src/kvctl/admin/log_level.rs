@@ -13,11 +13,11 @@ use crate::kvctl::{Cluster, FAILED};
 
 const PARAMETER: &[u8] = b"log-filter";
 
-/// Show or change what the nodes log. A change lasts until the node restarts.
 #[derive(clap::Args)]
+#[command(after_help = "A change lasts until the node restarts.")]
 pub struct LogLevel {
-    /// One of off, error, warn, info, debug and trace. Modules can have their own, as in
-    /// info,squall_raft=debug. Without it, show the present levels.
+    /// One of off, error, warn, info, debug and trace. A module can have its own level, as in
+    /// info,squall_raft=debug. Omit it to show the current levels.
     #[arg(value_parser = parse_log_filter)]
     level: Option<String>,
     /// Only this node; may be repeated. By default all members.
@@ -62,6 +62,8 @@ impl LogLevel {
         }
         let reply = client.call(&[b"CONFIG", b"GET", PARAMETER])?;
         let Reply::Array(pair) = &reply else { bail!("{}", reply_text(&reply)) };
-        pair.get(1).and_then(text).context("its release takes the level only from RUST_LOG")
+        pair.get(1).and_then(text).context(
+            "this node runs an older release, which reads the log level only from RUST_LOG",
+        )
     }
 }

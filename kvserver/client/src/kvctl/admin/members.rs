@@ -24,45 +24,59 @@ const MEMBERS: Table<7> = Table([
     Column::last("address").gap(2),
 ]);
 
+pub const HELP: &str = "\
+A member is a node that belongs to the cluster. To add a node, start it with `kvserver --join`, and
+run `kvctl member add`. If no database is split, then run `kvctl member promote`, too.
+
+To decommission a node or remove a dead one, use `kvctl node drain` and `kvctl node forget`.";
+
 #[derive(Subcommand)]
 pub enum Member {
-    /// Show the members, as the leader knows them.
+    /// List the cluster's members, as the leader sees them.
     List,
-    /// Add a node as a learner: it gets the data and does not vote yet.
+    /// Add a node as a learner: it receives the data, but does not vote yet.
     ///
-    /// Once a database is split, this is all that growth needs: the cluster moves replicas to the
-    /// node, and chooses the voters. `kvctl balance wait` shows the progress.
+    /// If a database is split into partitions, no further command is needed: the cluster rebalances
+    /// replicas onto the new node, and chooses the voters itself. `kvctl balance wait` shows the
+    /// progress.
     Add {
         /// An unused node id.
         id: u64,
-        /// HOST:PORT for its peers; by default from the configuration file.
+        /// The HOST:PORT at which other nodes reach it; by default from the configuration file.
         address: Option<String>,
-        /// Its port for Redis clients; by default from the file, or PORT + 1000.
+        /// The node's port for Redis clients; by default from the configuration file, or PORT +
+        /// 1000.
         #[arg(long, requires = "address")]
         redis_port: Option<u16>,
-        /// Its port for status and metrics; by default from the file, or PORT + 2000.
+        /// The node's port for status and metrics; by default from the configuration file, or PORT
+        /// + 2000.
         #[arg(long, requires = "address")]
         admin_port: Option<u16>,
     },
-    /// Make a learner a voter; waits until it has caught up.
+    /// Promote a learner to a voter, after waiting for it to catch up.
     Promote {
         /// The learner's id.
         id: u64,
-        /// Even if no majority of the new voters responds; the cluster stops until one does.
+        /// Promote it even if the new set of voters has no quorum. The cluster is then unavailable
+        /// until a majority of them responds.
         #[arg(long)]
         force: bool,
     },
-    /// Remove a member, which then stops. A leader transfers leadership first.
+    /// Remove a member at once, without draining it. Prefer `kvctl node drain` and `forget`.
     ///
-    /// The cluster refuses if no majority of the remaining voters responds. If the majority is
-    /// lost already, see `kvserver recover --help`.
+    /// Use this command if you need --force, or while some nodes run a release that is too old for
+    /// `kvctl node`. The removed node shuts down. If it is the leader, it transfers leadership
+    /// first. The cluster refuses if the remaining voters would have no quorum. If the quorum is
+    /// already lost, see `kvserver recover --help`.
     ///
-    /// Once a database is split, first empty the node with `kvctl node drain ID --wait`. Otherwise
-    /// its partitions lack a replica until the cluster has made it again.
+    /// If a database is split, first run `kvctl node drain ID --wait`. Otherwise each of the node's
+    /// partitions is one replica short until re-replication has finished.
     Remove {
-        /// The member's id, as in `kvctl member list`. Node 2 has the lines node1… in the file.
+        /// The member's id, as in `kvctl member list`. The configuration file counts from 0, so its
+        /// node1… lines describe node 2.
         id: u64,
-        /// Even if no majority of the other voters responds; the cluster stops until one does.
+        /// Remove it even if the remaining voters have no quorum. The cluster is then unavailable
+        /// until a majority of them responds.
         #[arg(long)]
         force: bool,
     },
@@ -98,7 +112,7 @@ impl Member {
 
 #[derive(clap::Args)]
 pub struct Transfer {
-    /// The new leader's id.
+    /// The id of the new leader; by default the most up-to-date voter.
     node: Option<u64>,
 }
 
@@ -110,8 +124,8 @@ impl Transfer {
         let leader = members.iter().find(|member| member.leads).map(|member| member.id);
         if admin.is_split(leader).unwrap_or(false) {
             eprintln!(
-                "kvctl: this moves only the root's leader; the cluster spreads those of the \
-                 partitions by itself, and `kvctl partition list` shows them"
+                "kvctl: this moves only the root group's leader; the cluster rebalances the \
+                 partitions' leaders automatically, and `kvctl partition list` shows them"
             );
         }
         Ok(ExitCode::SUCCESS)
@@ -124,9 +138,9 @@ fn explain_growth(admin: &mut AdminClient, id: u64) {
     if !layout.exists() || map.splits.is_empty() {
         return;
     }
-    let when = if layout.is_paused { "after `kvctl balance resume`" } else { "by themselves" };
+    let when = if layout.is_paused { "after `kvctl balance resume`" } else { "automatically" };
     eprintln!(
-        "kvctl: node {id} is a member, and needs no promotion. The data follow {when}; `kvctl \
+        "kvctl: node {id} is a member, and needs no promotion. Replicas move to it {when}; `kvctl \
          balance wait` shows the progress"
     );
 }

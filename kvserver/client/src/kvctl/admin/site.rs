@@ -19,28 +19,30 @@ const MEMBERS: Table<4> = Table([
 ]);
 
 const SWITCH_HELP: &str = "\
-The leader first checks that the site has enough nodes, and that all of them are up and caught up.
-One change of members then swaps voters and learners, and leadership follows. No acknowledged write
-is lost, and clients stay connected. It is safe to interrupt the command, and to repeat it.
+The leader first checks that the site has enough nodes, and that all of them are up and caught up. A
+single membership change then makes that site's nodes the voters and the old voters learners, and
+leadership moves to that site. No acknowledged write is lost, and clients stay connected. It is safe
+to interrupt the command, and to repeat it.
 
-Both sites must run. If the active one is lost, see `kvserver recover --help`.";
+Both sites must be up. For disaster recovery after the loss of the active site, see
+`kvserver recover --help`.";
 
 #[derive(Subcommand)]
 pub enum Site {
-    /// Show each member's site, and by how many seconds the standby nodes lag. Exit code 2: no
-    /// leader responds.
+    /// Show each member's site, and the replication lag of the standby nodes in seconds.
+    #[command(after_help = "Exit code 2: no leader responds.")]
     Status,
-    /// Add the file's nodes at a site as learners, which makes it the standby.
+    /// Add a standby site: its nodes in the configuration file join as learners (non-voters).
     Add {
-        /// The site, as in the lines node3site=… of the file.
+        /// The site's name, as in lines such as node3site=… in the configuration file.
         name: String,
     },
-    /// Make the standby the active site, and the active site the standby.
+    /// Switch over: the standby site becomes active, and the active site becomes the standby.
     #[command(after_help = SWITCH_HELP)]
     Switch {
-        /// The site that is to have the voters.
+        /// The site that becomes active: its nodes become the voters.
         name: String,
-        /// Even if the site has fewer than three nodes, or the voters are at several sites.
+        /// Switch even if the site has fewer than three nodes, or the voters are at several sites.
         #[arg(long)]
         force: bool,
     },
@@ -64,7 +66,7 @@ impl Site {
 fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
     ensure!(
         file.sites().contains(site),
-        "the file has no node at site {site}; add lines such as node3site={site}"
+        "the configuration file has no node at site {site}; add lines such as node3site={site}"
     );
     let mut admin = cluster.admin().with_progress(show_progress);
     // An earlier release would take the nodes for future voters.
@@ -95,8 +97,8 @@ fn switch(cluster: &Cluster, file: &ConfigFile, request: &SwitchRequest) -> Resu
         && let Some(SiteMember { site: Some(standby), .. }) = standby
     {
         progress.warn(format_args!(
-            "now set standby_site={standby} in every node's file, so that nodes which lose their \
-             disks there cannot start a second cluster; this needs no restart"
+            "now set standby_site={standby} in every node's configuration file, so that nodes \
+             which lose their disks there cannot start a second cluster; this needs no restart"
         ));
     }
     Ok(status)

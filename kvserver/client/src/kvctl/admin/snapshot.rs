@@ -22,20 +22,26 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 const PROPERTIES: Table<2> = Table([Column::left("property", 10), Column::last("value")]);
 
+pub const HELP: &str = "\
+For regular backups and point-in-time recovery, use `kvctl backup`. Use `snapshot save` for a
+one-off copy, like a Redis RDB file. Only `snapshot restore` creates a new cluster from a backup; to
+restore keys into a running cluster, use `kvctl backup bring-back`.";
+
 const SAVE_HELP: &str = "\
 The backup includes every write that was acknowledged before this command. It replaces an existing
 file only once it is complete, verified and durable.
 
-If the store has partitions, the backup is a directory with a file for each. Each partition is saved
-at its own moment.
+If the cluster has partitions, the backup is a directory with one file per partition. Each partition
+is saved at a different point in time.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";
 
 const RESTORE_HELP: &str = "\
-The configuration file (-f) describes the new cluster. Its id must differ from the old cluster's, so
-that the two cannot mix. Restore the same backup on every node. Keys that have expired are dropped.
-With partitions, a node gets only its share, so the file must be the same on every host.
+The configuration file (-f) describes the new cluster. Its cluster_id must differ from the old
+cluster's, so that their nodes cannot mix. The new nodes must be stopped. Restore the same backup on
+every node. Keys that have expired are dropped. With partitions, a node gets only its share of them,
+so the configuration file must be the same on every host.
 
 Examples, for all nodes on this machine and for node 2 on its own:
   kvctl -f new.conf snapshot restore monday.snap --data-dir squall-new
@@ -44,22 +50,22 @@ Then start the nodes: kvserver node --id 2 -f new.conf --data-dir /var/lib/squal
 
 #[derive(Subcommand)]
 pub enum Snapshot {
-    /// Save a backup of the running cluster.
+    /// Save a one-off backup of the running cluster to a file.
     #[command(after_help = SAVE_HELP)]
     Save {
-        /// The file to write; a directory if the store has partitions.
+        /// The file to write; a directory if the cluster has partitions.
         output: PathBuf,
-        /// Back up this node instead of the leader; it may lack the latest writes. A partition
-        /// that it lacks comes from another node.
+        /// Back up this node instead of the leader; it may lack the latest writes. Partitions that
+        /// this node does not hold are read from other nodes.
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
     },
-    /// Verify a backup and describe it. Exit code 1: it is damaged.
+    /// Verify a backup file, and describe its contents. Exit code 1: it is damaged.
     Status {
         /// The backup's file or directory.
         input: PathBuf,
     },
-    /// Create the data directories of a new cluster from a backup. Its nodes must be stopped.
+    /// Create the data directories of a new cluster from a backup file.
     #[command(after_help = RESTORE_HELP)]
     Restore {
         /// The backup's file or directory.
@@ -67,7 +73,7 @@ pub enum Snapshot {
         /// The new data directory; each node gets a subdirectory.
         #[arg(long, alias = "data", value_name = "DIR")]
         data_dir: PathBuf,
-        /// Restore only this node; by default all nodes of the configuration.
+        /// Restore only this node; by default all nodes in the configuration file.
         #[arg(long, value_name = "ID")]
         id: Option<u64>,
     },
@@ -148,9 +154,9 @@ pub fn restore(
     let config = &file.without_standby();
     let ids = match node {
         Some(id) if file.starts_as_standby(id) => anyhow::bail!(
-            "node {id} is at the standby site, and needs no backup: start it without data, and \
-             run `kvctl site add` once the other site runs. After `kvserver recover`, name the \
-             new file that it has written with -f"
+            "node {id} is at the standby site, and needs no backup: start it without data, and run \
+             `kvctl site add` once the other site is running. After `kvserver recover`, pass -f \
+             the new configuration file that it has written"
         ),
         Some(id) => vec![file.cluster.node(id)?.id],
         None => config.nodes.iter().map(|node| node.id).collect(),

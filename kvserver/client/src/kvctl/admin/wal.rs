@@ -33,14 +33,16 @@ const RECORDS: Table<5> = Table([
 ]);
 
 const AFTER_HELP: &str = "\
-DIR is a node's data directory, such as squall-data/node-1, with all its partitions; or that of one,
-such as squall-data/node-1/group-2. The command changes nothing, and needs no cluster.
-Exit codes: 0 intact (the node truncates a torn tail when it starts), 1 damaged, 2 unreadable, or
-a node runs there.";
+DIR is a node's data directory, such as squall-data/node-1, which covers all its partitions; or the
+directory of one partition, such as squall-data/node-1/group-2. The command changes nothing, and
+needs no cluster.
+
+Exit codes: 0 intact, or only the last write is incomplete, which the node truncates when it starts;
+1 damaged; 2 unreadable, or a running node uses the directory.";
 
 #[derive(Subcommand)]
 pub enum Wal {
-    /// Show a log's state and segments, and each record with --records.
+    /// Show the write-ahead log's state and segment files, and each record with --records.
     #[command(after_help = AFTER_HELP)]
     Inspect {
         #[command(flatten)]
@@ -61,7 +63,7 @@ pub enum Wal {
 pub struct Target {
     /// The node's data directory.
     dir: PathBuf,
-    /// Read even while the node runs. The end of the log may then look torn.
+    /// Read the files even if the node is running. The last write may then look incomplete.
     #[arg(long)]
     running: bool,
 }
@@ -173,7 +175,7 @@ impl Target {
     fn log_dir(&self) -> Result<PathBuf> {
         let inside = self.dir.join("wal");
         let dir = if inside.is_dir() { inside } else { self.dir.clone() };
-        ensure!(dir.is_dir(), "{} is no directory", dir.display());
+        ensure!(dir.is_dir(), "{} is not a directory", dir.display());
         Ok(dir)
     }
 }
@@ -411,13 +413,13 @@ impl Report {
                 torn.file.display()
             ),
             Verdict::Mendable { vote_floor, .. } => say!(
-                "The log is DAMAGED, and the node can mend it: start it. It continues from entry \
+                "The log is DAMAGED, and the node can repair it: start it. It continues from entry \
                  {} and gets the rest, up to entry {}, from the other members; until then it does \
                  not lead. If the disk is failing, replace it and the member (docs/members.md).",
                 self.log.state.map_or(0, |state| state.last_index),
                 vote_floor.index
             ),
-            Verdict::Lost { damage } => say!("The log is DAMAGED beyond mending: {damage}"),
+            Verdict::Lost { damage } => say!("The log is DAMAGED beyond repair: {damage}"),
         }
     }
 }

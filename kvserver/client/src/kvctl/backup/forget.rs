@@ -10,8 +10,8 @@ use crate::kvctl::output::{OutputFormat, say, warn_about_node};
 use crate::kvctl::{Cluster, FAILED, NOT_DONE};
 
 #[derive(clap::Args)]
-#[command(after_help = "Stop `kvctl backup run` first, or its next report brings the archive \
-    back. No object is deleted.\n\n\
+#[command(after_help = "Stop `kvctl backup run` first, or its next report to the nodes registers \
+    the archive again. Nothing is deleted from the archive.\n\n\
     Exit codes: 0 done; 1 no node knows the URL; 2 a member did not respond, so repeat it later.")]
 pub struct Forget {
     /// The archive, as `kvctl status` shows it. By default, all archives.
@@ -42,7 +42,9 @@ impl Forget {
             }
         }
         if !failed_nodes.is_empty() {
-            eprintln!("kvctl: those nodes keep their reports; repeat this when they respond");
+            eprintln!(
+                "kvctl: those nodes still warn about the archive; repeat this when they respond"
+            );
             return Ok(ExitCode::from(FAILED));
         }
         if forgotten.is_empty() {

@@ -8,14 +8,16 @@ use squall_archive::envelope::Key;
 use squall_archive::{Archive, Lineage, bucket};
 
 #[derive(clap::Args)]
-#[command(next_help_heading = "Keys")]
+#[command(next_help_heading = "Credentials")]
 pub struct Keys {
-    /// A file with the key of an encrypted archive, as `openssl rand -hex 32` writes it. By default
-    /// the variable SQUALL_BACKUP_KEY has the key; without either, there is no encryption.
+    /// A file with the archive's encryption key, as `openssl rand -hex 32` writes it. By default
+    /// the key is read from the environment variable SQUALL_BACKUP_KEY; without either, there is no
+    /// encryption.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// A file with S3 credentials, in the format of ~/.aws/credentials. By default the variables
-    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN have them.
+    /// A file with S3 credentials, in the format of ~/.aws/credentials. By default they are read
+    /// from the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
+    /// AWS_SESSION_TOKEN.
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
     /// The key file is read once, because it may be a pipe: `--key-file <(pass show backup)`.
@@ -44,7 +46,7 @@ pub struct Location {
     /// The archive: s3://BUCKET/PREFIX or file:///PATH.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// The id of the cluster, if the archive has the objects of several.
+    /// The id of the cluster, if the archive holds backups of several clusters.
     #[arg(long, value_name = "ID", value_parser = |id: &str| u128::from_str_radix(id, 16))]
     cluster: Option<u128>,
     #[command(flatten)]

@@ -31,7 +31,8 @@ const CHANGE_ALL_KEYS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 const SLACK_MS: u64 = 60_000;
 /// An entry that commits later than this after its time may be listed out of order.
 const COMMIT_MS_MAX: u64 = 5000;
-const USERS_HINT: &str = "the log names users only while the cluster restricts one";
+const USERS_HINT: &str = "the log records user names only while the cluster restricts at least one \
+    user";
 const SHOWN_KEYS_MAX: usize = 3;
 const SHOWN_KEY_BYTES_MAX: usize = 64;
 
@@ -44,9 +45,9 @@ const ROWS: Table<5> = Table([
 ]);
 
 const HELP: &str = "\
-The options --db and --user select, too. A script appears with the keys that it declares, and
-without the commands that it has called. The log also has writes that failed, and a client's
-retries of one write: the first of those is the one that ran. Exit code 1: nothing matches.
+The options --db and --user also filter the writes. A script appears with the keys that it declares,
+and without the commands that it has called. The log also has writes that failed, and a client's
+retries of a write: only the first attempt was executed. Exit code 1: nothing matches.
 
 Examples:
   kvctl backup log --from s3://bucket/shop --command flushall
@@ -64,10 +65,10 @@ pub struct Log {
     /// Only these commands, such as del,unlink or 'acl deluser'.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     command: Vec<String>,
-    /// Only writes of keys that match, as for KEYS; also FLUSHALL, FLUSHDB and SWAPDB.
+    /// Only writes to keys that match this pattern, as in KEYS, plus FLUSHALL, FLUSHDB and SWAPDB.
     #[arg(long = "match", value_name = "PATTERN")]
     key: Option<OsString>,
-    /// Stop after this many.
+    /// Stop after this many writes.
     #[arg(long, value_name = "COUNT", default_value_t = u64::MAX, hide_default_value = true)]
     limit: u64,
     #[command(flatten)]

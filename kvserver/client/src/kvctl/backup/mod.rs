@@ -28,28 +28,31 @@ use super::session::TargetOptions;
 use super::{Cluster, Server};
 
 pub const HELP: &str = "\
-`run` copies snapshots and the log to an archive, from which any moment can be restored.
+`backup run` continuously copies snapshots and the log of writes to an archive: an S3 bucket or a
+directory. `backup restore` turns any point in time in the archive into a backup file. Load that
+file into the running cluster with `backup bring-back`, or create a new cluster from it with `kvctl
+snapshot restore`.
 
-To undo a FLUSHALL:
+For example, to undo a FLUSHALL, find its log entry (here 4711), and restore the state before it:
   kvctl backup log --from s3://bucket/shop --command flushall
   kvctl backup restore --from s3://bucket/shop --before 4711 --out before.snap
   kvctl -f cluster.conf backup bring-back before.snap";
 
 #[derive(Subcommand)]
 pub enum Subcommands {
-    /// Copy snapshots and the log to an archive, until stopped.
+    /// Back up continuously: copy snapshots and the log to an archive, until stopped.
     Run(run::Run),
-    /// Show the periods that an archive can restore, and the gaps between them.
+    /// Show the time ranges that an archive can restore, and the gaps between them.
     List(list::List),
     /// Find writes in an archive by time, command or key.
     Log(log::Log),
-    /// Write the state at a time, or before an entry, as an ordinary backup.
+    /// Point-in-time recovery: write the data as of a time or log entry to a backup file.
     Restore(restore::Restore),
-    /// Copy the keys of a backup, or some of them, into the running cluster.
+    /// Restore all or selected keys from a backup file into the running cluster.
     BringBack(bring_back::BringBack),
-    /// Rehearse a restore of all that an archive has. Exit code 1: it is damaged.
+    /// Test that everything in an archive can be restored. Exit code 1: it is damaged.
     Verify(verify::Verify),
-    /// End the warnings about an archive that was stopped or moved on purpose.
+    /// Stop the warnings about an archive whose backups you have stopped or moved on purpose.
     Forget(forget::Forget),
 }
 

@@ -21,14 +21,14 @@ use crate::kvctl::output::{OutputFormat, Progress};
 /// The groups' archives usually end within one `--log-every` of each other.
 const LAG_MS_MAX: u64 = 30_000;
 
-pub const WHOLE_STATE: &str =
-    "a restore has all databases; give --db to `kvctl backup bring-back`, which selects from it";
+pub const WHOLE_STATE: &str = "a restore always includes all databases; to select one, pass --db \
+    to `kvctl backup bring-back`";
 
 const HELP: &str = "\
-Without --at and --before, it restores all that the archive has. It needs memory for the keys,
-and changes neither the archive nor a cluster. Give the result to `kvctl backup bring-back` for a
-running cluster, or to `kvctl snapshot restore` for a new one. With partitions, all of them stop at
-one time, and the result is a directory.
+Without --at and --before, the command restores the latest state in the archive. It needs enough
+memory for the keys, and changes neither the archive nor any cluster. Load the result into a running
+cluster with `kvctl backup bring-back`, or into a new cluster with `kvctl snapshot restore`. If the
+cluster has partitions, all are restored to the same point in time, and the result is a directory.
 
 Examples:
   kvctl backup restore --from s3://bucket/shop --at '10 min ago' --out shop.snap
@@ -40,13 +40,14 @@ pub struct Restore {
     /// Restore the state at this time.
     #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
     at: Option<u64>,
-    /// Restore the state before this entry, as `kvctl backup log` shows it: 4711, 4711.2 or 5:4711.
+    /// Restore the state before this log entry, as `kvctl backup log` shows it: 4711, 4711.2 or
+    /// 5:4711.
     #[arg(long, value_name = "ENTRY", value_parser = EntryName::parse, conflicts_with = "at")]
     before: Option<EntryName>,
-    /// Restore each partition to its own end, instead of the latest time that all have reached.
+    /// Restore each partition to its own latest write, not to the latest time that all share.
     #[arg(long, conflicts_with_all = ["at", "before"])]
     uneven: bool,
-    /// The backup to write. An existing file is replaced only once the new one is complete.
+    /// The backup file to write. An existing file is replaced only once the new one is complete.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -158,7 +159,7 @@ fn warn_of_later_writes(lineage: &Lineage, line: &Progress) {
         && furthest_ms.saturating_sub(common_ms) > LAG_MS_MAX
     {
         line.warn(format_args!(
-            "some groups reach {}; --uneven restores each to its own end",
+            "some groups reach {}; --uneven restores each to its own latest write",
             Utc(furthest_ms)
         ));
     }

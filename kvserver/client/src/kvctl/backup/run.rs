@@ -29,8 +29,9 @@ const OPEN_PAUSE: Duration = Duration::from_secs(1);
 const DISCARD_GRACE: Duration = Duration::from_secs(2);
 
 const HELP: &str = "\
-It continues where the archive ends, also after a kill. SIGTERM or Ctrl-C first stores the latest
-writes. An object stays as long as --keep or --keep-snapshots needs it.
+The command resumes where the archive ends, even after it was killed. On SIGTERM or Ctrl-C it
+uploads the latest writes before it exits. It deletes old backups once neither --keep nor
+--keep-snapshots needs them.
 
 Examples:
   kvctl -f cluster.conf backup run --to file:///backup/shop
@@ -43,16 +44,18 @@ pub struct Run {
     /// The archive: s3://BUCKET/PREFIX or file:///PATH. Each cluster needs its own.
     #[arg(long, value_name = "URL")]
     to: String,
-    /// Store the log this often. The loss of all nodes loses at most this much.
+    /// Upload the log this often. If all nodes are lost, at most this interval of writes is lost
+    /// (the recovery point objective).
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     log_every: Duration,
-    /// Store a snapshot this often, and earlier if the log has outgrown the last one.
+    /// Upload a full snapshot this often, or sooner if the log grows larger than the last snapshot.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     snapshot_every: Duration,
-    /// Keep every moment of this age restorable. By default 7d, unless --keep-snapshots is given.
+    /// Retention: keep every point in time within this period restorable. By default 7d, unless
+    /// --keep-snapshots is given.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     keep: Option<Duration>,
-    /// Keep this many snapshots, with the log after them. By default 2.
+    /// Retention: keep this many snapshots, and the log that follows them. By default 2.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep_snapshots: Option<u16>,
     #[command(flatten)]
@@ -136,7 +139,7 @@ impl Run {
                 return Err(error.into());
             }
             if is_first {
-                log::warn!("{error}; trying until it works");
+                log::warn!("{error}; retrying until it succeeds");
             }
             thread::sleep(OPEN_PAUSE);
         }
@@ -190,7 +193,7 @@ impl Tasks {
         });
         let has_panicked = self.snapshots.is_finished() && self.snapshots.join().is_err();
         if !is_stored {
-            let reason = self.archiver.status().failure.unwrap_or("the time is up".into());
+            let reason = self.archiver.status().failure.unwrap_or("timed out".into());
             bail!("the latest writes are not in the archive: {reason}");
         }
         ensure!(!has_panicked && self.uploader.join().is_ok(), "a task has panicked");

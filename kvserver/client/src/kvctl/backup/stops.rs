@@ -75,8 +75,8 @@ pub fn latest(lineage: &Lineage) -> Result<Stops> {
         }
     }
     let time_ms = lineage.newest_ms().context(
-        "the archive has no time that all groups can restore; `kvctl backup list` shows what each \
-         can, and --uneven restores each to its own end",
+        "the archive has no time that all groups can restore; `kvctl backup list` shows each \
+         group's time ranges, and --uneven restores each to its own latest write",
     )?;
     Ok(at(lineage, time_ms))
 }

@@ -14,8 +14,9 @@ use crate::kvctl::admin::staging::StagingDir;
 use crate::kvctl::output::{OutputFormat, Progress, or_dash};
 
 const HELP: &str = "\
-It loads each snapshot, replays the log up to the next one, and compares the two byte by byte. It
-needs memory for the keys, and space for up to three snapshots in TMPDIR.
+The command loads each snapshot, replays the log up to the next snapshot, and compares the result
+with that snapshot byte by byte. It needs enough memory for the keys, and space for up to three
+snapshots in TMPDIR.
 
 Example, for a nightly job:
   kvctl backup verify --from s3://bucket/shop --since '1 day ago'";

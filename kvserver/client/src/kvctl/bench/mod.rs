@@ -51,7 +51,7 @@ pub struct Bench {
     /// Seconds to run before measuring.
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// The weight of each operation.
+    /// The relative frequency of each operation.
     #[arg(long, default_value = "get=1,put=1,append=0", value_parser = parse_mix)]
     mix: Mix,
     /// The number of distinct keys.
@@ -67,13 +67,14 @@ pub struct Bench {
     /// Requests per second, over all clients.
     #[arg(long, value_parser = parse_rate)]
     rate: Option<f64>,
-    /// Compare sources of unique numbers instead: INCR, NEXTID, and a supply in each client.
+    /// Benchmark ways to generate unique ids instead: INCR, NEXTID, and ids cached in each client.
     #[arg(long, conflicts_with_all = ["pipeline", "mix", "keys", "zipfian", "value_bytes", "rate"])]
     ids: bool,
-    /// Overwrite the keys from key:0000000000 on, and leave them. Only for a cluster without data.
+    /// Overwrite the keys key:0000000000 and up, and keep them after the run. Only for a cluster
+    /// without data.
     #[arg(long, conflicts_with = "ids")]
     keep_keys: bool,
-    /// Only delete the keys of runs that were killed.
+    /// Run no benchmark; only delete the keys that killed runs have left behind.
     #[arg(long, conflicts_with_all = ["ids", "keep_keys"])]
     clean: bool,
 }

@@ -11,8 +11,9 @@ use crate::kvctl::session::{Ending, Session};
 use crate::kvctl::{Command, FAILED};
 
 const HELP: &str = "\
-A blocking command waits beyond --timeout. SUBSCRIBE and MONITOR print until Ctrl-C. With the nodes'
-file, a command about one node, such as INFO, goes to the first that is reachable; --url picks one.
+A blocking command waits beyond --timeout. SUBSCRIBE and MONITOR print until Ctrl-C. A command about
+one node, such as INFO, goes to the first reachable node in the configuration file; use --url to
+choose the node.
 
 Examples:
   kvctl exec INCR counter
@@ -23,7 +24,7 @@ Examples:
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub struct Exec {
-    /// Read a last argument from standard input, byte for byte.
+    /// Read the last argument from standard input, byte for byte.
     #[arg(short = 'x', long)]
     stdin: bool,
     /// The command and its arguments.

@@ -27,7 +27,7 @@ pub struct Put {
     key: String,
     #[command(flatten)]
     value: Value,
-    /// Only if there is no such key.
+    /// Only if the key does not exist.
     #[arg(long, visible_alias = "nx", group = "condition")]
     if_absent: bool,
     /// Only if the key exists.
@@ -109,7 +109,7 @@ pub struct Get {
     /// Print the version and a space first. Every write to the key changes its version.
     #[arg(long)]
     with_version: bool,
-    /// Add no line end, so that the output is exactly the value.
+    /// Print no trailing newline, so that the output is exactly the value.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 }
@@ -198,7 +198,7 @@ impl Del {
         Ok(match execute_on_key(session, command)? {
             Reply::Integer(1) => done(session),
             Reply::Integer(0) if is_conditional => {
-                not_done(session, &format!("'{key}' is not what it should be"))
+                not_done(session, &format!("'{key}' does not have that value or version"))
             }
             Reply::Integer(_) => no_such_key(session, key),
             other => bail!("{}", reply_text(&other)),

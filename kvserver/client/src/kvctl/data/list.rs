@@ -19,7 +19,7 @@ const PAGE_KEYS_MAX: usize = 1000;
 
 #[derive(clap::Args)]
 pub struct List {
-    /// Only keys that begin with this.
+    /// Only keys that begin with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Begin with this key, or the first after it.
@@ -31,7 +31,7 @@ pub struct List {
     /// Print at most this many keys.
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Print the values of strings, too, after a tab; for other keys the type, such as (hash).
+    /// Also print each string's value, after a tab. For other keys, print the type, such as (hash).
     #[arg(long)]
     values: bool,
 }

@@ -31,13 +31,14 @@ const DIVIDED: Option<&str> = Some("CROSSSLOT");
 pub struct Watch {
     /// The key to watch; by default all keys.
     key: Option<String>,
-    /// All keys that begin with this.
+    /// Watch all keys that begin with this prefix.
     #[arg(long, conflicts_with = "key")]
     prefix: Option<String>,
-    /// Start after this revision; by default with the next change.
+    /// Start after this revision (the sequence number of a change); by default with the next
+    /// change.
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
-    /// Only the keys of these slots. In a divided database, a revision belongs to one partition.
+    /// Only keys in these hash slots. In a sharded database, each partition has its own revisions.
     #[arg(long, value_name = "FIRST-LAST", value_parser = Slots::parse)]
     slots: Option<Slots>,
     /// Exit after this many changes.
@@ -57,7 +58,11 @@ impl Slots {
     fn parse(text: &str) -> Result<Self> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, last) = (first.parse()?, last.parse()?);
-        ensure!(first <= last && last < SLOTS, "slots ascend from 0 to {}", SLOTS - 1);
+        ensure!(
+            first <= last && last < SLOTS,
+            "give the lower slot first; slots range from 0 to {}",
+            SLOTS - 1
+        );
         Ok(Self { first, last })
     }
 }

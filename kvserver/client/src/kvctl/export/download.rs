@@ -55,7 +55,7 @@ pub fn run(
 /// Skips the empty lines that the server sends while it prepares the file.
 fn read_length(input: &mut impl BufRead, progress: &Progress) -> Result<u64> {
     loop {
-        progress.show(format_args!("the server prepares the file"))?;
+        progress.show(format_args!("the server is preparing the file"))?;
         let mut line = String::new();
         let bytes = input.by_ref().take(LINE_BYTES_MAX).read_line(&mut line)?;
         ensure!(bytes > 0, "the server has closed the connection");
@@ -64,7 +64,7 @@ fn read_length(input: &mut impl BufRead, progress: &Progress) -> Result<u64> {
             bail!("the server refuses SYNC: {text}");
         } else if !line.is_empty() {
             let length = line.strip_prefix('$').and_then(|digits| digits.parse().ok());
-            return length.context("the reply to SYNC is no file");
+            return length.context("the reply to SYNC is not a file");
         }
     }
 }

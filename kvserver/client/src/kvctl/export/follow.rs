@@ -214,7 +214,7 @@ impl Follower<'_> {
         }
         if !stays.is_empty() {
             let stays = stays.join(", ");
-            self.progress.warn(format_args!("users and settings do not move: {stays}"));
+            self.progress.warn(format_args!("users and settings are not migrated: {stays}"));
         }
         Ok(())
     }

@@ -54,16 +54,18 @@ enum Setback {
 struct Unfit(String);
 
 const HELP: &str = "\
-FILE has the keys and functions of one moment, with every write that was acknowledged before. It
-replaces an older file only when it is complete and on disk. Redis from 7.0 on and Valkey load it;
-if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl needs memory for
-the keys, and disk space for a temporary backup next to the file. With --url, the server
-writes the file instead, for SYNC. If the store has partitions, each has its own moment.
+FILE is a point-in-time copy of the keys and functions, with every write that was acknowledged
+before the command. It replaces an older file only when it is complete and on disk. Redis from 7.0
+on and Valkey load it; if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl
+needs memory for the keys, and disk space for a temporary backup next to the file. With --url, the
+server produces the file instead, and kvctl downloads it with SYNC. If the cluster has partitions,
+each is copied at a different point in time.
 
-With --to, kvctl fills a running server, and then sends what changes. To switch over, type `switch`
-and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse all further writes,
-and sends the last ones. Then point the applications at the target; they must not use it earlier.
-Ctrl-C before the switch-over leaves the cluster as it was. Users and settings do not move.
+With --to, kvctl copies all data to a running server, and then replicates each change. To switch
+over, type `switch` and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse
+all further writes, and replicates the last writes. Then point the applications at the target; they
+must not use it earlier. Ctrl-C before the switch-over leaves the cluster as it was. Users and
+settings are not migrated.
 --user, --password-file, --cacert, --cert and --sni apply to the target. Its password may also be in
 the URL or in REDISCLI_AUTH, but not in KVCTL_PASSWORD.
 
@@ -73,9 +75,9 @@ Examples:
   kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
 
 Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, or is a replica,
-a shard or this cluster, or because no node has every partition; 2 failed or interrupted. A type
-that the target lacks is found only during the copy, after --flush has emptied the target, and
-gives 2.";
+a shard or this cluster, or because no node has every partition; 2 failed or interrupted. A data
+type that the target does not support is detected only during the copy, after --flush has emptied
+the target, and gives exit code 2.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP, group = clap::ArgGroup::new("destination").required(true))]
@@ -83,10 +85,10 @@ pub struct Export {
     /// The RDB file to write.
     #[arg(value_name = "FILE", group = "destination")]
     output: Option<PathBuf>,
-    /// Write the expiries of hash fields for Valkey instead of Redis.
+    /// Write the expiry times of hash fields in Valkey's format instead of Redis's.
     #[arg(long, conflicts_with = "to")]
     valkey: bool,
-    /// Fill this running Redis or Valkey primary; also a redis:// or rediss:// URL.
+    /// Replicate to this running Redis or Valkey primary; also accepts a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", group = "destination")]
     to: Option<String>,
     /// Switch over as soon as the target has caught up.
@@ -108,8 +110,9 @@ impl Export {
         timeout: Duration,
         format: OutputFormat,
     ) -> Result<ExitCode> {
-        let output =
-            self.output.context("--to must survive a failover, so it needs the nodes' file")?;
+        let output = self.output.context(
+            "--to must survive a failover, so it needs the cluster's configuration file",
+        )?;
         let export = file::ExportFile { output, valkey: self.valkey };
         download::run(&export, remote, timeout, &Progress::interruptible(format)?)
             .with_context(|| format!("cannot export to {}", export.output.display()))?;

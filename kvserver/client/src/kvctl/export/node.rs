@@ -82,7 +82,7 @@ impl Node {
     }
 
     pub fn info(&mut self) -> Result<Info> {
-        Info::from_reply(&self.call(&["INFO"])?).context("the cluster's INFO is no text")
+        Info::from_reply(&self.call(&["INFO"])?).context("the cluster's INFO is not text")
     }
 
     /// Returns `None` if the node lacks the setting.

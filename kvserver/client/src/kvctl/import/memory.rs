@@ -25,7 +25,7 @@ impl Memory {
         // Within a script, `INFO` describes the replicated state of one group.
         let replies = target.execute(&[command!["EVAL", "return redis.call('INFO')", "0"]])?;
         let info = replies.first().and_then(Info::from_reply);
-        let info = info.context("the cluster's INFO is no text")?;
+        let info = info.context("the cluster's INFO is not text")?;
         let number =
             |name| info.number(name).with_context(|| format!("the cluster's INFO lacks {name}:"));
 

@@ -67,7 +67,8 @@ FILE is an RDB file, an append-only file or an appendonlydir, from Redis 2.8 to 
 with or without gzip. kvctl verifies all of it before it writes.
 
 FILE may also be a redis.conf or an ACL file. kvctl then creates its users, applies the settings
-that can change at run time, prints the lines for the nodes' file, and lists what does not apply.
+that can change at run time, prints the lines to add to the cluster's configuration file, and lists
+what does not apply.
 
 With --from, kvctl copies the data as a replica does, and then applies each write. To switch over,
 type `switch` and Enter, or send SIGUSR1. kvctl pauses the source's writes, applies the last ones,
@@ -76,9 +77,9 @@ must not write to it earlier. Ctrl-C before the switch-over leaves the source as
 --user, --password-file, --cacert, --cert and --sni apply to the source. Its password may also be in
 the URL or in REDISCLI_AUTH, but not in KVCTL_PASSWORD.
 
-A source that allows no replicas, such as a managed service, is read by SCAN and DUMP, again and
-again. Its switch-over takes one such pass. If kvctl cannot stop the source's writes, it says so:
-stop the applications before you switch over.
+A source that allows no replicas, such as a managed service, is read by SCAN and DUMP, in repeated
+passes. The switch-over then takes as long as one pass. If kvctl cannot stop the source's writes, it
+says so: stop the applications before you switch over.
 
 Examples:
   kvctl import dump.rdb
@@ -97,7 +98,7 @@ pub struct Import {
     /// The file or directory to read.
     #[arg(value_name = "FILE", group = "source")]
     input: Option<PathBuf>,
-    /// Follow this running Redis or Valkey primary; also a redis:// or rediss:// URL.
+    /// Replicate from this running Redis or Valkey primary; also takes a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", group = "source")]
     from: Option<String>,
     /// Read the source by SCAN and DUMP, even if it allows replicas.
@@ -109,7 +110,7 @@ pub struct Import {
     /// Delete all keys of the cluster first.
     #[arg(long)]
     flush: bool,
-    /// Keep the cluster's keys, except those that the file has too.
+    /// Keep the cluster's existing keys; the file overwrites keys with the same name.
     #[arg(long, conflicts_with_all = ["from", "flush"])]
     merge: bool,
     /// Verify the file and show what it would change, but change nothing.
@@ -118,7 +119,7 @@ pub struct Import {
     /// Omit the keys of modules, such as RedisJSON, instead of failing.
     #[arg(long)]
     skip_modules: bool,
-    /// Only let keys expire again, after an import with --from was killed.
+    /// Import nothing; only re-enable key expiry after an import with --from was killed.
     #[arg(long, group = "source", conflicts_with_all = ["flush", "merge", "switch_over"])]
     release_expiries: bool,
 }
@@ -185,7 +186,7 @@ impl Import {
         }
         debug_assert!(self.release_expiries, "clap requires one option of the group `source`");
         target.release_all_expiries()?;
-        progress.report(json!({ "event": "done" }), format_args!("no expiry is held back"));
+        progress.report(json!({ "event": "done" }), format_args!("key expiry is not suspended"));
         Ok(())
     }
 

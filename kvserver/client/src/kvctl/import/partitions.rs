@@ -13,8 +13,8 @@ use super::Command;
 use super::words::keyword;
 use crate::AdminClient;
 
-pub const CROSSSLOT_ADVICE: &str = "; no commands of single keys have the same effect, so import \
-    with --scan, which copies whole keys, or into a database that is not split yet";
+pub const CROSSSLOT_ADVICE: &str = "; it cannot be replaced by single-key commands, so import with \
+    --scan, which copies whole keys, or into a database that is not split yet";
 
 /// Returns the memory of the keys of all partitions; `None` if the store was never split.
 pub fn used_bytes(admin: &mut AdminClient) -> Result<Option<u64>> {

@@ -205,7 +205,7 @@ pub fn run(
 
 fn own_run_id(cluster: &Cluster) -> Result<Option<String>> {
     let reply = RoundRobin::default().connect(cluster, cluster.timeout)?.call(&[b"INFO"])?;
-    let info = Info::from_reply(&reply).context("the cluster's INFO is no text")?;
+    let info = Info::from_reply(&reply).context("the cluster's INFO is not text")?;
     Ok(info.field("run_id").map(str::to_owned))
 }
 
@@ -331,7 +331,7 @@ impl Follower<'_> {
             }
             // The first pass has the writes from before the request.
             if pass == 1 {
-                let text = "the source still changes; waiting until the applications stop";
+                let text = "the source still receives writes; waiting until the applications stop";
                 self.loader.progress.warn(format_args!("{text}"));
             }
             std::thread::sleep(PASS_PAUSE_MIN);

@@ -26,8 +26,8 @@ pub fn run(cluster: &Cluster, period: Duration) -> anyhow::Result<ExitCode> {
     let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
     let records = fetch_records(cluster, period_ms);
     let records = records.iter().map(|(id, spans)| (*id, &spans[..])).collect();
-    let Summary { availability, nodes, .. } =
-        Summary::of(&records, period_ms).context("no node that responds has a record yet")?;
+    let Summary { availability, nodes, .. } = Summary::of(&records, period_ms)
+        .context("no reachable node has recorded its availability yet")?;
     match cluster.format {
         OutputFormat::Text => {
             print_summary(&availability);

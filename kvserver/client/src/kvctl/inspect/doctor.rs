@@ -19,7 +19,7 @@ const FINDINGS: Table<2> = Table([Column::left("severity", 8), Column::last("tex
 #[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 no findings; 1 warnings; 2 critical findings, or failed.")]
 pub struct Doctor {
-    /// Examine the requests of this period, up to 1h.
+    /// How far back to examine requests, at most 1h.
     #[arg(long, value_name = "PERIOD", default_value = "15m")]
     since: humantime::Duration,
 }

@@ -17,7 +17,7 @@ const ENTRIES: Table<2> = Table([Column::right("time", 13), Column::last("reques
 
 #[derive(clap::Args)]
 pub struct Slowlog {
-    /// Show at most this many, the latest first.
+    /// Show at most this many requests, the latest first.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
     /// Clear every node's slow log after reading it.

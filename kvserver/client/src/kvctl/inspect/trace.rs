@@ -122,8 +122,8 @@ impl Timeline {
         }
         if !has_log_entry {
             eprintln!(
-                "kvctl: only its leader has traced it; the others do so from feature level 2 on, \
-                 which every member must have"
+                "kvctl: only the leader has traced the command; followers trace once every member \
+                 has feature level 2"
             );
         }
         self.events.sort_by_key(|event| event.at_us);

@@ -20,15 +20,17 @@ const PASSWORD_VARIABLES: [&str; 2] = ["KVCTL_PASSWORD", "REDISCLI_AUTH"];
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub struct TargetOptions {
-    /// Use this server instead of the nodes' file: redis://USER:PASSWORD@HOST:PORT/DB, rediss://…
-    /// for TLS, or unix:///PATH. Only the host is required.
+    /// Connect to this server instead of using the configuration file:
+    /// redis://USER:PASSWORD@HOST:PORT/DB, rediss://… for TLS, or unix:///PATH. Only the host is
+    /// required.
     #[arg(short, long, value_name = "URL", global = true, conflicts_with = "file")]
     pub url: Option<String>,
     /// Log in as this user.
     #[arg(long, value_name = "NAME", global = true)]
     pub user: Option<String>,
-    /// A file with the password for --url or --user; by default the variable KVCTL_PASSWORD or
-    /// REDISCLI_AUTH has it. `import --from` and `export --to` ignore KVCTL_PASSWORD.
+    /// A file with the password for --url or --user; by default it is read from the environment
+    /// variable KVCTL_PASSWORD or REDISCLI_AUTH. `import --from` and `export --to` ignore
+    /// KVCTL_PASSWORD.
     #[arg(long, value_name = "FILE", global = true)]
     pub password_file: Option<PathBuf>,
     /// Use this database instead of 0.
@@ -54,7 +56,10 @@ impl TargetOptions {
         let mut url = RedisUrl::parse(url)?;
         let is_encrypted = matches!(url.address, Address::Tls(_));
         ensure!(is_encrypted || self.tls.is_empty(), "--cacert and --cert need a rediss:// URL");
-        ensure!(url.login.database.unwrap_or(0) == 0, "all databases move, so the URL takes none");
+        ensure!(
+            url.login.database.unwrap_or(0) == 0,
+            "all databases are migrated, so the URL must not name one"
+        );
         // `KVCTL_PASSWORD` is the cluster's, which the other server must not receive.
         let from_environment = || Some(env::var_os("REDISCLI_AUTH")?.into_vec().into());
         let Login { user, password, .. } = url.login;
@@ -68,7 +73,10 @@ impl TargetOptions {
 
     /// Returns the login at the nodes of the file, whose password is that of the default user.
     pub fn login_at(&self, cluster: &Cluster) -> Result<Login> {
-        ensure!(self.tls.is_empty(), "--cacert and --cert need --url; the file has its own");
+        ensure!(
+            self.tls.is_empty(),
+            "--cacert and --cert need --url; the configuration file has its own TLS settings"
+        );
         if self.user.is_some() || self.password_file.is_some() {
             return self.complete(Login::default());
         }

@@ -15,7 +15,7 @@ use squall_kvserver::supervisor::EXIT_PERMANENT;
 
 const AFTER_HELP: &str = "\
 Examples:
-  kvserver check-config                      ./squall-data/cluster.conf, or that in /etc/squall
+  kvserver check-config                      checks cluster.conf in ./squall-data or /etc/squall
   kvserver check-config new.conf --id 2      also checks that the certificate is for node 2
   kvserver check-config --json | jq .errors
 
@@ -27,7 +27,7 @@ pub struct CheckConfig {
     /// The same as -f FILE.
     #[arg(value_name = "FILE")]
     pub bare_file: Option<PathBuf>,
-    /// The node that is to use this host's certificate. By default any node of the file.
+    /// Check that this host's certificate is valid for this node. By default any node in the file.
     #[arg(long)]
     id: Option<u64>,
     /// Print one JSON object.

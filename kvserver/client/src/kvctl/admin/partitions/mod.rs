@@ -49,36 +49,39 @@ const PLACED_PARTITION_TABLE: Table<7> = {
 };
 
 const SET_HELP: &str = "\
-A partition works while a majority of its replicas does: 3 survive the loss of one node, and 5 that
-of two. Each site gets the full number, as far as it has nodes. Databases that share a partition get
-the highest of their numbers. Until the first split, every node has all data.
+A partition is available while a quorum (majority) of its replicas is up: 3 replicas tolerate the
+loss of one node, and 5 the loss of two. The balancer adds or removes replicas to match the number.
+Each site gets the full number of replicas, if it has enough nodes. If several databases share a
+partition, the highest of their numbers applies. Until the first split, every node has all data.
 
   kvctl database set 0 --replicas 5
   kvctl database set --all --replicas 3 && kvctl balance wait";
 
 const LIST_HELP: &str = "\
-`replicas` counts those that respond with the data, of all. Among the `nodes`, +4 joins, -1 leaves,
-and 2* is pinned by `kvctl partition move`.";
+In the column `replicas`, 2/3 means that two of the three replicas respond and have the data. In the
+column `nodes`, +4 means that node 4 is receiving a replica, -1 that node 1 is giving up its
+replica, and 2* that `kvctl partition move` has pinned the replica to node 2.
+
+Exit code 2: a partition has no leader.";
 
 #[derive(Subcommand)]
 pub enum Database {
-    /// Show the databases that have keys or partitions of their own, and how many commands with
-    /// keys of several slots they have received.
+    /// List the databases that have keys or partitions, with their counts of cross-slot commands.
     List,
-    /// Give a database its own partitions, while it serves.
+    /// Split (shard) a database into partitions, without downtime.
     #[command(after_help = split::HELP)]
     Split(split::Split),
-    /// Set the number of replicas. The balancer then adds or removes some.
+    /// Set the replication factor: the number of replicas of each partition.
     #[command(after_help = SET_HELP)]
     Set {
         /// The number of the database.
         #[arg(required_unless_present = "all")]
         #[arg(value_parser = value_parser!(u8).range(0..i64::from(DATABASES)))]
         database: Option<u8>,
-        /// For all databases.
+        /// Apply the setting to all databases.
         #[arg(long, conflicts_with = "database")]
         all: bool,
-        /// The replicas of each partition, at each site.
+        /// The number of replicas of each partition at each site, including the leader.
         #[arg(long, value_parser = value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
         replicas: u8,
     },
@@ -86,18 +89,18 @@ pub enum Database {
 
 #[derive(Subcommand)]
 pub enum Partition {
-    /// Show each partition with its leader, its size and its nodes. Exit code 2: one has no leader.
+    /// List the partitions, each with its leader, its size and the nodes that hold it.
     #[command(after_help = LIST_HELP)]
     List,
-    /// Show the slot, the partition, the leader and the nodes of a key; --db selects the database.
+    /// Show a key's hash slot, partition, leader and nodes; --db selects the database.
     Where {
-        /// It need not exist.
+        /// The key to locate. It need not exist.
         key: OsString,
     },
-    /// Move a replica to another node, while the partition serves.
+    /// Move one replica of a partition to another node, without downtime.
     #[command(after_help = MOVE_HELP)]
     Move(Move),
-    /// Let the balancer move the replicas that `kvctl partition move` has placed.
+    /// Allow rebalancing to move the replicas that `kvctl partition move` has pinned.
     Unpin {
         /// The partition's number, as in `kvctl partition list`.
         #[arg(value_parser = parse_group)]
@@ -116,13 +119,13 @@ impl Database {
             Database::Set { database, replicas, .. } => {
                 let which = database.map_or("Every database".into(), |n| format!("Database {n}"));
                 let warning = match replicas {
-                    1 => " The loss of a node then loses its partitions for good.",
-                    2 => " A partition then stops while either of its nodes is down.",
+                    1 => " If a node is lost, the data of its partitions is then lost permanently.",
+                    2 => " A partition is then unavailable while either of its two nodes is down.",
                     _ => "",
                 };
                 let text = format_args!(
-                    "{which} now has replicas={replicas}, or one on each node if they are fewer; \
-                     `kvctl balance wait` shows the progress.{warning}"
+                    "{which} now has replicas={replicas}, or one replica per node if there are \
+                     fewer nodes; `kvctl balance wait` shows the progress.{warning}"
                 );
                 return operate(cluster, Operation::SetReplicas { database, replicas }, text);
             }
@@ -238,7 +241,7 @@ fn locate(view: &View, database: u64, key: &[u8], format: OutputFormat) -> Resul
     let slot = key_slot(key);
     let row = view.partitions().into_iter().find(|row| row.scope.has(database as u8, slot));
     let PartitionRow { partition, leader, scope, seats, voters, learners, .. } =
-        row.context("the map lacks that slot")?;
+        row.context("no partition in the cluster's map has that slot")?;
     if format == OutputFormat::Json {
         let mut nodes = match seats.is_empty() {
             true => [voters, learners].concat(),

@@ -15,28 +15,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONTINUES: &str = "the cluster continues the split by itself; see `kvctl partition list`";
 
 pub const HELP: &str = "\
-Each partition is a Raft group, and can use a core of its own. Split when a node's only worker is
-busy, other cores are idle, and there are hundreds of clients. Partitions never merge again.
+A partition is a shard with its own leader and replicas, and can use its own CPU core. Split when a
+node's only worker thread is busy, other cores are idle, and there are hundreds of clients. A split
+cannot be undone: partitions never merge.
 
-  kvctl database split 0 --into 8    divides database 0 by slots. A command, transaction or script
-                                     must then have its keys in one slot, or fails with CROSSSLOT.
-                                     Keys with the same {tag} have the same slot.
-  kvctl database split 3             gives database 3 one partition. It stays whole.
+  kvctl database split 0 --into 8    divides database 0 by hash slot, like Redis Cluster. A command,
+                                     transaction or script then fails with CROSSSLOT unless all its
+                                     keys are in one slot. Keys with the same {tag} share a slot.
+  kvctl database split 3             moves all of database 3 into one partition of its own.
 
-From the first split on, a partition has 3 replicas unless `replicas` or `kvctl database set` says
-otherwise, and no longer one on every node. Further nodes then add capacity.
+Before the first split, every node has all data. Afterwards each partition has 3 replicas, so more
+nodes add capacity. The setting `replicas` or `kvctl database set` changes that number.
 
-Clients stay connected, and wait for less than a second. It is safe to interrupt the command, and to
-repeat it. Afterwards restart the nodes one by one, so that they start more workers.";
+Clients stay connected, and their requests pause for less than a second. It is safe to interrupt the
+command, and to repeat it. Afterwards restart the nodes one by one, so that they start more worker
+threads.";
 
 #[derive(Args)]
 pub struct Split {
     /// The number of the database.
     database: u8,
-    /// The number of partitions that it is to have: a multiple of the present one.
+    /// The number of partitions after the split: a multiple of the current number.
     #[arg(long, value_name = "PARTITIONS", default_value_t = 1)]
     into: usize,
-    /// Even if clients have sent commands within the last day that would fail after the split.
+    /// Split even if clients have sent commands within the last day that would fail after the
+    /// split.
     #[arg(long)]
     force: bool,
 }
@@ -52,7 +55,7 @@ impl Split {
         let partitions = view.partitions().len();
         if view.reports.values().all(|report| report.workers == 1) && partitions > 1 {
             progress.warn(format_args!(
-                "the nodes have one worker each. To use more cores, restart them one by one"
+                "the nodes have one worker thread each. To use more cores, restart them one by one"
             ));
         }
         explain_replicas(&mut admin, database, &progress, cluster.timeout);
@@ -107,10 +110,11 @@ fn wait(
         if !has_ended && view.reports.iter().any(leads_root) {
             led_at = Instant::now();
         } else if led_at.elapsed() >= timeout {
-            bail!("no leader responds. Once a majority of the nodes runs, {CONTINUES}");
+            bail!("no leader responds. Once a majority of the nodes is running, {CONTINUES}");
         }
-        let state =
-            view.split_in_progress().unwrap_or_else(|| "the partitions elect their leaders".into());
+        let state = view
+            .split_in_progress()
+            .unwrap_or_else(|| "the partitions are electing their leaders".into());
         if progress.show(format_args!("{state}")).is_err() {
             bail!("interrupted; {CONTINUES}");
         }

@@ -176,14 +176,14 @@ impl View {
             if later > 0 { format!("; {later} more partitions follow") } else { String::new() };
         Some(if split.stage == Stage::Planned {
             let prepared = self.replicas(parent).filter(|(_, replica)| replica.is_prepared).count();
-            format!("{prepared} of {nodes} nodes have prepared partition {parent}{rest}")
+            format!("{prepared} of {nodes} nodes are ready to split partition {parent}{rest}")
         } else {
             let children = split.children.iter().flat_map(|child| self.replicas(child.group));
             let saved = children.filter(|(_, replica)| replica.is_saved).count();
             let all = nodes * split.children.len();
             format!(
-                "the children of partition {parent} serve, and have {saved} of {all} \
-                 snapshots{rest}"
+                "the partitions split from partition {parent} are serving, and have saved {saved} \
+                 of {all} snapshots{rest}"
             )
         })
     }

@@ -15,30 +15,39 @@ use crate::kvctl::Cluster;
 use crate::kvctl::output::{OutputFormat, mib, say};
 
 pub const HELP: &str = "\
-Once a database is split, the root's leader places the replicas by itself. In this order, it makes
-missing replicas again, spreads each partition over the racks, evens out the leaders, evens out the
-replicas by the nodes' weights, and splits partitions above partition_bytes_max. It begins nothing
-while a third of the nodes are missing.
+Once a database is split, the cluster rebalances automatically. The balancer runs on the leader of
+the root group. In this order, it re-replicates partitions that have lost a replica, spreads each
+partition's replicas over the racks, evens out the leaders, evens out the replicas according to the
+nodes' weights, and splits partitions that exceed the setting partition_bytes_max. It starts no new
+step while a third or more of the nodes are down.
 
-  kvctl member add 4 && kvctl balance wait    grows the cluster, and waits for the data
-  kvctl balance plan                          shows what remains, and why
-  kvctl balance pause                         before maintenance that outlasts lost_after_ms";
+  kvctl member add 4 && kvctl balance wait    adds a node, and waits for rebalancing
+  kvctl balance plan                          shows the remaining steps, and their reasons
+  kvctl balance pause                         prevents re-replication during maintenance that takes
+                                              longer than the setting lost_after_ms";
 
-const NO_LAYOUT: &str = "Every node has all data, so there is nothing to balance. That changes \
-    with `kvctl database split`.";
+const PLAN_HELP: &str = "\
+The command changes nothing. Exit code 2: the root group has no leader.";
+
+const WAIT_HELP: &str = "\
+--timeout does not limit the wait while rebalancing makes progress.
+Exit code 2: all remaining steps have been blocked for --timeout seconds.";
+
+const NO_LAYOUT: &str = "Every node has all data, so there is nothing to balance. Rebalancing \
+    begins after `kvctl database split`.";
 const BALANCED: &str = "The cluster is balanced.";
 
 #[derive(Subcommand)]
 pub enum Balance {
-    /// Show the moves in progress, the next steps with their reasons, and what prevents others.
-    /// Changes nothing. Exit code 2: the root has no leader.
+    /// Show the replica moves in progress, the next steps with their reasons, and blocked steps.
+    #[command(after_help = PLAN_HELP)]
     Plan,
-    /// Begin no further step, not even to replace a lost replica. Moves in progress continue.
+    /// Pause rebalancing, including the re-replication of lost replicas. Moves in progress finish.
     Pause,
-    /// End a pause.
+    /// Resume rebalancing after a pause.
     Resume,
-    /// Show the progress until no step remains, however long that takes. Exit code 2: for the time
-    /// of --timeout, only obstacles have remained.
+    /// Wait until rebalancing has finished, and show its progress.
+    #[command(after_help = WAIT_HELP)]
     Wait,
 }
 
@@ -48,13 +57,13 @@ impl Balance {
             Balance::Plan => plan(cluster),
             Balance::Pause => {
                 let text = format_args!(
-                    "The balancer is paused, and replaces no lost replica until `kvctl balance \
-                     resume`. Moves in progress continue."
+                    "The balancer is paused: there is no rebalancing or re-replication until \
+                     `kvctl balance resume`. Moves in progress continue."
                 );
                 operate(cluster, Operation::Pause, text)
             }
             Balance::Resume => {
-                operate(cluster, Operation::Resume, format_args!("The balancer runs."))
+                operate(cluster, Operation::Resume, format_args!("The balancer is running."))
             }
             Balance::Wait => wait(cluster),
         }
@@ -94,7 +103,7 @@ fn print_plan(overview: &Overview) {
         say!("{}", summary(overview));
     }
     if overview.is_paused {
-        say!("The balancer is paused; `kvctl balance resume` continues.");
+        say!("The balancer is paused; run `kvctl balance resume` to continue.");
     }
 }
 
@@ -134,7 +143,7 @@ fn wait(cluster: &Cluster) -> Result<ExitCode> {
         if !is_idle || overview.moving().next().is_some() {
             blocked_since = None;
         } else if blocked_since.get_or_insert_with(Instant::now).elapsed() >= cluster.timeout {
-            bail!("the balancer can do no more: {}", obstacles.join("; "));
+            bail!("rebalancing is blocked: {}", obstacles.join("; "));
         }
         Ok(ControlFlow::Continue(describe_work(overview)))
     })?;
@@ -149,5 +158,8 @@ fn describe_work(overview: &Overview) -> String {
     let (steps, moving) = (overview.steps.len(), overview.moving().count());
     let size = mib(overview.steps.iter().map(|step| step.bytes).sum());
     let first = overview.moving().next().map(|view| format!("; {}", describe_move(view)));
-    format!("{moving} in progress, {steps} to follow with {size} MiB{}", first.unwrap_or_default())
+    format!(
+        "{moving} moves in progress, {steps} more steps planned with {size} MiB to copy{}",
+        first.unwrap_or_default()
+    )
 }

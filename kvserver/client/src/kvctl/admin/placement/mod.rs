@@ -15,11 +15,11 @@ use squall_api::partitions::{Operation, Overview};
 
 pub use self::balance::{Balance, HELP as BALANCE_HELP};
 pub use self::moves::{HELP as MOVE_HELP, Move, describe_change, parse_group};
-pub use self::nodes::Node;
+pub use self::nodes::{HELP as NODE_HELP, Node};
 use crate::kvctl::output::{OutputFormat, say};
 use crate::kvctl::{Cluster, FAILED};
 
-const NO_BALANCER: &str = "the root has no leader, so the balancer does not run";
+const NO_BALANCER: &str = "the root group has no leader, so the balancer does not run";
 
 /// Has the root record a change, and prints `text` or the version of the layout.
 pub fn operate(cluster: &Cluster, operation: Operation, text: Arguments) -> Result<ExitCode> {

@@ -14,15 +14,16 @@ use crate::kvctl::Cluster;
 use crate::kvctl::output::mib;
 
 pub const HELP: &str = "\
-The balancer spreads the replicas by itself. Move one to keep two busy partitions apart.
+The cluster rebalances replicas automatically. Move one by hand, for example, to keep two busy
+partitions on different nodes.
 
   kvctl partition list                              shows the nodes of each partition
   kvctl partition move 3 --from 1 --to 4 --wait
 
-The new node receives a copy, at up to move_bytes_per_second. Only when it has everything does it
-take the old node's place, and the old node deletes its copy. Clients stay connected. If the new
-node fails meanwhile, the cluster undoes the move. It is safe to interrupt the command, and to
-repeat it.
+The new node receives a copy, at a rate limited by the setting move_bytes_per_second. It replaces
+the old node only once it has caught up; the old node then deletes its copy. Clients stay connected.
+If the new node fails meanwhile, the cluster rolls the move back. It is safe to interrupt the
+command, and to repeat it.
 
 The replica is then pinned: it moves again only if its node is drained or lost, or after
 `kvctl partition unpin 3`.";
@@ -32,13 +33,13 @@ pub struct Move {
     /// The partition's number, as in `kvctl partition list`.
     #[arg(value_parser = parse_group)]
     group: GroupId,
-    /// A node that has a replica.
+    /// The id of the node that holds the replica now.
     #[arg(long, value_name = "NODE")]
     from: u64,
-    /// A node that has none.
+    /// The id of the destination node, which must not hold a replica of this partition.
     #[arg(long, value_name = "NODE")]
     to: u64,
-    /// Show the progress until the move has ended, however long that takes.
+    /// Wait for the move to end, with no time limit, and show its progress.
     #[arg(long)]
     wait: bool,
 }
@@ -53,7 +54,7 @@ impl Move {
         let operation = Operation::Move { group, from, to };
         if !wait {
             let text = format_args!(
-                "Partition {group} moves from node {from} to node {to}; `kvctl partition list` \
+                "Partition {group} is moving from node {from} to node {to}; `kvctl partition list` \
                  shows the progress."
             );
             return operate(cluster, operation, text);

@@ -28,66 +28,77 @@ const NODES: Table<10> = Table([
     Column::last("site"),
 ]);
 
+pub const HELP: &str = "\
+Examples:
+  kvctl node drain 2 --wait && kvctl node forget 2    decommissions a running node
+  kvctl node forget 2                                 removes a node that is permanently down
+
+To add a node, see `kvctl member --help`.";
+
 const SET_HELP: &str = "\
-The balancer keeps the replicas of a partition in different racks, as far as there are racks. A rack
-is whatever fails together, such as a zone. A node without one counts as a rack of its own.
+A rack is a failure domain: nodes that may fail together, such as an availability zone. The balancer
+puts the replicas of a partition in different racks, if there are enough racks. A node with no rack
+counts as a rack of its own.
 
-  kvctl node set 4 --rack zone-b    overrides the line node3rack=… of the node's file
-  kvctl node set 4 --rack ''        returns to that line
-  kvctl node set 4 --weight 200     gives the node twice the share of one with the default, 100
+  kvctl node set 4 --rack zone-b    overrides node3rack=… in the node's configuration file
+  kvctl node set 4 --rack ''        uses the rack in the configuration file again
+  kvctl node set 4 --weight 200     gives the node twice the share of the default weight, 100
 
-Replicas then move by themselves; `kvctl balance plan` shows which.";
+The cluster then rebalances automatically; `kvctl balance plan` shows which replicas will move.";
 
 const DRAIN_HELP: &str = "\
-The node passes its replicas, and its vote in the root, to other nodes. Each partition keeps all its
-replicas meanwhile, and the node serves its clients throughout. The cluster refuses at once if the
-other nodes are too few, or lack the space.
+The cluster moves the node's replicas to other nodes. If the node is a voter in the root group,
+another node takes over that role. Each partition keeps its full number of replicas during the
+drain, and the node keeps serving its clients. The cluster refuses at once if there are too few
+other nodes, or if they lack the space.
 
-  kvctl node drain 2 --wait && kvctl node forget 2    shrinks the cluster
-  kvctl node drain 2 --cancel                         lets the node have replicas again
+  kvctl node drain 2 --wait && kvctl node forget 2    decommissions node 2
+  kvctl node drain 2 --cancel                         lets the node hold replicas again
 
-It is safe to interrupt the command, and to repeat it. A restart needs no drain. For a node that is
-gone for good, see `kvctl node forget --help`.";
+It is safe to interrupt the command, and to repeat it. You need not drain a node to restart it. For
+a node that is permanently down, see `kvctl node forget --help`.";
 
 const FORGET_HELP: &str = "\
-The cluster makes a silent node's replicas again after lost_after_ms, and the node stays a member.
-This command does so now, and removes the member. It succeeds if the node is no member.
+When a node has been unreachable for the time in the setting lost_after_ms, the cluster
+re-replicates its partitions to other nodes, but keeps the node as a member. This command starts the
+re-replication at once, and removes the member. It also succeeds if the node is not a member.
 
-The cluster refuses if the node responds and has replicas: use `kvctl node drain`. It also refuses
-if a partition would have no majority without the node: see `kvserver recover --help`.";
+The cluster refuses if the node is running and still holds replicas: use `kvctl node drain` first.
+It also refuses if a partition would have no quorum without the node: see `kvserver recover
+--help`.";
 
 #[derive(Subcommand)]
 pub enum Node {
-    /// Show each member with its state, and the replicas that it holds. Exit code 2: the root has
-    /// no leader.
+    /// List the nodes, each with its state, rack, weight, replicas and data size.
+    #[command(after_help = "Exit code 2: the root group has no leader.")]
     List,
-    /// Set a node's rack or weight.
+    /// Set a node's rack (failure domain) or weight (share of the replicas).
     #[command(after_help = SET_HELP)]
     #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
     Set {
         /// The member's id, as in `kvctl node list`.
         id: u64,
-        /// The nodes of a rack may fail together.
+        /// The name of the node's failure domain, such as a rack or an availability zone.
         #[arg(long, group = "setting")]
         rack: Option<String>,
-        /// The node's share of the replicas is proportional to it.
+        /// The node's share of the replicas is proportional to this number; the default is 100.
         #[arg(long, group = "setting")]
         #[arg(value_parser = value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
         weight: Option<u32>,
     },
-    /// Move all replicas off a node, so that it can be removed.
+    /// Move all replicas off a node: the first step of decommissioning it.
     #[command(after_help = DRAIN_HELP)]
     Drain {
         /// The member's id, as in `kvctl node list`.
         id: u64,
-        /// Show the progress until the node is empty, however long that takes.
+        /// Wait until the node is drained, with no time limit, and show the progress.
         #[arg(long)]
         wait: bool,
-        /// End the drain.
+        /// Cancel the drain.
         #[arg(long, conflicts_with = "wait")]
         cancel: bool,
     },
-    /// Remove a node that is drained, or one that is gone for good, whose replicas are made again.
+    /// Remove a drained or permanently dead node from the cluster.
     #[command(after_help = FORGET_HELP)]
     Forget {
         /// The member's id, as in `kvctl node list`.
@@ -101,12 +112,12 @@ impl Node {
             Node::List => list(cluster),
             Node::Set { id, rack, weight } => {
                 let text = format_args!(
-                    "Node {id} has the setting; `kvctl balance plan` shows what follows."
+                    "Node {id} is updated; `kvctl balance plan` shows any resulting moves."
                 );
                 operate(cluster, Operation::SetNode { node: id, rack, weight }, text)
             }
             Node::Drain { id, cancel: true, .. } => {
-                let text = format_args!("Node {id} takes replicas again.");
+                let text = format_args!("Node {id} accepts replicas again.");
                 operate(cluster, Operation::Undrain { node: id }, text)
             }
             Node::Drain { id, wait: false, .. } => {
@@ -173,7 +184,7 @@ fn drain_and_wait(cluster: &Cluster, id: u64) -> Result<ExitCode> {
     let version = admin.operate(Operation::Drain { node: id })?;
     let mut watch = Watch::new(cluster, admin)?;
     let afterwards =
-        format!("the cluster continues the drain; `kvctl node drain {id} --cancel` ends it");
+        format!("the cluster continues the drain; `kvctl node drain {id} --cancel` cancels it");
     watch.until(version, &afterwards, |overview| examine_drain(overview, id))?;
     watch.progress.report(
         json!({ "version": version, "node_id": id, "is_drained": true }),
@@ -189,7 +200,7 @@ fn examine_drain(overview: &Overview, id: u64) -> Result<ControlFlow<(), String>
         return Ok(ControlFlow::Break(()));
     }
     if node.replicas == 0 {
-        return Ok(ControlFlow::Continue(format!("node {id} still votes in the root")));
+        return Ok(ControlFlow::Continue(format!("node {id} is still a voter in the root group")));
     }
     let has_seat = |view: &&PartitionView| view.seats.iter().any(|seat| seat.node == id);
     let size = mib(overview.partitions.iter().filter(has_seat).map(|view| view.bytes).sum());
@@ -209,15 +220,15 @@ fn forget(cluster: &Cluster, id: u64) -> Result<ExitCode> {
         }
     }
     let text = match was_member {
-        true => "is removed; `kvctl balance wait` shows the progress of any new replicas",
-        false => "is no member",
+        true => "is removed; `kvctl balance wait` shows the progress of any re-replication",
+        false => "is not a member",
     };
     let json = json!({ "node_id": id, "was_member": was_member });
     Progress::new(cluster.format).report(json, format_args!("Node {id} {text}."));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Only a leader's list proves that a node is no member: another may be out of date.
+/// Only a leader's list proves that a node is not a member: another may be out of date.
 fn is_member(admin: &mut AdminClient, id: u64) -> Result<bool, AdminError> {
     let members = admin.members()?;
     let is_current = members.iter().any(|member| member.leads);

@@ -14,7 +14,7 @@ use crate::{AdminClient, explain};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// An obstacle's text may have figures that change with each poll.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-const PAUSED: &str = "the balancer is paused; `kvctl balance resume` continues";
+const PAUSED: &str = "the balancer is paused; run `kvctl balance resume` to continue";
 
 pub struct Watch {
     admin: AdminClient,

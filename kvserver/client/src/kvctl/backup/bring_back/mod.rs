@@ -33,13 +33,13 @@ use tally::{Ending, Listing, Tally};
 const UNCHANGED: &str = "nothing was written";
 
 const HELP: &str = "\
-FILE is a backup from `kvctl backup restore` or `kvctl snapshot save`. kvctl loads its keys.
---db N takes only that database, and --match only some keys. Without both, the keys of all databases
-and the function libraries come back.
+FILE is a backup from `kvctl backup restore` or `kvctl snapshot save`. kvctl loads its keys into
+memory. --db N restores only that database, and --match only matching keys. With neither option,
+kvctl restores the keys of all databases, and the function libraries.
 
-The cluster keeps serving. A key that exists now is kept and counted, unless you add --replace.
-Other keys are never changed or evicted. Each key appears at once and whole, with its expiry time.
-It is safe to repeat the command, for example after Ctrl-C.
+The cluster keeps serving. A key that already exists keeps its current value, and is counted as
+kept, unless you add --replace. Other keys are never changed or evicted. Each key is restored
+atomically, with its expiry time. It is safe to repeat the command, for example after Ctrl-C.
 
 Examples:
   kvctl backup bring-back before.snap
@@ -56,7 +56,7 @@ pub struct BringBack {
     /// The backup file.
     #[arg(value_name = "FILE")]
     input: PathBuf,
-    /// Take only the keys that match this pattern, as in KEYS. It can be repeated.
+    /// Restore only the keys that match this pattern, as in KEYS. May be repeated.
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<OsString>,
     /// Write the keys of --db to this database instead.
@@ -125,7 +125,8 @@ impl Job<'_> {
     fn refusal(&self, text: &str) -> anyhow::Error {
         // That is all that a cluster says about a type of a later feature level.
         let lacks_type = text == "ERR Bad data format" && !self.loader.options.has_later_commands();
-        let advice = if lacks_type { "; an array needs the cluster's upgrade first" } else { "" };
+        let advice =
+            if lacks_type { "; upgrade the cluster before you restore an array" } else { "" };
         anyhow!("the cluster refuses it: {text}{advice}")
     }
 }
@@ -199,7 +200,7 @@ impl BringBack {
             .and_then(|()| libraries::load(job, &libraries, &mut tally))
             .and_then(|()| tally.check_no_refusals());
         tally.report(if result.is_ok() { Ending::Done } else { Ending::Stopped });
-        result.context("not everything is back, and it is safe to repeat the command")?;
+        result.context("not all keys were restored; it is safe to repeat the command")?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -212,7 +213,8 @@ fn open(cluster: &Cluster, file: &Path) -> Result<Box<dyn BackupContent>> {
         !is_object
             && (!file.is_dir() || is_backup_dir(file))
             && !file.to_string_lossy().contains("://"),
-        "this subcommand takes a backup, and no archive; write one with `kvctl backup restore`"
+        "this subcommand takes a backup file, not an archive; write the file with `kvctl backup \
+         restore`"
     );
     let progress = Progress::new(cluster.format);
     cluster.server.open_backup(file, &mut |bytes| {

@@ -65,7 +65,7 @@ fn set_at_nodes(cluster: &Cluster, plan: &mut Plan) {
         let mut failures = Vec::new();
         for (id, client) in &mut nodes {
             if let Err(error) = config_set(client, &directive.key, &value) {
-                failures.push(format!("node {id} has not taken it: {error}"));
+                failures.push(format!("node {id} has not accepted it: {error}"));
             }
         }
         if failures.len() == nodes.len() {

@@ -42,7 +42,7 @@ impl Outcome {
             (Self::Cluster, Effect::DryRun) => "Would be stored in the cluster",
             (Self::Nodes, Effect::Apply) => "Set at the nodes, until they restart",
             (Self::Nodes, Effect::DryRun) => "Would be set at the nodes, until they restart",
-            (Self::File, _) => "For the nodes' file",
+            (Self::File, _) => "For the configuration file",
             (Self::Open, _) => "Left to you",
             (Self::Needless, _) => "Does not apply",
         }

@@ -194,7 +194,8 @@ impl Planner<'_> {
         if !is_on {
             self.plan.add(directive, Outcome::Open, format!("{LOCKED_OUT}, which is off"));
         } else if is_open && self.password.is_some() {
-            let text = "nopass is omitted: the user default keeps the password of the nodes' file";
+            let text = "nopass is omitted: the user default keeps the password in the \
+                configuration file";
             self.plan.add(directive, Outcome::Open, text);
         }
         if !is_open {
@@ -210,7 +211,8 @@ impl Planner<'_> {
         match &own {
             Some(own) if hashes.iter().all(|hash| hash == own) => return Vec::new(),
             Some(_) => {
-                let text = "the user default also keeps the present password of the nodes' file";
+                let text = "the user default also keeps the current password in the configuration \
+                    file";
                 self.plan.add(directive, Outcome::Open, text);
             }
             None => {
