@@ -24,15 +24,21 @@ pub enum ArchiveError {
     Damaged { object: String, reason: String },
     #[error("the log objects with entries {} to {} are missing", .0.start(), .0.end())]
     LogMissing(RangeInclusive<Index>),
-    #[error("the archive cannot restore {point}: {reason}; `kvctl backup list` shows what it can")]
+    #[error(
+        "the archive cannot restore {point}: {reason}; `kvctl backup list` shows the restorable \
+         time ranges"
+    )]
     Incomplete { point: String, reason: String },
     #[error("the archive has snapshots, but its folder log/ is missing")]
     NoLog,
-    #[error("group {0} has split, but the folder splits/ lacks that; only earlier states restore")]
+    #[error(
+        "group {0} has split, but the folder splits/ has no record of it; only earlier states can \
+         be restored"
+    )]
     SplitMissing(GroupId),
     #[error(
-        "{0} is intact, but differs from the result of the log before it; keep both, and compare \
-         the nodes with `kvctl check`"
+        "{0} is intact, but differs from a replay of the log before it; keep both, and compare the \
+         nodes with `kvctl check`"
     )]
     Differs(String),
     #[error("{object} has format {version}; use a newer release")]
@@ -57,9 +63,12 @@ pub enum ArchiveError {
          not continue; use another prefix"
     )]
     OtherHistory(String),
-    #[error("the archive cannot restore {point}: {reason}; `kvctl backup list` shows what it can")]
+    #[error(
+        "the archive cannot restore {point}: {reason}; `kvctl backup list` shows the restorable \
+         time ranges"
+    )]
     Outside { point: String, reason: String },
-    #[error("the backup process stops")]
+    #[error("the backup process is stopping")]
     Stopped,
 
     // The cluster.

@@ -21,11 +21,11 @@ impl Display for Action {
             ),
             Action::ChangeRootVoter { from, to } => match (from, to) {
                 (Some(from), Some(to)) => {
-                    write!(f, "move the vote in the root from node {from} to node {to}")
+                    write!(f, "replace node {from} with node {to} as a voter in the root group")
                 }
-                (Some(from), None) => write!(f, "make node {from} a learner in the root"),
-                (None, Some(to)) => write!(f, "make node {to} a voter in the root"),
-                (None, None) => f.write_str("keep the voters of the root"),
+                (Some(from), None) => write!(f, "make node {from} a learner in the root group"),
+                (None, Some(to)) => write!(f, "make node {to} a voter in the root group"),
+                (None, None) => f.write_str("keep the voters of the root group"),
             },
             Action::Split { database, count } => {
                 write!(f, "split database {database} into {count} partitions")
@@ -46,7 +46,7 @@ impl Display for Reason {
                 write!(f, "it has {count} replicas at that site, and needs {wanted}")
             }
             Reason::TooFewRootVoters { count, wanted } => {
-                write!(f, "the root has {count} of {wanted} voters")
+                write!(f, "the root group has {count} of {wanted} voters")
             }
             Reason::SharedRack { rack } => write!(f, "too many of its members are in rack {rack}"),
             Reason::UnevenLeaders => f.write_str("the leaders are spread unevenly"),
@@ -66,30 +66,31 @@ impl Display for Obstacle {
         match self {
             Obstacle::Outage { site, missing, nodes } => {
                 match site {
-                    None => f.write_str("the balancer waits")?,
-                    Some(site) => write!(f, "the balancer waits at site {site}")?,
+                    None => f.write_str("rebalancing is suspended")?,
+                    Some(site) => write!(f, "rebalancing is suspended at site {site}")?,
                 }
                 write!(
                     f,
-                    ", because a third or more of the nodes are missing ({} of {nodes}): start \
-                     {}, add nodes, or remove lost ones with `kvctl member remove`",
+                    ", because a third or more of the nodes are missing ({} of {nodes}): start {}, \
+                     add nodes, or remove dead ones with `kvctl node forget`",
                     missing.len(),
                     Nodes(missing)
                 )
             }
             Obstacle::NoMajority { partition, missing } if missing.is_empty() => write!(
                 f,
-                "partition {partition} has no replica at the active site: restore a backup"
+                "partition {partition} has no replica at the active site: see `kvserver recover \
+                 --help`"
             ),
             Obstacle::NoMajority { partition, missing } => write!(
                 f,
-                "partition {partition} has no majority, so its replicas cannot change: start {}, \
-                 or restore a backup",
+                "partition {partition} has no quorum, so its replicas cannot change: start {}, or \
+                 see `kvserver recover --help` if the quorum is permanently lost",
                 Nodes(missing)
             ),
             Obstacle::NoRootMajority { missing } => write!(
                 f,
-                "the root has no majority, so its voters cannot change: start {}",
+                "the root group has no quorum, so its voters cannot change: start {}",
                 Nodes(missing)
             ),
             Obstacle::MissingReplica { partition, lost: Some(node), shortage } => write!(
@@ -113,18 +114,18 @@ impl Display for Obstacle {
             ),
             Obstacle::IrreplaceableRootVoter { node } => write!(
                 f,
-                "no node can take the vote of node {node} in the root: start the nodes that are \
-                 down, or add one with `kvctl member add`"
+                "no node can replace node {node} as a voter in the root group: start the nodes \
+                 that are down, or add one with `kvctl member add`"
             ),
             Obstacle::LastRootVoter { node } => write!(
                 f,
-                "node {node} cannot be drained, because it is the only voter of the root: add \
-                 another with `kvctl member add` and `kvctl member promote` first"
+                "node {node} cannot be drained, because it is the only voter of the root group: \
+                 add another with `kvctl member add` and `kvctl member promote` first"
             ),
             Obstacle::TooFewNodesForRoot { node, remaining, wanted } => write!(
                 f,
-                "node {node} cannot be drained, because the root needs {wanted} voters and only \
-                 {remaining} would remain: add a node with `kvctl member add` first"
+                "node {node} cannot be drained, because the root group needs {wanted} voters and \
+                 only {remaining} would remain: add a node with `kvctl member add` first"
             ),
             Obstacle::TooManyPartitions { database, partitions_max } => write!(
                 f,

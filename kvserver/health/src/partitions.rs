@@ -289,8 +289,8 @@ mod tests {
         let writes = json!({ "writes_by_partition": { divided.group.to_string(): 10_000 } });
         for (place, value, expected) in [
             ("/1/partitions/node/replicas/2/leader", json!(null), "without a leader"),
-            ("/0/status/role", json!("candidate"), "The root has no leader"),
-            ("/1/partitions/node/replicas/1/leader", json!(null), "Node 2 takes no part"),
+            ("/0/status/role", json!("candidate"), "The root group has no leader"),
+            ("/1/partitions/node/replicas/1/leader", json!(null), "Node 2 is not running its"),
             ("/1/partitions/node/replicas/1/applied", json!(9), "Node 2 lags"),
             ("/0/partitions/split_stage_ms", json!(900_000), "for 15 min"),
             ("/0/workload", writes, "100 % of the writes to database 0"),

@@ -152,7 +152,7 @@ fn follower_that_differs_repairs_itself() {
     wait_for_status(&cluster, follower, "/repaired", json!(true));
     assert_eq!(get(&cluster, follower), Reply::bulk("right"));
     wait_for_status(&cluster, follower, "/comparison/result", json!("equal"));
-    assert_reported(&cluster, follower, "squall_replica_repaired 1", "has discarded its data");
+    assert_reported(&cluster, follower, "squall_replica_repaired 1", "has replaced its data");
     let repaired = |id: &u64| cluster.status(*id).unwrap()["repaired"] == true;
     assert_eq!(Vec::from_iter(cluster.ids().into_iter().filter(repaired)), [follower]);
 }
@@ -201,5 +201,5 @@ fn replicas_without_an_equal_majority_raise_an_alarm_and_keep_their_data() {
         wait_for_status(&cluster, id, "/comparison/result", json!("no_majority"));
         assert_eq!(cluster.status(id).unwrap()["repaired"], false);
     }
-    assert_reported(&cluster, 1, "squall_replicas_differ 1", "no majority is equal");
+    assert_reported(&cluster, 1, "squall_replicas_differ 1", "no majority agrees");
 }

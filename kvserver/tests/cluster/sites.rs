@@ -151,7 +151,7 @@ fn running_cluster_adds_a_standby_that_is_never_promoted_or_awaited() {
     sites.wait_for_lag(2, |lag| lag == 0.0);
     assert!(sites.refusal(&["member", "promote", "2"]).contains("at the standby site west"));
     assert!(sites.refusal(&["site", "switch", "north"]).contains("no member is at site north"));
-    assert!(sites.refusal(&["site", "switch", "west"]).contains("no way back"));
+    assert!(sites.refusal(&["site", "switch", "west"]).contains("not switch back"));
 
     let (mut client, mut subscriber) = (sites.cluster.redis(1), sites.cluster.redis(2));
     assert_eq!(subscriber.run("SUBSCRIBE news"), "[subscribe news 1]");

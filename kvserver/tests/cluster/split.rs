@@ -216,7 +216,7 @@ fn start_split(cluster: &Cluster, into: usize) -> Child {
 fn kills_at_each_stage_of_a_split_lose_nothing() {
     // The text in a node's log at which it dies; without one, when it creates the children's files.
     let stages =
-        [None, Some("has split at entry"), Some("starts after entry"), Some("has retired")];
+        [None, Some("has split at entry"), Some("starts after entry"), Some("is no longer needed")];
     for (stage, kills_all) in stages.into_iter().flat_map(|stage| [(stage, false), (stage, true)]) {
         let mut cluster = start_with_two_workers();
         assert_eq!(cluster.redis(1).run("DEBUG POPULATE 20000 filler"), "OK");

@@ -127,7 +127,7 @@ impl Follower<'_> {
         if name.last < end.index {
             log::warn!(
                 "the nodes have deleted group {} before entry {} was archived: there is a gap from \
-                 {} to the first snapshots of its children",
+                 {} to the first snapshots of the partitions that it was split into",
                 name.group,
                 name.last + 1,
                 Utc(name.until_ms)

@@ -226,7 +226,7 @@ impl Archiver {
         let name = || format!("{}{}", self.prefix(), work.name());
         match (result, earlier) {
             (Ok(_), Some(_)) => log::info!("{} works again", name()),
-            (Err(error), None) => log::warn!("{} failed, and is repeated: {error}", name()),
+            (Err(error), None) => log::warn!("{} failed; retrying: {error}", name()),
             _ => {}
         }
     }
@@ -273,7 +273,7 @@ fn continues(header: &Header, piece: &LogPiece) -> bool {
 /// Reads the newest log object; `None` if there is none to continue. Fails for a wrong key.
 fn read_tip(archive: &Archive, catalog: &Catalog) -> Result<Option<Header>, ArchiveError> {
     match catalog.tip.map(|tip| archive.read_header(tip)) {
-        Some(Err(error)) if error.is_damage() => log::warn!("{error}; a new snapshot follows"),
+        Some(Err(error)) if error.is_damage() => log::warn!("{error}; taking a new snapshot"),
         Some(header) => return header.map(Some),
         None => {}
     }

@@ -116,7 +116,7 @@ impl Archiver {
                 return Err(error);
             }
             if earlier.is_none() {
-                log::warn!("{error}; trying until it works");
+                log::warn!("{error}; retrying until it succeeds");
             }
             self.pause(RETRY_PAUSE, |_| false);
         }

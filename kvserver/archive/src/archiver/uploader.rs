@@ -71,7 +71,7 @@ impl Archiver {
                 && object.name.replaces(&mark)
                 && let Err(error) = self.archive.bucket.delete(&mark.to_string())
             {
-                log::debug!("an old mark stays: {error}");
+                log::debug!("cannot delete an outdated idle mark from the archive: {error}");
             }
         }
     }

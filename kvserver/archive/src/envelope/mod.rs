@@ -49,7 +49,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub enum EnvelopeError {
     #[error("{object} is damaged: {reason}")]
     Damaged { object: String, reason: String },
-    #[error("{object} is cut: its end is missing")]
+    #[error("{object} is truncated: its end is missing")]
     Cut { object: String },
     #[error("{object} is encrypted with another key")]
     WrongKey { object: String },

@@ -135,8 +135,8 @@ fn lost_majority_is_an_obstacle() {
     set_health(&mut cluster, &[8, 9], Lost);
     assert_eq!(
         texts(&cluster),
-        ["partition 0 has no majority, so its replicas cannot change: start nodes 8, 9, or \
-          restore a backup"]
+        ["partition 0 has no quorum, so its replicas cannot change: start nodes 8, 9, or see \
+          `kvserver recover --help` if the quorum is permanently lost"]
     );
     let mut cluster = with_partitions(9, &[]);
     set_health(&mut cluster, &[1, 2], Lost);

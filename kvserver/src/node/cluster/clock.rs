@@ -187,7 +187,7 @@ impl Clock {
         if is_clock_off(jump_ms) {
             state.jumps += 1;
             log::warn!(
-                "node {}: the wall clock jumped by {jump_ms:+} ms; keys keep their lifetimes",
+                "node {}: the wall clock jumped by {jump_ms:+} ms; keys keep their remaining TTLs",
                 self.id
             );
         }

@@ -31,9 +31,10 @@ const VOTERS_MIN: usize = 3;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "{change} would leave no majority that responds, so nothing was changed: of the voters \
-         {voters}, no acknowledgement came from {missing}. Start or remove such nodes first; \
-         `--force` in kvctl skips this check, and the cluster stops until a majority responds"
+        "{change} would leave no quorum (no majority that responds), so nothing was changed: of \
+         the voters {voters}, no acknowledgement came from {missing}. Start or remove such nodes \
+         first; `--force` in kvctl skips this check, and the cluster stops until a majority \
+         responds"
     )]
     NoMajority {
         change: String,
@@ -63,8 +64,8 @@ pub(super) enum Refusal {
     )]
     SmallSite { site: String, nodes: usize, wanted: usize },
     #[error(
-        "the leader knows no site of {member}, so there would be no way back; give every node a \
-         site in the file, and restart the voters one by one"
+        "the leader knows no site of {member}, so the cluster could not switch back; give every \
+         node a site in the configuration file, and restart the voters one by one"
     )]
     NoSite { member: String },
     #[error("a switch needs feature level {}; upgrade all members first", features::SITES)]

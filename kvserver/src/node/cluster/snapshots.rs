@@ -149,7 +149,10 @@ fn send(
             Ok(response) => response,
             Err(error) => {
                 let Some(pause) = retries.pause_after(&error) else { return Err(error.into()) };
-                log::debug!("the snapshot at {} is paused: {error}", header.snapshot.index);
+                log::debug!(
+                    "the transfer of the snapshot at {} is paused: {error}",
+                    header.snapshot.index
+                );
                 std::thread::sleep(pause);
                 // Request the offset again: the peer may have restarted or found damage.
                 chunk = Chunk::default();

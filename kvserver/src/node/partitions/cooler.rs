@@ -167,9 +167,14 @@ fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
     // are worth serving.
     let has_other_leader = || shared.unless_lost(shared.leader()).is_some_and(|id| id != shared.id);
     if state.is_damaged && has_other_leader() {
-        return Some(format!("a value of group {group} on disk is damaged or unreadable"));
+        return Some(format!("a cold value of group {group} on disk is damaged or unreadable"));
     }
     // A file that is open keeps its space.
-    (shared.group.lacks_snapshot() && state.sizes.cold_bytes + state.sizes.warm_bytes > 0)
-        .then(|| format!("the full disk needs the space of the values of group {group}"))
+    (shared.group.lacks_snapshot() && state.sizes.cold_bytes + state.sizes.warm_bytes > 0).then(
+        || {
+            format!(
+                "the disk is full, and group {group} must release the file with its cold values"
+            )
+        },
+    )
 }

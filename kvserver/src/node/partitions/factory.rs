@@ -206,7 +206,8 @@ impl Factory {
         match markers.iter().find(|it| it.partition.group == group && it.epoch == epoch) {
             Some(marker) if marker.incarnation != found.incarnation => {
                 log::warn!(
-                    "node {id} has lost the log of group {group}; its replica is made again"
+                    "node {id} has lost the log of group {group}; the replica will be \
+                     re-replicated from other nodes"
                 );
                 return Ok(None);
             }

@@ -32,7 +32,9 @@ impl FreshSnapshots {
                 let shared = replica.shared.clone();
                 let write = move || {
                     if let Err(error) = shared.group.take_snapshot() {
-                        log::debug!("group {group} is copied from an older snapshot: {error}");
+                        log::debug!(
+                            "cannot take a snapshot of group {group}; copying an older one: {error}"
+                        );
                     }
                 };
                 self.writers.insert(group, spawn_named(format!("snapshot-{group}"), write));

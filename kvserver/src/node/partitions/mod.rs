@@ -267,7 +267,9 @@ impl Partitions {
             let place = if group.is_root() { String::new() } else { format!(" in group {group}") };
             match replica.shared.group.transfer_leadership(None) {
                 Ok(to) => log::info!("node {id}{place} has handed leadership over to node {to}"),
-                Err(error) => log::info!("node {id}{place} stops as the leader: {error}"),
+                Err(error) => log::info!(
+                    "node {id}{place} is stopping without a transfer of leadership: {error}"
+                ),
             }
         });
     }

@@ -67,7 +67,7 @@ fn check_disks(reports: &BTreeMap<NodeId, NodeReport>) -> Result<(), String> {
     let is_full = |report: &&NodeReport| report.replicas.iter().any(|replica| replica.is_disk_full);
     match reports.values().find(is_full) {
         Some(report) => {
-            Err(format!("the disk of node {} is full; make room there first", report.node_id))
+            Err(format!("the disk of node {} is full; free some space there first", report.node_id))
         }
         None => Ok(()),
     }

@@ -39,7 +39,7 @@ pub(super) fn run(partitions: &Partitions) {
             None => Ok(()),
         };
         if let Err(failure) = result {
-            log::debug!("the split waits: {failure}");
+            log::debug!("the split cannot continue now; retrying: {failure}");
         }
         std::thread::sleep(if is_new || map.current().is_some() {
             BUSY_INTERVAL
@@ -130,8 +130,12 @@ impl<'a> Splitter<'a> {
             Stage::Sealed | Stage::Retired => self.holds(is_saved),
         };
         if is_done && self.partitions.remap(self.map, &self.map.advanced())? {
-            let verb = if split.stage == Stage::Planned { "is sealed" } else { "has retired" };
-            log::info!("the split advances: group {} {verb}", split.parent);
+            let verb = if split.stage == Stage::Planned {
+                "has passed its keys to the new partitions"
+            } else {
+                "is no longer needed"
+            };
+            log::info!("split in progress: group {} {verb}", split.parent);
         }
         Ok(())
     }

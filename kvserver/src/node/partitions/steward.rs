@@ -100,7 +100,7 @@ fn follow_seats(
     let ready = steps.filter(|(own, step)| !step.begins_copy() || snapshots.prepare(own));
     in_parallel(ready.collect(), &|| true, |(replica, step), _| {
         if let Err(reason) = take_step(partitions, replica, step) {
-            log::debug!("group {} keeps its members for now: {reason}", replica.group_id());
+            log::debug!("cannot change the members of group {} now: {reason}", replica.group_id());
         }
     });
     true
@@ -152,9 +152,11 @@ fn next_step(present: &Membership, roster: &Roster) -> Option<Step> {
 
 fn take_step(partitions: &Partitions, replica: &Replica, step: Step) -> Result<(), String> {
     let group = &replica.shared.group;
-    let status = group.status().ok_or("it has stopped")?.raft;
+    let status = group.status().ok_or("the group has stopped")?.raft;
     let after = match &step {
-        _ if status.membership.is_joint() => return Err("a change is in progress".into()),
+        _ if status.membership.is_joint() => {
+            return Err("a membership change is in progress".into());
+        }
         Step::Change(changes) => status.membership.changed(changes),
         Step::Voters(voters) => status.membership.with_voters(voters),
     };

@@ -43,7 +43,7 @@ impl Repair {
         let data = |source| NodeError::Data { id, dir: dir.into(), source };
         let has_discarded = is_diverged(dir).map_err(system)?;
         if has_discarded {
-            log::warn!("node {id} discards its wrong state, and gets that of the leader");
+            log::warn!("node {id} discards its inconsistent data, and copies the leader's data");
             if !planted(Bug::DivergedStateKept) {
                 storage.forget().map_err(data)?;
             }

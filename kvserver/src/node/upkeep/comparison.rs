@@ -126,8 +126,8 @@ impl Comparisons {
                 }
             }
             Verdict::NoMajority => log::warn!(
-                "node {id}: at entry {index} the replicas differ and no majority is equal, so \
-                 none is repaired; start the stopped nodes, or see `kvctl doctor`"
+                "node {id}: at entry {index} the replicas differ and no majority agrees, so none \
+                 is repaired; start the stopped nodes, or see `kvctl doctor`"
             ),
         }
         if before.is_none_or(|(before, _)| before != index) {
@@ -208,7 +208,7 @@ impl<'a> Task<'a> {
         }
         let command = vec![Bytes::from("CHECK"), Bytes::from(PERIODIC_CHECK.to_string())];
         if let Err(failure) = leader.execute(&Request::of(None, Batch::from(vec![command]))) {
-            log::debug!("a comparison of the replicas is skipped: {failure}");
+            log::debug!("skipped a consistency check of the replicas: {failure}");
         }
     }
 }

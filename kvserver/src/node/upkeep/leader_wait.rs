@@ -109,9 +109,9 @@ impl Cause {
                 };
                 let voters = members.ids().filter(|id| members.is_voter(*id)).count();
                 log::warn!(
-                    "node {id} waits for a majority of the {voters} voters: no message from {}; \
-                     no leader for {waited}; if they are lost for good, see `kvserver recover \
-                     --help`",
+                    "node {id} waits for a majority of the {voters} voters: no message from {}; no \
+                     quorum and no leader for {waited}; if those nodes are permanently lost, see \
+                     `kvserver recover --help`",
                     missing.iter().map(with_address).collect::<Vec<_>>().join(", ")
                 );
             }
@@ -120,8 +120,8 @@ impl Cause {
                  from another state; see `kvctl doctor`"
             ),
             Cause::NotElected => log::warn!(
-                "node {id} has had no leader for {waited}, although a majority sends messages; \
-                 see the logs of the other nodes"
+                "node {id} has had no leader for {waited}, although a majority of the voters is \
+                 reachable; see the logs of the other nodes"
             ),
         }
     }

@@ -112,8 +112,8 @@ impl Upkeep<'_> {
         {
             let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);
             log::warn!(
-                "the cluster's time moves by {moved_ms:+} ms to that of most clocks; keys keep \
-                 their lifetimes"
+                "the cluster's time moves by {moved_ms:+} ms to match the majority of the nodes' \
+                 clocks; keys keep their remaining TTLs"
             );
             group.propose(Proposal::set_skew(skew_ms, now_ms).encode())?;
         }

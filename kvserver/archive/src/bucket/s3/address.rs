@@ -17,7 +17,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// S3 allows 1024 bytes for the prefix and the name together.
 const PREFIX_BYTES_MAX: usize = 800;
-const NO_KEYS: &str = "a URL must hold no keys; put them in a credentials file, or in \
+const NO_KEYS: &str = "the URL must not contain credentials; put them in a credentials file, or in \
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 pub(super) struct Address {
@@ -223,10 +223,10 @@ mod tests {
     #[test]
     fn mistakes_are_explained_and_not_repeated() {
         for (rest, expected) in [
-            ("//id:HIDDEN@b/p", "no keys"),
-            ("//id:HIDDEN/x@b/p", "no keys"),
-            ("//id:HIDDEN?x@b/p", "no keys"),
-            ("//b?endpoint=http://id:HIDDEN@h", "no keys"),
+            ("//id:HIDDEN@b/p", "not contain credentials"),
+            ("//id:HIDDEN/x@b/p", "not contain credentials"),
+            ("//id:HIDDEN?x@b/p", "not contain credentials"),
+            ("//b?endpoint=http://id:HIDDEN@h", "not contain credentials"),
             ("//b?secret_key=HIDDEN", "the options are"),
             ("//b?endpoint=http://h?key=HIDDEN", "has the form"),
             ("//b?endpoint=h:9000", "has the form"),

@@ -45,7 +45,7 @@ impl Keys {
         match self.profile.as_ref().map(Profile::read) {
             Some(Ok(keys)) => *self.last.lock() = keys,
             // A program may be rewriting the file.
-            Some(Err(reason)) => log::warn!("the previous keys for S3 stay in use: {reason}"),
+            Some(Err(reason)) => log::warn!("the previous S3 credentials stay in use: {reason}"),
             None => {}
         }
         self.last.lock().clone()

@@ -140,7 +140,7 @@ impl Backoff {
         if failure.kind != Kind::Passing || self.spent >= 2 * self.timeout {
             return Err(failure);
         }
-        log::log!(level, "a request to S3 failed, and is repeated: {}", failure.reason);
+        log::log!(level, "a request to S3 failed; retrying: {}", failure.reason);
         thread::sleep(delay);
         self.delay = (2 * self.delay).min(DELAY_MAX);
         self.attempt_started = Instant::now();

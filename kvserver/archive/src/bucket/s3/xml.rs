@@ -39,7 +39,7 @@ pub(super) fn receive<T>(body: &mut Body, read: impl FnOnce(Element) -> T) -> Re
     match Document::parse(text.trim_start()) {
         Ok(document) => Ok(read(Element(document.root_element()))),
         Err(_) if body.mime_type() == Some("text/html") => Err(Failure::not_s3("is a web page")),
-        Err(_) => Err(Failure::passing("the response is cut, or is not XML")),
+        Err(_) => Err(Failure::passing("the response is truncated, or is not XML")),
     }
 }
 

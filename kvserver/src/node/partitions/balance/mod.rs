@@ -80,7 +80,7 @@ pub(super) fn run(partitions: &Partitions) {
             *partitions.balancer.progress.lock() = Progress::default();
         } else if layout.is_moving() || last.is_none_or(is_due) {
             if let Err(failure) = run_round(partitions) {
-                log::debug!("the balancer waits: {failure}");
+                log::debug!("the balancer cannot plan now; retrying: {failure}");
                 partitions.balancer.record_failure();
             }
             last = Some((Instant::now(), versions));

@@ -41,13 +41,13 @@ impl Partitions {
         match recorded {
             Some(Ok(version)) => Done { version },
             Some(Err(refusal)) => refusal,
-            None => NotNow("the layout keeps changing".into()),
+            None => NotNow("the replica placement keeps changing".into()),
         }
     }
 
     /// Returns the version that has the change; `None` if the layout has changed meanwhile.
     fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
-        let no_leader = |_| NotNow("the root has no leader that a majority follows".into());
+        let no_leader = |_| NotNow("the root group has no leader with a quorum".into());
         let mut situation = self.observe_as_leader().map_err(no_leader)?;
         if self.replicas.root().shared.gauges.level() < features::LAYOUT {
             return Err(NotNow(needs_upgrade(features::LAYOUT)));
@@ -56,7 +56,7 @@ impl Partitions {
             return Err(NotNow(needs_layouts(id)));
         }
         if !situation.are_members_settled {
-            return Err(NotNow("the members are changing".into()));
+            return Err(NotNow("a membership change is in progress".into()));
         }
         let before = situation.layout.clone();
         settle(&mut situation);
@@ -66,7 +66,7 @@ impl Partitions {
                 return Ok(None);
             }
             let request = serde_json::to_string(operation).unwrap_or_default();
-            log::info!("an operator has changed the layout: {request}");
+            log::info!("an operator has changed the replica placement: {request}");
             situation.log_changes_since(&before);
         }
         Ok(Some(situation.layout.version))
@@ -117,7 +117,11 @@ impl Situation {
         let found = self.partitions().into_iter().find(|partition| partition.group == group);
         found.ok_or_else(|| {
             Refused(match group.is_root() {
-                true => "every node has group 0; `kvctl database split` makes partitions".into(),
+                true => {
+                    "group 0 is the root group, which is on every node; `kvctl database split` \
+                     creates partitions"
+                        .into()
+                }
                 false => {
                     format!("there is no partition {group}; `kvctl partition list` shows them")
                 }
@@ -134,9 +138,13 @@ impl Situation {
         match (seat_of(from), seat_of(to)) {
             (None, Some(seat)) if seat.is_pinned => return Ok(()),
             (_, Some(_)) => {
-                return Err(Refused(format!("node {to} has partition {group} already")));
+                return Err(Refused(format!(
+                    "node {to} already has a replica of partition {group}"
+                )));
             }
-            (None, None) => return Err(Refused(format!("node {from} has no partition {group}"))),
+            (None, None) => {
+                return Err(Refused(format!("node {from} has no replica of partition {group}")));
+            }
             (Some(_), None) => {}
         }
         ensure(!is_draining, || format!("node {to} is draining"))?;
@@ -185,7 +193,8 @@ impl Situation {
             if seats.iter().any(|seat| seat.node == id) {
                 ensure(!is_up, || {
                     format!(
-                        "node {id} runs, and has replicas; use `kvctl node drain {id} --wait` first"
+                        "node {id} is running and still has replicas; use `kvctl node drain {id} \
+                         --wait` first"
                     )
                 })?;
                 if self.leader(group).is_some() {
@@ -194,7 +203,7 @@ impl Situation {
                 let with_data = seats.iter().filter(|seat| self.has_data(seat.node, group));
                 ensure(2 * with_data.count() > seats.len(), || {
                     format!(
-                        "partition {group} has no majority without node {id}; start its nodes, or \
+                        "partition {group} has no quorum without node {id}; start its nodes, or \
                          see `kvserver recover`"
                     )
                 })?;

@@ -29,7 +29,9 @@ impl Partitions {
         let Ok(mut situation) = self.observe_as_leader() else {
             let situation = self.observe();
             let mut overview = describe(&situation);
-            overview.obstacles.push("the root has no leader, so the balancer does not run".into());
+            overview
+                .obstacles
+                .push("the root group has no leader, so the balancer does not run".into());
             return overview;
         };
         if situation.layout.exists() || !situation.map.splits.is_empty() {
@@ -83,7 +85,7 @@ fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
         to: None,
         bytes: 0,
         action,
-        reason: "it has begun".into(),
+        reason: "it is in progress".into(),
     };
     if let Some(split) = situation.map.current() {
         let action = format!("finish the split of group {}", split.parent);
@@ -95,7 +97,11 @@ fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
             || (situation.is_busy(*partition) && situation.seats(*partition).iter().all(is_settled))
     };
     let finish = |Partition { group, .. }| {
-        step(StepKind::Move, Some(group), format!("finish the change of partition {group}"))
+        step(
+            StepKind::Move,
+            Some(group),
+            format!("finish the membership change of partition {group}"),
+        )
     };
     situation.partitions().into_iter().filter(is_changing).map(finish).collect()
 }

@@ -139,7 +139,9 @@ impl Situation {
     pub fn log_changes_since(&self, before: &Layout) {
         for (id, record) in &self.layout.nodes {
             match (before.nodes.get(id).is_some_and(|record| record.is_lost), record.is_lost) {
-                (false, true) => log::warn!("node {id} is lost: other nodes get its replicas"),
+                (false, true) => {
+                    log::warn!("node {id} is lost: re-replicating its partitions to other nodes")
+                }
                 (true, false) => log::info!("node {id} was lost, and has returned"),
                 _ => {}
             }
@@ -149,8 +151,10 @@ impl Situation {
             for Seat { node, .. } in earlier.filter(|seat| seat.state == SeatState::Joining) {
                 match seats.iter().find(|seat| seat.node == *node).map(|seat| seat.state) {
                     Some(SeatState::Joining) => {}
-                    Some(SeatState::Settled) => log::info!("node {node} has partition {group}"),
-                    _ => log::warn!("the copy of partition {group} to node {node} is undone"),
+                    Some(SeatState::Settled) => {
+                        log::info!("node {node} now has a replica of partition {group}")
+                    }
+                    _ => log::warn!("the copy of partition {group} to node {node} was cancelled"),
                 }
             }
         }

@@ -161,7 +161,7 @@ fn change_root_voter(
         return Err("no majority of the new voters responds".into());
     }
     // An operator's change since the round began must not be undone.
-    let _changing = root.members.changing.try_lock().ok_or("a change is in progress")?;
+    let _changing = root.members.changing.try_lock().ok_or("a membership change is in progress")?;
     if root.members.get() != *members {
         return Err("the members have changed".into());
     }

@@ -117,7 +117,7 @@ impl Keeper {
             pause = self.run_round(&map, &layout).unwrap_or_else(|error| {
                 let text = error.to_string();
                 if self.failure.replace(text.clone()).is_none_or(|earlier| earlier != text) {
-                    log::warn!("the replicas wait for the disk: {text}");
+                    log::warn!("cannot create or delete a replica; retrying: {text}");
                 }
                 IDLE_INTERVAL
             });

@@ -203,7 +203,9 @@ struct Counted<'a> {
 impl Write for Counted<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_abandoned.load(Relaxed) {
-            return Err(io::Error::other("the leader's snapshot replaces it"));
+            return Err(io::Error::other(
+                "cancelled, because the leader's snapshot replaces this one",
+            ));
         }
         let written = self.out.write(bytes)?;
         self.tier.gauges.snapshot_bytes.fetch_add(written as u64, Relaxed);

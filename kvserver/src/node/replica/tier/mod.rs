@@ -89,8 +89,8 @@ impl Tier {
         let bytes: u64 = files.iter().map(|file| file.size_bytes()).sum();
         if bytes > 0 && free_bytes().is_some_and(|free_bytes| free_bytes < bytes) {
             log::warn!(
-                "exports or checks hold {bytes} bytes of deleted snapshots, more than the disk has \
-                 free; they may now fail"
+                "exports or consistency checks keep {bytes} bytes of deleted snapshot files open, \
+                 more than the disk has free; those exports or checks may now fail"
             );
             close(Vec::from_iter(files.iter().filter_map(|file| file.revoke())));
         }

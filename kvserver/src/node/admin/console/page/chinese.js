@@ -309,7 +309,7 @@ const CHINESE_OF_BALANCER = {
   "it has {0} of {1} replicas at that site": "它在该站点应有 {1} 个副本，现有 {0} 个",
   "node {0} is draining": "节点 {0} 正在排空",
   "it has {0} replicas at that site, and needs {1}": "它在该站点有 {0} 个副本，只需要 {1} 个",
-  "the root has {0} of {1} voters": "根组应有 {1} 个投票者，现有 {0} 个",
+  "the root group has {0} of {1} voters": "根组应有 {1} 个投票者，现有 {0} 个",
   "too many of its members are in rack {0}": "它在机架 {0} 中的成员过多",
   "the leaders are spread unevenly": "领导者分布不均",
   "the replicas are spread unevenly": "副本分布不均",
