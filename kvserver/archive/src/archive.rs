@@ -193,8 +193,8 @@ impl Archive {
 
     /// Reads the start of the newest snapshot, to find out whether the key fits.
     ///
-    /// # Errors
-    /// [`ArchiveError::Envelope`] for a wrong or absent key, or for damage; those of the bucket.
+    /// # Errors [`ArchiveError::Envelope`] for a wrong or absent key, or for damage; the bucket's
+    /// errors.
     ///
     /// # Blocking
     /// For the bucket.

@@ -34,10 +34,10 @@ pub struct Catalog {
 pub struct StoredSnapshot {
     /// The object.
     pub name: SnapshotName,
-    /// Its size, after compression.
+    /// The snapshot's size, after compression.
     pub bytes: u64,
-    /// It is no object, but the state that the group has received from its parent. A replay of the
-    /// parent's log up to this index yields it.
+    /// The snapshot is not an object, but the state that the group has received from its parent. A
+    /// replay of the parent's log up to this index yields it.
     pub is_inherited: bool,
 }
 

@@ -19,7 +19,7 @@ type Times = Vec<RangeInclusive<u64>>;
 pub struct Lineage {
     /// Invariant: has the root, and each group that a seal names.
     catalogs: BTreeMap<GroupId, Catalog>,
-    /// By parent.
+    /// The seal of each group that has split.
     seals: BTreeMap<GroupId, SealPoint>,
 }
 
@@ -27,7 +27,7 @@ impl Lineage {
     pub(crate) fn new(mut catalogs: BTreeMap<GroupId, Catalog>, seals: &[SealPoint]) -> Self {
         catalogs.entry(GroupId::ROOT).or_default();
         let seals = BTreeMap::from_iter(seals.iter().map(|seal| (seal.parent, *seal)));
-        // A parent's number is below those of its children, so it inherits before they do.
+        // A parent's number is below its children's numbers, so it inherits before they do.
         for seal in seals.values() {
             let parent = catalogs.entry(seal.parent).or_default();
             if !seal.parent.is_root() {

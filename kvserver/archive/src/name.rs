@@ -60,7 +60,7 @@ pub struct LogName {
 }
 
 impl SnapshotName {
-    /// Returns `None` unless `name` is that of a snapshot, with its folder.
+    /// Returns `None` unless `name` names a snapshot, with its folder.
     pub fn parse(name: &str) -> Option<Self> {
         let (group, fields) = parse_folder(name, SNAPSHOTS)?;
         let (cluster_id, [index, time_ms]) = parse_fields(fields)?;

@@ -27,7 +27,7 @@ pub struct Node {
     pub standby_site: Option<String>,
     /// A node without one counts as a rack of its own.
     pub rack: Option<String>,
-    /// At least 1.
+    /// The node's relative share of the replicas; at least 1.
     pub weight: u32,
     pub health: Health,
     pub is_draining: bool,
@@ -39,12 +39,12 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Up,
-    /// It responds, but takes no new replica, vote or leadership now: it has just started, is
+    /// The node responds, but takes no new replica, vote or leadership now: it has just started, is
     /// about to stop, or has a full disk. It is not missing.
     Unready,
-    /// It is missing, and expected back.
+    /// The node is missing, and expected back.
     Down,
-    /// It is missing, and its replicas must be replaced.
+    /// The node is missing, and its replicas must be replaced.
     Lost,
 }
 
@@ -56,8 +56,8 @@ pub struct Partition {
     pub bytes: u64,
     /// The replicas that it should have at each site.
     pub replicas: usize,
-    /// As they will be once its change in progress has ended. A holder that is not among the nodes
-    /// counts as lost.
+    /// The nodes that will have the replicas once the partition's change in progress has ended. A
+    /// holder that is not among the nodes counts as lost.
     pub holders: Vec<Holder>,
     pub leader: Option<NodeId>,
     /// A move or a split is in progress, so no step may concern it. It counts for the loads.
@@ -67,7 +67,7 @@ pub struct Partition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub node: NodeId,
-    /// It does not move for the sake of racks or balance.
+    /// The replica is not moved to separate racks or to rebalance.
     pub is_pinned: bool,
     /// The replica has caught up, so it can lead.
     pub is_current: bool,

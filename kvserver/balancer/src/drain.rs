@@ -64,7 +64,7 @@ fn drain(site: &mut Site, host: usize, plan: &mut Plan) {
             plan.report(obstacle.clone());
             continue;
         }
-        // With enough others, the replica is surplus.
+        // If enough other nodes have replicas, this one is surplus.
         if site.nodes_of(index).filter(|n| !n.is_departing()).count() >= group.partition.replicas {
             continue;
         }

@@ -14,9 +14,9 @@ use crate::step::{Action, Plan, Reason};
 
 /// The working copy. Hosts and groups have the indexes of the site.
 struct Leaders {
-    /// By host.
+    /// The number of groups that each host leads.
     totals: Vec<usize>,
-    /// By host and class.
+    /// The number of groups that each host leads, by class.
     counts: Vec<Vec<usize>>,
     /// By host: the groups that it leads, and could pass on.
     led: Vec<Vec<usize>>,

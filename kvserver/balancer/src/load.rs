@@ -27,7 +27,7 @@ pub const WHOLE: usize = 0;
 #[derive(Clone, Copy)]
 pub struct Demand {
     pub class: usize,
-    /// In units of the mean partition.
+    /// The replica's size, as a multiple of the mean size of a partition.
     pub size: f64,
     pub bytes: u64,
 }
@@ -52,7 +52,7 @@ pub fn demands(cluster: &Cluster) -> (Vec<Demand>, usize) {
 #[derive(Clone)]
 pub struct Load {
     pub weight: f64,
-    /// By class.
+    /// The number of replicas in each class.
     pub counts: Vec<u32>,
     pub size: f64,
     pub bytes: u128,

@@ -14,7 +14,7 @@ pub struct Site<'a> {
     /// `None` for the active site.
     name: Option<&'a str>,
     pub hosts: Vec<Host<'a>>,
-    /// One for each partition of the cluster.
+    /// One group for each partition of the cluster.
     pub groups: Vec<Group<'a>>,
     pub classes: usize,
 }
@@ -26,7 +26,7 @@ pub struct Host<'a> {
     pub rack: usize,
     /// The replicas that stay.
     pub least: Load,
-    /// Also those that arrive or leave.
+    /// The load including the replicas that arrive or leave.
     pub most: Load,
 }
 
@@ -38,7 +38,7 @@ pub struct Group<'a> {
     pub replicas: Vec<Replica>,
     /// The nodes that hold one too, but are no members any more. Steps remove them from here.
     pub former_members: Vec<NodeId>,
-    /// It allows steps for the sake of racks and balance.
+    /// The group allows steps that separate racks or rebalance.
     pub is_calm: bool,
     /// Set if no step is possible for lack of a majority.
     pub no_majority: Option<Obstacle>,

@@ -25,7 +25,7 @@ pub enum Action {
         partition: PartitionId,
         to: NodeId,
     },
-    /// Adds a replica, and then removes that of `from`, which may be lost.
+    /// Adds a replica, and then removes the replica on node `from`, which may be lost.
     Move {
         partition: PartitionId,
         from: NodeId,
@@ -94,7 +94,7 @@ pub enum Obstacle {
         partition: PartitionId,
         shortage: Shortage,
     },
-    /// A drain of `node` would block that of `other`.
+    /// A drain of `node` would block the drain of `other`.
     NeededForDrain {
         node: NodeId,
         other: NodeId,
@@ -125,7 +125,7 @@ pub enum Obstacle {
 /// Why no node of a site can take a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// Each node has one already, is draining or is lost.
+    /// Each node has a replica already, is draining or is lost.
     Nodes,
     Space {
         bytes: u64,

@@ -31,7 +31,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(20);
 #[derive(Clone, Serialize, Deserialize)]
 struct Report {
     addresses: ClientAddresses,
-    /// With partitions, the sum of theirs.
+    /// With partitions, the sum of their applied indexes.
     applied_index: u64,
     is_stopping: bool,
 }
@@ -46,7 +46,7 @@ struct Peer {
 }
 
 pub(super) struct Directory {
-    /// That of the root.
+    /// The root group's shared handles.
     shared: Arc<Shared>,
     replicas: Arc<Replicas>,
     own: ClientAddresses,

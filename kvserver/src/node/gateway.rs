@@ -39,7 +39,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 const VIEW_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Gateway {
-    /// That of the root.
+    /// The root group's shared handles.
     pub shared: Arc<Shared>,
     pub replicas: Arc<Replicas>,
     pub dispatcher: Arc<Dispatcher>,
@@ -83,7 +83,7 @@ impl Gateway {
         }
     }
 
-    /// For a copy of the whole store.
+    /// Returns this node's replica of a partition, which a live copy of the whole store needs.
     fn own_replica(router: &Router) -> Result<Arc<Replica>, BackendError> {
         router.serving().ok_or_else(|| {
             BackendError::Refused(format!(

@@ -26,7 +26,7 @@ pub(super) struct Shared {
     pub id: NodeId,
 
     // This node's replica of the group.
-    /// With the scope that it had at its start.
+    /// The partition, with the scope that it had at its start.
     pub partition: Partition,
     pub group: RaftGroup,
     pub gauges: Arc<Gauges>,
@@ -45,7 +45,7 @@ pub(super) struct Shared {
     pub disks: Arc<DiskAdmission>,
 
     // The same for all groups of the node.
-    /// Those of the root, which has all nodes as members.
+    /// They are the peers of the root group, which has all nodes as members.
     pub node_peers: Arc<Peers>,
     pub node_members: Arc<Members>,
     pub front_state: Arc<SharedState>,
@@ -170,8 +170,8 @@ impl Shared {
         (log_time_ms > 0).then(|| Duration::from_millis(now_ms.saturating_sub(log_time_ms)))
     }
 
-    /// Returns for how long a standby node may have missed writes. Voters know that of each such
-    /// node, and a standby node of itself.
+    /// Returns for how long a standby node may have missed writes. A voter knows the lag of every
+    /// standby node, and a standby node knows its own.
     pub fn lag(&self, id: NodeId) -> Option<Duration> {
         if id == self.id {
             let with_keys = self.node_gauges.iter().filter(|own| !own.placement().is_sealed());

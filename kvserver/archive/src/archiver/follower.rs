@@ -44,7 +44,7 @@ struct Follower<'a> {
     source: &'a mut dyn Source,
     /// The object that is being filled. `None` before the first one, and after a gap.
     next: Option<Header>,
-    /// Invariant: those of the entries that `next` names.
+    /// Invariant: these are the records of the entries that `next` names.
     records: Vec<u8>,
 }
 

@@ -9,7 +9,8 @@
 //! | `uploader.rs` | Stores the queued objects, in order. |
 //! | `snapshots.rs`, `retention.rs` | Stores snapshots that are due, and deletes old objects. |
 //!
-//! Each group has an archiver. The root's runs those of the partitions, in `partitions.rs`.
+//! Each group has an archiver. The root's archiver runs the partitions' archivers, in
+//! `partitions.rs`.
 //!
 //! It has no state outside the archive, and takes no lock. So it may be killed at any time, and two
 //! may run at once.

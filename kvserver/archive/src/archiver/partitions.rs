@@ -18,7 +18,7 @@ const TICK: Duration = Duration::from_millis(50);
 pub(super) enum Child {
     /// The last attempt to open it has failed with this message.
     Failing(String),
-    /// It stays after its group has retired, for its catalog.
+    /// The archiver stays after its group has retired, for its catalog.
     Open(Arc<Archiver>),
 }
 
@@ -160,7 +160,7 @@ impl Archiver {
         children.iter().all(is_stored) && children.len() == self.splits.partitions().len()
     }
 
-    /// Returns the current status: that of the worst group. Does not block.
+    /// Returns the current status of the worst group. Does not block.
     pub fn status(&self) -> Status {
         let of_child = |child: &Child| match child {
             Child::Open(child) => child.failure(),

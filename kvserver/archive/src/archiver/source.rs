@@ -42,7 +42,7 @@ pub struct LogRequest {
 pub struct Stored {
     /// Identifies the archive among those of the cluster.
     pub archive: u64,
-    /// Its last entry. A process that replaces this one continues there.
+    /// The archive's last entry. A process that replaces this one continues there.
     pub index: Index,
 }
 
@@ -62,11 +62,11 @@ pub struct LogPiece {
     pub confirmed: Option<Index>,
     /// A compaction has removed the next entry, so the piece is empty.
     pub is_compacted: bool,
-    /// Of the entry before the piece, if the node has it.
+    /// The fingerprint of the entry before the piece, if the node has it.
     pub previous: Option<Fingerprint>,
     /// The last entry of the piece; the requested one if there is none.
     pub last: Index,
-    /// Of entry `last`, if the node has it.
+    /// The fingerprint of entry `last`, if the node has it.
     pub fingerprint: Option<Fingerprint>,
     /// No entry after `last` was acknowledged before this Unix time; 0 if nothing is known.
     pub until_ms: u64,
@@ -88,7 +88,7 @@ pub struct Snapshot<'a> {
     pub index: Index,
     /// The cluster's time after it was taken, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Its size.
+    /// The file's size.
     pub bytes: u64,
     /// The file. It fails instead of ending early.
     pub content: Box<dyn Read + 'a>,

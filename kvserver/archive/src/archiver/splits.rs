@@ -11,9 +11,9 @@ use crate::{Archive, ArchiveError};
 
 #[derive(Default)]
 pub(super) struct Splits {
-    /// By parent.
+    /// The seal of each group that has split.
     known: Mutex<BTreeMap<GroupId, SealPoint>>,
-    /// Those that the archive has. The holder uploads the others.
+    /// The seals that the archive has. The holder of this lock uploads the others.
     stored: Mutex<BTreeSet<SealPoint>>,
 }
 

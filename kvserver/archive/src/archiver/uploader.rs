@@ -13,7 +13,7 @@ use crate::name::LogName;
 
 /// The size of the queue, after compression.
 const QUEUED_BYTES_MAX: usize = 24 << 20;
-/// That of a partition, of which there may be many.
+/// The limit for a partition's queue is lower, because there may be many partitions.
 const PARTITION_QUEUED_BYTES_MAX: usize = 4 << 20;
 
 /// A log object in its envelope.

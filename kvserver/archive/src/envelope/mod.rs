@@ -84,8 +84,7 @@ pub struct Writer<W> {
 impl<W: Write> Writer<W> {
     /// Starts the object called `name`. With a key, it can be read only under that name.
     ///
-    /// # Errors
-    /// Those of `out`, or the system has no random numbers.
+    /// # Errors The errors of `out`, or the system has no random numbers.
     pub fn new(mut out: W, name: &str, key: Option<&Key>) -> io::Result<Self> {
         let sealer = key.map(|key| Sealer::new(&mut out, name, key)).transpose()?;
         Ok(Self { out, gzip: gzip::Encoder::new(), sealer, has_failed: false })
@@ -93,8 +92,7 @@ impl<W: Write> Writer<W> {
 
     /// Completes the object, and returns `out`.
     ///
-    /// # Errors
-    /// Those of `out`, also if an earlier write failed.
+    /// # Errors The errors of `out`, also if an earlier write failed.
     pub fn finish(mut self) -> io::Result<W> {
         self.gzip.finish()?;
         self.drain()?;
@@ -147,8 +145,7 @@ pub struct Reader<R> {
 impl<R: Read> Reader<R> {
     /// Reads the start of the object called `name`.
     ///
-    /// # Errors
-    /// Those of `input`, or an [`EnvelopeError`].
+    /// # Errors The errors of `input`, or an [`EnvelopeError`].
     pub fn new(input: R, name: &str, key: Option<&Key>) -> io::Result<Self> {
         let (mut input, object) = (Input(input), name.to_owned());
         let mut start = Vec::new();

@@ -14,7 +14,7 @@ const CHECKSUM_BYTES: usize = 4;
 const HEADER_BYTES: usize = 52;
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
-/// In a chunk's length.
+/// The bit in a chunk's length that marks the last chunk.
 const LAST: u32 = 1 << 31;
 
 /// The state that both directions share.

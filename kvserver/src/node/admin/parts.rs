@@ -22,7 +22,7 @@ pub(crate) struct Admin {
     /// This node's line in `config`.
     pub node: NodeConfig,
     pub started: Instant,
-    /// That of the root.
+    /// The root group's shared handles.
     pub shared: Arc<Shared>,
     pub partitions: Arc<Partitions>,
     pub dispatcher: Arc<Dispatcher>,

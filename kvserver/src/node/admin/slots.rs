@@ -25,9 +25,9 @@ pub(super) struct Slots(StdMutex<BTreeMap<u64, Entry>>);
 struct Entry {
     stream: Arc<Stream>,
     peer: IpAddr,
-    /// Of all entries together, at most [`BODY_BYTES_MAX`].
+    /// The size of the request's body. The sum over all entries is at most [`BODY_BYTES_MAX`].
     body_bytes: usize,
-    /// Its request is being served, so it is not displaced.
+    /// The connection's request is being served, so a new connection does not displace it.
     is_busy: bool,
 }
 

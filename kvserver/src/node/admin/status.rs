@@ -22,7 +22,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
     let settings = &admin.config.settings;
     let machine = replicas.machine_stats();
     let clock_offset_ms = shared.clock_offset_ms();
-    // Its name may have another address by now than in the configuration.
+    // By now the node's host name may resolve to another address than the configuration has.
     let own = peers.address(*id).map_or_else(|| admin.node.clone(), |own| own.node);
     let derived_cluster_id =
         settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));

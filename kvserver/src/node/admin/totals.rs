@@ -1,4 +1,4 @@
-//! The figures of a whole node, from those of its groups.
+//! The figures of a whole node, from the figures of its groups.
 //!
 //! Counters include the groups that have retired or moved away, so that they never decrease.
 

@@ -66,7 +66,7 @@ struct State {
     rounds_off: u32,
     /// Whether it ever has.
     has_agreed: bool,
-    /// Of this host's wall clock.
+    /// The number of times that this host's wall clock has jumped.
     jumps: u64,
 }
 

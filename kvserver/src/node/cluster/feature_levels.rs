@@ -21,11 +21,11 @@ pub(crate) struct FeatureLevels {
     id: NodeId,
     /// The highest level that this node supports.
     own: u32,
-    /// From the latest handshake of each peer.
+    /// The feature level in each peer's latest handshake.
     reported: Mutex<BTreeMap<NodeId, u32>>,
     sites: Arc<Sites>,
     started: Instant,
-    /// That of an initial member that has never started.
+    /// The feature level that is assumed for an initial member that has never started.
     assumed: u32,
 }
 
@@ -41,7 +41,8 @@ impl FeatureLevels {
         }
     }
 
-    /// For a configuration file that only a release with `level` can read.
+    /// Assumes at least `level`, for a configuration file that only a release with `level` can
+    /// read.
     pub fn assuming(self, level: u32) -> Self {
         Self { assumed: self.assumed.max(level), ..self }
     }
@@ -75,7 +76,7 @@ impl FeatureLevels {
         // A leader binds the incarnation at the first message, so a node that is down has one.
         let never_started = members.get(id).is_some_and(|member| member.incarnation == 0);
         if self.sites.is_standby(id) {
-            // It must not hold up the active site, and only releases with sites can be one.
+            // A standby node must not hold up the active site, and runs a release that has sites.
             return self.common([id]).or(Some(if never_started { LEVEL } else { SITES }));
         }
         let is_assumed =
@@ -83,7 +84,7 @@ impl FeatureLevels {
         self.common([id]).or(is_assumed.then_some(self.assumed))
     }
 
-    /// Returns the level that the cluster may use; `None` while that of a member is unknown.
+    /// Returns the level that the cluster may use; `None` while a member's level is unknown.
     pub fn usable(&self, members: &Membership) -> Option<u32> {
         // `None` is the least of options.
         members.ids().map(|id| self.of_member(members, id)).min()?

@@ -64,7 +64,7 @@ struct Sender {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Carrier {
     Call,
-    /// It must not wait: it would block Raft's messages.
+    /// The receiver must not wait: that would block Raft's messages.
     OneWay,
 }
 

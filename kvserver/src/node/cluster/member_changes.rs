@@ -20,7 +20,7 @@ use crate::node::replica::RaftGroup;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MajorityCheck {
     Required,
-    /// As by `--force` in `kvctl`.
+    /// The check is skipped, as `--force` in `kvctl` requests.
     Skipped,
 }
 

@@ -84,7 +84,7 @@ impl From<ChangeError> for Refusal {
     }
 }
 
-/// The other groups of the node, whose members follow those of the root.
+/// The other groups of the node, whose members follow the root group's members.
 pub(crate) trait PartitionChecks: Send + Sync {
     /// Fails with the reason if a partition could not follow now. Blocks for the members.
     fn check(&self, before: &Membership, after: &Membership) -> Result<(), String>;

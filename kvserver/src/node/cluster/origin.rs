@@ -2,7 +2,7 @@
 //!
 //! Raft takes two logs with the same index and term for equal. That is false if one starts from a
 //! backup and the other from an empty store or another backup. So every batch of messages carries
-//! its sender's origin, and the transport drops those of another.
+//! its sender's origin, and the transport drops the batches of another origin.
 //!
 //! A node derives its origin from its files, which covers the directories of earlier releases. A
 //! marker keeps it after the restored snapshot is gone. A node without entries of a leader has
@@ -12,8 +12,9 @@
 //! out of reach then has the only copy of the data, so it refuses their leader; see
 //! [`is_second_bootstrap`].
 //!
-//! `None` is an unknown origin, which fits any: that of an earlier release, or of a cluster that
-//! such a release has restored and compacted. Only the replicas' comparison protects those.
+//! `None` is an unknown origin, which is compatible with every origin. Nodes of an earlier release
+//! have it, as does a cluster that such a release has restored and compacted. Only the comparison
+//! of the replicas protects those nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -150,7 +151,8 @@ pub(crate) struct Origins {
     pub(super) id: NodeId,
     /// Where the marker is.
     dir: PathBuf,
-    /// As on the wire. It takes no lock, because each message of each group needs it.
+    /// This node's origin, encoded as on the wire. It takes no lock, because each message of each
+    /// group needs it.
     own: AtomicU64,
     /// When each node's latest message was refused.
     refused: Mutex<BTreeMap<NodeId, Instant>>,

@@ -72,7 +72,7 @@ impl Copies {
     }
 }
 
-/// One snapshot on its way.
+/// One snapshot transfer in progress.
 pub(super) struct Copying {
     copies: Arc<Copies>,
     to: NodeId,

@@ -32,15 +32,16 @@ const QUEUED_BATCHES_MAX: usize = 1024;
 
 pub(super) struct Peer {
     id: NodeId,
-    /// That of the group's Raft messages.
+    /// The RPC method of the group's Raft messages.
     method: Method,
     /// Raft's messages take its first connection, calls its second.
     pub client: Arc<Client>,
-    /// For the requests to partitions that this node lacks, and for their watchers. Either could
-    /// fill a connection. Only the root's are used, so a pair of nodes has one of each.
+    /// The connections for requests to partitions that this node lacks, and for their watchers.
+    /// Either kind of traffic could fill a connection. Only the root group's connections are used,
+    /// so a pair of nodes has one of each.
     pub forwarding: Arc<Client>,
     pub watching: Arc<Client>,
-    /// For the messages that must not wait behind large entries.
+    /// The connection for the messages that must not wait behind large entries.
     bypass: Client,
     /// The holder sends.
     bulk: StdMutex<Bulk>,

@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
     pub site: String,
-    /// Of the root, as is `log_time_ms`.
+    /// The applied index in the root group. `log_time_ms` is the root group's, too.
     pub applied: Index,
     pub log_time_ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -53,7 +53,7 @@ pub(crate) struct Sites(Mutex<State>);
 #[derive(Default)]
 struct State {
     members: Arc<Membership>,
-    /// From the nodes' reports, or else from the file.
+    /// Each node's site: from its reports, or else from the configuration file.
     names: BTreeMap<NodeId, String>,
     /// Follows from the other fields.
     standbys: BTreeMap<NodeId, Standby>,
@@ -64,7 +64,7 @@ struct Standby {
     since: Instant,
     /// When it last had all that this node had of each group.
     caught_up_at: BTreeMap<GroupId, Option<Instant>>,
-    /// From its latest report.
+    /// The node's progress in each group, from its latest report.
     groups: Vec<GroupProgress>,
     /// The latest lag, and when it was measured.
     measured: Option<(Duration, Instant)>,

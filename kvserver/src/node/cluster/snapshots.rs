@@ -53,7 +53,7 @@ enum SendError {
 #[derive(Clone, Copy)]
 pub(crate) struct ChunkSizes {
     pub(super) local_bytes: u64,
-    /// For a standby node.
+    /// The chunk size for a standby node.
     pub(super) remote_bytes: u64,
 }
 
@@ -111,8 +111,8 @@ impl Retries {
     }
 }
 
-/// Sends the snapshot in a task of its own. The transfer reports its end to the group. That for
-/// a new replica keeps to the pace of its `copy`.
+/// Sends the snapshot in a task of its own. The transfer reports its end to the group. A transfer
+/// to a new replica keeps to the rate limit of its `copy`.
 pub(super) fn start_sending(
     client: Arc<Client>,
     group: GroupId,

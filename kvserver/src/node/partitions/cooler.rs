@@ -30,7 +30,7 @@ const HAND_OVER_INTERVAL: Duration = Duration::from_secs(3);
 struct Observed {
     replica: Arc<Replica>,
     state: TierState,
-    /// With its log.
+    /// The size of the replica's unsaved values and of its unsaved log.
     unsaved_bytes: u64,
 }
 

@@ -80,7 +80,7 @@ pub(super) struct Factory {
     pub file: Arc<ConfigFile>,
     pub startup: Startup,
     options: NodeOptions,
-    /// That of the root's log.
+    /// The incarnation of the root group's log.
     pub incarnation: u64,
     root_members: Arc<Members>,
     root_peers: Arc<Peers>,
@@ -178,7 +178,7 @@ impl Factory {
                 }
             }
         }
-        // A power loss may keep the removal of a marker, and undo that of the directory.
+        // A power loss may keep the removal of a marker, and undo the removal of the directory.
         for group in found.retired.iter().filter(|group| files::group_dir(dir, **group).exists()) {
             files::retire(dir, *group).map_err(system_error)?;
         }
@@ -226,8 +226,8 @@ impl Factory {
         child: Option<(KvStateMachine, Seed)>,
         backlog: Backlog,
     ) -> Result<Replica, NodeError> {
-        // A partition gets its first members from its parent. Those of a restore have no
-        // incarnations yet, so they elect their first leader as the root's do.
+        // A partition gets its first members from its parent. The members of a restored partition
+        // have no incarnations yet, so they elect their first leader as the root's members do.
         let inherits_members = !stored.partition.group.is_root() && !stored.is_restored();
         let mut node_options = self.options.clone();
         node_options.join |= inherits_members;

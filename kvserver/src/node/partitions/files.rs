@@ -9,10 +9,10 @@
 //! node-<id>/vacated-<g>-<epoch>         a marker: the replica of this seat was deleted
 //! ```
 //!
-//! A replica's incarnation follows from that of the node's root and from its seat, so a partition's
-//! leader knows it. A log that was lost must not vote under it again. So the marker precedes the
-//! first vote, a log that differs from its marker never starts, and the replica of a seat that was
-//! deleted is never created again.
+//! A replica's incarnation follows from the incarnation of the node's root and from its seat, so a
+//! partition's leader knows it. A log that was lost must not vote under it again. So the marker
+//! precedes the first vote, a log that differs from its marker never starts, and the replica of a
+//! seat that was deleted is never created again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
 /// The open files of a group that does not run yet.
 pub(super) struct Stored {
     pub partition: Partition,
-    /// That of its seat.
+    /// The epoch of the replica's seat.
     pub epoch: u64,
     pub storage: Storage,
     pub repair: Repair,
@@ -66,7 +66,7 @@ impl Stored {
     }
 }
 
-/// Returns the directory of a group, within that of its node.
+/// Returns the directory of a group, within its node's directory.
 pub(crate) fn group_dir(node_dir: &Path, group: GroupId) -> PathBuf {
     if group.is_root() { node_dir.into() } else { node_dir.join(format!("group-{group}")) }
 }
@@ -80,7 +80,7 @@ pub(crate) fn identity(cluster_id: u128, group: GroupId, node_id: NodeId) -> Ide
 pub(crate) struct Marker {
     pub partition: Partition,
     pub incarnation: u64,
-    /// That of its seat.
+    /// The epoch of the replica's seat.
     pub epoch: u64,
 }
 

@@ -38,7 +38,7 @@ impl PartitionChecks for Partitions {
             let voters = |members: &Membership| {
                 let standbys = root.sites.standbys_among(members);
                 let seats = seats_of(&layout, partition, members).into_iter();
-                // One that leaves may be the only one with the data.
+                // A node that is leaving may be the only one with the data.
                 Vec::from_iter(seats.map(|seat| seat.node).filter(|id| !standbys.contains(id)))
             };
             Change { group: partition.group, before: voters(before), after: voters(after) }

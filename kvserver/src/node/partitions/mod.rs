@@ -79,7 +79,7 @@ const PROGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Partitions {
     pub replicas: Arc<Replicas>,
     factory: Factory,
-    /// By group.
+    /// The state of the comparison of replicas, for each group.
     comparisons: Box<[Comparisons; GROUPS_MAX]>,
     /// The group whose split this node has prepared.
     prepared: Mutex<Option<GroupId>>,

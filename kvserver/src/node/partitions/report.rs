@@ -18,8 +18,8 @@ use crate::node::routing::in_parallel;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Partitions {
-    /// Serves a request. Blocks for the replicas, and for a change until the root has it. That of
-    /// a `peer` is for the root's leader, and is not passed on.
+    /// Serves a request. Blocks for the replicas, and for a change until the root has it. A request
+    /// from a `peer` is meant for the root's leader, and is not forwarded.
     pub fn serve(&self, request: &[u8], peer: Option<NodeId>) -> serde_json::Result<Bytes> {
         let response = match (serde_json::from_slice(request)?, peer) {
             (PartitionsRequest::Report, _) => serde_json::to_vec(&self.report()),

@@ -1,5 +1,5 @@
 //! The members that a partition is to have: its seats in the layout, with the addresses and disks
-//! that the root knows. Those at a standby site are learners.
+//! that the root knows. Members at a standby site are learners.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// Returns `None` if no seat could vote. All `seats` must be those of members of `root`.
+    /// Returns `None` if no seat could vote. All `seats` must belong to members of `root`.
     pub fn of(seats: &[Seat], root: &Membership, standbys: &BTreeSet<NodeId>) -> Option<Self> {
         let (mut voters, mut learners) = (Vec::new(), Vec::new());
         let (mut disks, mut leaving) = (Vec::new(), Vec::new());

@@ -71,15 +71,15 @@ fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), E
     Ok(())
 }
 
-/// One round.
+/// The state of one round of the splitter.
 struct Splitter<'a> {
     partitions: &'a Partitions,
     map: &'a PartitionMap,
-    /// Those that the children begin with.
+    /// The members that the children begin with.
     members: Arc<Membership>,
-    /// They are the parent's members now, and no change is in progress.
+    /// `members` are the parent's members now, and no membership change is in progress.
     is_settled: bool,
-    /// Of `members`.
+    /// The reports of `members`.
     reports: BTreeMap<NodeId, NodeReport>,
     waits_for_all: bool,
 }

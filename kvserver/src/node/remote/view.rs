@@ -39,7 +39,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Remote {
     pub partition: Partition,
-    /// That of the root, whose connections reach every node.
+    /// The shared handles of the root group, whose connections reach every node.
     pub root: Arc<Shared>,
     view: Mutex<View>,
     leader_watch: LeaderWatch,
@@ -55,7 +55,7 @@ pub(crate) struct Remote {
 struct View {
     term: Term,
     leader: Option<NodeId>,
-    /// As the latest replica has named them.
+    /// The partition's members, as the replica that responded last has named them.
     members: Vec<NodeId>,
     children: Vec<Partition>,
 }
@@ -75,7 +75,7 @@ enum Keys {
     /// No client tracks.
     #[default]
     Off,
-    /// None relies on them yet, so they may begin anywhere.
+    /// No client relies on the key invalidations yet, so they may begin at any position.
     Starting,
     /// Any gap after this makes the clients drop their caches.
     At(KeyCursor),
@@ -303,7 +303,7 @@ impl Remote {
         leads
     }
 
-    /// As the upkeep of a replica does without a leader.
+    /// Reacts to the loss of the leader, as the upkeep task of a replica does.
     fn wait_for_leader(&self) {
         let front_state = &self.root.front_state;
         let Some(loss) = self.leader_loss() else { return };

@@ -66,7 +66,7 @@ pub(super) struct Response {
     pub children: Vec<Bytes>,
     #[prost(message, optional, tag = 5)]
     pub notices: Option<Notices>,
-    /// From the leader only, as is `keys`.
+    /// Only the leader sets this field and `keys`.
     #[prost(message, optional, tag = 6)]
     pub figures: Option<Figures>,
     #[prost(message, optional, tag = 7)]
@@ -97,7 +97,7 @@ struct WireNotice {
     is_sharded: bool,
     #[prost(bytes = "bytes", tag = 4)]
     channel: Bytes,
-    /// Of a wakeup, its encoded reply if it has one.
+    /// In a wakeup, the encoded reply if there is one.
     #[prost(bytes = "bytes", tag = 5)]
     payload: Bytes,
 }

@@ -26,7 +26,7 @@ pub(crate) struct Checks {
     requested: Mutex<Option<Check>>,
     /// Only the latest periodic check waits, because a replayed log may have thousands.
     waiting: Mutex<Option<(Index, MachineView)>>,
-    /// At most [`RECENT_MAX`].
+    /// The latest checks, at most [`RECENT_MAX`].
     recent: Mutex<BTreeMap<Index, Check>>,
 }
 

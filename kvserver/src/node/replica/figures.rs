@@ -20,7 +20,7 @@ pub(crate) struct Figures {
     /// The lines of `INFO keyspace`, at time 0.
     #[prost(string, tag = 7)]
     pub(super) keyspace: String,
-    /// Each of `users` has that much.
+    /// The names of users. `user_bytes` has the memory of each, in the same order.
     #[prost(bytes = "bytes", repeated, tag = 8)]
     pub(super) users: Vec<Bytes>,
     #[prost(uint64, repeated, tag = 9)]

@@ -27,7 +27,7 @@ pub(crate) struct Gauges {
     keys: AtomicU64,
     expiring_keys: AtomicU64,
     store_bytes: AtomicU64,
-    /// With scripts and functions.
+    /// The counted memory, including scripts and functions.
     counted_bytes: AtomicU64,
     /// The highest `counted_bytes` since memory was last returned to the system.
     peak_bytes: AtomicU64,
@@ -45,7 +45,7 @@ pub(crate) struct Gauges {
     /// Whether `details` has any `user_bytes`. Otherwise other partitions need not take that lock.
     has_user_bytes: AtomicBool,
     pub checks: Arc<Checks>,
-    /// Only on a node with `hot_bytes_max`.
+    /// The state of the cold values; used only on a node with `hot_bytes_max`.
     pub tier: Mutex<TierState>,
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
     /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
@@ -61,7 +61,7 @@ struct Details {
     store_stats: StoreStats,
     presence: Presence,
     placement: Placement,
-    /// That of `placement`.
+    /// The layout in `placement`.
     layout: Arc<Layout>,
     database_bytes: [u64; DATABASES as usize],
     /// Only in a partition: the memory of each user that has a limit on it.

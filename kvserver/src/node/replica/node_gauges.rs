@@ -1,4 +1,4 @@
-//! The gauges of all groups that a node knows. Those of a group that has split count no keys.
+//! The gauges of all groups that a node knows. The gauges of a group that has split count no keys.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -17,16 +17,16 @@ pub(crate) struct NodeGauges {
     pub tiers: Arc<TierGauges>,
 }
 
-/// They outlast the node's replica of the group.
+/// The gauges of one group. They outlast the node's replica of the group.
 #[derive(Default)]
 pub(crate) struct GroupGauges {
-    /// Those of the node's latest replica.
+    /// The gauges of the node's latest replica.
     pub own: Arc<Gauges>,
     /// The figures of the leader.
     pub mirror: Gauges,
     /// No replica of this node serves, so `mirror` counts.
     pub is_remote: AtomicBool,
-    /// Of the writes that this node has led.
+    /// The latencies of the writes that this node has led.
     pub latencies: Arc<Latencies>,
     /// What the replicas that were deleted had counted.
     pub past_scrubs: AtomicU64,

@@ -36,7 +36,7 @@ use crate::node::oneshot;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The load of a snapshot offers its core to other threads this often.
 const YIELD_BYTES: u64 = 128 << 10;
-/// The cost of a batch beyond that of its calls.
+/// The cost of a batch beyond the cost of its calls.
 const BATCH_COST: usize = 1;
 /// A script pauses by itself if it takes much longer than this.
 const SCRIPT_COST: usize = 64;
@@ -102,7 +102,7 @@ impl Query {
 pub(crate) struct Output {
     /// The entry; 0 for a read.
     pub index: Index,
-    /// One for each request. Of a bundle, only on the node that has proposed it.
+    /// One result for each request. A bundle has results only on the node that has proposed it.
     pub results: Vec<Served>,
     /// The state that the read has seen.
     pub export_view: Option<Box<ExportView>>,
@@ -112,11 +112,11 @@ pub(crate) type Served = Result<BatchOutcome, Unserved>;
 
 /// Why the commands of a request have not run.
 pub(crate) enum Unserved {
-    /// Of a read: log time must first reach the reader's time.
+    /// A read must wait until log time has reached the reader's time.
     NeedsTick,
-    /// Of a read: its task must fetch values from the disk, and repeat it.
+    /// A read's task must fetch values from the disk, and repeat the read.
     Cold(Box<ColdRead>),
-    /// Of a read: a cold value is damaged.
+    /// A read needs a cold value that is damaged.
     Unreadable,
     Skipped(ApplyError),
 }
@@ -150,7 +150,7 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     /// The cost of the commands since other fibers last ran. Below [`LONG_COST`].
     spent: usize,
     observer: O,
-    /// For reads, which need not agree with other nodes.
+    /// Random numbers for reads, which need not agree with other nodes.
     random: Random,
     /// Invariant: present exactly if the store has a tier.
     tier: Option<Box<ReplicaTier>>,
@@ -501,7 +501,7 @@ impl<O: Observer> FileBacked for ReplicatedMachine<O> {
     }
 
     fn discard(&mut self) {
-        // It would keep the keys of the old state.
+        // A waiting check would keep the keys of the old state in memory.
         self.gauges.checks.skip_periodic();
         self.in_tier(ReplicaTier::discard);
     }

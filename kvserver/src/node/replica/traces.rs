@@ -64,7 +64,7 @@ impl Trace {
 pub(crate) struct Traces {
     node: NodeId,
     timeline: Arc<Timeline>,
-    /// At most [`TRACES_MAX`], the newest first.
+    /// At most [`TRACES_MAX`] traces, the newest first.
     latest: Mutex<VecDeque<Trace>>,
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct Access {
 /// The node's replica of the partition.
 enum Own {
     None,
-    /// It receives the data, and serves no client.
+    /// The replica is receiving the data, and serves no client.
     Joining(Arc<Replica>),
     /// After a split it stays here, also once it has stopped.
     Serving(Arc<Replica>),

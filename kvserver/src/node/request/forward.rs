@@ -42,7 +42,7 @@ pub(crate) enum Stale {
 
 #[derive(Default)]
 pub(super) struct Forwarder {
-    /// Of encoded requests.
+    /// Bundles the encoded write requests.
     writes: Bundler<Bytes, Result<Forwarded, ExecuteFailure>>,
     /// The forwarded writes that have succeeded.
     writes_completed: AtomicU64,

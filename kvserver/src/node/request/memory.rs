@@ -3,8 +3,8 @@
 //! `memory_bytes_max` is in the node's configuration. `maxmemory` is a replicated setting, and
 //! also counts a fixed overhead, as Redis's `used_memory` does. For both, 0 means no limit.
 //!
-//! `maxmemory` applies to the sum of all partitions, and `memory_bytes_max` to those of one node.
-//! So a partition is full if any node with a replica of it is.
+//! `maxmemory` applies to the sum of all partitions, and `memory_bytes_max` to the partitions of
+//! one node. So a partition is full if any node with a replica of it is.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::node::shared::Shared;
 /// The partitions that share a limit with this one.
 #[derive(Clone, Copy)]
 enum Among {
-    /// Those on its fullest node.
+    /// The partitions on this partition's fullest node.
     Neighbours,
     All,
 }

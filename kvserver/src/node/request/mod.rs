@@ -6,7 +6,9 @@
 //!    A node without a replica always forwards (`access.rs`). Small requests make their attempts in
 //!    bundles, and each retries by itself.
 //!
-//! A request on the RPC port starts at [`Leader::execute`]: its sender has done the steps before.
+//! A request that another node has forwarded starts at [`Leader::execute`]: its sender has done the
+//! earlier steps. So does a `KvClient`'s request until the first split. After that, it starts at
+//! the dispatcher (`routing/client_batch.rs`), which enters step 2 for each partition.
 
 mod access;
 mod admission;

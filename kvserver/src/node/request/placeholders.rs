@@ -13,7 +13,7 @@ use super::leader::Leader;
 use crate::frontend::BackendError;
 use crate::node::replica::Gauges;
 
-/// For a retry that is admitted after an attempt with placeholders has run.
+/// The reply to a retry that is admitted after an attempt with placeholders has run.
 const EARLIER_REFUSAL: Frame =
     Frame::error("TRYAGAIN the command was not executed: memory or disks were full");
 /// Memory and disks may both be full.

@@ -18,7 +18,7 @@ pub(crate) struct Replica {
     pub shared: Arc<Shared>,
     pub leader: Leader,
     pub follower: Follower,
-    /// That of the seat which it fills.
+    /// The epoch of the seat that this replica fills.
     pub epoch: u64,
 }
 

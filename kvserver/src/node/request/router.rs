@@ -41,7 +41,7 @@ const ELECTION_WAIT: Duration = Duration::from_millis(100);
 
 /// A node has one for each group that it knows, with or without a replica, until it stops.
 pub(crate) struct Router {
-    /// With the scope that it had at its start.
+    /// The partition, with the scope that it had at its start.
     pub partition: Partition,
     /// How long a request waits for a leader.
     pub leader_wait_timeout: Duration,

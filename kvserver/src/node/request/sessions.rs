@@ -16,7 +16,7 @@ use crate::frontend::ClientSession;
 
 /// The `client_id` of a connection that has no session.
 pub(super) const NO_SESSION: u128 = 0;
-/// Beyond this many reserved sessions, the pool forgets that of the oldest connection.
+/// Beyond this many reserved sessions, the pool forgets the oldest connection's session.
 const RESERVED_MAX: usize = 4096;
 
 /// Returns the group in which the connection's session was opened, if it has one.
@@ -37,7 +37,8 @@ pub(crate) struct SessionPool {
 pub(super) struct Idle {
     /// The most recently used is last.
     free: Vec<Session>,
-    /// By the id of the only connection that may have it; see [`SessionPool::reserve`].
+    /// Each reserved session, by the id of the only connection that may have it; see
+    /// [`SessionPool::reserve`].
     reserved: BTreeMap<u64, Session>,
 }
 

@@ -62,7 +62,7 @@ impl<'a> Steps<'a> {
 
 /// The replies of one partition.
 struct Part {
-    /// One for each call; `None` where the call is another partition's.
+    /// One reply for each call; `None` where the call is another partition's.
     replies: Vec<Option<Frame>>,
     /// The reply to the [`signature`], which a batch has if it merges replies.
     author: Option<Frame>,

@@ -36,7 +36,7 @@ pub(crate) fn in_parallel<T: Send, R: Send>(
         !is_abandoned.load(Relaxed)
     };
     squall_hook::scope(|scope| {
-        // It closes when the last task ends.
+        // The channel closes when the last task ends.
         let (running, ended) = mpsc::channel::<()>();
         let spawn = |item| {
             let running = running.clone();

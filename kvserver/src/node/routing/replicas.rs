@@ -26,7 +26,7 @@ pub(crate) struct Replicas {
     root: Arc<Replica>,
     /// Invariant: has the root, and each group that any routes name.
     by_group: [OnceLock<Box<Router>>; GROUPS_MAX],
-    /// One version for each router. Invariant: set up to `latest`.
+    /// One version of the routes for each router. Invariant: set up to `latest`.
     routes: [OnceLock<Box<Routes>>; GROUPS_MAX],
     latest: AtomicUsize,
     /// Held while a router is added.
@@ -34,7 +34,7 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// `router` is that of `root`.
+    /// `router` is the router of `root`.
     pub fn new(root: Arc<Replica>, router: Router) -> Self {
         let replicas = Self {
             root,
@@ -92,12 +92,13 @@ impl Replicas {
         self.router(group).expect("routes name only groups that were added")
     }
 
-    /// Returns those of all groups by their numbers, also of those that have split.
+    /// Returns the routers of all groups in the order of their numbers, including groups that have
+    /// split.
     pub fn routers(&self) -> impl Iterator<Item = &Router> {
         self.by_group.iter().filter_map(OnceLock::get).map(Box::as_ref)
     }
 
-    /// Returns those of the groups that have keys: the root alone, or the partitions.
+    /// Returns the routers of the groups that have keys: the root alone, or the partitions.
     pub fn serving(&self) -> impl Iterator<Item = &Router> {
         self.routes().groups().map(|group| self.of(group))
     }

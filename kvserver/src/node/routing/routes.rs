@@ -11,7 +11,7 @@ pub(crate) struct Routes {
     /// By database: the first slot of each range, ascending from 0, and its partition.
     ranges: [Vec<(u16, Partition)>; DATABASES as usize],
     base: Partition,
-    /// Those that have a range, by group.
+    /// The partitions that have a range, in the order of their groups.
     partitions: Vec<Partition>,
 }
 
@@ -19,13 +19,13 @@ pub(crate) struct Routes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     One(GroupId),
-    /// Its only call changes the root's shared state.
+    /// The batch's only call changes the root's shared state.
     Shared,
-    /// Its only call runs on each partition of these databases.
+    /// The batch's only call runs on each partition of these databases.
     Each(DatabaseSet, Merge),
-    /// It is a pipeline whose calls have different targets.
+    /// The batch is a pipeline whose calls have different targets.
     Divided,
-    /// Its calls must run as one, and no partition has all that they use.
+    /// The batch's calls must run atomically, and no partition has all that they use.
     Refused(Footprint),
 }
 
@@ -115,7 +115,7 @@ impl Routes {
         match call.spec.action.reach {
             Reach::Shared => Target::Shared,
             Reach::Cluster(merge) => Target::Each(DatabaseSet::ALL, merge),
-            // Of these, clients can send only `CHECK`.
+            // `CHECK` is the only such command that clients can send.
             Reach::Group if self.is_split() => Target::Each(DatabaseSet::ALL, Merge::Same),
             Reach::Database(Merge::Scan) => {
                 Target::One(self.partition(database, scanned_slot(&call.args)).group)

@@ -32,7 +32,7 @@ pub(super) struct Backups(StdMutex<Open>);
 #[derive(Default)]
 struct Open {
     last_id: u64,
-    /// At most [`BACKUPS_MAX`].
+    /// The open backups, at most [`BACKUPS_MAX`].
     by_id: BTreeMap<u64, Backup>,
 }
 

@@ -41,7 +41,7 @@ pub(super) fn serve(
         return Err(failed("the store has partitions; upgrade the backup process"));
     }
     if let Some(stored) = request.stored {
-        // That entry too, for its fingerprint.
+        // Also holds the last stored entry, for its fingerprint.
         shared.group.hold_entries(request.archive, stored);
     }
     let confirmed = request.confirm.then(|| confirm(shared)).transpose().map_err(failed)?;
@@ -105,7 +105,7 @@ fn confirm(shared: &Shared) -> Result<Confirmed, ReadError> {
     Ok(Confirmed { index: shared.group.read_index()?, time_ms })
 }
 
-/// Returns the millisecond before that of `entry`, which later entries may share.
+/// Returns the millisecond before the time of `entry`, which later entries may share.
 fn time_before(entry: &Entry, skew_ms: i64) -> Option<u64> {
     let log_time_ms =
         Proposal::time_ms(&entry.data).filter(|_| entry.kind == EntryKind::Command)?;

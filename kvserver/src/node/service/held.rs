@@ -20,7 +20,7 @@ pub(super) struct HeldResponses(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// Each with the time since which it is held.
+    /// Each response, with the time since which it is held.
     responses: BTreeMap<RequestId, (Bytes, Instant)>,
     /// A task runs [`drop_old_responses`]. Invariant: true if there is a response.
     has_sweeper: bool,

@@ -1,4 +1,8 @@
-//! A node's background tasks. `start.rs` spawns them, and each ends when the group has stopped.
+//! The background tasks of a node and of its replicas. Each ends when its group has stopped.
+//!
+//! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`.
+//! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
+//! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`.
 //!
 //! They are separate tasks because each may block for long: on the log, a disk, a peer or the
 //! resolver.

@@ -11,7 +11,8 @@ use super::failure::Failure;
 pub(super) struct Download<'a> {
     client: &'a Client,
     key: String,
-    /// Of the first response. Bytes of a replaced object must not follow those of the original.
+    /// The ETag of the first response. Bytes of a replaced object must not follow those of the
+    /// original.
     etag: Option<String>,
     /// The bytes that the caller has received.
     offset: u64,

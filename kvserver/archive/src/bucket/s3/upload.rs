@@ -28,7 +28,7 @@ pub(super) struct PartedUpload<'a> {
     /// The same for all parts but the last, as Cloudflare R2 demands.
     part_bytes: usize,
     part: Vec<u8>,
-    /// From the first part until the upload is complete.
+    /// S3's id of the upload; set from the first part until the upload is complete.
     id: Option<String>,
     etags: Vec<String>,
     bytes: u64,

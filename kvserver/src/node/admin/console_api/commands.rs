@@ -25,7 +25,7 @@ const EXACT_INTEGER_MAX: u64 = (1 << 53) - 1;
 pub(super) struct Command {
     database: u8,
     arguments: Vec<String>,
-    /// Of each string in the reply, the bytes to skip, and the most to return after them.
+    /// The number of bytes to skip in each string of the reply, and the most to return after them.
     #[serde(default)]
     string_offset: usize,
     string_bytes_max: Option<usize>,

@@ -28,9 +28,9 @@ use super::inspect::{inspect_all, inspect_nodes};
 use super::parts::Admin;
 use crate::frontend::{Addresses, ConsoleRequest, Permission, Port};
 
-/// For an operator's action.
+/// The timeout of an operator's action.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// For a page of another node, which may be a profile.
+/// The timeout for fetching a page of another node, which may be a profile.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]

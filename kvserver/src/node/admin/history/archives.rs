@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use squall_api::ArchiveReport;
 use squall_api::status::{ArchiveState, ArchiveStatus};
 
-/// Each is a label value in the metrics.
+/// Each archive is a label value in the metrics.
 const ARCHIVES_MAX: usize = 16;
 const TEXT_CHARS_MAX: usize = 1024;
 /// An archive may miss this many uploads, and be `DELAY_MS_MAX` late besides.
@@ -17,7 +17,7 @@ const MISSED_UPLOADS_MAX: u64 = 3;
 const DELAY_MS_MAX: u64 = 60_000;
 const FIRST_SNAPSHOT_MS_MAX: u64 = 6 * 3_600_000;
 
-/// By location. The JSON of this type is the file's content.
+/// The record of each archive, by its location. The JSON of this type is the file's content.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Archives(BTreeMap<String, Record>);
 

@@ -29,7 +29,7 @@ pub(super) struct Journal {
     /// The oldest first, as is `open`. Adjacent ticks with the same service are merged.
     closed: VecDeque<Span>,
     open: VecDeque<OpenTick>,
-    /// Of the ticks that this process has closed.
+    /// The sums over the ticks that this process has closed.
     totals: Totals,
 }
 

@@ -65,7 +65,7 @@ struct Counters {
     /// The cluster's time, rounded down to a multiple of [`SAMPLE_MS`].
     end_ms: u64,
     requests: Counted,
-    /// For each [`Stage`] of writes.
+    /// The latency of writes, for each [`Stage`].
     stages: Vec<Counted>,
     /// By partition: the writes that this node has led.
     writes: BTreeMap<u8, u64>,

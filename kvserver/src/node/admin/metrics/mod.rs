@@ -268,7 +268,7 @@ fn register_rpc_counters(registry: &mut Registry, rpc: &RpcMetrics) {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// For the labels' values, which the encoder does not escape.
+/// Escapes a label's value, which the encoder does not do.
 fn escape(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }

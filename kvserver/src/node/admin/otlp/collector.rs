@@ -8,7 +8,8 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::http::StatusCode;
 
-/// For each step of a request. A limit on the whole would start a thread for each.
+/// The timeout of each step of a request. A timeout for the whole request would start a thread for
+/// each request.
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(2));
 const ATTEMPTS: u32 = 7;
 /// The first pause. It doubles with each attempt.

@@ -1,5 +1,5 @@
 //! For how long each node has been up or silent, and each partition has had its leader. A new
-//! leader of the root starts to count from zero, so it waits rather too long than too short.
+//! leader of the root starts to count from zero, so it may wait too long, but never too briefly.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use squall_raft::core::types::{NodeId, Term};
 
 #[derive(Default)]
 pub(super) struct Attendance {
-    /// That of the root.
+    /// The root group's term.
     term: Term,
     /// Whether the node responds.
     nodes: Ages<NodeId, bool>,

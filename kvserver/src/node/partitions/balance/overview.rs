@@ -43,7 +43,7 @@ impl Partitions {
         self.describe_situation(&situation)
     }
 
-    /// For the root's leader.
+    /// Builds the overview on the root group's leader.
     pub(super) fn describe_situation(&self, situation: &Situation) -> Overview {
         let stalled_since = self.balancer.progress.lock().stalled_since;
         let mut overview = Overview {

@@ -83,8 +83,8 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    /// For a seat that is wanted. A settled one falls back if its node has come with a new disk, or
-    /// its site has become active.
+    /// Returns the next state of a seat that is wanted. A settled seat falls back if its node has
+    /// come with a new disk, or its site has become active.
     fn next_state(&self, seat: &Seat) -> SeatState {
         let has_data = self.situation.has_data(seat.node, self.leader.partition.group);
         match seat.state {

@@ -30,14 +30,14 @@ pub(super) struct Situation {
     pub map: Arc<PartitionMap>,
     /// The root's, with what the round has changed so far.
     pub layout: Layout,
-    /// Those of the root.
+    /// The root group's members.
     pub members: Arc<Membership>,
     /// The root's members are committed, and not joint.
     pub are_members_settled: bool,
     pub standbys: BTreeSet<NodeId>,
     /// The voters of the root are at several sites.
     spans_sites: bool,
-    /// Of the members that respond. All were requested after `layout` was read.
+    /// The reports of the members that respond. All were requested after `layout` was read.
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// For how long each member has responded, or has not.
     pub node_ages: BTreeMap<NodeId, Duration>,

@@ -54,7 +54,7 @@ pub(super) struct Keeper {
     waiting: BTreeMap<GroupId, Stored>,
     /// The states that wait for their files.
     children: BTreeMap<GroupId, Child>,
-    /// Of each parent, the children that lack a snapshot.
+    /// For each parent, the children that lack a snapshot.
     unsaved: BTreeMap<GroupId, Vec<GroupId>>,
     /// The epoch of each partition that has files.
     epochs: BTreeMap<GroupId, u64>,
@@ -142,7 +142,7 @@ impl Keeper {
             replica.shared.last_entries.expire();
             if replica.shared.has_children() {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
-                // Its upkeep ends when it retires.
+                // The replica's upkeep task, which normally does this, ends when it retires.
                 replica.shared.backlog.expire();
             } else if !replica.group_id().is_root() && replica.shared.serves_keys() {
                 publish_progress(&replica);
@@ -186,7 +186,7 @@ impl Keeper {
     fn prepare(&mut self, split: &Split) -> Result<bool, NodeError> {
         let partitions = self.partitions.clone();
         let Some(parent) = partitions.replicas.get(split.parent) else { return Ok(true) };
-        // One that still joins may leave again, and a new node may be replaying the root's log.
+        // A joining node may leave again, and a new node may be replaying the root's log.
         let is_member = parent.shared.members.get().contains(parent.shared.id);
         if !is_member || !self.has_joined() {
             return Ok(true);
@@ -263,7 +263,7 @@ impl Keeper {
     fn release_parents(&mut self) {
         let replicas = &self.partitions.replicas;
         let is_saved = |group: &GroupId| {
-            // Without files it has retired, or moved away.
+            // A group without files has retired, or moved away.
             !self.epochs.contains_key(group)
                 || replicas.get(*group).is_some_and(|child| child.is_saved())
         };

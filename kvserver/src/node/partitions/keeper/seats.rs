@@ -57,8 +57,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Starts the replicas that cannot inherit their state: those of new seats, and those that have
-    /// missed their parent's seal, or lost their state.
+    /// Starts the replicas that cannot inherit their state: the replicas of new seats, and replicas
+    /// that have missed their parent's seal, or lost their state.
     pub(super) fn take_seats(
         &mut self,
         map: &PartitionMap,
@@ -157,8 +157,8 @@ impl Keeper {
         is_any_joining
     }
 
-    /// Tells each group which others share `memory_bytes_max` with it: those on its fullest node.
-    /// The root gets those of this node, for the node's own reports.
+    /// Tells each group which other groups share `memory_bytes_max` with it: the groups on its
+    /// fullest node. The root gets this node's groups, for the node's own reports.
     pub(super) fn find_neighbours(&self, layout: &Layout) {
         let replicas = &self.partitions.replicas;
         if layout.groups.is_empty() {

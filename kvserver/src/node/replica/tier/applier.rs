@@ -39,7 +39,7 @@ pub(crate) struct ReplicaTier {
     saving: Option<Saving>,
     /// The files that it has opened, the latest last. Records decide how long they stay open.
     files: Vec<Weak<SnapshotSource>>,
-    /// For the next entries.
+    /// The cold values that were fetched in advance for the next entries.
     fetched: Vec<Fetched>,
 }
 
@@ -115,7 +115,7 @@ impl ReplicaTier {
     }
 
     pub fn discard(&mut self, machine: &mut KvStateMachine) {
-        // Its view would keep the keys of the old state.
+        // The view of a snapshot in progress would keep the keys of the old state in memory.
         if let Some(saving) = self.saving.take() {
             saving.is_abandoned.store(true, Relaxed);
         }

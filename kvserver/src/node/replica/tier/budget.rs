@@ -21,7 +21,8 @@ impl Budget {
         Self { hot_bytes_max, unsaved_bytes_max: (hot_bytes_max / 4 * 3).max(floor) }
     }
 
-    /// From 3/8 of the limit on. That leaves as much for the writes during the snapshot.
+    /// Whether the unsaved values exceed 3/8 of the limit. That leaves another 3/8 for the writes
+    /// during the snapshot.
     pub fn wants_snapshot(self, unsaved_bytes: u64) -> bool {
         unsaved_bytes > self.hot_bytes_max / 8 * 3
     }
@@ -32,7 +33,7 @@ impl Budget {
         led_bytes + followed_bytes.min(self.unsaved_bytes_max / 4 * 3)
     }
 
-    /// From half of the limit on.
+    /// Whether `pressure` exceeds half of the limit.
     pub fn slows_writes(self, pressure: u64) -> bool {
         pressure > self.unsaved_bytes_max / 3 * 2
     }

@@ -40,7 +40,7 @@ pub(crate) struct Tier {
     pub pace: WritePace,
     pub reads: ReadLimit,
     pub gauges: Arc<TierGauges>,
-    /// For each replica.
+    /// The limit on the warm values of each replica.
     pub warm_bytes_max: AtomicU64,
     rule: ColdRule,
     /// The snapshot files that are open.

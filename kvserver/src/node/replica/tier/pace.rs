@@ -1,21 +1,22 @@
 //! Admits writes in the order of their arrival, no faster than snapshots make room for them.
 //!
-//! Each write takes the next bytes of an endless line, and may pass once the rate has reached them.
+//! A rate limiter: writes reserve bytes in the order of their arrival. A write may pass once the
+//! total of allowed bytes exceeds the total that earlier writes have reserved.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Default)]
 pub(crate) struct WritePace {
-    /// The end of the line.
+    /// The total of the bytes that writes have reserved.
     taken_bytes: AtomicU64,
-    /// A write that begins before this may pass.
+    /// A write whose reservation begins below this total may pass.
     allowed_bytes: AtomicU64,
-    /// Of the writes that have passed, and that no replica counts yet.
+    /// The size of the writes that have passed, and that no replica counts yet.
     admitted_bytes: AtomicU64,
 }
 
-/// A write's place in the line.
+/// The bytes that a write has reserved.
 #[derive(Clone, Copy)]
 pub(crate) struct Turn {
     start: u64,

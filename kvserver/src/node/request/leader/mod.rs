@@ -29,7 +29,7 @@ pub(crate) struct Leader {
     reads: Bundler<Arc<Batch>, Result<Served, ExecuteFailure>>,
     writes: Bundler<Write, ExecuteResult>,
     pub memory: MemoryLimits,
-    /// Of the writes that this node has led.
+    /// The latencies of the writes that this node has led.
     latencies: Arc<Latencies>,
 }
 

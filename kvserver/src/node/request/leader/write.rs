@@ -33,10 +33,10 @@ type Admission = Result<(), ExecuteFailure>;
 /// The state of the store when writes are admitted.
 enum Memory {
     Available,
-    /// With the reason. The entry records this state, because a script shows only as it runs
-    /// whether it needs memory.
+    /// The store is full, for this reason. The entry records this state, because a script shows
+    /// only as it runs whether it needs memory.
     Full(String),
-    /// It is full, and the eviction has failed.
+    /// The store is full, and the eviction has failed.
     NotEvicted(ExecuteFailure),
 }
 
@@ -49,7 +49,7 @@ struct Proposed {
 
 /// An entry that this node has proposed and applied.
 struct Applied<'a> {
-    /// One for each of its requests.
+    /// One result for each request of the entry.
     results: std::vec::IntoIter<Served>,
     proposed: Instant,
     /// `None` if the timeline no longer has the entry.
