@@ -1,6 +1,7 @@
 //! Statistics over the rounds of a benchmark.
 
-use crate::report::{number, progress};
+use crate::page::Table;
+use crate::report::{as_printed, number, progress};
 use serde::Serialize;
 use std::ops::RangeInclusive;
 
@@ -28,11 +29,41 @@ pub fn summarize(rounds: &[f64]) -> Option<Summary> {
     Some(Summary { median, min, max })
 }
 
-/// Summarizes the per-round ratios, so that noise which affects a whole round cancels out. Skips
-/// rounds that one side lacks.
+/// Divides the two medians as the tables print them, so that a reader gets the same result. This is
+/// the only definition of a ratio. `min` and `max` are of the ratios within a round, and show the
+/// noise. Returns `None` if a side has no rounds, or if the baseline is 0.
 pub fn ratio(rounds: &[f64], baseline: &[f64]) -> Option<Summary> {
-    let ratios = rounds.iter().zip(baseline).map(|(ours, theirs)| ours / theirs);
-    summarize(&ratios.filter(|ratio| ratio.is_finite()).collect::<Vec<_>>())
+    let divide = |ours: f64, theirs: f64| {
+        Some(as_printed(ours) / as_printed(theirs)).filter(|ratio| ratio.is_finite())
+    };
+    let median = divide(summarize(rounds)?.median, summarize(baseline)?.median)?;
+    let each = rounds.iter().zip(baseline).filter_map(|(ours, theirs)| divide(*ours, *theirs));
+    Some(Summary { median, ..summarize(&Vec::from_iter(each))? })
+}
+
+/// Works like [`ratio`], with one baseline for all rounds.
+pub fn ratio_to_figure(rounds: &[f64], baseline: f64) -> Option<Summary> {
+    ratio(rounds, &vec![baseline; rounds.len()])
+}
+
+/// A row of a page's table of ratios.
+#[derive(Debug, Serialize)]
+pub struct Ratio {
+    pub what: String,
+    pub measured: Summary,
+}
+
+impl Ratio {
+    pub fn new(what: &str, measured: Option<Summary>) -> Option<Self> {
+        Some(Self { what: what.into(), measured: measured? })
+    }
+
+    pub fn table(all: &[Self]) -> Table {
+        let row = |Self { what, measured }: &Self| {
+            vec![what.clone(), number(measured.median), measured.range()]
+        };
+        Table::new(&["comparison", "of the medians", "min-max of the rounds"], all.iter().map(row))
+    }
 }
 
 /// The results of one contender.
@@ -116,12 +147,18 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_taken_within_a_round() {
-        // Noise slowed both sides in the second round; one side failed in the third.
-        let ours = [10.0, 100.0];
-        let theirs = [20.0, 200.0, 20.0];
-        assert_eq!(ratio(&ours, &theirs), Some(Summary { median: 0.5, min: 0.5, max: 0.5 }));
+    fn ratio_is_that_of_the_medians() {
+        // The median of the rounds' ratios would be 2.
+        let (ours, theirs) = ([10.0, 20.0, 80.0], [5.0, 50.0, 40.0]);
+        assert_eq!(ratio(&ours, &theirs), Some(Summary { median: 0.5, min: 0.4, max: 2.0 }));
         assert_eq!(ratio(&[], &[1.0]), None);
         assert_eq!(ratio(&[1.0], &[0.0]), None);
+    }
+
+    #[test]
+    fn ratio_is_that_of_the_printed_figures() {
+        let (ours, theirs) = (3.874, 0.476);
+        assert_eq!([ours, theirs].map(number), ["3.87", "0.48"]);
+        assert_eq!(number(ratio(&[ours], &[theirs]).unwrap().median), number(3.87 / 0.48));
     }
 }

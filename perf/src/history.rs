@@ -1,4 +1,4 @@
-//! Generates the page and the plots that track each figure with a target across recorded runs.
+//! Generates the page and the plots that track the main figures across recorded runs.
 
 use crate::plot::{self, Trend};
 use crate::report::{number, table};
@@ -9,26 +9,24 @@ use std::path::Path;
 
 /// Record subjects and the titles of their plots.
 const SUBJECTS: [(&str, &str); 2] = [
-    ("runtime", "The runtime: ratios to tokio, and bytes"),
+    ("runtime", "The runtime: ratios to its peers, and bytes"),
     ("store", "The store: ratios to etcd and redis-server, and seconds"),
 ];
 /// The tables show this many of the latest runs.
 const RUNS_MAX: usize = 8;
 
-/// A figure of one run, compared with its target.
+/// A figure of one run.
 #[derive(Debug, Clone, PartialEq)]
-struct Judged {
+struct Figure {
     what: String,
-    target: String,
-    limit: f64,
+    unit: String,
     value: f64,
-    is_met: bool,
 }
 
-impl Judged {
-    /// Compares the target too, because one figure can have several.
+impl Figure {
+    /// Compares the unit too, because one figure can have ratios to several peers.
     fn is_of(&self, trend: &Trend) -> bool {
-        self.what == trend.label && self.target == trend.target.0
+        self.what == trend.label && self.unit == trend.unit
     }
 }
 
@@ -36,7 +34,7 @@ struct Run {
     file: String,
     /// Date and time.
     name: String,
-    figures: Vec<Judged>,
+    figures: Vec<Figure>,
 }
 
 /// Writes `history.md` and one plot per subject into `folder`, from the records there.
@@ -51,10 +49,8 @@ pub fn renew(folder: &Path) -> anyhow::Result<()> {
     let mut page = String::from(
         "# Results over time\n\n\
          `make bench` writes this page from the records in this folder. Each record has every\n\
-         round of a run, the machine and the command. The page shows the figures that have a\n\
-         target. A missed target is **bold** in the tables and red in the plots, where targets\n\
-         are dashed. Runs can differ in machine and background load, which affects ratios less\n\
-         than absolute figures.\n",
+         round of a run, the machine and the command. Runs can differ in machine and background\n\
+         load, which affects ratios less than absolute figures.\n",
     );
     for (subject, title) in SUBJECTS {
         let mut runs = Vec::new();
@@ -80,44 +76,35 @@ fn read(folder: &Path, file: &str) -> anyhow::Result<Run> {
     let date = record["date"].as_str().unwrap_or_default();
     let name = date.get(..16).unwrap_or(date).replace('T', " ");
     let experiments = record["experiments"].as_array().into_iter().flatten();
-    Ok(Run { file: file.to_owned(), name, figures: experiments.flat_map(judged).collect() })
+    Ok(Run { file: file.to_owned(), name, figures: experiments.flat_map(figures).collect() })
 }
 
-/// Returns the figures of an experiment that have a target.
-fn judged(experiment: &Value) -> Vec<Judged> {
-    if let Some(targets) = experiment["targets"].as_array() {
-        let judged = |target: &Value| {
-            Some(Judged {
-                what: target["what"].as_str()?.to_owned(),
-                target: target["target"].as_str()?.to_owned(),
-                limit: target["limit"].as_f64()?,
-                value: target["measured"]["median"].as_f64()?,
-                is_met: target["met"].as_bool()?,
+/// Returns the main figures of an experiment.
+fn figures(experiment: &Value) -> Vec<Figure> {
+    // Records of every release list the store's figures under this key.
+    if let Some(tracked) = experiment["targets"].as_array() {
+        let figure = |tracked: &Value| {
+            Some(Figure {
+                what: tracked["what"].as_str()?.to_owned(),
+                // The unit follows a sign and a number.
+                unit: tracked["target"].as_str()?.splitn(3, ' ').nth(2)?.to_owned(),
+                value: tracked["measured"]["median"].as_f64()?,
             })
         };
-        return targets.iter().filter_map(judged).collect();
+        return tracked.iter().filter_map(figure).collect();
     }
-    let entries = experiment["entries"].as_array().into_iter().flatten();
-    let squall = entries
-        .filter(|entry| entry["label"].as_str().is_some_and(|label| label.starts_with("Squall")));
-    let judged = |entry: &Value| {
-        let what = format!("{}: {}", experiment["key"].as_str()?, entry["label"].as_str()?);
-        if let Some(value) = entry["ratio_requests_per_cpu_s"]["median"].as_f64() {
-            let target = "≥ 1".into();
-            return Some(Judged { what, target, limit: 1.0, value, is_met: value >= 1.0 });
-        }
-        let limit = entry["target"].as_f64()?;
-        let value =
-            entry["ratio"]["median"].as_f64().or_else(|| entry["summary"]["median"].as_f64())?;
-        Some(Judged {
-            what,
-            target: format!("≤ {}", number(limit)),
-            limit,
-            value,
-            is_met: value <= limit,
-        })
+    let figure = |entry: &Value| {
+        let label = entry["label"].as_str().filter(|label| label.starts_with("Squall"))?;
+        let median = |key: &str| entry[key]["median"].as_f64();
+        let (unit, value) = match experiment["baseline"].as_str() {
+            Some(baseline) => {
+                (format!("x {baseline}"), median("ratio").or(median("ratio_requests_per_cpu_s"))?)
+            }
+            None => (experiment["figure"].as_str()?.to_owned(), median("summary")?),
+        };
+        Some(Figure { what: format!("{}: {label}", experiment["key"].as_str()?), unit, value })
     };
-    squall.filter_map(judged).collect()
+    experiment["entries"].as_array().into_iter().flatten().filter_map(figure).collect()
 }
 
 /// Returns one trend per figure, in the order of the latest run that has it.
@@ -127,12 +114,8 @@ fn trends(runs: &[Run]) -> Vec<Trend> {
         if trends.iter().any(|trend| figure.is_of(trend)) {
             continue;
         }
-        let mut trend = Trend {
-            label: figure.what.clone(),
-            target: (figure.target.clone(), figure.limit),
-            values: Vec::new(),
-            is_met: figure.is_met,
-        };
+        let mut trend =
+            Trend { label: figure.what.clone(), unit: figure.unit.clone(), values: Vec::new() };
         let find = |run: &Run| {
             run.figures.iter().find(|other| other.is_of(&trend)).map(|found| found.value)
         };
@@ -147,17 +130,14 @@ fn history(runs: &[Run], trends: &[Trend]) -> String {
     let links: Vec<String> =
         latest.iter().map(|run| format!("[{}]({})", run.name, run.file)).collect();
     let head: Vec<&str> =
-        ["figure", "target"].into_iter().chain(links.iter().map(String::as_str)).collect();
+        ["figure", "unit"].into_iter().chain(links.iter().map(String::as_str)).collect();
     let cell = |run: &Run, trend: &Trend| {
-        let Some(figure) = run.figures.iter().find(|figure| figure.is_of(trend)) else {
-            return String::new();
-        };
-        let value = number(figure.value);
-        if figure.is_met { value } else { format!("**{value}**") }
+        let figure = run.figures.iter().find(|figure| figure.is_of(trend));
+        figure.map_or(String::new(), |figure| number(figure.value))
     };
     let row = |trend: &Trend| {
         let cells = latest.iter().map(|run| cell(run, trend));
-        [trend.label.clone(), trend.target.0.clone()].into_iter().chain(cells).collect()
+        [trend.label.clone(), trend.unit.clone()].into_iter().chain(cells).collect()
     };
     table(&head, &trends.iter().map(row).collect::<Vec<_>>())
 }
@@ -173,7 +153,8 @@ mod tests {
             |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("it is ours");
         write(
             "2026-01-01T000000-runtime-a.json",
-            r#"{"date":"2026-01-01T00:00:00Z","experiments":[{"key":"yield","entries":[
+            r#"{"date":"2026-01-01T00:00:00Z","experiments":[
+                {"key":"yield","baseline":"tokio","entries":[
                 {"label":"Squall","ratio":{"median":0.5},"target":0.75},
                 {"label":"tokio","ratio":{"median":1.0},"target":null}]}]}"#,
         );
@@ -191,17 +172,16 @@ mod tests {
         // Without the spaces that align the columns.
         let page = read("history.md").split_whitespace().collect::<Vec<_>>().join(" ");
         for wanted in [
-            "| yield: Squall | ",
-            "| writes | ≥ 5 x etcd |",
-            "**4.00**",
-            "| writes | ≥ 1 x redis |",
+            "| yield: Squall | x tokio | 0.50 |",
+            "| writes | x etcd | 4.00 |",
+            "| writes | x redis | 1.50 |",
             "](2026-01-02T000000-store-b.json)",
         ] {
             assert!(page.contains(wanted), "{wanted}: {page}");
         }
-        assert!(!page.contains("tokio |"), "{page}");
+        assert!(!page.contains("yield: tokio") && !page.contains('≥'), "{page}");
         assert!(
-            read("store.svg").contains("≥ 5 x etcd") && read("runtime.svg").contains("<polyline")
+            read("store.svg").contains(">x etcd<") && read("runtime.svg").contains("<polyline")
         );
     }
 }

@@ -1,11 +1,14 @@
 //! `squall-bench`: the benchmark runners, load generators and baselines in one executable. `make`
 //! links their names to it in `bin/`. It must not use the runtime's crates, which link the hooks.
 //!
-//! Each measurement is a separate process. Contenders alternate and ratios are taken per round, so
-//! a machine that slows down affects all of them alike.
+//! Each measurement is a separate process. Contenders alternate within each round, so a machine
+//! that slows down affects all of them alike.
 
 #![forbid(unsafe_code)]
 
+mod backups;
+mod cluster;
+mod compat;
 mod comprehensive;
 mod epoll;
 mod figures;
@@ -24,6 +27,7 @@ mod runtime;
 mod store;
 mod threads;
 mod tier;
+mod wait;
 
 use squall_bench_harness as harness;
 use std::process::{ExitCode, Termination};
@@ -35,6 +39,7 @@ enum Program {
     RuntimeBench(runtime::Arguments),
     StoreBench(store::Arguments),
     TierBench(tier::Arguments),
+    BackupsBench(backups::Arguments),
     MicroBench(micro::Arguments),
     ComprehensivePerformanceTest(comprehensive::Arguments),
     BenchThreads(harness::Arguments),
@@ -48,6 +53,7 @@ fn main() -> ExitCode {
         Program::RuntimeBench(args) => runtime::main(args).report(),
         Program::StoreBench(args) => store::main(args),
         Program::TierBench(args) => tier::main(args),
+        Program::BackupsBench(args) => backups::main(args),
         Program::MicroBench(args) => micro::main(args),
         Program::ComprehensivePerformanceTest(args) => comprehensive::main(args),
         Program::BenchThreads(args) => harness::run_with(args, &[("threads", &threads::Threads)]),

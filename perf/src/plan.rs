@@ -1,4 +1,4 @@
-//! The runtime benchmarks: experiments, contenders and Squall's targets.
+//! The runtime benchmarks: experiments and contenders.
 
 use squall_bench_harness::{Load, Test};
 
@@ -36,8 +36,6 @@ pub struct Entry {
     pub test: Test,
     /// Operations or tasks in a full run.
     pub count: u64,
-    /// The maximum ratio to the baseline or, without a baseline, the maximum figure.
-    pub target: Option<f64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,19 +67,14 @@ impl Entry {
         }
         format!("{}, {}", self.contender.label, self.note)
     }
-}
 
-fn entry(contender: Contender, test: Test, count: u64) -> Entry {
-    Entry { contender, note: "", test, count, target: None }
-}
-
-impl Entry {
-    fn at_most(self, target: f64) -> Self {
-        Self { target: Some(target), ..self }
-    }
     fn note(self, note: &'static str) -> Self {
         Self { note, ..self }
     }
+}
+
+fn entry(contender: Contender, test: Test, count: u64) -> Entry {
+    Entry { contender, note: "", test, count }
 }
 
 const ANY_ROUNDS: u16 = u16::MAX;
@@ -97,8 +90,8 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: Some("tokio current_thread, own waker"),
             rounds_max: ANY_ROUNDS,
             entries: vec![
-                entry(PRIVATE, Yield, 2_000_000).at_most(0.75),
-                entry(SHARED, Yield, 2_000_000).at_most(0.35),
+                entry(PRIVATE, Yield, 2_000_000),
+                entry(SHARED, Yield, 2_000_000),
                 entry(TOKIO, Yield, 2_000_000).note("own waker"),
                 entry(TOKIO, YieldNow, 500_000).note("yield_now"),
                 entry(TOKIO_MULTI, Yield, 2_000_000).note("own waker"),
@@ -115,8 +108,8 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: Some("tokio current_thread"),
             rounds_max: ANY_ROUNDS,
             entries: vec![
-                entry(PRIVATE, SpawnJoin, 300_000).at_most(1.0),
-                entry(SHARED, SpawnJoin, 300_000).at_most(0.6),
+                entry(PRIVATE, SpawnJoin, 300_000),
+                entry(SHARED, SpawnJoin, 300_000),
                 entry(TOKIO, SpawnJoin, 300_000),
                 entry(TOKIO_MULTI, SpawnJoin, 300_000),
                 entry(MAY, SpawnJoin, 100_000),
@@ -133,8 +126,8 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: Some("tokio current_thread"),
             rounds_max: ANY_ROUNDS,
             entries: vec![
-                entry(PRIVATE, PingPong, 500_000).at_most(0.7),
-                entry(SHARED, PingPong, 500_000).at_most(0.5),
+                entry(PRIVATE, PingPong, 500_000),
+                entry(SHARED, PingPong, 500_000),
                 entry(PRIVATE, StdPingPong, 200_000).note("std::sync::mpsc"),
                 entry(TOKIO, PingPong, 500_000),
                 entry(TOKIO_MULTI, PingPong, 500_000),
@@ -178,8 +171,8 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: None,
             rounds_max: 5,
             entries: vec![
-                entry(PRIVATE, Parked, 100_000).at_most(7000.0),
-                entry(SHARED, Parked, 100_000).at_most(5.0 * 1024.0),
+                entry(PRIVATE, Parked, 100_000),
+                entry(SHARED, Parked, 100_000),
                 entry(TOKIO, Parked, 100_000),
                 entry(TOKIO_MULTI, Parked, 100_000),
                 entry(MAY, Parked, 30_000),
@@ -194,8 +187,8 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: Some("tokio current_thread"),
             rounds_max: 5,
             entries: vec![
-                entry(PRIVATE, Sleep, 100_000).at_most(1.0),
-                entry(SHARED, Sleep, 100_000).at_most(1.0),
+                entry(PRIVATE, Sleep, 100_000),
+                entry(SHARED, Sleep, 100_000),
                 entry(TOKIO, Sleep, 100_000),
                 entry(TOKIO_MULTI, Sleep, 100_000),
                 entry(MAY, Sleep, 30_000),
@@ -210,7 +203,7 @@ pub fn experiments() -> Vec<Experiment> {
             rounds_max: 5,
             entries: vec![
                 entry(PRIVATE, Sleep, 1_000_000),
-                entry(SHARED, Sleep, 1_000_000).at_most(1.0),
+                entry(SHARED, Sleep, 1_000_000),
                 entry(TOKIO, Sleep, 1_000_000),
                 entry(TOKIO_MULTI, Sleep, 1_000_000),
                 entry(GO, Sleep, 1_000_000),
@@ -251,15 +244,6 @@ pub const ALL_CORES_LOADS: [(Load, u64); 4] = [
 pub fn supported_count(contender: Contender, load: Load, count: u64) -> u64 {
     if (contender, load) == (MAY, Load::SpawnTree) { count.min(10_000) } else { count }
 }
-
-/// Target: the time of fibers over that of threads, for the same code.
-pub const OVER_THREADS_MAX: f64 = 1.1;
-/// Target: the same for a wait that another process ends.
-pub const BETWEEN_PROCESSES_MAX: f64 = 2.0;
-/// Target: the overhead of a hooked call in a fiber over the raw system call.
-pub const HOOK_IN_FIBER_NS_MAX: f64 = 40.0;
-/// Target: the overhead of a hooked call outside a fiber over libc's function.
-pub const HOOK_OUTSIDE_NS_MAX: f64 = 3.0;
 
 #[cfg(test)]
 mod tests {

@@ -97,14 +97,12 @@ fn start(title: &str, heading: &str, width: f64, height: f64) -> String {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trend {
     pub label: String,
-    /// The target as text and as a number.
-    pub target: (String, f64),
+    /// Such as `x etcd`.
+    pub unit: String,
     pub values: Vec<Option<f64>>,
-    /// Whether the latest value meets the target.
-    pub is_met: bool,
 }
 
-/// Draws one sparkline per figure, each with its own scale and a dashed target line.
+/// Draws one sparkline per figure, each with its own scale.
 pub fn trends(title: &str, runs: &[String], trends: &[Trend]) -> String {
     const ROW: f64 = 34.0;
     const LEFT: f64 = 390.0;
@@ -127,14 +125,9 @@ pub fn trends(title: &str, runs: &[String], trends: &[Trend]) -> String {
     }
     for (row, trend) in trends.iter().enumerate() {
         let bottom = TOP + ROW * (row + 1) as f64 - 6.0;
-        let most = trend
-            .values
-            .iter()
-            .flatten()
-            .copied()
-            .fold(trend.target.1.max(f64::MIN_POSITIVE), f64::max);
+        let most = trend.values.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
         let y = |value: f64| bottom - (ROW - 12.0) * value.max(0.0) / most;
-        let color = if trend.is_met { COLORS[2] } else { COLORS[1] };
+        let color = COLORS[0];
         let points: Vec<(f64, f64)> = trend
             .values
             .iter()
@@ -148,8 +141,7 @@ pub fn trends(title: &str, runs: &[String], trends: &[Trend]) -> String {
         let _ = write!(
             svg,
             "<text x='{:.1}' y='{middle:.1}' text-anchor='end'>{}</text><line x1='{LEFT}' \
-             x2='{RIGHT}' y1='{bottom:.1}' y2='{bottom:.1}' stroke='#ddd'/><line x1='{LEFT}' \
-             x2='{RIGHT}' y1='{target:.1}' y2='{target:.1}' stroke='#999' stroke-dasharray='3 3'/>\
+             x2='{RIGHT}' y1='{bottom:.1}' y2='{bottom:.1}' stroke='#ddd'/>\
              <polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/><text x='{:.1}' \
              y='{middle:.1}' fill='{color}' font-weight='bold'>{latest}</text><text x='{:.1}' \
              y='{middle:.1}' fill='#555'>{}</text>",
@@ -158,8 +150,7 @@ pub fn trends(title: &str, runs: &[String], trends: &[Trend]) -> String {
             line.join(" "),
             RIGHT + 10.0,
             RIGHT + 80.0,
-            escaped(&trend.target.0),
-            target = y(trend.target.1),
+            escaped(&trend.unit),
         );
         for (x, y) in points {
             let _ = write!(svg, "<circle cx='{x:.1}' cy='{y:.1}' r='3' fill='{color}'/>");

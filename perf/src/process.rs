@@ -1,6 +1,9 @@
 //! Child processes with captured output and a time limit.
 
+use anyhow::{Context, Result, bail};
+use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
@@ -24,6 +27,22 @@ fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
     receiver
 }
 
+/// Returns the command that runs `program` after the words of `launcher`, if there are any.
+pub fn command_under(launcher: &[OsString], program: &Path) -> Command {
+    let Some((first, rest)) = launcher.split_first() else { return Command::new(program) };
+    let mut command = Command::new(first);
+    command.args(rest).arg(program);
+    command
+}
+
+/// Returns a size from `/proc/PID/status`, such as `VmRSS`.
+pub fn memory_bytes_of(process: u32, field: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let line = line.with_context(|| format!("process {process} has ended"))?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+}
+
 impl Running {
     pub fn start(command: &mut Command) -> io::Result<Self> {
         let mut child =
@@ -43,6 +62,19 @@ impl Running {
                 None => thread::sleep(Duration::from_millis(5)),
             }
         }
+    }
+
+    /// Fails with the last message of the program `name`, if it has exited.
+    pub fn check_running(&mut self, name: &str) -> Result<()> {
+        match self.child.try_wait()? {
+            Some(status) => bail!("{name} has ended ({status}): {}", self.last_message()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the last message of a process that has exited. The earlier ones are progress.
+    pub fn last_message(&self) -> String {
+        self.stderr.iter().last().unwrap_or_default().trim_end().to_owned()
     }
 
     /// Returns the start of the standard error of a process that has exited, as one line.

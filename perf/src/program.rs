@@ -49,7 +49,7 @@ impl Programs {
         let path = self.find(program).with_context(|| format!("{program} is not built"))?;
         let own = sched_getaffinity(THIS_THREAD).context("asking for the affinity")?;
         if pinned {
-            pin_this_thread(self.cpu)
+            pin_this_thread(&[self.cpu])
                 .with_context(|| format!("pinning to processor {}", self.cpu))?;
         }
         let mut command = Command::new(&path);
@@ -250,20 +250,39 @@ fn arguments(test: impl Serialize, variant: &str, count: u64, workers: usize) ->
     ]
 }
 
-fn cores() -> usize {
+pub fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-pub fn pin_this_thread(cpu: usize) -> std::io::Result<()> {
-    let mut cpus = CpuSet::new();
-    cpus.set(cpu)?;
-    Ok(sched_setaffinity(THIS_THREAD, &cpus)?)
+/// The threads and programs that this thread starts from now on inherit the processors.
+pub fn pin_this_thread(cpus: &[usize]) -> std::io::Result<()> {
+    let mut set = CpuSet::new();
+    cpus.iter().try_for_each(|cpu| set.set(*cpu))?;
+    Ok(sched_setaffinity(THIS_THREAD, &set)?)
+}
+
+/// Returns the processors that this thread may use, in ascending order.
+pub fn allowed_cpus() -> Vec<usize> {
+    let allowed = sched_getaffinity(THIS_THREAD).unwrap_or_default();
+    (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)).collect()
 }
 
 /// Returns the last allowed processor, because the first one handles most interrupts.
 pub fn default_cpu() -> usize {
-    let allowed = sched_getaffinity(THIS_THREAD).unwrap_or_default();
-    (0..CpuSet::count()).rfind(|cpu| allowed.is_set(*cpu) == Ok(true)).unwrap_or(0)
+    allowed_cpus().pop().unwrap_or(0)
+}
+
+/// Compiles a C program of one file into `folder`, and returns its path.
+pub fn compile_c(folder: &Path, name: &str, text: &str) -> Result<PathBuf> {
+    let (source, program) = (folder.join(format!("{name}.c")), folder.join(name));
+    std::fs::write(&source, text).with_context(|| format!("writing {}", source.display()))?;
+    let status = Command::new("cc")
+        .args(["-O2", "-pthread", "-o"])
+        .args([&program, &source])
+        .status()
+        .context("starting cc")?;
+    ensure!(status.success(), "cc: {status}");
+    Ok(program)
 }
 
 /// Returns the search path: this program's folder, then the release folders of both workspaces.

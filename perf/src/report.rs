@@ -37,16 +37,25 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
 
 /// Formats a number with two decimals below 10, one below 100, and none above.
 pub fn number(value: f64) -> String {
-    let digits = match value.abs() {
-        magnitude if magnitude >= 100.0 => 0,
-        magnitude if magnitude >= 10.0 => 1,
-        _ => 2,
-    };
+    let digits = decimals(value);
     let text = format!("{value:.digits$}");
     if digits > 0 {
         return text;
     }
     grouped(&text)
+}
+
+/// Returns the value that a reader of [`number`] sees.
+pub fn as_printed(value: f64) -> f64 {
+    format!("{value:.*}", decimals(value)).parse().expect("it is a formatted number")
+}
+
+fn decimals(value: f64) -> usize {
+    match value.abs() {
+        100.0.. => 0,
+        10.0.. => 1,
+        _ => 2,
+    }
 }
 
 /// Inserts thousands separators into an integer.

@@ -1,8 +1,8 @@
-//! Runs the servers of a store on loopback. Dropping the store kills them and deletes their data.
+//! Runs the servers of a store on this machine. Dropping the store kills them and deletes their
+//! data.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use squall_profile::node;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -60,6 +60,18 @@ pub struct Options {
     pub workers: Option<u16>,
     /// Squall opens its cluster port. Each redis-server is in cluster mode, without slots.
     pub is_cluster: bool,
+    /// Of Squall's nodes. They need one to accept clients from an address other than loopback.
+    pub password: Option<String>,
+    /// Where each Squall node runs. Without an entry, it runs on loopback under `launcher`.
+    pub hosts: Vec<Host>,
+}
+
+/// The address of a Squall node, and the command that runs a program there.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Host {
+    pub ip: Ipv4Addr,
+    pub launcher: Vec<OsString>,
 }
 
 #[derive(Debug)]
@@ -81,6 +93,7 @@ pub struct Store {
     kind: Kind,
     program: OsString,
     nodes: Vec<Node>,
+    password: Option<String>,
     folder: TempDir,
 }
 
@@ -110,7 +123,10 @@ fn configure_squall(number: usize, folder: &Path, options: &Options) -> Result<N
     let ports = free_ports(4)?;
     let (rpc, redis, admin) = (ports[0], ports[1], ports[2]);
     let cluster = options.is_cluster.then_some(ports[3]);
-    let mut lines = format!("node{number}ip=127.0.0.1\nnode{number}port={rpc}\n");
+    let loopback = Host { ip: Ipv4Addr::LOCALHOST, launcher: options.launcher.clone() };
+    let Host { ip, launcher } = options.hosts.get(number).cloned().unwrap_or(loopback);
+    let address = |port| SocketAddr::from((ip, port));
+    let mut lines = format!("node{number}ip={ip}\nnode{number}port={rpc}\n");
     lines += &format!("node{number}redisport={redis}\nnode{number}adminport={admin}\n");
     lines.extend(cluster.map(|port| format!("node{number}clusterport={port}\n")));
     File::options().append(true).open(&file)?.write_all(lines.as_bytes())?;
@@ -119,12 +135,12 @@ fn configure_squall(number: usize, folder: &Path, options: &Options) -> Result<N
     let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
     let workers = options.workers.map(|count| format!("--workers={count}"));
     Ok(Node {
-        launcher: options.launcher.clone(),
+        launcher,
         arguments: line.into_iter().map(String::from).chain(workers).collect(),
         child: None,
-        client: local(redis),
-        status: local(admin),
-        cluster: cluster.map(local),
+        client: address(redis),
+        status: address(admin),
+        cluster: cluster.map(address),
     })
 }
 
@@ -173,7 +189,8 @@ impl Store {
         };
         match kind {
             Kind::Squall => {
-                fs::write(path("cluster.conf"), &options.settings)?;
+                let password = options.password.iter().map(|it| format!("password={it}\n"));
+                fs::write(path("cluster.conf"), String::from_iter(password) + &options.settings)?;
                 for number in 0..count {
                     nodes.push(configure_squall(number, folder.path(), options)?);
                 }
@@ -220,7 +237,8 @@ impl Store {
                 }
             }
         }
-        Ok(Self { kind, program: program.into(), nodes, folder })
+        let password = options.password.clone();
+        Ok(Self { kind, program: program.into(), nodes, password, folder })
     }
 
     /// Starts another Squall node, which waits for `kvctl member add`. Returns its number.
@@ -284,13 +302,14 @@ impl Store {
     /// Sends a Redis command to a node. Returns the reply, which must be a string or a number.
     #[doc(hidden)]
     pub fn call(&self, number: usize, command: &[&str]) -> Result<String> {
-        call(self.nodes[number].client, command)
+        call_with(self.password.as_deref(), self.address(number), command)
     }
 
     /// Works like [`Store::call`], at the cluster port.
     #[doc(hidden)]
     pub fn call_cluster_port(&self, number: usize, command: &[&str]) -> Result<String> {
-        call(self.cluster_address(number).context("the node has no cluster port")?, command)
+        let address = self.cluster_address(number).context("the node has no cluster port")?;
+        call_with(self.password.as_deref(), address, command)
     }
 
     /// Returns the cluster port of a node, if [`Options::is_cluster`] was set.
@@ -302,7 +321,7 @@ impl Store {
     /// Returns the `/metrics` of a Squall node.
     #[doc(hidden)]
     pub fn metrics(&self, number: usize) -> Result<String> {
-        Ok(node::request(self.nodes[number].status, "GET /metrics", "", STATUS_TIMEOUT)?)
+        self.request(number, "GET /metrics", "")
     }
 
     /// Returns the client port of a node.
@@ -314,7 +333,7 @@ impl Store {
     pub fn leader(&mut self) -> Result<usize> {
         let (started, program) = (Instant::now(), self.kind.program());
         loop {
-            if let Some(leader) = self.nodes.iter().position(|node| leads(self.kind, node)) {
+            if let Some(leader) = (0..self.nodes.len()).find(|number| self.leads(*number)) {
                 return Ok(leader);
             }
             self.check_running()?;
@@ -344,7 +363,39 @@ impl Store {
 
     /// Returns the `/status` of a Squall node, if it responds.
     pub fn status(&self, number: usize) -> Option<Value> {
-        ask(self.nodes[number].status, "GET /status", "").ok()
+        serde_json::from_str(&self.request(number, "GET /status", "").ok()?).ok()
+    }
+
+    fn leads(&self, number: usize) -> bool {
+        match self.kind {
+            Kind::Squall => self.status(number).is_some_and(|status| status["role"] == "leader"),
+            Kind::Etcd => {
+                let status = self.request(number, "POST /v3/maintenance/status", "{}");
+                let status: Value =
+                    serde_json::from_str(&status.unwrap_or_default()).unwrap_or_default();
+                status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
+            }
+            Kind::Redis => self
+                .call(number, &["INFO", "replication"])
+                .is_ok_and(|info| info.contains("role:master")),
+        }
+    }
+
+    /// Sends an HTTP request such as `GET /status` to a node, and returns the response's body.
+    fn request(&self, number: usize, line: &str, body: &str) -> Result<String> {
+        let address = self.nodes[number].status;
+        let mut stream = TcpStream::connect_timeout(&address, STATUS_TIMEOUT)?;
+        stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
+        // HTTP/1.0 rules out chunked responses and keep-alive.
+        let length = body.len();
+        let mut head =
+            format!("{line} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n");
+        head.extend(self.password.iter().map(|it| format!("Authorization: Bearer {it}\r\n")));
+        stream.write_all(format!("{head}\r\n{body}").as_bytes())?;
+        let response = std::io::read_to_string(stream)?;
+        let (head, body) = response.split_once("\r\n\r\n").context("the response is not HTTP")?;
+        ensure!(head.split(' ').nth(1) == Some("200"), "{line}: {}", body.trim());
+        Ok(body.to_owned())
     }
 }
 
@@ -354,24 +405,22 @@ impl Drop for Store {
     }
 }
 
-fn leads(kind: Kind, node: &Node) -> bool {
-    match kind {
-        Kind::Squall => {
-            ask(node.status, "GET /status", "").is_ok_and(|status| status["role"] == "leader")
-        }
-        Kind::Etcd => ask(node.status, "POST /v3/maintenance/status", "{}").is_ok_and(|status| {
-            status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
-        }),
-        Kind::Redis => call(node.client, &["INFO", "replication"])
-            .is_ok_and(|info| info.contains("role:master")),
-    }
-}
-
 /// Sends a Redis command. Returns the reply, which must be a string or a number.
 #[doc(hidden)]
 pub fn call(address: SocketAddr, command: &[&str]) -> Result<String> {
-    let mut stream = TcpStream::connect(address)?;
+    call_with(None, address, command)
+}
+
+fn call_with(password: Option<&str>, address: SocketAddr, command: &[&str]) -> Result<String> {
+    let stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
+    if let Some(password) = password {
+        exchange(&stream, &["AUTH", password])?;
+    }
+    exchange(&stream, command)
+}
+
+fn exchange(mut stream: &TcpStream, command: &[&str]) -> Result<String> {
     let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
     stream.write_all(format!("*{}\r\n{}", command.len(), words.collect::<String>()).as_bytes())?;
     let (mut reader, mut line) = (BufReader::new(stream), String::new());
@@ -381,8 +430,4 @@ pub fn call(address: SocketAddr, command: &[&str]) -> Result<String> {
         Some(("$", bytes)) => Ok(std::io::read_to_string(reader.take(bytes.parse()?))?),
         _ => bail!("the reply to {} is `{}`", command.join(" "), line.trim_end()),
     }
-}
-
-fn ask(address: SocketAddr, request: &str, body: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&node::request(address, request, body, STATUS_TIMEOUT)?)?)
 }

@@ -15,6 +15,7 @@ fn every_program_starts_under_its_own_name() {
         "runtime_bench",
         "store_bench",
         "tier_bench",
+        "backups_bench",
         "micro_bench",
         "comprehensive_performance_test",
         "bench_threads",
@@ -47,6 +48,7 @@ fn runner_starts_echo_servers_and_the_load_generator() {
     assert!(output.status.success(), "{output:?}");
     let row = text.lines().find(|line| line.starts_with("| raw epoll")).expect("a row");
     assert!(!row.contains(" - "), "{text}");
+    assert_eq!(word_of_a_goal(&text), None, "{text}");
 }
 
 #[test]
@@ -61,6 +63,36 @@ fn runner_measures_loads_on_all_cores() {
     for name in rows {
         let row = text.lines().find(|line| line.starts_with(&format!("| {name} ")));
         assert!(row.is_some_and(|row| !row.contains(" - ")), "{name}: {text}");
+    }
+}
+
+fn word_of_a_goal(text: &str) -> Option<&str> {
+    let words = ["goal", "goals", "target", "targets", "met", "missed"];
+    let mut all = text.split(|letter: char| !letter.is_alphabetic());
+    all.find(|word| words.contains(&word.to_lowercase().as_str()))
+}
+
+#[test]
+fn pages_show_results_and_no_goals() {
+    let paths = fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap().map(|it| it.unwrap().path());
+    let pages = Vec::from_iter(paths.filter(|path| path.extension() == Some("md".as_ref())));
+    assert!(!pages.is_empty());
+    for page in pages {
+        let text = fs::read_to_string(&page).unwrap();
+        assert_eq!(word_of_a_goal(&text), None, "{}", page.display());
+    }
+}
+
+#[test]
+fn wrong_usage_of_backups_bench_has_exit_code_2() {
+    for (option, message) in [
+        ("--seconds=0", "above 0"),
+        ("--renew=/no/such/page.md", "there is no file"),
+        ("--programs=/no/such/folder", "found no kvserver"),
+    ] {
+        let output = Command::new(SQUALL_BENCH).args(["backups_bench", option]).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
     }
 }
 

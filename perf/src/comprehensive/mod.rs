@@ -1,7 +1,7 @@
 //! Runs and profiles the test programs, saves their output, and writes a report in Markdown and
 //! HTML.
 //!
-//! Figures have no targets here: a run fails only if a program's own check fails.
+//! A run fails only if a program's own check fails, never because of a figure.
 
 mod parts;
 mod report;

@@ -118,8 +118,11 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
         }
     } else if let Some(parts) = figures.as_object() {
         columns = vec!["figure", "value"];
-        rows =
-            parts.iter().map(|(name, value)| vec![name.replace('_', " "), text(value)]).collect();
+        let row = |(key, value): (&String, &Value)| match key.as_str() {
+            "broken_met" => vec!["broken connections replaced".into(), text(value)],
+            _ => vec![key.replace('_', " "), text(value)],
+        };
+        rows = parts.iter().map(row).collect();
     }
     Some(Section { entry, columns, rows, plots })
 }

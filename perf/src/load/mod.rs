@@ -145,7 +145,7 @@ fn cpu_times(servers: &[u32]) -> Result<[Duration; 4]> {
             *time += Duration::from_millis(ticks * 1000 / ticks_per_second);
         }
         if index == 0 {
-            // The goal is a ratio of this time, so it needs finer steps than ticks.
+            // The tables show ratios of this time, so it needs finer steps than ticks.
             times[3] = cpu_time_of(*process)?;
         }
     }

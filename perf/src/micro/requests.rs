@@ -68,7 +68,7 @@ impl Counter {
         let options = Options { launcher: launcher(folder.path())?, ..Options::default() };
         // The server inherits the affinity of the thread that starts it.
         let start = || {
-            program::pin_this_thread(program::default_cpu())?;
+            program::pin_this_thread(&[program::default_cpu()])?;
             Store::start_with(Kind::Squall, kvserver, folder.path(), options)
         };
         let store = thread::scope(|scope| scope.spawn(start).join().expect("it does not panic"))?;

@@ -1,20 +1,17 @@
 //! The experiments on all cores: Squall against other runtimes, and fibers against threads.
 
-use super::{Session, print_table, ratio_cell, target};
+use super::{Session, print_table, ratio_cell};
+use crate::compat;
 use crate::figures::{Rounds, alternate};
 use crate::plan::{self, Contender};
 use crate::program;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use squall_bench_harness::{Load, Measured, everyday};
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// One load, in which less is better. The first contender is Squall.
 struct Row {
     name: String,
-    /// The maximum ratio to the fastest other contender.
-    target: f64,
     results: Vec<Rounds<f64>>,
 }
 
@@ -35,12 +32,12 @@ impl Session {
         let contenders: Vec<_> = plan::ALL_CORES.into_iter().filter(takes_part).collect();
         let table = Table { session: self, key: "cores", contenders: &contenders };
         let loads = plan::ALL_CORES_LOADS.map(|(load, count)| {
-            table.row(program::name(load), 1.0, |contender| {
+            table.row(program::name(load), |contender| {
                 let count = self.scaled(plan::supported_count(contender, load, count));
                 Ok(self.programs.run_load(contender, load, count)?.map(wall_ns))
             })
         });
-        let echo = table.row("parallel-echo".into(), 1.0, |contender| {
+        let echo = table.row("parallel-echo".into(), |contender| {
             let rate = self.programs.echo_on_all_cores(contender, 256, self.echo_seconds())?;
             Ok(rate.map(|requests_per_s| 1e9 / requests_per_s))
         });
@@ -51,7 +48,7 @@ impl Session {
         let contenders = [plan::PRIVATE, plan::THREADS];
         let table = Table { session: self, key: "everyday", contenders: &contenders };
         let row = |load: Load| {
-            table.row(program::name(load), plan::OVER_THREADS_MAX, |contender| {
+            table.row(program::name(load), |contender| {
                 let measured = self.programs.run_load(contender, load, self.scaled(100))?;
                 Ok(measured.map(|measured| wall_ns(measured) / 1e6))
             })
@@ -61,45 +58,32 @@ impl Session {
 
     fn under_fiberize(&self) -> Option<Value> {
         type Cost = fn(Measured) -> f64;
-        let loads: [(_, _, Cost); 2] = [
-            ("between-processes", plan::BETWEEN_PROCESSES_MAX, wall_ns),
-            ("many-acceptors", plan::OVER_THREADS_MAX, |measured| {
-                measured.cpu_ns as f64 / measured.operations as f64
-            }),
+        let loads: [(_, Cost); 2] = [
+            ("between-processes", wall_ns),
+            ("many-acceptors", |measured| measured.cpu_ns as f64 / measured.operations as f64),
         ];
-        if !self.wants("waits") && !loads.iter().any(|(name, ..)| self.wants(name)) {
+        if !self.wants("waits") && !loads.iter().any(|(name, _)| self.wants(name)) {
             return None;
         }
         let (_folder, waits) = tempfile::tempdir()
             .context("creating a folder")
             .and_then(|folder| {
                 ensure!(self.programs.find("fiberize").is_some(), "fiberize is not built");
-                compile_waits(folder.path()).map(|waits| (folder, waits))
+                let waits = program::compile_c(folder.path(), "waits", include_str!("waits.c"))?;
+                Ok((folder, waits))
             })
             .inspect_err(|error| println!("SKIPPED: waits: {error:#}\n"))
             .ok()?;
         let contenders = [plan::FIBERIZE, plan::THREADS];
         let table = Table { session: self, key: "waits", contenders: &contenders };
-        let rows = loads.map(|(name, target, figure)| {
-            table.row(name.into(), target, |contender| {
+        let rows = loads.map(|(name, figure)| {
+            table.row(name.into(), |contender| {
                 let (count, is_fiberized) = (self.scaled(4000), contender == plan::FIBERIZE);
                 Ok(Some(figure(self.programs.run_c(&waits, name, count, is_fiberized)?) / 1e3))
             })
         });
         table.print("waits in C, µs: wall per round trip, CPU per connection", rows)
     }
-}
-
-fn compile_waits(folder: &Path) -> Result<PathBuf> {
-    let (source, program) = (folder.join("waits.c"), folder.join("waits"));
-    std::fs::write(&source, include_str!("waits.c")).context("writing waits.c")?;
-    let status = Command::new("cc")
-        .args(["-O2", "-pthread", "-o"])
-        .args([&program, &source])
-        .status()
-        .context("starting cc")?;
-    ensure!(status.success(), "cc: {status}");
-    Ok(program)
 }
 
 /// A table with a row for each load and a column for each contender.
@@ -111,37 +95,33 @@ struct Table<'a> {
 
 impl Table<'_> {
     /// Measures a load, unless `--only` excludes it.
-    fn row(
-        &self,
-        name: String,
-        target: f64,
-        measure: impl Fn(Contender) -> Result<Option<f64>>,
-    ) -> Option<Row> {
+    fn row(&self, name: String, measure: impl Fn(Contender) -> Result<Option<f64>>) -> Option<Row> {
         (self.session.wants(self.key) || self.session.wants(&name)).then(|| {
             let labels = self.contenders.iter().map(|own| format!("{}, {name}", own.label));
             let rounds = 1..=self.session.rounds(u16::MAX);
             let results = alternate(self.key, labels, rounds, |at| measure(self.contenders[at]));
-            Row { name, target, results }
+            Row { name, results }
         })
     }
 
     /// Prints the rows and returns their record; `None` without rows.
     fn print(&self, title: &str, rows: impl IntoIterator<Item = Option<Row>>) -> Option<Value> {
         let (mut cells, mut values, mut all_results) = (Vec::new(), Vec::new(), Vec::new());
-        for Row { name, target: at_most, results } in rows.into_iter().flatten() {
+        for Row { name, results } in rows.into_iter().flatten() {
             let (own, others) = results.split_first().expect("Squall always takes part");
             let ratios = others.iter().filter_map(|other| own.ratio_to(other, |figure| *figure));
             let ratio = ratios.max_by(|one, other| one.median.total_cmp(&other.median));
+            let target = compat::all_cores_target(self.key, &name);
             let mut row = vec![name];
             row.extend(results.iter().map(|result| result.median(|figure| *figure)));
-            row.extend([ratio_cell(ratio), target(Some(at_most), ratio.map(|it| it.median))]);
+            row.push(ratio_cell(ratio));
             cells.push(row);
             for (index, (contender, result)) in self.contenders.iter().zip(&results).enumerate() {
-                let judged = ratio.filter(|_| index == 0);
+                let ratio = ratio.filter(|_| index == 0);
                 values.push(json!({
                     "label": result.label, "program": contender.program,
-                    "summary": result.summary(|figure| *figure), "ratio": judged,
-                    "target": judged.map(|_| at_most), "failure": result.failure,
+                    "summary": result.summary(|figure| *figure), "ratio": ratio,
+                    "target": ratio.map(|_| target), "failure": result.failure,
                     "rounds": result.rounds,
                 }));
             }
@@ -150,7 +130,7 @@ impl Table<'_> {
         (!cells.is_empty()).then(|| {
             let labels = self.contenders.iter().map(|contender| contender.label);
             let head: Vec<_> =
-                [title].into_iter().chain(labels).chain(["x fastest other", "target"]).collect();
+                [title].into_iter().chain(labels).chain(["x fastest other"]).collect();
             print_table(&head, &cells, &all_results);
             json!({
                 "key": self.key, "title": title, "baseline": "the fastest other",

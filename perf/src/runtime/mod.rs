@@ -2,6 +2,7 @@
 
 mod cores;
 
+use crate::compat;
 use crate::figures::{Rounds, Summary, alternate};
 use crate::load::echo::Echo;
 use crate::machine::locked_version;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 /// Measures Squall against other runtimes: one process per test, in turn.
 ///
-/// A peer that is not built is reported as skipped. Ratios are medians of per-round ratios.
+/// A peer that is not built is reported as skipped. A ratio divides the medians of the rounds.
 #[derive(Parser)]
 #[command(version)]
 pub struct Arguments {
@@ -149,25 +150,23 @@ impl Session {
         }
         let ratio_head = experiment.baseline.map(|label| format!("x {label}"));
         head.extend(ratio_head.as_deref());
-        head.push("target");
         let (mut rows, mut values) = (Vec::new(), Vec::new());
         for (entry, result) in entries.iter().zip(&results) {
             let relative = baseline.and_then(|baseline| result.ratio_to(baseline, metric));
             let mut row = result.row(metric);
-            if let Some(summary) = result.summary(metric) {
+            if !result.rounds.is_empty() {
                 row.push(result.median(extra));
                 if experiment.metric == Metric::WallSeconds {
                     row.push(result.median(peak_mib));
                 }
                 row.extend(experiment.baseline.map(|_| ratio_cell(relative)));
-                let judged = if experiment.baseline.is_some() { relative } else { Some(summary) };
-                row.push(target(entry.target, judged.map(|judged| judged.median)));
             }
             rows.push(row);
             values.push(json!({
                 "label": result.label, "program": entry.contender.program,
                 "variant": entry.contender.variant, "test": entry.test, "count": self.count(entry),
-                "summary": result.summary(metric), "ratio": relative, "target": entry.target,
+                "summary": result.summary(metric), "ratio": relative,
+                "target": compat::one_core_target(experiment.key, entry),
                 "failure": result.failure, "rounds": result.rounds,
             }));
         }
@@ -244,7 +243,6 @@ impl Session {
             "requests/CPU-s",
             &ratio_head,
             "p99 x",
-            "target",
         ];
         let (mut rows, mut values) = (Vec::new(), Vec::new());
         for (contender, result) in contenders.iter().zip(&results) {
@@ -253,16 +251,10 @@ impl Session {
             let by_rate = relative(&|echo| echo.requests_per_s);
             let mut row = result.row(|echo| echo.requests_per_s);
             if !result.rounds.is_empty() {
-                let verdict = by_cpu.filter(|_| contender.program == plan::PRIVATE.program).map_or(
-                    "",
-                    |ratio| {
-                        if ratio.median >= 1.0 { "≥ 1: met" } else { "≥ 1: missed" }
-                    },
-                );
                 row.extend([result.median(|echo| echo.p50_us), result.median(|echo| echo.p99_us)]);
                 row.extend([result.median(server), result.median(|echo| echo.server_user_us)]);
                 row.push(result.median(per_cpu_second));
-                row.extend([ratio_cell(by_cpu), ratio_cell(by_p99), verdict.into()]);
+                row.extend([ratio_cell(by_cpu), ratio_cell(by_p99)]);
             }
             rows.push(row);
             values.push(json!({
@@ -315,29 +307,19 @@ impl Session {
             "bare syscall",
             "over libc",
             "over bare",
-            "target",
         ];
         let (mut rows, mut values) = (Vec::new(), Vec::new());
         for result in &results {
             let median = |figure: &dyn Fn(&HookFigure) -> f64| {
                 result.summary(figure).map_or(0.0, |summary| summary.median)
             };
-            let (over_libc, over_raw) =
-                (median(&|figure| figure.over_libc_ns), median(&|figure| figure.over_raw_ns));
-            let in_fiber = result.label.contains("fiber");
-            let judged = if in_fiber {
-                target(Some(plan::HOOK_IN_FIBER_NS_MAX), Some(over_raw))
-            } else {
-                target(Some(plan::HOOK_OUTSIDE_NS_MAX), Some(over_libc))
-            };
             rows.push(vec![
                 result.label.clone(),
                 number(median(&|figure| figure.hooked_ns)),
                 number(median(&|figure| figure.libc_ns)),
                 number(median(&|figure| figure.raw_ns)),
-                number(over_libc),
-                number(over_raw),
-                judged,
+                number(median(&|figure| figure.over_libc_ns)),
+                number(median(&|figure| figure.over_raw_ns)),
             ]);
             values.push(json!({
                 "label": result.label, "over_libc_ns": result.summary(|figure| figure.over_libc_ns),
@@ -368,24 +350,13 @@ fn ratio_cell(ratio: Option<Summary>) -> String {
     ratio.map_or(String::new(), |ratio| format!("{:.2}", ratio.median))
 }
 
-/// Formats a target and whether `value` meets it.
-fn target(at_most: Option<f64>, value: Option<f64>) -> String {
-    match (at_most, value) {
-        (Some(at_most), Some(value)) => {
-            let limit = if at_most < 10.0 { format!("{at_most}") } else { number(at_most) };
-            format!("≤ {limit}: {}", if value <= at_most { "met" } else { "missed" })
-        }
-        _ => String::new(),
-    }
-}
-
 fn programs_of_the_plan() -> BTreeSet<&'static str> {
     let entries = plan::experiments().into_iter().flat_map(|experiment| experiment.entries);
     let contenders = entries.map(|entry| entry.contender).chain(plan::ECHO);
     contenders.map(|contender| contender.program).chain(["bench_hooks"]).collect()
 }
 
-/// Returns the failures of Squall's own programs. A missed target is not a failure.
+/// Returns the failures of Squall's own programs.
 fn failures(experiments: &[Value]) -> Vec<String> {
     let own = [plan::PRIVATE.program, plan::FIBERIZE.program, "bench_hooks"];
     let entries = experiments.iter().flat_map(|experiment| {

@@ -1,8 +1,10 @@
 //! The stores that take part in the benchmark: finds their programs, and starts and observes them.
 
+use super::session::WAIT;
+use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use squall_perf::servers::{Kind, Options, Store};
+use squall_perf::servers::{Kind, Options};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fmt, fs};
@@ -19,7 +21,7 @@ pub enum Server {
     SquallLease,
     /// Three nodes.
     Etcd,
-    /// One redis-server, of version 7 if that is installed. The goals refer to it.
+    /// One redis-server, of version 7 if that is installed. Most ratios refer to it.
     Redis,
     /// One Redis 8.
     Redis8,
@@ -154,7 +156,7 @@ impl fmt::Display for Id {
 /// A running store.
 pub struct Contender {
     pub id: Id,
-    pub store: Store,
+    pub cluster: Cluster,
 }
 
 impl Contender {
@@ -166,33 +168,29 @@ impl Contender {
             settings += "read_mode=lease\n";
         }
         let options = Options { followers: server.followers(), settings, ..Options::default() };
-        let store = Store::start_with(server.kind(), program, disk, options);
-        Ok(Self { id, store: store.with_context(|| id.to_string())? })
+        let spec = Spec { kind: server.kind(), program, disk, partitions: 1, options, wait: WAIT };
+        Ok(Self { id, cluster: Cluster::start(spec).with_context(|| id.to_string())? })
     }
 
     pub fn kind(&self) -> Kind {
         self.id.server().kind()
     }
 
-    pub fn info(&self, node: usize, field: &str) -> Option<u64> {
-        info_of(&self.store, node, field)
-    }
-
     /// Returns the number of keys that a node has loaded.
     pub fn keys(&self, node: usize) -> Option<u64> {
         match self.kind() {
-            Kind::Squall => self.store.status(node)?["keys"].as_u64(),
-            _ => self.store.call(node, &["DBSIZE"]).ok()?.parse().ok(),
+            Kind::Squall => self.cluster.status(node, "keys"),
+            _ => self.cluster.store.call(node, &["DBSIZE"]).ok()?.parse().ok(),
         }
     }
 
     /// Returns whether the nodes have no work left, which would slow down the next contender.
     pub fn is_idle(&self) -> bool {
-        let mut nodes = 0..self.store.node_count();
+        let mut nodes = self.cluster.nodes();
         match self.kind() {
             Kind::Squall => {
                 let applied = |node| {
-                    let status = self.store.status(node)?;
+                    let status = self.cluster.store.status(node)?;
                     let is_busy = status["snapshot_running"] == true
                         || status["feature_level"] != status["feature_level_max"];
                     status["applied"].as_u64().filter(|_| !is_busy)
@@ -200,9 +198,9 @@ impl Contender {
                 applied(0).is_some_and(|first| nodes.skip(1).all(|n| applied(n) == Some(first)))
             }
             Kind::Redis => {
-                let offset = self.info(0, "master_repl_offset");
+                let offset = self.cluster.info(0, "master_repl_offset");
                 nodes.all(|node| {
-                    let info = |field| self.info(node, field);
+                    let info = |field| self.cluster.info(node, field);
                     (node == 0 || info("slave_repl_offset") >= offset && self.is_linked(node))
                         && info("aof_rewrite_in_progress") == Some(0)
                         && info("aof_rewrite_scheduled") == Some(0)
@@ -213,33 +211,7 @@ impl Contender {
     }
 
     fn is_linked(&self, replica: usize) -> bool {
-        let info = self.store.call(replica, &["INFO", "replication"]);
+        let info = self.cluster.store.call(replica, &["INFO", "replication"]);
         info.is_ok_and(|info| info.contains("master_link_status:up"))
     }
-
-    /// Makes each node begin to replace its log with a snapshot.
-    pub fn compact(&self) -> Result<()> {
-        let mut nodes = 0..self.store.node_count();
-        nodes.try_for_each(|node| self.store.call(node, &["BGREWRITEAOF"]).map(drop))
-    }
-
-    pub fn resident_bytes(&self) -> Result<u64> {
-        resident_bytes_of(&self.store)
-    }
-}
-
-/// Returns a number from a node's `INFO`.
-pub fn info_of(store: &Store, node: usize, field: &str) -> Option<u64> {
-    let info = store.call(node, &["INFO"]).ok()?;
-    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
-}
-
-/// Returns the resident memory of the largest node.
-pub fn resident_bytes_of(store: &Store) -> Result<u64> {
-    store.processes().into_iter().try_fold(0, |largest, process| {
-        let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kibibytes = line.context("a node has ended")?.trim_end_matches("kB").trim();
-        Ok(largest.max(kibibytes.parse::<u64>()? << 10))
-    })
 }

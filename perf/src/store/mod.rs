@@ -1,8 +1,9 @@
 //! `store_bench`, which compares the store with etcd, Redis and Valkey: its options and its output.
 
-pub mod contender;
+mod contender;
 mod partitions;
 mod plan;
+mod ratios;
 mod results;
 mod session;
 mod tables;
@@ -12,6 +13,7 @@ use crate::page::{self, Table};
 use crate::program::{self, Programs};
 use crate::record::Record;
 use crate::report::{number, progress};
+use crate::wait::{check_stop, stop_on_signals};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Parser, ValueEnum};
 use contender::{Id, Server};
@@ -20,17 +22,18 @@ use plan::Scope;
 use results::{FAILOVER, MEMORY, RECOVERY, SNAPSHOTS};
 use serde_json::{Value, json};
 use session::Session;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use squall_api::partitions::PARTITIONS_MAX;
 use squall_bench_harness::raise_descriptor_limit;
 use squall_perf::servers::Kind;
 use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
+
+/// With `--page`, the loads that the READMEs show get these rounds: about 4 minutes in all.
+const HEADLINE_ROUNDS: u16 = 9;
+const HEADLINE_SECONDS: f64 = 1.2;
 
 const AFTER_HELP: &str = "\
 What can be run (--only):
@@ -64,12 +67,12 @@ Examples:
   store_bench --partitions 8 --workers 8                       what partitions gain and cost
   store_bench --placement                                      what growth and moves cost
 
-Exit status: 0 measured (even if a target is missed), 1 failed or stopped, 2 wrong usage.";
+Exit status: 0 measured, 1 failed or stopped, 2 wrong usage.";
 
 /// Measures Squall against etcd, Redis and Valkey: the same load on each in turn, on this machine,
 /// with every write synced before its reply.
 ///
-/// A store that is not installed is reported as skipped. Ratios are medians of per-round ratios.
+/// A store that is not installed is reported as skipped. A ratio divides the medians of the rounds.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 pub struct Arguments {
@@ -83,7 +86,8 @@ pub struct Arguments {
     /// Smoke test: one short round of a few loads.
     #[arg(long, conflicts_with = "page")]
     quick: bool,
-    /// Only what perf/store.md shows, in shorter rounds.
+    /// Only what perf/store.md shows. By default write-64 and read-64, which the README shows, get
+    /// 9 rounds of 1.2 s.
     #[arg(long)]
     page: bool,
     /// Measure partitions instead; see perf/partitions.md. The largest single node has this many.
@@ -162,6 +166,18 @@ impl Arguments {
         })
     }
 
+    /// Returns the rounds of the load `key`, and the length of each.
+    fn rounds_and_seconds(&self, key: &str) -> (u16, f64) {
+        if self.page && plan::HEADLINE.iter().any(|(headline, _)| *headline == key) {
+            return self.headline_rounds_and_seconds();
+        }
+        (self.rounds(), self.seconds())
+    }
+
+    fn headline_rounds_and_seconds(&self) -> (u16, f64) {
+        (self.rounds.unwrap_or(HEADLINE_ROUNDS), self.seconds.unwrap_or(HEADLINE_SECONDS))
+    }
+
     fn say(&self, text: &str) {
         if !self.json && !text.is_empty() {
             println!("{text}");
@@ -233,19 +249,22 @@ struct Measured {
 fn measure_stores(mut session: Session, mut figures: Value) -> Result<Measured> {
     let outcome = session.run();
     progress("");
-    if session.experiments.is_empty() || session.check_stop().is_err() {
+    if session.experiments.is_empty() || check_stop().is_err() {
         outcome?;
         bail!("nothing was measured");
     }
     let Session { arguments, experiments, .. } = session;
-    figures["experiments"] =
-        experiments.iter().map(|one| one.to_json(arguments.seconds())).collect();
+    figures["experiments"] = experiments.iter().map(|one| one.to_json(arguments)).collect();
+    if arguments.page {
+        let (rounds, seconds) = arguments.headline_rounds_and_seconds();
+        figures["headline"] = json!({ "rounds": rounds, "seconds": seconds });
+    }
     let summaries = Vec::from(tables::summaries(&experiments, &figures));
     if arguments.page {
         summaries.iter().for_each(|table| arguments.say(&table.to_string()));
     }
     arguments.say(&tables::builds(&experiments).to_string());
-    arguments.say(&tables::targets(&experiments).to_string());
+    arguments.say(&tables::tracked(&experiments).to_string());
     Ok(Measured { figures, summaries, outcome })
 }
 
@@ -274,11 +293,11 @@ fn present(
     outcome: Result<()>,
 ) -> Result<Measured> {
     progress("");
-    session.check_stop()?;
+    check_stop()?;
     results.add_to(&mut figures);
     let measured = results.tables();
     measured.iter().rev().for_each(|table| session.arguments.say(&table.to_string()));
-    let summaries = measured.into_iter().chain([results.ratios(), tables::run(&figures)]).collect();
+    let summaries = measured.into_iter().chain([tables::run(&figures)]).collect();
     Ok(Measured { figures, summaries, outcome })
 }
 
@@ -290,13 +309,7 @@ fn run(arguments: &Arguments) -> Result<()> {
     folders.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let available = arguments.find_contenders(&folders)?;
     let programs = Programs::new(folders, program::default_cpu(), Duration::from_secs(120));
-    let stopping = Arc::new(AtomicBool::new(false));
-    // The servers have their own process groups, so the peers would outlive a closed terminal.
-    // `nohup` redirects a terminal's streams, and expects the signal to stay ignored.
-    let hangup = std::io::stderr().is_terminal().then_some(SIGHUP);
-    for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
-        signal_hook::flag::register(signal, Arc::clone(&stopping))?;
-    }
+    stop_on_signals()?;
     raise_descriptor_limit();
     let record = Record::begin(match arguments.partitions {
         Some(_) => "partitions",
@@ -311,7 +324,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         .map(|(id, program)| (id.server().product(), contender::version(program)))
         .collect();
 
-    let session = Session { arguments, programs, available, stopping, experiments: Vec::new() };
+    let session = Session { arguments, programs, available, experiments: Vec::new() };
     let of_run = record.with(json!({
         "sync_us": sync_us, "versions": versions,
         "rounds": arguments.rounds(), "seconds": arguments.seconds(),
@@ -337,7 +350,7 @@ fn run(arguments: &Arguments) -> Result<()> {
 }
 
 pub fn main(arguments: Arguments) -> ExitCode {
-    let loads = plan::all_loads().map(|load| load.key);
+    let loads = plan::all_cases().map(|case| case.key);
     let known: Vec<_> = match arguments.partitions {
         Some(_) => partitions::KEYS.into(),
         None => loads.chain([FAILOVER, RECOVERY, MEMORY, SNAPSHOTS]).collect(),
@@ -352,5 +365,20 @@ pub fn main(arguments: Arguments) -> ExitCode {
             eprintln!("store_bench: {error:#}");
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_measures_the_loads_of_the_readme_longest() {
+        let rounds =
+            |line: &str, key| Arguments::parse_from(line.split(' ')).rounds_and_seconds(key);
+        assert_eq!(rounds("store_bench --page", "read-64"), (9, 1.2));
+        assert_eq!(rounds("store_bench --page", "script"), (3, 0.6));
+        assert_eq!(rounds("store_bench --page --rounds 2", "write-64"), (2, 1.2));
+        assert_eq!(rounds("store_bench --quick", "write-64"), (1, 0.3));
     }
 }

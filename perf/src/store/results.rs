@@ -1,7 +1,9 @@
-//! What the experiments have measured, its comparison with the targets, and its JSON form.
+//! What the experiments have measured, and its JSON form.
 
+use super::Arguments;
 use super::contender::{Id, Server};
-use super::plan::{self, Load};
+use super::plan::Case;
+use super::ratios;
 use crate::figures::{Rounds, Summary};
 use crate::load::store::StoreFigures;
 use serde::Serialize;
@@ -54,25 +56,8 @@ pub struct Memory {
     pub counted: f64,
 }
 
-/// A figure that has a target.
-#[derive(Serialize)]
-pub struct Verdict {
-    pub what: String,
-    pub target: String,
-    pub limit: f64,
-    pub measured: Summary,
-    pub met: bool,
-}
-
-impl Verdict {
-    fn at_most(what: &str, limit: f64, unit: &str, measured: Option<Summary>) -> Option<Self> {
-        let (target, measured) = (format!("≤ {limit} {unit}"), measured?);
-        Some(Self { what: what.into(), target, limit, measured, met: measured.median <= limit })
-    }
-}
-
 pub enum Experiment {
-    Load(Load, Comparison<StoreFigures>),
+    Load(Case, Comparison<StoreFigures>),
     /// Seconds.
     Failover(Comparison<f64>),
     /// Seconds.
@@ -84,47 +69,16 @@ pub enum Experiment {
 }
 
 impl Experiment {
-    pub fn verdicts(&self) -> Vec<Verdict> {
-        let seconds = |times: &Comparison<f64>| times.summary(Server::Squall, |time| *time);
-        let verdicts = match self {
-            Experiment::Load(load, results) => {
-                load.targets().map(|target| verdict(load, target, results)).collect()
-            }
-            Experiment::Failover(times) => {
-                vec![Verdict::at_most(FAILOVER_TITLE, plan::FAILOVER_S_MAX, "s", seconds(times))]
-            }
-            Experiment::Recovery(times) => {
-                let ratio = times.ratio(Server::Squall, Server::Redis, |time| *time);
-                vec![
-                    Verdict::at_most(RECOVERY_TITLE, plan::RECOVERY_S_MAX, "s", seconds(times)),
-                    Verdict::at_most(
-                        RECOVERY_TITLE,
-                        plan::RECOVERY_RATIO_MAX,
-                        "x redis-server",
-                        ratio,
-                    ),
-                ]
-            }
-            Experiment::Memory(..) => Vec::new(),
-            Experiment::Snapshots([with, without]) => {
-                let what = "p99.9 of writes while snapshots are taken";
-                let ratio = with.ratio_to(without, |figures| figures.p999_us);
-                vec![Verdict::at_most(what, plan::SNAPSHOTS_P999_MAX, "x without", ratio)]
-            }
-        };
-        verdicts.into_iter().flatten().collect()
-    }
-
-    /// `seconds` is the length of a load's round.
-    pub fn to_json(&self, seconds: f64) -> Value {
+    pub fn to_json(&self, arguments: &Arguments) -> Value {
         let timed = |key: &str, times: &Comparison<f64>| {
             let entries: Vec<Value> = times.all().map(entry).collect();
             let seconds = times.rounds(Server::Squall).map(|squall| &squall.rounds);
             json!({ "key": key, "seconds": seconds, "entries": entries })
         };
         let mut value = match self {
-            Experiment::Load(Load { key, title, .. }, results) => {
+            Experiment::Load(Case { key, title, .. }, results) => {
                 let entries: Vec<Value> = results.all().map(load_entry).collect();
+                let (_, seconds) = arguments.rounds_and_seconds(key);
                 json!({ "key": key, "title": title, "seconds": seconds, "entries": entries })
             }
             Experiment::Failover(times) => timed(FAILOVER, times),
@@ -138,25 +92,10 @@ impl Experiment {
                 json!({ "key": SNAPSHOTS, "title": SNAPSHOTS_TITLE, "entries": entries })
             }
         };
-        value["targets"] = json!(self.verdicts());
+        let tracked = ratios::of(self);
+        value["targets"] = tracked.iter().map(|it| it.limit.target(&it.ratio, &it.unit)).collect();
         value
     }
-}
-
-fn verdict(
-    load: &Load,
-    target: plan::Target,
-    results: &Comparison<StoreFigures>,
-) -> Option<Verdict> {
-    let measured = results.ratio(target.subject, target.peer, |round| target.figure.of(round))?;
-    let subject = if target.subject == Server::SquallAlone { ", 1 node" } else { "" };
-    Some(Verdict {
-        what: format!("{}{subject}: {}", load.title, target.figure.name()),
-        target: target.text(),
-        limit: target.limit,
-        measured,
-        met: target.is_met(measured.median),
-    })
 }
 
 pub fn entry<T: Serialize>(result: &Rounds<T>) -> Value {

@@ -1,24 +1,24 @@
 //! The experiments of `store_bench`. Each runs on all its contenders in turn.
 
 use super::contender::{Contender, Id, Server};
-use super::plan::{self, Load, MANY_HASHES, MANY_KEYS, MANY_STRINGS, Request, Scope, WRITE};
+use super::plan::{self, Case, MANY_HASHES, MANY_KEYS, MANY_STRINGS, Scope};
 use super::results::{
     Comparison, Experiment, FAILOVER, MEMORY, Memory, RECOVERY, SNAPSHOTS, SNAPSHOTS_TITLE,
 };
 use super::{Arguments, tables};
+use crate::cluster::{Load, Route, WRITE, period};
 use crate::figures::alternate;
 use crate::load::store::StoreFigures;
 use crate::program::Programs;
 use crate::report::progress;
+use crate::wait::{Wait, check_stop};
 use anyhow::{Context, Result, ensure};
 use squall_perf::servers::Kind;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A stall of the disk can outlast a short round, which is then repeated.
 const ROUND_ATTEMPTS: usize = 10;
@@ -30,7 +30,7 @@ const REDIS_LOG_BYTES_MAX: u64 = 512 << 20;
 /// A node with a log this short takes snapshots continuously.
 const LOG_BYTES_FOR_MANY_SNAPSHOTS: u64 = 4 << 20;
 const LONG_ROUNDS_MAX: u16 = 3;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WAIT: Wait = Wait { timeout: Duration::from_secs(60), poll: Duration::from_millis(5) };
 /// Time for a server to return free memory to the system.
 const REST: Duration = Duration::from_secs(3);
 const IDLE_CLIENTS: u32 = 1000;
@@ -41,8 +41,6 @@ pub struct Session<'a> {
     pub programs: Programs,
     /// The selected contenders that are installed, with their programs.
     pub available: Vec<(Id, PathBuf)>,
-    /// Set by SIGINT, SIGTERM and a terminal's SIGHUP.
-    pub stopping: Arc<AtomicBool>,
     pub experiments: Vec<Experiment>,
 }
 
@@ -60,18 +58,18 @@ impl Session<'_> {
     }
 
     fn on_small_stores(&mut self) -> Result<()> {
-        let mut loads = plan::LOADS.to_vec();
-        loads.retain(|load| self.arguments.wants(load.key, load.scope));
+        let mut cases = plan::CASES.to_vec();
+        cases.retain(|case| self.arguments.wants(case.key, case.scope));
         let wants_failover = self.arguments.wants(FAILOVER, Scope::Page);
         let mut servers: Vec<Server> =
-            loads.iter().flat_map(|load| load.servers).copied().collect();
+            cases.iter().flat_map(|case| case.servers).copied().collect();
         servers.extend(wants_failover.then_some(Server::Squall));
         let mut contenders = self.start(&servers, "")?;
         for contender in &mut contenders {
             self.fill(contender, &WRITE)?;
         }
-        for load in loads {
-            self.load(load, &mut contenders)?;
+        for case in cases {
+            self.load(case, &mut contenders)?;
         }
         if wants_failover {
             let squall = select(&mut contenders, &[Server::Squall]);
@@ -95,7 +93,7 @@ impl Session<'_> {
             self.fill(contender, &MANY_STRINGS)
         })?;
         if wants_memory {
-            self.add(Experiment::Memory(MANY_STRINGS.title, sizes));
+            self.add(Experiment::Memory(plan::MANY_STRINGS_TITLE, sizes));
         }
         if wants_recovery {
             let restarted = select(&mut contenders, plan::MEASURED_AT_REST);
@@ -120,7 +118,7 @@ impl Session<'_> {
         let sizes = self.memory(&mut contenders, MANY_HASHES.keys, |contender| {
             self.fill(contender, &MANY_HASHES)
         })?;
-        self.add(Experiment::Memory(MANY_HASHES.title, sizes));
+        self.add(Experiment::Memory(plan::MANY_HASHES_TITLE, sizes));
         Ok(())
     }
 
@@ -134,26 +132,9 @@ impl Session<'_> {
         self.arguments.rounds().min(LONG_ROUNDS_MAX)
     }
 
-    pub fn check_stop(&self) -> Result<()> {
-        ensure!(!self.stopping.load(Ordering::Relaxed), "stopped");
-        Ok(())
-    }
-
-    /// Returns the time until `condition` holds.
-    pub fn wait_until(&self, what: &str, condition: impl Fn() -> bool) -> Result<Duration> {
-        let started = Instant::now();
-        while !condition() {
-            self.check_stop()?;
-            let limit_s = WAIT_TIMEOUT.as_secs();
-            ensure!(started.elapsed() < WAIT_TIMEOUT, "waited {limit_s} s for {what}");
-            thread::sleep(Duration::from_millis(5));
-        }
-        Ok(started.elapsed())
-    }
-
     fn settle(&self, contender: &Contender) -> Result<()> {
         let what = format!("the nodes of `{}` to become idle", contender.id);
-        self.wait_until(&what, || contender.is_idle()).map(drop)
+        WAIT.until(&what, || Ok(contender.is_idle())).map(drop)
     }
 
     /// Starts the available contenders among `servers`.
@@ -186,33 +167,35 @@ impl Session<'_> {
     ) -> Result<Comparison<T>> {
         let ids: Vec<Id> = contenders.iter().map(|contender| contender.id).collect();
         let results = alternate(title, ids.iter().map(Id::to_string), 1..=rounds, |index| {
-            self.check_stop()?;
+            check_stop()?;
             let figures = measure(self, contenders[index])?;
             self.settle(contenders[index])?;
             Ok(Some(figures))
         });
-        self.check_stop()?;
+        check_stop()?;
         Ok(Comparison(ids.into_iter().zip(results).collect()))
     }
 
-    fn load(&mut self, load: Load, contenders: &mut [Contender]) -> Result<()> {
-        let (rounds, seconds) = (self.arguments.rounds(), self.arguments.seconds());
-        let contenders = select(contenders, load.servers);
-        let results = self.compare(load.title, contenders, rounds, |session, contender| {
-            let figures = session.generate(contender, &load, &period(seconds))?;
+    fn load(&mut self, case: Case, contenders: &mut [Contender]) -> Result<()> {
+        let (rounds, seconds) = self.arguments.rounds_and_seconds(case.key);
+        let contenders = select(contenders, case.servers);
+        let results = self.compare(case.title, contenders, rounds, |session, contender| {
+            let figures = session.generate(contender, &case.load, &period(seconds))?;
             let should_compact = match contender.kind() {
-                Kind::Redis => contender.info(0, "aof_current_size") > Some(REDIS_LOG_BYTES_MAX),
+                Kind::Redis => {
+                    contender.cluster.info(0, "aof_current_size") > Some(REDIS_LOG_BYTES_MAX)
+                }
                 // An idle node would do so by itself, during the next contender's round. With many
                 // keys, the rounds write too little for that.
-                Kind::Squall => load.keys < MANY_KEYS.keys,
+                Kind::Squall => case.load.keys < MANY_KEYS.load.keys,
                 Kind::Etcd => false,
             };
             if should_compact {
-                contender.compact()?;
+                contender.cluster.start_snapshots()?;
             }
             Ok(figures)
         })?;
-        self.add(Experiment::Load(load, results));
+        self.add(Experiment::Load(case, results));
         Ok(())
     }
 
@@ -233,27 +216,7 @@ impl Session<'_> {
         load: &Load,
         options: &[String],
     ) -> Result<StoreFigures> {
-        let leader = contender.store.leader()?;
-        let mut words = vec![
-            contender.store.address(leader).to_string(),
-            format!("--clients={}", load.clients),
-            format!("--pipeline={}", load.pipeline),
-            format!("--keys={}", load.keys),
-            format!("--value-bytes={}", load.value_bytes),
-        ];
-        words.push(match load.request {
-            Request::Put => "--operation=put".into(),
-            Request::Get => "--operation=get".into(),
-            Request::Command(command) => format!("--command={command}"),
-            Request::Script(script) => {
-                let digest = contender.store.call(leader, &["SCRIPT", "LOAD", script])?;
-                format!("--command=EVALSHA {digest} 1 counter:{{key}}")
-            }
-        });
-        let mut processes = contender.store.processes();
-        ensure!(processes.len() == contender.store.node_count(), "a node is not running");
-        processes.swap(0, leader);
-        words.extend(processes.iter().map(|process| format!("--server={process}")));
+        let mut words = contender.cluster.load_arguments(*load, Route::Leader)?;
         if contender.kind() == Kind::Etcd {
             words.push("--protocol=etcd".into());
             words.push(format!("--share={ETCD_CLIENTS_PER_CONNECTION}"));
@@ -264,7 +227,7 @@ impl Session<'_> {
         }
         for _ in 0..ROUND_ATTEMPTS {
             let figures = self.programs.store_load(&[&words, options].concat());
-            self.check_stop()?;
+            check_stop()?;
             let figures = figures?;
             ensure!(figures.failures == 0, "{} requests failed", figures.failures);
             if figures.requests > 0 {
@@ -276,7 +239,7 @@ impl Session<'_> {
 
     /// Kills the leader while the other nodes are under load. Returns the seconds without writes.
     fn failover(&self, contender: &mut Contender) -> Result<f64> {
-        let store = &mut contender.store;
+        let store = &mut contender.cluster.store;
         let leader = store.leader()?;
         let mut words = vec!["--clients=16".into(), "--seconds=2.5".into()];
         let others = (0..store.node_count()).filter(|node| *node != leader);
@@ -293,11 +256,12 @@ impl Session<'_> {
 
     /// Kills a node, a follower if there is one. Returns the seconds until it has its keys again.
     fn recovery(&self, contender: &mut Contender) -> Result<f64> {
-        let node = (contender.store.leader()? + 1) % contender.store.node_count();
-        contender.store.kill_node(node);
-        contender.store.start_node(node)?;
-        let has_keys = || contender.keys(node) == Some(MANY_STRINGS.keys.into());
-        Ok(self.wait_until("the restarted node's keys", has_keys)?.as_secs_f64())
+        let store = &mut contender.cluster.store;
+        let node = (store.leader()? + 1) % store.node_count();
+        store.kill_node(node);
+        store.start_node(node)?;
+        let has_keys = || Ok(contender.keys(node) == Some(MANY_STRINGS.keys.into()));
+        Ok(WAIT.until("the restarted node's keys", has_keys)?.as_secs_f64())
     }
 
     /// Measures the memory of the `count` keys or clients that `add` gives each contender.
@@ -307,14 +271,15 @@ impl Session<'_> {
         count: u32,
         mut add: impl FnMut(&mut Contender) -> Result<()>,
     ) -> Result<Comparison<Memory>> {
-        let counted = |contender: &Contender| contender.info(0, "used_memory").context("no INFO");
+        let counted =
+            |contender: &Contender| contender.cluster.info(0, "used_memory").context("no INFO");
         let mut earlier = Vec::new();
         for contender in &mut *contenders {
-            let (empty, counted_empty) = (contender.resident_bytes()?, counted(contender)?);
+            let (empty, counted_empty) = (contender.cluster.resident_bytes()?, counted(contender)?);
             add(contender)?;
             self.settle(contender)?;
-            earlier.push((empty, counted_empty, contender.resident_bytes()?));
-            contender.compact()?;
+            earlier.push((empty, counted_empty, contender.cluster.resident_bytes()?));
+            contender.cluster.start_snapshots()?;
         }
         contenders.iter().try_for_each(|contender| self.settle(contender))?;
         thread::sleep(REST);
@@ -324,7 +289,7 @@ impl Session<'_> {
             let (empty, counted_empty, loaded) = earlier.next().expect("one for each contender");
             Ok(Memory {
                 loaded: growth(empty, loaded),
-                at_rest: growth(empty, contender.resident_bytes()?),
+                at_rest: growth(empty, contender.cluster.resident_bytes()?),
                 counted: growth(counted_empty, counted(contender)?),
             })
         })
@@ -334,30 +299,28 @@ impl Session<'_> {
     fn snapshots(&mut self) -> Result<()> {
         let squall = self.available.iter().find(|(id, _)| *id == Server::Squall.into());
         let Some((id, program)) = squall else { return Ok(()) };
-        let mut clusters = Vec::new();
+        let mut contenders = Vec::new();
         for log_bytes in [LOG_BYTES_FOR_MANY_SNAPSHOTS, 1 << 40] {
             let settings = format!("snapshot_log_bytes={log_bytes}\n");
-            let mut cluster = Contender::start(*id, program, &self.arguments.disk, &settings)?;
-            self.fill(&mut cluster, &MANY_STRINGS)?;
-            self.settle(&cluster)?;
-            clusters.push(cluster);
+            let mut contender = Contender::start(*id, program, &self.arguments.disk, &settings)?;
+            self.fill(&mut contender, &MANY_STRINGS)?;
+            self.settle(&contender)?;
+            contenders.push(contender);
         }
         let load = Load { keys: MANY_STRINGS.keys, ..WRITE };
         let period = period(2.0 * self.arguments.seconds());
         let labels = ["with snapshots", "without"].map(String::from).into_iter();
         let results = alternate(SNAPSHOTS_TITLE, labels, 1..=self.long_rounds(), |index| {
-            let cluster = &mut clusters[index];
-            let leader = cluster.store.leader()?;
-            let snapshot_index = |cluster: &Contender| {
-                cluster.store.status(leader).and_then(|status| status["snapshot_index"].as_u64())
-            };
-            let before = snapshot_index(cluster);
-            let figures = self.generate(cluster, &load, &period)?;
-            self.settle(cluster)?;
-            ensure!(index > 0 || snapshot_index(cluster) > before, "a round had no snapshot");
+            let contender = &mut contenders[index];
+            let leader = contender.cluster.store.leader()?;
+            let snapshot_index = |it: &Contender| it.cluster.status(leader, "snapshot_index");
+            let before = snapshot_index(contender);
+            let figures = self.generate(contender, &load, &period)?;
+            self.settle(contender)?;
+            ensure!(index > 0 || snapshot_index(contender) > before, "a round had no snapshot");
             Ok(Some(figures))
         });
-        self.check_stop()?;
+        check_stop()?;
         let results = results.try_into().ok().expect("there are two labels");
         self.add(Experiment::Snapshots(results));
         Ok(())
@@ -368,17 +331,12 @@ fn select<'a>(contenders: &'a mut [Contender], servers: &[Server]) -> Vec<&'a mu
     contenders.iter_mut().filter(|contender| servers.contains(&contender.id.server())).collect()
 }
 
-/// Returns the load generator's options for a round.
-pub fn period(seconds: f64) -> [String; 2] {
-    [format!("--seconds={seconds}"), format!("--warm-up-seconds={}", (seconds / 4.0).min(0.3))]
-}
-
 /// Opens connections to the leader, and writes once on each.
 fn idle_clients(contender: &mut Contender) -> Result<Vec<TcpStream>> {
-    let leader = contender.store.leader()?;
+    let leader = contender.cluster.store.leader()?;
     let connect = |_| {
-        let mut client = TcpStream::connect(contender.store.address(leader))?;
-        client.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        let mut client = TcpStream::connect(contender.cluster.store.address(leader))?;
+        client.set_read_timeout(Some(WAIT.timeout))?;
         client.write_all(b"SET idle 1\r\n")?;
         let mut reply = [0; 5];
         client.read_exact(&mut reply)?;

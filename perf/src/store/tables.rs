@@ -1,10 +1,9 @@
 //! The tables of `store_bench`: one for each experiment, and the summaries that the pages show.
 
 use super::contender::{Id, Server, Server::*};
-use super::plan::{Figure, LEADER_CPU_MAX, Load, Scope};
-use super::results::{
-    Comparison, Experiment, FAILOVER_TITLE, RECOVERY_TITLE, SNAPSHOTS_TITLE, Verdict,
-};
+use super::plan::{Case, Figure, HEADLINE, Scope};
+use super::ratios::{self, Tracked};
+use super::results::{Comparison, Experiment, FAILOVER_TITLE, RECOVERY_TITLE, SNAPSHOTS_TITLE};
 use crate::figures::{Rounds, Summary};
 use crate::load::store::StoreFigures;
 use crate::page::Table;
@@ -29,7 +28,7 @@ pub fn details(experiment: &Experiment) -> String {
         with_failures(&[title, "seconds", "[min-max]"], times.all(), |row| row.row(|time| *time))
     };
     match experiment {
-        Experiment::Load(load, results) => load_details(load.title, results.all().collect()),
+        Experiment::Load(case, results) => load_details(case.title, results.all().collect()),
         Experiment::Snapshots(results) => load_details(SNAPSHOTS_TITLE, results.iter().collect()),
         Experiment::Failover(results) => times(FAILOVER_TITLE, results),
         Experiment::Recovery(results) => times(RECOVERY_TITLE, results),
@@ -87,19 +86,25 @@ fn load_details(title: &str, results: Vec<&Rounds<StoreFigures>>) -> String {
     })
 }
 
-fn loads(all: &[Experiment]) -> impl Iterator<Item = (&Load, &Comparison<StoreFigures>)> {
+fn loads(all: &[Experiment]) -> impl Iterator<Item = (&Case, &Comparison<StoreFigures>)> {
     all.iter().filter_map(|experiment| match experiment {
-        Experiment::Load(load, results) => Some((load, results)),
+        Experiment::Load(case, results) => Some((case, results)),
         _ => None,
     })
 }
 
 /// Returns the tables of `perf/store.md` and the READMEs. `record` is the run's JSON object.
 pub fn summaries(all: &[Experiment], record: &Value) -> [Table; 8] {
-    let tables = [goals, peers, latencies, commands, events, memory, headline];
-    let [goals, peers, latencies, commands, events, memory, headline] =
-        tables.map(|table| table(all));
-    [run(record), goals, peers, latencies, commands, events, memory, headline]
+    [
+        run(record),
+        ratios_to_redis(all),
+        peers(all),
+        latencies(all),
+        commands(all),
+        events(all),
+        memory(all),
+        headline(all),
+    ]
 }
 
 pub fn run(record: &Value) -> Table {
@@ -115,10 +120,14 @@ pub fn run(record: &Value) -> Table {
         format!("{} {}", name.split(' ').next().unwrap_or(name), number.unwrap_or("-"))
     });
     let sync_us = number(record["sync_us"].as_f64().unwrap_or_default());
-    let rounds = match &record["seconds"] {
+    let mut rounds = match &record["seconds"] {
         Value::Null => record["rounds"].to_string(),
         seconds => format!("{} of {seconds} s", record["rounds"]),
     };
+    if let Some(headline) = record.get("headline") {
+        rounds +=
+            &format!("; {} of {} s for the README's", headline["rounds"], headline["seconds"]);
+    }
     let rows = [
         ["date and commit", &format!("{}, {}", text(&record["date"]), text(&record["commit"]))],
         ["rounds of a load", &rounds],
@@ -130,32 +139,35 @@ pub fn run(record: &Value) -> Table {
     Table::new(&["the run", ""], rows)
 }
 
-fn goals(all: &[Experiment]) -> Table {
+/// Returns the loads in which every kind of single node takes part.
+fn main_loads(all: &[Experiment]) -> impl Iterator<Item = (&Case, &Comparison<StoreFigures>)> {
+    loads(all).filter(|(case, _)| case.servers.contains(&Redis8))
+}
+
+fn ratios_to_redis(all: &[Experiment]) -> Table {
     let head = [
         "rate ÷ redis-server's",
         "3 nodes",
         "min-max",
-        "goal",
         "1 node",
-        "goal",
+        "min-max",
         "leader's CPU µs",
         "redis-server's",
-        &format!("ratio, goal {LEADER_CPU_MAX}"),
+        "CPU ratio",
     ];
-    let rows = loads(all).filter_map(|(load, results)| {
-        let goals = load.goals?;
+    let rows = main_loads(all).map(|(case, results)| {
+        let [three, one] = [Squall, SquallAlone].map(|server| results.ratio(server, Redis, rate));
         let leader_cpu = |figures: &StoreFigures| figures.leader_cpu_us;
-        Some(vec![
-            load.title.into(),
-            median(results.ratio(Squall, Redis, rate)),
-            range(results.ratio(Squall, Redis, rate)),
-            number(goals.three_nodes),
-            median(results.ratio(SquallAlone, Redis, rate)),
-            number(goals.one_node),
+        vec![
+            case.title.into(),
+            median(three),
+            range(three),
+            median(one),
+            range(one),
             median(results.summary(Squall, leader_cpu)),
             median(results.summary(Redis, leader_cpu)),
             median(results.ratio(Squall, Redis, leader_cpu)),
-        ])
+        ]
     });
     Table::new(&head, rows)
 }
@@ -170,19 +182,18 @@ fn peers(all: &[Experiment]) -> Table {
     let servers =
         [Squall, Redis8Waitaof, Valkey9Waitaof, Etcd, SquallAlone, Redis, Redis8, Valkey9];
     let head = [&["requests/s"], &servers.map(Server::label)[..]].concat();
-    let loads = loads(all).filter(|(load, _)| load.goals.is_some());
-    Table::new(&head, loads.map(|(load, results)| rates(load.title, results, &servers)))
+    Table::new(&head, main_loads(all).map(|(case, results)| rates(case.title, results, &servers)))
 }
 
 fn latencies(all: &[Experiment]) -> Table {
     let servers = [Squall, SquallLease, Redis8Waitaof, Valkey9Waitaof, Etcd, SquallAlone, Redis];
     let head = [&["latency, ms"], &servers.map(Server::label)[..]].concat();
-    let loads = loads(all).filter(|(load, _)| load.scope <= Scope::Page);
+    let loads = loads(all).filter(|(case, _)| case.scope <= Scope::Page);
     let rows =
-        loads.filter(|(load, _)| load.servers.contains(&Etcd)).flat_map(|(load, results)| {
+        loads.filter(|(case, _)| case.servers.contains(&Etcd)).flat_map(|(case, results)| {
             [Figure::P50, Figure::P99].map(|figure| {
                 let ms = |server| median(results.summary(server, |round| figure.of(round) / 1e3));
-                [format!("{}: {}", load.title, figure.name())]
+                [format!("{}: {}", case.title, figure.name())]
                     .into_iter()
                     .chain(servers.map(ms))
                     .collect()
@@ -194,9 +205,9 @@ fn latencies(all: &[Experiment]) -> Table {
 fn commands(all: &[Experiment]) -> Table {
     let servers = [Squall, Redis];
     let head = ["command, requests/s", Squall.label(), Redis.label(), "ratio"];
-    let rows = loads(all).filter(|(load, _)| load.servers == servers).map(|(load, results)| {
+    let rows = loads(all).filter(|(case, _)| case.servers == servers).map(|(case, results)| {
         let ratio = median(results.ratio(Squall, Redis, rate));
-        [rates(load.title, results, &servers), vec![ratio]].concat()
+        [rates(case.title, results, &servers), vec![ratio]].concat()
     });
     Table::new(&head, rows)
 }
@@ -247,10 +258,9 @@ fn headline(all: &[Experiment]) -> Table {
     ]
     .into_iter()
     .unzip();
-    let rows = loads(all).filter_map(|(load, results)| match load.key {
-        "write-64" => Some(rates("`SET`/s", results, &servers)),
-        "read-64" => Some(rates("`GET`/s", results, &servers)),
-        _ => None,
+    let rows = loads(all).filter_map(|(case, results)| {
+        let (_, title) = HEADLINE.iter().find(|(key, _)| *key == case.key)?;
+        Some(rates(title, results, &servers))
     });
     Table::new(&[&[""], &labels[..]].concat(), rows)
 }
@@ -275,14 +285,14 @@ pub fn builds(all: &[Experiment]) -> Table {
     }
 
     let rows = all.iter().flat_map(|experiment| match experiment {
-        Experiment::Load(load, results) => {
-            let figures = match load.clients {
+        Experiment::Load(case, results) => {
+            let figures = match case.load.clients {
                 1 => &[Figure::P50, Figure::P99][..],
                 _ => &[Figure::Rate, Figure::P99, Figure::LeaderCpu],
             };
             let row = |figure: &Figure| {
                 let unit = if *figure == Figure::Rate { "" } else { ", µs" };
-                let what = format!("{}: {}{unit}", load.title, figure.name());
+                let what = format!("{}: {}{unit}", case.title, figure.name());
                 row(&what, results, |round| figure.of(round))
             };
             figures.iter().map(row).collect()
@@ -299,37 +309,68 @@ pub fn builds(all: &[Experiment]) -> Table {
     Table::new(&head, rows.flatten())
 }
 
-pub fn targets(all: &[Experiment]) -> Table {
-    let row = |Verdict { what, target, measured, met, .. }| {
-        let met = if met { "met" } else { "missed" };
-        vec![what, target, number(measured.median), measured.range(), met.into()]
+/// The last table of a run.
+pub fn tracked(all: &[Experiment]) -> Table {
+    let row = |Tracked { ratio, unit, .. }| {
+        vec![ratio.what, number(ratio.measured.median), unit, ratio.measured.range()]
     };
-    let rows = all.iter().flat_map(Experiment::verdicts).map(row);
-    Table::new(&["what", "target", "measured", "[min-max]", ""], rows)
+    Table::new(
+        &["summary", "measured", "unit", "[min-max]"],
+        all.iter().flat_map(ratios::of).map(row),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::record::repository;
+    use crate::store::partitions::Results;
+
+    fn read(path: &str) -> String {
+        std::fs::read_to_string(repository().join(path)).unwrap()
+    }
 
     #[test]
     fn pages_have_a_place_for_each_summary() {
-        let read = |path| std::fs::read_to_string(repository().join(path)).unwrap();
         let [tables @ .., headline] = summaries(&[], &Value::Null);
         for table in tables {
             assert!(table.replace_in(&read("perf/store.md")).is_some(), "{table:?}");
         }
-        for table in super::super::partitions::Results::default().tables() {
+        for table in Results::default().tables() {
             assert!(table.replace_in(&read("perf/partitions.md")).is_some(), "{table:?}");
         }
-        let results = super::super::partitions::Results::default();
-        let [_, _, figures, _] = results.tables();
-        for table in [results.ratios(), figures, run(&Value::Null)] {
+        let [ratios, _, figures, _] = Results::default().tables();
+        for table in [ratios, figures, run(&Value::Null)] {
             assert!(table.replace_in(&read("perf/placement.md")).is_some(), "{table:?}");
         }
         for path in ["README.md", "README.zh-CN.md"] {
             assert!(headline.replace_in(&read(path)).is_some(), "{path}");
+        }
+    }
+
+    /// Returns a figure of the table whose head starts with `corner`.
+    fn figure(page: &str, corner: &str, row: &str, column: &str) -> f64 {
+        let lines = page.lines().map(|line| Vec::from_iter(line.split('|').skip(1).map(str::trim)));
+        let is_head = |cells: &Vec<&str>| cells.first() == Some(&corner) && cells.contains(&column);
+        let mut table = lines.skip_while(|cells| !is_head(cells));
+        let column = table.next().unwrap().iter().position(|name| *name == column).unwrap();
+        let row = table.take_while(|cells| !cells.is_empty()).find(|cells| cells[0] == row);
+        row.unwrap()[column].replace(',', "").parse().unwrap()
+    }
+
+    #[test]
+    fn figures_of_the_readmes_give_the_ratios_of_the_page() {
+        let page = read("perf/store.md");
+        for readme in ["README.md", "README.zh-CN.md"].map(read) {
+            for (key, row) in HEADLINE {
+                let case = crate::store::plan::all_cases().find(|case| case.key == key).unwrap();
+                let rate = |server| figure(&readme, "", row, server);
+                for (server, nodes) in [("Squall × 3", "3 nodes"), ("Squall × 1", "1 node")] {
+                    let printed = figure(&page, "rate ÷ redis-server's", case.title, nodes);
+                    let divided = rate(server) / rate("redis-server × 1");
+                    assert_eq!(number(divided), number(printed), "{key}, {nodes}");
+                }
+            }
         }
     }
 }

@@ -1,16 +1,17 @@
 //! `tier_bench capacity`: takes more data than memory through the life of a cluster.
 
 use super::cgroup::Cgroup;
-use super::cluster::{Cluster, MISSES, last_line};
 use super::data::{Data, Type};
-use super::{Common, size, wait_until};
+use super::{Common, MISSES, size, start};
+use crate::cluster::Cluster;
 use crate::page::Table;
 use crate::record::Record;
 use crate::report::{grouped, number};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::json;
+use squall_perf::servers::Options;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -151,13 +152,13 @@ impl<'a> Check<'a> {
 
     fn configure(&self, role: Role) -> Result<Cluster> {
         let Arguments { hot_bytes_max, ref common, .. } = *self.arguments;
-        Cluster::configure(common, &self.kvserver, hot_bytes_max, Some(self.cgroup(role)))
+        common.configure(&self.kvserver, hot_bytes_max, Some(self.cgroup(role)))
     }
 
     fn run(&mut self) -> Result<()> {
         let (only, data) = (&self.arguments.only, self.data);
         let cluster = &mut self.configure(Role::First)?;
-        self.timed("start", cluster, Cluster::start)?;
+        self.timed("start", cluster, start)?;
         self.counted("load", cluster, |cluster| {
             Ok(Counts { retries: Some(data.write(cluster.store.address(0))?), cold_reads: None })
         })?;
@@ -168,13 +169,19 @@ impl<'a> Check<'a> {
                 Step::Restart => {
                     self.timed("kill -9 and restart", cluster, |cluster| {
                         cluster.store.kill_node(0);
-                        cluster.start()
+                        start(cluster)
                     })?;
                     self.verify("verify after the restart", cluster, 0)?;
                 }
                 Step::Member => {
-                    let cgroup = self.cgroup(Role::Second);
-                    self.timed("add node 2", cluster, |cluster| cluster.add_member(cgroup))?;
+                    let launcher = self.cgroup(Role::Second).launcher();
+                    let options = Options { launcher, ..Options::default() };
+                    // A node forwards the reads of a partition that it lacks, so only a voter of
+                    // all partitions can be verified.
+                    self.timed("add node 2", cluster, |cluster| {
+                        let node = cluster.store.start_joining_node(&options)?;
+                        cluster.add_voter(node)
+                    })?;
                     self.verify("verify node 2", cluster, 1)?;
                 }
                 Step::Backup => self.backup(cluster)?,
@@ -197,16 +204,14 @@ impl<'a> Check<'a> {
         let (url, cgroup) = (format!("file://{}", text(archive.path())?), self.cgroup(Role::Kvctl));
         self.timed("kvctl backup run", cluster, |cluster| {
             let words = ["backup", "run", "--log-every=1s", "--to", &url];
-            let mut running = cluster.start_kvctl(Some(cgroup), &words)?;
+            let mut running = cluster.start_kvctl(&cgroup.launcher(), &words)?;
             // All writes precede the archive's start, so any moment that it can restore has them.
-            wait_until("the archive", || {
-                if let Some(status) = running.child.try_wait()? {
-                    bail!("kvctl has ended ({status}): {}", last_line(&running));
-                }
-                cluster.store.check_running()?;
-                let list = cluster.kvctl(None, &["backup", "list", "--from", &url]);
+            cluster.wait_until("the archive", |cluster| {
+                running.check_running("kvctl")?;
+                let list = cluster.kvctl(&["backup", "list", "--from", &url]);
                 Ok(list.is_ok_and(|list| list["periods"].get(0).is_some()))
-            })
+            })?;
+            Ok(())
         })?;
         let folder = tempfile::tempdir_in(cluster.store.file(""))?;
         let backup = text(&folder.path().join("backup"))?;
@@ -219,7 +224,7 @@ impl<'a> Check<'a> {
         let cluster = &mut self.configure(Role::Restored)?;
         let data = text(&cluster.store.file("data"))?;
         self.kvctl(cluster, &["snapshot", "restore", backup, "--data-dir", &data])?;
-        self.timed(&format!("start from the {source}"), cluster, Cluster::start)?;
+        self.timed(&format!("start from the {source}"), cluster, start)?;
         self.verify(&format!("verify the {source}"), cluster, 0)
     }
 
@@ -227,7 +232,7 @@ impl<'a> Check<'a> {
         let (data, cgroup) = (self.data, self.cgroup(Role::Kvctl));
         let file = text(&cluster.store.file("export.rdb"))?;
         self.timed("kvctl export", cluster, |cluster| {
-            let keys = &cluster.kvctl(Some(cgroup), &["export", &file])?["keys"];
+            let keys = &cluster.kvctl_under(&cgroup.launcher(), &["export", &file])?["keys"];
             let bytes = std::fs::metadata(&file)?.len();
             ensure!(
                 *keys == data.keys && bytes >= data.bytes(),
@@ -239,7 +244,9 @@ impl<'a> Check<'a> {
 
     fn kvctl(&mut self, cluster: &mut Cluster, words: &[&str]) -> Result<()> {
         let (step, cgroup) = (format!("kvctl {}", words[..2].join(" ")), self.cgroup(Role::Kvctl));
-        self.timed(&step, cluster, |cluster| cluster.kvctl(Some(cgroup), words).map(drop))
+        self.timed(&step, cluster, |cluster| {
+            cluster.kvctl_under(&cgroup.launcher(), words).map(drop)
+        })
     }
 
     fn verify(&mut self, step: &str, cluster: &mut Cluster, node: usize) -> Result<()> {

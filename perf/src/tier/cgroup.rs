@@ -4,7 +4,6 @@ use anyhow::{Context, Result, ensure};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::thread;
@@ -113,13 +112,6 @@ impl Cgroup {
     pub fn launcher(&self) -> Vec<OsString> {
         let script = r#"echo $$ > "$0" && exec "$@""#;
         vec!["sh".into(), "-c".into(), script.into(), self.path.join("cgroup.procs").into()]
-    }
-
-    pub fn command(&self, program: &Path) -> Command {
-        let launcher = self.launcher();
-        let mut command = Command::new(&launcher[0]);
-        command.args(&launcher[1..]).arg(program);
-        command
     }
 
     /// Returns the peak of anonymous memory since the previous call.

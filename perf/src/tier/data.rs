@@ -1,7 +1,8 @@
 //! The data set. A value derives from the number of its key, so verifying needs no copy of it.
 
-use super::{POLL, check_stop};
+use super::WAIT;
 use crate::report::{grouped, progress};
+use crate::wait::check_stop;
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use squall_api::partitions::key_slot;
@@ -166,7 +167,7 @@ impl Data {
             while !threads.iter().all(|thread| thread.is_finished()) {
                 let [done, all] = [shared.done.load(Relaxed), self.keys].map(|n| n.to_string());
                 progress(&format!("{verb} {} of {} keys", grouped(&done), grouped(&all)));
-                thread::sleep(POLL);
+                thread::sleep(WAIT.poll);
             }
             progress("");
             threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
@@ -287,8 +288,8 @@ impl Stream {
         let socket =
             TcpStream::connect(server).with_context(|| format!("connecting to {server}"))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(POLL))?;
-        socket.set_write_timeout(Some(POLL))?;
+        socket.set_read_timeout(Some(WAIT.poll))?;
+        socket.set_write_timeout(Some(WAIT.poll))?;
         Ok(Self { socket, deadline: Instant::now() })
     }
 

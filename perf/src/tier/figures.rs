@@ -2,17 +2,17 @@
 //! Kvrocks and the disk.
 
 use super::cgroup::Cgroup;
-use super::cluster::{COLD_BYTES, Cluster, HITS, HOT_BYTES, MISSES, SNAPSHOT_BYTES};
 use super::data::{Data, KEY_DIGITS, KEY_PREFIX, Type};
 use super::peers::{Disk, Kvrocks};
-use super::{Common, check_stop, size};
-use crate::figures::{Rounds, Summary, alternate, ratio, summarize};
+use super::{COLD_BYTES, Common, HITS, HOT_BYTES, MISSES, SNAPSHOT_BYTES, size};
+use crate::cluster::Cluster;
+use crate::figures::{Ratio, Rounds, Summary, alternate, ratio, summarize};
 use crate::load::store::StoreFigures;
 use crate::page::{self, Table};
 use crate::program::{self, Programs};
 use crate::record::Record;
 use crate::report::number;
-use crate::store::contender::resident_bytes_of;
+use crate::wait::check_stop;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
@@ -140,12 +140,6 @@ struct Sample {
     snapshot_mib: Option<f64>,
 }
 
-#[derive(Serialize)]
-struct Ratio {
-    what: String,
-    measured: Summary,
-}
-
 struct Benchmark<'a> {
     arguments: &'a Arguments,
     data: Data,
@@ -163,8 +157,8 @@ fn rates(result: &Rounds<Sample>) -> Vec<f64> {
     result.select(|sample| sample.requests_per_s)
 }
 
-fn p99s(result: &Rounds<Sample>) -> Vec<f64> {
-    result.rounds.iter().filter_map(|sample| sample.p99_us).collect()
+fn p99s_ms(result: &Rounds<Sample>) -> Vec<f64> {
+    result.rounds.iter().filter_map(|sample| Some(sample.p99_us? / 1e3)).collect()
 }
 
 impl Arguments {
@@ -249,11 +243,12 @@ impl Benchmark<'_> {
     fn start_squall(&mut self, who: Contender, path: &Path, cgroup: Option<&Cgroup>) -> Result<()> {
         eprintln!("loading `{}`", who.label());
         let hot_bytes_max = if who == Contender::Tier { self.arguments.hot_bytes_max } else { 0 };
-        let mut cluster = Cluster::configure(&self.arguments.common, path, hot_bytes_max, cgroup)?;
-        cluster.start()?;
+        let mut cluster = self.arguments.common.configure(path, hot_bytes_max, cgroup)?;
+        super::start(&mut cluster)?;
         let written = self.data.write(cluster.store.address(0));
         cluster.store.check_running().and(written).context(who.label())?;
-        cluster.compact()?;
+        // Only a value that is in a snapshot can become cold.
+        cluster.kvctl(&["compact"])?;
         self.clusters.push((who, cluster));
         Ok(())
     }
@@ -297,9 +292,9 @@ impl Benchmark<'_> {
         if arguments.wants(Experiment::Cold) {
             let cases = [Tier, Memory, Contender::Disk].map(|who| (who, all));
             let [tier, memory, disk] = self.compare("uniform reads", cases)?;
-            let lower = Vec::from_iter(memory.0.iter().zip(disk.0).map(|(a, b)| a.min(b)));
+            let ratios = [memory, disk].into_iter().filter_map(|other| ratio(&tier.0, &other.0));
             let what = "uniform cold reads ÷ the lower of disk and memory";
-            self.add_ratio(what, ratio(&tier.0, &lower));
+            self.add_ratio(what, ratios.max_by(|one, other| one.median.total_cmp(&other.median)));
         }
         self.memory("after the reads")?;
         if self.cluster(Before).is_some() {
@@ -334,20 +329,20 @@ impl Benchmark<'_> {
 
     fn memory(&mut self, when: &str) -> Result<()> {
         let tier = self.cluster(Contender::Tier).expect("it always runs");
-        let resident = resident_bytes_of(&tier.store)? as f64;
+        let resident = tier.resident_bytes()? as f64;
         let [hot, cold] = [HOT_BYTES, COLD_BYTES].map(|field| tier.info(0, field));
         self.figures.push((format!("tier: resident memory {when}, MiB"), resident / MIB));
         if let Some((hot, cold)) = hot.zip(cold) {
             let percent = 100.0 * cold as f64 / (hot + cold).max(1) as f64;
             self.figures.push((format!("tier: cold bytes {when}, %"), percent));
         }
-        let share = summarize(&[resident / self.data.bytes() as f64]);
+        let share = ratio(&[resident / MIB], &[self.data.bytes() as f64 / MIB]);
         self.add_ratio(&format!("resident memory ÷ data, {when}"), share);
         Ok(())
     }
 
     fn add_ratio(&mut self, what: &str, measured: Option<Summary>) {
-        self.ratios.extend(measured.map(|measured| Ratio { what: what.into(), measured }));
+        self.ratios.extend(Ratio::new(what, measured));
     }
 
     /// Measures the cases in turn. Returns the rates and the p99 of each one's rounds.
@@ -368,7 +363,8 @@ impl Benchmark<'_> {
             self.measure(cases[index].0, cases[index].1).map(Some)
         });
         let failure = results.iter().find_map(|it| Some((it.label.clone(), it.failure.clone()?)));
-        let figures = std::array::from_fn(|index| (rates(&results[index]), p99s(&results[index])));
+        let figures =
+            std::array::from_fn(|index| (rates(&results[index]), p99s_ms(&results[index])));
         self.loads.push((title.into(), results));
         self.clusters.iter_mut().try_for_each(|(_, cluster)| cluster.store.check_running())?;
         match failure {
@@ -377,7 +373,7 @@ impl Benchmark<'_> {
         }
     }
 
-    fn measure(&self, who: Contender, load: Load) -> Result<Sample> {
+    fn measure(&mut self, who: Contender, load: Load) -> Result<Sample> {
         let (cluster, seconds) = (self.cluster(who), self.arguments.seconds);
         let address = match who {
             Contender::Disk => {
@@ -402,9 +398,7 @@ impl Benchmark<'_> {
             ensure!(put_percent > 0 || figures.failures == 0, "{} reads failed", figures.failures);
             Ok(figures)
         };
-        let tier = cluster.filter(|_| who == Contender::Tier);
-        let counters = || [HITS, MISSES, SNAPSHOT_BYTES].map(|field| tier?.info(0, field));
-        let (before, seconds) = (counters(), seconds.as_secs_f64());
+        let (before, seconds) = (self.counters(who), seconds.as_secs_f64());
         let figures = thread::scope(|scope| {
             let background = load.has_background.then(|| {
                 let load = Load { keys: self.data.keys, clients: BACKGROUND_CLIENTS, ..load };
@@ -418,7 +412,7 @@ impl Benchmark<'_> {
         if load.put_percent > 0 {
             self.settle(who)?;
         }
-        let after = counters();
+        let after = self.counters(who);
         let [hits, misses, written] =
             std::array::from_fn(|index| Some(after[index]?.saturating_sub(before[index]?) as f64));
         Ok(Sample {
@@ -430,13 +424,17 @@ impl Benchmark<'_> {
         })
     }
 
+    /// Returns the hits, the misses and the bytes of snapshots. Only the tier counts them.
+    fn counters(&self, who: Contender) -> [Option<u64>; 3] {
+        let tier = self.cluster(who).filter(|_| who == Contender::Tier);
+        [HITS, MISSES, SNAPSHOT_BYTES].map(|field| tier?.info(0, field))
+    }
+
     /// Waits for the work that writes have started, which would slow the next contender. It starts
     /// none, so a contender's unsaved changes carry over to its next round.
-    fn settle(&self, who: Contender) -> Result<()> {
-        match self.cluster(who) {
-            Some(cluster) => super::wait_until("the snapshots", || {
-                Ok(cluster.info(0, "aof_rewrite_in_progress").context("no reply to INFO")? == 0)
-            }),
+    fn settle(&mut self, who: Contender) -> Result<()> {
+        match self.clusters.iter_mut().find(|(known, _)| *known == who) {
+            Some((_, cluster)) => cluster.wait_for_snapshots(),
             None => self.kvrocks.iter().try_for_each(Kvrocks::settle),
         }
     }
@@ -451,9 +449,6 @@ impl Benchmark<'_> {
             ("partitions", common.partitions.to_string()),
             ("rounds of a load", format!("{rounds} of {seconds:?}")),
         ];
-        let ratio = |Ratio { what, measured }: &Ratio| {
-            vec![what.clone(), number(measured.median), measured.range()]
-        };
         let load = |title: &str, result: &Rounds<Sample>| {
             let median = |figure: fn(&Sample) -> Option<f64>| {
                 let rounds = Vec::from_iter(result.rounds.iter().filter_map(figure));
@@ -473,7 +468,7 @@ impl Benchmark<'_> {
         let figures = self.figures.iter().map(|(what, value)| vec![what.clone(), number(*value)]);
         [
             Table::new(&["the run", ""], run.map(|(what, value)| vec![what.into(), value])),
-            Table::new(&["ratio", "median", "min-max"], self.ratios.iter().map(ratio)),
+            Ratio::table(&self.ratios),
             Table::new(
                 &["load", "requests/s", "p99, ms", "hits, %", "snapshots, MiB", "refused"],
                 loads,

@@ -6,35 +6,36 @@
 //! | `capacity.rs` | The check: load, restart, new member, backups and export. |
 //! | `figures.rs` | The measurements and their tables. |
 //! | `cgroup.rs` | Limits and observes the memory of processes. |
-//! | `cluster.rs` | Starts nodes and `kvctl` in cgroups. |
 //! | `data.rs` | Derives each value from its key; writes and verifies all of them. |
 //! | `peers.rs` | Kvrocks, and the disk's own rate. |
 
 mod capacity;
 mod cgroup;
-mod cluster;
 mod data;
 mod figures;
 mod peers;
 
+use crate::cluster::{Cluster, Spec};
 use crate::program;
 use crate::report::progress;
-use anyhow::{Context, Result, ensure};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use crate::wait::{Wait, check_stop, stop_on_signals};
+use anyhow::{Context, Result};
+use cgroup::Cgroup;
 use squall_api::partitions::PARTITIONS_MAX;
-use std::io::IsTerminal;
-use std::path::PathBuf;
+use squall_perf::servers::{Kind, Options};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// The longest wait for one event, such as a restart or a backup.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(1800);
-const POLL: Duration = Duration::from_millis(100);
+/// For one event, such as a restart or a backup.
+const WAIT: Wait = Wait { timeout: Duration::from_secs(1800), poll: Duration::from_millis(100) };
 
-/// Set by SIGINT, SIGTERM and a terminal's SIGHUP.
-static STOPPING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+/// Fields of `INFO`.
+const COLD_BYTES: &str = "tier_cold_bytes";
+const HOT_BYTES: &str = "tier_hot_bytes";
+const HITS: &str = "tier_hits";
+const MISSES: &str = "tier_misses";
+const SNAPSHOT_BYTES: &str = "tier_snapshot_bytes";
 
 /// Checks and measures nodes that hold more data than their memory cgroup allows.
 #[derive(clap::Parser)]
@@ -89,6 +90,33 @@ impl Common {
         let mut paths = folders.iter().map(|folder| folder.join("kvserver"));
         paths.find(|path| path.is_file()).context("found no kvserver: run make, or give --programs")
     }
+
+    /// Configures a cluster of one node. With 0 `hot_bytes_max`, it omits that key, which older
+    /// programs reject.
+    fn configure(
+        &self,
+        program: &Path,
+        hot_bytes_max: u64,
+        cgroup: Option<&Cgroup>,
+    ) -> Result<Cluster> {
+        let hot = (hot_bytes_max > 0).then(|| format!("hot_bytes_max={hot_bytes_max}"));
+        let settings = self.set.iter().chain(&hot).map(|line| format!("{line}\n")).collect();
+        let launcher = cgroup.map(Cgroup::launcher).unwrap_or_default();
+        Cluster::configure(Spec {
+            kind: Kind::Squall,
+            program,
+            disk: &self.disk,
+            partitions: self.partitions,
+            options: Options { settings, launcher, ..Options::default() },
+            wait: WAIT,
+        })
+    }
+}
+
+/// Starts the first node, and waits until it serves all partitions.
+fn start(cluster: &mut Cluster) -> Result<()> {
+    cluster.store.start_node(0)?;
+    cluster.wait_for_voter(0)
 }
 
 /// Parses a size such as `192mb`. Units are powers of 1024, as in the nodes' configuration.
@@ -100,30 +128,8 @@ fn size(text: &str) -> Result<u64> {
     digits.parse::<u64>()?.checked_mul(factor).context("it is too large")
 }
 
-fn check_stop() -> Result<()> {
-    ensure!(!STOPPING.load(Ordering::Relaxed), "interrupted");
-    Ok(())
-}
-
-fn wait_until(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !is_done()? {
-        check_stop()?;
-        let seconds = started.elapsed().as_secs();
-        ensure!(started.elapsed() < WAIT_TIMEOUT, "waited {seconds} s for {what}");
-        progress(&format!("waiting for {what}: {seconds} s"));
-        std::thread::sleep(POLL);
-    }
-    progress("");
-    Ok(())
-}
-
 fn run(command: &Command) -> Result<()> {
-    // `nohup` redirects a terminal's streams, and expects the signal to stay ignored.
-    let hangup = std::io::stderr().is_terminal().then_some(SIGHUP);
-    for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
-        signal_hook::flag::register(signal, Arc::clone(&STOPPING))?;
-    }
+    stop_on_signals()?;
     match command {
         Command::Capacity(arguments) => capacity::run(arguments),
         Command::Figures(arguments) => figures::run(arguments),

@@ -1,10 +1,10 @@
 //! What `figures.rs` compares the tier with, besides Squall itself: Kvrocks, and the disk.
 
+use super::WAIT;
 use super::cgroup::Cgroup;
-use super::cluster::last_line;
-use super::{check_stop, wait_until};
-use crate::process::Running;
-use anyhow::{Context, Result, bail};
+use crate::process::{Running, command_under};
+use crate::wait::check_stop;
+use anyhow::{Context, Result};
 use squall_perf::servers::call;
 use std::fs::File;
 use std::io::Write;
@@ -39,14 +39,12 @@ impl Kvrocks {
             limit_mib / 4,
             (limit_mib / 16).clamp(1, 64),
         );
-        let mut command = cgroup.command(program);
+        let mut command = command_under(&cgroup.launcher(), program);
         command.args(settings.split(' ')).arg("--dir").arg(folder.path());
         let running = Running::start(&mut command).context("starting kvrocks")?;
         let mut kvrocks = Self { address, running, _folder: folder };
-        wait_until("Kvrocks to serve", || {
-            if let Some(status) = kvrocks.running.child.try_wait()? {
-                bail!("kvrocks has ended ({status}): {}", last_line(&kvrocks.running));
-            }
+        WAIT.until("Kvrocks to serve", || {
+            kvrocks.running.check_running("kvrocks")?;
             Ok(call(address, &["PING"]).is_ok())
         })?;
         Ok(kvrocks)
@@ -54,11 +52,12 @@ impl Kvrocks {
 
     /// Waits for its flushes and compactions, which would slow another contender's round.
     pub fn settle(&self) -> Result<()> {
-        wait_until("the compactions of Kvrocks", || {
+        WAIT.until("the compactions of Kvrocks", || {
             let info = call(self.address, &["INFO", "rocksdb"])?;
             let is_busy = |line: &str| line.starts_with("num_running_") && !line.ends_with(":0");
             Ok(!info.lines().any(is_busy))
-        })
+        })?;
+        Ok(())
     }
 }
 

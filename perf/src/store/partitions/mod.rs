@@ -2,28 +2,29 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `cluster.rs` | Starts the servers, and aims load at them. |
+//! | `setup.rs` | The clusters that are compared. |
 //! | `placement.rs` | The experiment of `--placement`: growth, and moves of replicas. |
 //! | `writers.rs` | Times each write during a failover, a split or a move. |
 //! | `sharing.rs` | Estimates the bound that shared memory sets. |
 //! | `results.rs` | Tables and JSON. |
 
-mod cluster;
 pub mod placement;
 mod results;
+mod setup;
 mod sharing;
 mod writers;
 
-use super::contender::{Id, Server, resident_bytes_of};
-use super::plan::{Load, Request, SCRIPT, Scope, WRITE};
+use super::contender::{Id, Server};
+use super::plan::{READ, SCRIPT, Scope};
 use super::session::Session;
-use crate::figures::{Summary, alternate};
+use crate::cluster::{Cluster, Load, Request, Route, WRITE};
+use crate::figures::{Summary, alternate, ratio};
 use crate::load::store::StoreFigures;
 use crate::report::{grouped, progress};
+use crate::wait::check_stop;
 use anyhow::{Context, Result};
-use cluster::{Cluster, Route, Setup};
-use results::Goal::{AtLeast, AtMost};
 pub use results::Results;
+use setup::Setup;
 use sharing::{Counts, Observed};
 use std::path::Path;
 use std::thread;
@@ -34,7 +35,6 @@ use writers::Writers;
 pub const KEYS: [&str; 7] = ["unsplit", "cores", "logs", "shared", "idle", "failover", "split"];
 
 const UNSPLIT: Setup = Setup::three_nodes(1);
-const READ: Load = Load { request: Request::Get, ..WRITE };
 /// On one node, for each partition of the largest setup.
 const CLIENTS_PER_PARTITION: u32 = 128;
 /// With the root and the partition of the other databases, a node has 64 replicas.
@@ -73,7 +73,7 @@ impl Benchmark<'_> {
         if idle {
             self.idle()?;
         }
-        // The goal of a split is a ratio to a failover.
+        // A split's pause is compared with a failover.
         let failover_ms = if failover || split { self.failover()? } else { None };
         if split {
             self.split(failover_ms)?;
@@ -93,13 +93,13 @@ impl Benchmark<'_> {
     }
 
     /// Starts those that are available, with the keys of the loads.
-    fn start(&self, setups: &[Setup]) -> Result<Vec<Cluster>> {
+    fn start(&self, setups: &[Setup]) -> Result<Vec<(Setup, Cluster)>> {
         progress("starting the servers");
         let session = self.session;
         let start = |setup: Setup, program: &Path| {
-            let mut cluster = Cluster::start(session, setup, program)?;
-            cluster.fill(session, WRITE.keys, WRITE.value_bytes)?;
-            anyhow::Ok(cluster)
+            let mut cluster = setup.start(program, &session.arguments.disk)?;
+            cluster.fill(&session.programs, WRITE)?;
+            anyhow::Ok((setup, cluster))
         };
         // At the same time, because each mostly waits for its elections.
         thread::scope(|scope| {
@@ -115,13 +115,13 @@ impl Benchmark<'_> {
     /// Measures a load on each case whose cluster runs. Returns each case's ratio to the first.
     fn compare(
         &mut self,
-        clusters: &mut [Cluster],
+        clusters: &mut [(Setup, Cluster)],
         title: &str,
         load: Load,
         cases: &[(Setup, Route)],
     ) -> Result<Vec<Option<Summary>>> {
-        let session = self.session;
-        let position = |setup| clusters.iter().position(|cluster| cluster.setup == setup);
+        let (session, seconds) = (self.session, self.session.arguments.seconds());
+        let position = |setup| clusters.iter().position(|(known, _)| *known == setup);
         let with_cluster = |case: &(Setup, Route)| Some((*case, position(case.0)?));
         let running = Vec::from_iter(cases.iter().filter_map(with_cluster));
         let labels = running.iter().map(|((setup, route), _)| match route {
@@ -129,14 +129,15 @@ impl Benchmark<'_> {
             _ => setup.to_string(),
         });
         let all = alternate(title, labels, 1..=session.arguments.rounds(), |index| {
-            let ((_, route), cluster) = running[index];
-            let figures = clusters[cluster].load(session, &load, route)?;
-            if !matches!(load.request, Request::Get) {
-                clusters[cluster].settle(session)?;
+            let ((_, route), position) = running[index];
+            let (_, cluster) = &mut clusters[position];
+            let figures = cluster.measure(&session.programs, load, route, seconds)?;
+            if load.request != Request::Get {
+                cluster.settle()?;
             }
             Ok(Some(figures))
         });
-        session.check_stop()?;
+        check_stop()?;
         let ratio = |case: &(Setup, Route)| {
             let result = &all[running.iter().position(|(known, _)| known == case)?];
             result.ratio_to(&all[0], |figures: &StoreFigures| figures.requests_per_s)
@@ -158,7 +159,7 @@ impl Benchmark<'_> {
             let title = format!("{name}, {} clients, never split", load.clients);
             let ratios = self.compare(clusters, &title, load, &cases)?;
             let what = format!("never split ÷ other build: {name}");
-            self.results.judge(&what, AtLeast(0.97), ratios[1]);
+            self.results.add_ratio(&what, ratios[1]);
         }
         Ok(())
     }
@@ -177,10 +178,10 @@ impl Benchmark<'_> {
         let clients = CLIENTS_PER_PARTITION * u32::from(self.partitions);
         let pipelined = Load { clients, pipeline: 16, ..WRITE };
         let scripts = Load { clients, request: Request::Script(SCRIPT), ..WRITE };
-        for (name, load, route, goal) in [
-            ("16 writes at once, to one partition", pipelined, Route::ClusterPort, 1.3),
-            ("16 writes at once, to any partition", pipelined, Route::RedisPorts, 1.3),
-            ("scripts", scripts, Route::ClusterPort, 1.7),
+        for (name, load, route) in [
+            ("16 writes at once, to one partition", pipelined, Route::ClusterPort),
+            ("16 writes at once, to any partition", pipelined, Route::RedisPorts),
+            ("scripts", scripts, Route::ClusterPort),
         ] {
             let has_route =
                 |setup: &&Setup| route == Route::ClusterPort || **setup != Setup::RedisCluster;
@@ -190,7 +191,7 @@ impl Benchmark<'_> {
                 self.compare(clusters, &format!("{name}, {clients} clients"), load, &cases)?;
             let of_two = setups.iter().position(|setup| *setup == alone((2, 2)));
             let what = format!("2 workers and partitions ÷ 1: {name}");
-            self.results.judge(&what, AtLeast(goal), of_two.and_then(|index| ratios[index]));
+            self.results.add_ratio(&what, of_two.and_then(|index| ratios[index]));
         }
         Ok(())
     }
@@ -199,21 +200,21 @@ impl Benchmark<'_> {
     fn logs(&mut self) -> Result<()> {
         let [four, sixteen] = [4, 16].map(Setup::three_nodes);
         let clusters = &mut self.start(&[UNSPLIT, four, sixteen, Setup::RedisCluster])?;
-        for (name, load, goals) in [
-            ("writes", Load { clients: 256, ..WRITE }, &[(4, 0.8), (16, 0.45)][..]),
-            ("writes", Load { clients: 64, ..WRITE }, &[(4, 0.55)]),
-            ("reads", Load { clients: 256, ..READ }, &[(4, 0.8)]),
+        for (name, load, counts) in [
+            ("writes", Load { clients: 256, ..WRITE }, &[4, 16][..]),
+            ("writes", Load { clients: 64, ..WRITE }, &[4]),
+            ("reads", Load { clients: 256, ..READ }, &[4]),
         ] {
-            let divided = goals.iter().map(|(partitions, _)| Setup::three_nodes(*partitions));
+            let divided = counts.iter().copied().map(Setup::three_nodes);
             let setups = Vec::from_iter([UNSPLIT].into_iter().chain(divided));
             let by = |route| setups.iter().map(move |setup| (*setup, route));
             let redis = (Setup::RedisCluster, Route::ClusterPort);
             let cases = by(Route::ClusterPort).chain(by(Route::RedisPorts)).chain([redis]);
             let title = format!("{name}, {} clients", load.clients);
             let ratios = self.compare(clusters, &title, load, &Vec::from_iter(cases))?;
-            for ((partitions, goal), ratio) in goals.iter().zip(&ratios[1..]) {
+            for (partitions, ratio) in counts.iter().zip(&ratios[1..]) {
                 let what = format!("{partitions} partitions ÷ 1: {title}");
-                self.results.judge(&what, AtLeast(*goal), *ratio);
+                self.results.add_ratio(&what, *ratio);
             }
         }
         Ok(())
@@ -228,13 +229,15 @@ impl Benchmark<'_> {
         self.results.add_figure("a cache line moves to another core, ns", transfer_ns);
         let workers = Some((self.workers / 3).max(2));
         let setup = Setup::Squall { nodes: 3, partitions: self.partitions.max(3), workers };
-        let cluster = &mut self.start(&[setup])?.pop().context("kvserver")?;
+        let (_, cluster) = &mut self.start(&[setup])?.pop().context("kvserver")?;
+        let (programs, seconds) = (&self.session.programs, self.session.arguments.seconds());
         // Both join a bundle. A write also borrows a session, and returns it.
         for (name, load, partition_locks) in [("reads", READ, 1.0), ("writes", WRITE, 3.0)] {
             progress(&format!("shared memory: {name}"));
             let before = Counts::read(cluster)?;
             let load = Load { clients: 256, ..load };
-            let cpu_us = cluster.load(self.session, &load, Route::ClusterPort)?.server_cpu_us;
+            let cpu_us =
+                cluster.measure(programs, load, Route::ClusterPort, seconds)?.server_cpu_us;
             let counts = [before, Counts::read(cluster)?];
             let observed = Observed { load: name, counts, cpu_us, partition_locks };
             self.results.shared.extend(observed.costs(transfer_ns));
@@ -246,24 +249,24 @@ impl Benchmark<'_> {
         let clusters = self.start(&[UNSPLIT, Setup::three_nodes(IDLE_PARTITIONS)])?;
         progress("idle nodes");
         thread::sleep(REST);
-        let cpu_times = || clusters.iter().map(Cluster::cpu_time).collect::<Result<Vec<_>>>();
+        let cpu_times = || clusters.iter().map(|(_, it)| it.cpu_time()).collect::<Result<Vec<_>>>();
         let (before, started) = (cpu_times()?, Instant::now());
         thread::sleep(REST);
         let (after, elapsed) = (cpu_times()?, started.elapsed());
         let mut figures = Vec::new();
         for (index, replicas) in ["1 replica", "64 replicas"].into_iter().enumerate() {
-            let Cluster { store, .. } = &clusters[index];
+            let (_, cluster) = &clusters[index];
             let share = (after[index] - before[index]).div_duration_f64(elapsed);
-            let percent = 100.0 * share / store.node_count() as f64;
-            let mib = resident_bytes_of(store)? as f64 / f64::from(1 << 20);
+            let percent = 100.0 * share / cluster.nodes().len() as f64;
+            let mib = cluster.resident_bytes()? as f64 / f64::from(1 << 20);
             figures.push([
                 self.results.add_figure(&format!("idle node, {replicas}: % of a core"), percent),
                 self.results.add_figure(&format!("idle node, {replicas}: memory, MiB"), mib),
             ]);
         }
-        for (index, (what, goal)) in [("CPU time", 16.0), ("memory", 3.0)].into_iter().enumerate() {
+        for (index, what) in ["CPU time", "memory"].into_iter().enumerate() {
             let ratio = figures[1][index].ratio_to(&figures[0][index], |value| *value);
-            self.results.judge(&format!("idle node, 64 replicas ÷ 1: {what}"), AtMost(goal), ratio);
+            self.results.add_ratio(&format!("idle node, 64 replicas ÷ 1: {what}"), ratio);
         }
         Ok(())
     }
@@ -272,11 +275,11 @@ impl Benchmark<'_> {
     fn failover(&mut self) -> Result<Option<f64>> {
         let session = self.session;
         let mut clusters = self.start(&[UNSPLIT, Setup::three_nodes(16)])?;
-        let label = |cluster: &Cluster| format!("kill -9, {}: longest write, ms", cluster.setup);
+        let label = |(setup, _): &(Setup, _)| format!("kill -9, {setup}: longest write, ms");
         let labels = Vec::from_iter(clusters.iter().map(label));
         let waits = alternate("failover", labels.into_iter(), 1..=session.long_rounds(), |index| {
-            let cluster = &mut clusters[index];
-            cluster.wait_for_leaders(session)?;
+            let (_, cluster) = &mut clusters[index];
+            cluster.wait_for_leaders()?;
             let leader = cluster.store.leader()?;
             let others = cluster.nodes().filter(|node| *node != leader);
             let addresses = &Vec::from_iter(others.map(|node| cluster.store.address(node)));
@@ -289,13 +292,14 @@ impl Benchmark<'_> {
                 Ok(())
             });
             cluster.store.start_node(leader)?;
-            let has_rejoined = || cluster.store.call(leader, &["SET", "restarted", "1"]).is_ok();
-            session.wait_until("the restarted node", has_rejoined)?;
+            cluster.wait_until("the restarted node", |cluster| {
+                Ok(cluster.store.call(leader, &["SET", "restarted", "1"]).is_ok())
+            })?;
             written?.0.percentile_ms(1.0).map(Some)
         });
-        session.check_stop()?;
+        check_stop()?;
         let what = "time without writes after kill -9, 16 partitions ÷ 1";
-        self.results.judge(what, AtMost(1.5), waits[1].ratio_to(&waits[0], |wait| *wait));
+        self.results.add_ratio(what, waits[1].ratio_to(&waits[0], |wait| *wait));
         let unsplit_ms = waits[0].summary(|wait| *wait).map(|summary| summary.median);
         self.results.figures.extend(waits);
         Ok(unsplit_ms)
@@ -305,12 +309,12 @@ impl Benchmark<'_> {
     fn split(&mut self, failover_ms: Option<f64>) -> Result<()> {
         let keys = if self.session.arguments.quick { 50_000 } else { 1_000_000 };
         let title = format!("split of {} keys", grouped(&keys.to_string()));
-        let cluster = &mut self.start(&[UNSPLIT])?.pop().context("kvserver")?;
+        let (_, cluster) = &mut self.start(&[UNSPLIT])?.pop().context("kvserver")?;
         progress(&format!("{title}: writing keys"));
-        cluster.fill(self.session, keys, WRITE.value_bytes)?;
+        cluster.fill(&self.session.programs, Load { keys, ..WRITE })?;
         cluster.split(1, 1)?;
         progress(&title);
-        let addresses = &Vec::from_iter(cluster.nodes().map(|node| cluster.store.address(node)));
+        let addresses = &cluster.addresses();
         let writers = |database, keys| Writers { database, ..Writers::new(addresses, 6, keys) };
         let (divided, (other, (started, took))) = writers(0, keys).during(|| {
             writers(1, WRITE.keys).during(|| {
@@ -332,11 +336,10 @@ impl Benchmark<'_> {
         ] {
             self.results.add_figure(&format!("{title}: {what}"), value);
         }
-        let once = |ratio: f64| Summary { median: ratio, min: ratio, max: ratio };
-        let ratio = failover_ms.map(|failover_ms| once(pause_ms / failover_ms));
-        self.results.judge(&format!("{title}: longest write ÷ failover"), AtMost(0.25), ratio);
+        let pause = failover_ms.and_then(|failover_ms| ratio(&[pause_ms], &[failover_ms]));
+        self.results.add_ratio(&format!("{title}: longest write ÷ failover"), pause);
         let what = format!("{title}: p99 of another partition ÷ before");
-        self.results.judge(&what, AtMost(2.0), Some(once(meanwhile_ms / before_ms)));
+        self.results.add_ratio(&what, ratio(&[meanwhile_ms], &[before_ms]));
         Ok(())
     }
 }

@@ -1,15 +1,15 @@
 //! The experiment of `store_bench --placement`: grows a cluster, moves replicas and kills a leader,
 //! all while clients write. It changes the cluster with `kvctl`, as an operator does.
 
-use super::cluster::{Cluster, Setup};
-use super::results::Goal::AtMost;
 use super::results::Results;
+use super::setup::Setup;
 use super::writers::{Writers, Writes};
-use crate::figures::summarize;
+use crate::cluster::{Cluster, Load, Partition, WRITE};
+use crate::figures::{ratio_to_figure, summarize};
 use crate::report::progress;
 use crate::store::session::Session;
+use crate::wait::check_stop;
 use anyhow::{Context, Result, ensure};
-use serde::Deserialize;
 use squall_api::partitions::{NodeView, Overview, key_slot};
 use squall_perf::servers::Options;
 use std::net::SocketAddr;
@@ -32,27 +32,11 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(250);
 const MIB: f64 = (1 << 20) as f64;
 
-/// A row of `kvctl partition list`.
-#[derive(Deserialize)]
-struct Partition {
-    #[serde(rename = "partition")]
-    group: u8,
-    databases: Vec<u8>,
-    first_slot: u16,
-    last_slot: u16,
-    leader: Option<u64>,
-    voters: Vec<u64>,
-    responding: Vec<u64>,
-    bytes: u64,
-}
-
-impl Partition {
-    /// Returns a hash tag whose keys are in this partition.
-    fn tag(&self) -> String {
-        let slots = self.first_slot..=self.last_slot;
-        let mut tags = (0..u32::MAX).map(|number| format!("{{{number}}}"));
-        tags.find(|tag| slots.contains(&key_slot(tag.as_bytes()))).expect("each slot has a tag")
-    }
+/// Returns a hash tag whose keys are in this partition.
+fn tag_of(partition: &Partition) -> String {
+    let slots = partition.first_slot..=partition.last_slot;
+    let mut tags = (0..u32::MAX).map(|number| format!("{{{number}}}"));
+    tags.find(|tag| slots.contains(&key_slot(tag.as_bytes()))).expect("each slot has a tag")
 }
 
 /// The replica that a move takes.
@@ -72,21 +56,21 @@ struct Move {
     baseline_p99_ms: f64,
 }
 
-struct Experiment<'a> {
-    session: &'a Session<'a>,
+struct Experiment {
     cluster: Cluster,
 }
 
 pub fn run(session: &Session, results: &mut Results) -> Result<()> {
     let (_, program) = session.available.first().context("kvserver")?;
     progress("starting the servers");
-    let mut cluster = Cluster::start(session, Setup::three_nodes(PARTITIONS), program)?;
+    let mut cluster = Setup::three_nodes(PARTITIONS).start(program, &session.arguments.disk)?;
     progress("writing keys");
-    cluster.fill(session, if session.arguments.quick { QUICK_KEYS } else { KEYS }, VALUE_BYTES)?;
-    let mut experiment = Experiment { session, cluster };
+    let keys = if session.arguments.quick { QUICK_KEYS } else { KEYS };
+    cluster.fill(&session.programs, Load { keys, value_bytes: VALUE_BYTES, ..WRITE })?;
+    let mut experiment = Experiment { cluster };
     experiment.grow(results).context("growth")?;
 
-    experiment.cluster.kvctl("balance pause")?;
+    experiment.cluster.kvctl(&["balance", "pause"])?;
     let (mut of_leader, mut of_follower) = (Vec::new(), Vec::new());
     for round in 1..=session.arguments.rounds() {
         progress(&format!("moves: round {round} of {}", session.arguments.rounds()));
@@ -113,29 +97,29 @@ fn add_moves(results: &mut Results, title: &str, moves: &[Move], failover_ms: f6
     let meanwhile = add("p99 of another partition meanwhile, ms", |one| one.other_p99_ms);
     let baseline = add("p99 of another partition without a move, ms", |one| one.baseline_p99_ms);
     let what = format!("{title}: longest write ÷ failover");
-    results.judge(&what, AtMost(0.25), longest.summary(|ms| ms / failover_ms));
+    results.add_ratio(&what, ratio_to_figure(&longest.rounds, failover_ms));
     let what = format!("{title}: p99 of another partition ÷ without a move");
-    results.judge(&what, AtMost(2.0), meanwhile.ratio_to(&baseline, |ms| *ms));
+    results.add_ratio(&what, meanwhile.ratio_to(&baseline, |ms| *ms));
 }
 
-impl Experiment<'_> {
+impl Experiment {
     /// Adds nodes, and waits until the balancer has nothing left to do.
     fn grow(&mut self, results: &mut Results) -> Result<()> {
         progress("growth");
-        self.cluster.kvctl("balance wait")?;
-        let (before, addresses) = (self.nodes()?, self.addresses());
+        self.cluster.kvctl(&["balance", "wait"])?;
+        let (before, addresses) = (self.nodes()?, self.cluster.addresses());
         let options = Options { is_cluster: true, ..Options::default() };
         let added = (0..ADDED_NODES).map(|_| self.cluster.store.start_joining_node(&options));
         let added = added.collect::<Result<Vec<_>>>()?;
         let (writes, window) = writers(&addresses, "growth:").during(|| {
             Window::of(|| {
                 for number in added {
-                    self.cluster.kvctl(&format!("member add {}", number + 1))?;
+                    self.cluster.kvctl(&["member", "add", &(number + 1).to_string()])?;
                 }
-                self.cluster.kvctl("balance wait").map(drop)
+                self.cluster.kvctl(&["balance", "wait"]).map(drop)
             })
         })?;
-        self.session.check_stop()?;
+        check_stop()?;
         let after = self.nodes()?;
 
         let most_mib = |nodes: &[NodeView]| {
@@ -146,15 +130,15 @@ impl Experiment<'_> {
         results.add_figure("growth: duration, s", window.length.as_secs_f64());
         results.add_figure("growth: longest write, ms", window.percentile_ms(writes, 1.0)?);
         let what = "most data on a node, 6 nodes ÷ 3";
-        results.judge(what, AtMost(0.6), new.ratio_to(&old, |mib| *mib));
+        results.add_ratio(what, new.ratio_to(&old, |mib| *mib));
         let led = summarize(&Vec::from_iter(after.iter().map(|node| node.leaders as f64)));
         let difference = led.and_then(|led| summarize(&[led.max - led.min]));
-        results.judge("leaders on a node of 6, most less fewest", AtMost(1.0), difference);
+        results.add_ratio("leaders on a node of 6, most less fewest", difference);
         Ok(())
     }
 
     /// Moves a replica of the first partition to the next node that has none.
-    fn move_replica(&self, role: Role) -> Result<Move> {
+    fn move_replica(&mut self, role: Role) -> Result<Move> {
         let (moved, others) = self.healthy_partitions()?;
         let leader = moved.leader.context("the partition has no leader")?;
         let from = match role {
@@ -168,8 +152,8 @@ impl Experiment<'_> {
             other.voters.iter().filter(|id| [leader, from, to].contains(id)).count()
         };
         let other = others.iter().max_by_key(shared_nodes).filter(|other| shared_nodes(other) > 0);
-        let tags = [&moved, other.context("no partition shares a node")?].map(Partition::tag);
-        let addresses = self.addresses();
+        let tags = [&moved, other.context("no partition shares a node")?].map(tag_of);
+        let addresses = self.cluster.addresses();
         let [own_load, other_load] = tags.each_ref().map(|tag| writers(&addresses, tag));
 
         // The deletion ends a move. `--wait` can return before it, and its polls add load.
@@ -177,8 +161,8 @@ impl Experiment<'_> {
         ensure!(files.is_dir(), "there is no folder {}", files.display());
         let command = format!("partition move {} --from={from} --to={to}", moved.group);
         let run_move = || {
-            self.cluster.kvctl(&command)?;
-            self.session.wait_until(&command, || !files.exists()).map(drop)
+            self.cluster.kvctl(&Vec::from_iter(command.split(' ')))?;
+            self.cluster.wait_until(&command, |_| Ok(!files.exists())).map(drop)
         };
         let (own, (other, window)) =
             own_load.during(|| other_load.during(|| Window::of(run_move)))?;
@@ -197,9 +181,9 @@ impl Experiment<'_> {
     fn fail_over(&mut self) -> Result<f64> {
         let (partition, _) = self.healthy_partitions()?;
         let leader = partition.leader.context("the partition has no leader")? as usize - 1;
-        let mut addresses = self.addresses();
+        let mut addresses = self.cluster.addresses();
         addresses.remove(leader);
-        let (writes, window) = writers(&addresses, &partition.tag()).during(|| {
+        let (writes, window) = writers(&addresses, &tag_of(&partition)).during(|| {
             Window::of(|| {
                 self.cluster.store.kill_node(leader);
                 // Each client then has a write, whose reply it waits for.
@@ -212,32 +196,20 @@ impl Experiment<'_> {
     }
 
     /// Returns the first partition of database 0 and the others, once all replicas respond.
-    fn healthy_partitions(&self) -> Result<(Partition, Vec<Partition>)> {
+    fn healthy_partitions(&mut self) -> Result<(Partition, Vec<Partition>)> {
         let is_healthy = |one: &Partition| {
             one.leader.is_some() && one.voters.iter().all(|id| one.responding.contains(id))
         };
-        self.session.wait_until("all replicas to respond", || {
+        self.cluster.wait_until("all replicas to respond", |cluster| {
             thread::sleep(POLL);
-            self.partitions().is_ok_and(|all| all.iter().all(is_healthy))
+            Ok(cluster.partitions().is_ok_and(|all| all.iter().all(is_healthy)))
         })?;
-        let mut all = self.partitions()?.into_iter().filter(|one| one.databases == [0]);
+        let mut all = self.cluster.partitions()?.into_iter().filter(|one| one.databases == [0]);
         Ok((all.next().context("database 0 has no partition")?, all.collect()))
     }
 
-    fn partitions(&self) -> Result<Vec<Partition>> {
-        #[derive(Deserialize)]
-        struct List {
-            partitions: Vec<Partition>,
-        }
-        Ok(serde_json::from_slice::<List>(&self.cluster.kvctl("partition list")?)?.partitions)
-    }
-
-    fn nodes(&self) -> Result<Vec<NodeView>> {
-        Ok(serde_json::from_slice::<Overview>(&self.cluster.kvctl("node list")?)?.nodes)
-    }
-
-    fn addresses(&self) -> Vec<SocketAddr> {
-        self.cluster.nodes().map(|node| self.cluster.store.address(node)).collect()
+    fn nodes(&mut self) -> Result<Vec<NodeView>> {
+        Ok(serde_json::from_value::<Overview>(self.cluster.kvctl(&["node", "list"])?)?.nodes)
     }
 }
 

@@ -1,22 +1,17 @@
 //! What the benchmark of partitions has measured: its tables, and its JSON form.
 
 use super::sharing::Shared;
-use crate::figures::{Rounds, Summary};
+use crate::compat;
+use crate::figures::{Ratio, Rounds, Summary};
 use crate::load::store::StoreFigures;
 use crate::page::Table;
 use crate::report::{grouped, number};
-use crate::store::results::{Verdict, entry, load_entry};
+use crate::store::results::{entry, load_entry};
 use serde_json::{Value, json};
-
-#[derive(Clone, Copy)]
-pub enum Goal {
-    AtLeast(f64),
-    AtMost(f64),
-}
 
 #[derive(Default)]
 pub struct Results {
-    pub verdicts: Vec<Verdict>,
+    pub ratios: Vec<Ratio>,
     /// Each load with its contenders. The first is the baseline.
     pub rates: Vec<(String, Vec<Rounds<StoreFigures>>)>,
     /// Each label names its unit.
@@ -37,35 +32,12 @@ impl Results {
     }
 
     /// Adds a ratio, unless one of its sides is missing.
-    pub fn judge(&mut self, what: &str, goal: Goal, measured: Option<Summary>) {
-        let Some(measured) = measured else { return };
-        let (target, limit, met) = match goal {
-            Goal::AtLeast(limit) => (format!("≥ {limit}"), limit, measured.median >= limit),
-            Goal::AtMost(limit) => (format!("≤ {limit}"), limit, measured.median <= limit),
-        };
-        self.verdicts.push(Verdict { what: what.into(), target, limit, measured, met });
+    pub fn add_ratio(&mut self, what: &str, measured: Option<Summary>) {
+        self.ratios.extend(Ratio::new(what, measured));
     }
 
-    /// Returns the ratios without their goals, for `perf/placement.md`.
-    pub fn ratios(&self) -> Table {
-        let row = |Verdict { what, measured, .. }: &Verdict| {
-            vec![what.clone(), number(measured.median), measured.range()]
-        };
-        Table::new(&["comparison", "median", "min-max"], self.verdicts.iter().map(row))
-    }
-
-    /// Returns the tables of `perf/partitions.md`. `perf/placement.md` has the third.
+    /// Returns the tables of `perf/partitions.md`. `perf/placement.md` has the first and the third.
     pub fn tables(&self) -> [Table; 4] {
-        let verdict = |Verdict { what, target, measured, met, .. }: &Verdict| {
-            let met = if *met { "met" } else { "missed" };
-            vec![
-                what.clone(),
-                number(measured.median),
-                measured.range(),
-                target.clone(),
-                met.into(),
-            ]
-        };
         let rates = self.rates.iter().flat_map(|(title, all)| rate_rows(title, all));
         let figures = self.figures.iter().map(|figure| figure.row(|value| *value));
         let shared = |cost: &Shared| {
@@ -74,10 +46,7 @@ impl Results {
             vec![what, number(cost.transfers), number(100.0 * cost.share), cores]
         };
         [
-            Table::new(
-                &["ratio", "median", "min-max", "goal", ""],
-                self.verdicts.iter().map(verdict),
-            ),
+            Ratio::table(&self.ratios),
             Table::new(&["load and servers", "requests/s", "÷ first", "p99, ms", "CPU µs"], rates),
             Table::new(&["figure", "median", "min-max"], figures),
             Table::new(
@@ -97,7 +66,8 @@ impl Results {
         let mut experiments = Vec::from_iter(self.rates.iter().map(load));
         experiments.push(json!({ "key": "figures", "entries": figures }));
         record["experiments"] = experiments.into();
-        record["targets"] = json!(self.verdicts);
+        record["ratios"] = json!(self.ratios);
+        record["targets"] = compat::partition_targets(&self.ratios);
         record["shared"] = json!(self.shared);
     }
 }

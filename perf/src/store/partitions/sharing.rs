@@ -3,12 +3,9 @@
 //! A cache line serves one core at a time. If a request spends the share `s` of its CPU time on
 //! moving a line, `1 / s` cores keep that line busy. `perf/partitions.md` explains each row.
 
-use super::cluster::Cluster;
-use crate::program::pin_this_thread;
-use crate::store::contender::info_of;
+use crate::cluster::Cluster;
+use crate::program::{allowed_cpus, pin_this_thread};
 use anyhow::{Context, Result};
-use nix::sched::{CpuSet, sched_getaffinity};
-use nix::unistd::Pid;
 use serde::Serialize;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -57,7 +54,7 @@ impl Counts {
             let sum = pages.iter().map(value).sum::<Option<f64>>();
             sum.with_context(|| format!("a node lacks the metric {prefix}"))
         };
-        let slow = |node| info_of(&cluster.store, node, "slowlog_commands_count");
+        let slow = |node| cluster.info(node, "slowlog_commands_count");
         Ok(Self {
             requests: total("redis_commands")?,
             // A frame counts itself and its bytes, and at most one write.
@@ -107,8 +104,7 @@ impl Observed {
 /// counter. Returns the highest median among the first core's partners, because two processors
 /// may be threads of one core. Returns `None` with a single processor.
 pub fn transfer_ns() -> Result<Option<f64>> {
-    let allowed = sched_getaffinity(Pid::from_raw(0))?;
-    let mut cpus = (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true));
+    let mut cpus = allowed_cpus().into_iter();
     let first = cpus.next().context("no processor is allowed")?;
     Ok(cpus.map(|other| transfer_ns_between([first, other])).reduce(f64::max))
 }
@@ -117,7 +113,7 @@ fn transfer_ns_between(cpus: [usize; 2]) -> f64 {
     let turn = &AtomicU64::new(0);
     let take_turns = |own: usize| {
         // Unpinned it still measures some pair. Giving up would leave the other thread spinning.
-        let _ = pin_this_thread(cpus[own]);
+        let _ = pin_this_thread(&[cpus[own]]);
         let sample = |number: u64| {
             let started = Instant::now();
             let turns = number * TRANSFERS_PER_SAMPLE..(number + 1) * TRANSFERS_PER_SAMPLE;
