@@ -168,7 +168,7 @@ pub(crate) fn start(arguments: Arguments) -> anyhow::Result<ExitCode> {
         println!(
             "wait for a connection: {waited_ms:.2} ms on average, {waited_ms_max:.2} ms at most"
         );
-        println!("connections made: {made}; broken ones met and replaced: {}", tally.broken);
+        println!("connections made: {made}; broken ones replaced: {}", tally.broken);
         println!("wrong answers: {}, failed: {}", tally.wrong, tally.failed);
     }
     let is_right = tally.answered == expected && tally.wrong == 0 && tally.failed == 0;
