@@ -228,7 +228,7 @@ bench-placement: bin/store_bench
 
 # Measures the archive and a standby site, and renews the tables of perf/backups.md.
 bench-backups: bin/kvserver bin/kvctl bin/squall-bench
-	perf/backups/benchmark.py --renew perf/backups.md $(BENCH)
+	bin/squall-bench backups_bench --renew perf/backups.md $(BENCH)
 
 # Compares instruction counts with the recorded ones. Needs valgrind; takes 40 s.
 # `make instructions BENCH=--renew` records them.
