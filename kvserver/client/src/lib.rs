@@ -15,15 +15,23 @@
 //! | `fibers` | yes | Background tasks run as fibers. Links the libc hooks, for Linux with glibc. |
 //! | `load-generator` | yes | The module `load_generator`. |
 //! | `storage` | yes | `ClusterConfig::adopt_stored_id`. Links Raft and the libc hooks. |
-//! | `kvctl` | no | The code of the program `kvctl`. |
+//! | `tools` | no | What the programs `kvserver` and `kvctl` share. |
+//! | `kvctl` | no | `kvctl::main`, the whole program `kvctl` as a function. |
 //!
 //! With `default-features = false` all clients work the same, and their background tasks are
 //! threads. The program then has neither Squall's runtime nor Raft, and can be built for musl.
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "kvctl")]
+extern crate self as squall_client;
+
 pub mod admin_client;
 mod cache;
+// A link to the sources of the `kvctl` executable, for the released `kvctl::main`. No build of this
+// repository's programs enables it, so that the server does not wait for that code.
+#[cfg(feature = "kvctl")]
+mod cli;
 mod compat;
 pub mod config;
 mod connector;
@@ -33,15 +41,17 @@ pub mod execute;
 pub mod http;
 mod id_supply;
 pub mod kv_client;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 pub mod kvctl;
 pub mod latency;
 #[cfg(feature = "load-generator")]
 pub mod load_generator;
-mod reply_text;
-mod resp_client;
+#[doc(hidden)]
+pub mod reply_text;
+#[doc(hidden)]
+pub mod resp_client;
 mod runtime;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 #[doc(hidden)]
 pub mod signals;
 

@@ -2,12 +2,12 @@
 
 use squall_resp::Reply;
 
-pub(crate) fn quoted(bytes: &[u8]) -> String {
+pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }
 
 /// Formats a reply as `redis-cli` does.
-pub(crate) fn reply_text(reply: &Reply) -> String {
+pub fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Status(text) => text.to_string(),
         Reply::Error(text) => format!("(error) {text}"),

@@ -75,7 +75,7 @@ impl RespClient {
     }
 }
 
-pub(crate) fn open_stream(
+pub fn open_stream(
     address: SocketAddr,
     tls: Option<&Tls>,
     timeout: Duration,
@@ -89,7 +89,7 @@ pub(crate) fn open_stream(
     Ok(stream)
 }
 
-pub(crate) fn encode_command(command: &[&[u8]], out: &mut Vec<u8>) {
+pub fn encode_command(command: &[&[u8]], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
     for argument in command {
         out.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
@@ -103,7 +103,7 @@ pub(crate) fn receive_reply(input: &mut impl BufRead) -> io::Result<Reply> {
     receive_frame(input).map(Reply::from)
 }
 
-pub(crate) fn receive_frame(input: &mut impl BufRead) -> io::Result<Frame> {
+pub fn receive_frame(input: &mut impl BufRead) -> io::Result<Frame> {
     match StreamReader::new(input).read_reply(REPLY_BYTES_MAX) {
         Ok(frame) => Ok(frame),
         Err(ReadError::Ended) => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -33,7 +33,8 @@ pub fn remove_new_on_stop(dirs: impl Iterator<Item = PathBuf>) -> io::Result<()>
 }
 
 /// Makes the first of `signals`, which may have arrived already, remove `dirs` and end the process.
-pub(crate) fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<()> {
+#[doc(hidden)]
+pub fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<()> {
     let wait = move || {
         signals.forever().next();
         for dir in dirs {

@@ -43,8 +43,9 @@ impl AdminClient {
     }
 
     /// Makes every member forget one archive, or all. Returns each member's forgotten locations.
-    #[cfg(feature = "kvctl")]
-    pub(crate) fn forget_archives(
+    #[cfg(feature = "tools")]
+    #[doc(hidden)]
+    pub fn forget_archives(
         &mut self,
         location: Option<String>,
     ) -> Result<BTreeMap<u64, Result<Vec<String>, RpcError>>, super::AdminError> {

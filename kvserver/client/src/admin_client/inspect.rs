@@ -9,7 +9,8 @@ use super::AdminClient;
 
 impl AdminClient {
     /// Sends `request` to every member, or to the configured nodes if none lists the members.
-    pub(crate) fn inspect<R: DeserializeOwned + Send + 'static>(
+    #[doc(hidden)]
+    pub fn inspect<R: DeserializeOwned + Send + 'static>(
         &mut self,
         request: &InspectRequest,
     ) -> BTreeMap<u64, Result<R, InspectError>> {

@@ -1,19 +1,19 @@
 //! The admin client: membership changes, leadership transfer, compaction and backups.
 
 mod archives;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 mod inspect;
 mod layout;
 mod members;
 mod nodes;
 mod partition_members;
 mod partitions;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 mod seats;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 mod sites;
 mod snapshots;
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 mod source;
 
 use std::io;
@@ -25,10 +25,11 @@ use crate::config::{ClusterConfig, MemberAddress};
 use crate::runtime::Rounded;
 pub use members::MemberInfo;
 use nodes::Nodes;
-#[cfg(feature = "kvctl")]
-pub(crate) use seats::Seats;
+#[cfg(feature = "tools")]
+#[doc(hidden)]
+pub use seats::Seats;
 pub use snapshots::{BackupProgress, Compaction};
-#[cfg(feature = "kvctl")]
+#[cfg(feature = "tools")]
 #[doc(hidden)]
 pub use source::ClusterSource;
 

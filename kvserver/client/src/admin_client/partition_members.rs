@@ -17,7 +17,8 @@ impl AdminClient {
 
     /// Whether the cluster has partitions, according to `leader` or else to the first other node
     /// that responds.
-    pub(crate) fn is_split(&mut self, leader: Option<u64>) -> Result<bool, AdminError> {
+    #[doc(hidden)]
+    pub fn is_split(&mut self, leader: Option<u64>) -> Result<bool, AdminError> {
         match leader.map(|id| self.partition_report(id)) {
             Some(Ok(report)) => Ok(!report.map.splits.is_empty()),
             _ => self.any_node_knows_split(),

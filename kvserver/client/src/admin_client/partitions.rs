@@ -49,7 +49,8 @@ impl AdminClient {
     }
 
     /// Returns the report of the root's leader or, without one, that of any member.
-    pub(crate) fn root_report(&mut self) -> Option<NodeReport> {
+    #[doc(hidden)]
+    pub fn root_report(&mut self) -> Option<NodeReport> {
         let responses = self.request_reports(&self.nodes.ids()).ok()?;
         let mut reports = responses.into_iter().filter_map(|(_, response)| response.ok());
         let first = reports.find(|report| root_members(report).next().is_some())?;
@@ -85,7 +86,8 @@ impl AdminClient {
     }
 
     /// Returns whether the first node that responds knows of a split.
-    pub(crate) fn any_node_knows_split(&mut self) -> Result<bool, AdminError> {
+    #[doc(hidden)]
+    pub fn any_node_knows_split(&mut self) -> Result<bool, AdminError> {
         let mut failure = None;
         for (_, response) in self.request_reports(&self.nodes.ids())? {
             match response {

@@ -7,7 +7,8 @@ use squall_api::partitions::{NodeReport, Partition, Seat, SeatState};
 use super::AdminClient;
 
 /// The seats of each partition, without those whose data are still on their way.
-pub(crate) struct Seats(BTreeMap<u8, Vec<Seat>>);
+#[doc(hidden)]
+pub struct Seats(BTreeMap<u8, Vec<Seat>>);
 
 impl Seats {
     /// Returns `None` if every node has every partition.
@@ -42,7 +43,8 @@ impl Seats {
 
 impl AdminClient {
     /// Returns `None` if every node has every partition, or if no member responds.
-    pub(crate) fn seats(&mut self) -> Option<Seats> {
+    #[doc(hidden)]
+    pub fn seats(&mut self) -> Option<Seats> {
         Seats::of(&self.root_report()?)
     }
 }

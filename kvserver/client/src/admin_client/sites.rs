@@ -18,7 +18,8 @@ const NO_LEADER: &str = "no leader responds, and a switch needs both sites; if t
 
 impl AdminClient {
     /// Returns the leader's view. If no leader responds, it has the lags that the others report.
-    pub(crate) fn sites(&mut self) -> Result<SiteStatus, AdminError> {
+    #[doc(hidden)]
+    pub fn sites(&mut self) -> Result<SiteStatus, AdminError> {
         let started = Instant::now();
         let (sender, responses) = mpsc::channel();
         // In parallel: a whole site may be cut off.

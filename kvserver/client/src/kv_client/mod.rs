@@ -185,7 +185,8 @@ impl KvClient {
     }
 
     /// Executes commands that only read, and so need no session.
-    pub(crate) fn read_batch(
+    #[doc(hidden)]
+    pub fn read_batch(
         &self,
         commands: Vec<Vec<Bytes>>,
         trace: Option<NonZeroU64>,
@@ -196,7 +197,8 @@ impl KvClient {
     }
 
     /// Executes commands as one log entry, exactly once.
-    pub(crate) fn write_batch(
+    #[doc(hidden)]
+    pub fn write_batch(
         &self,
         commands: Vec<Vec<Bytes>>,
         trace: Option<NonZeroU64>,

@@ -23,7 +23,8 @@ pub use report::{Report, Second};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-pub(crate) const KEY_PREFIX: &str = "key:";
+#[doc(hidden)]
+pub const KEY_PREFIX: &str = "key:";
 
 /// The command that a request sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,7 +119,8 @@ pub fn run(load: Load, proceed: impl FnMut(Progress) -> bool) -> io::Result<Repo
 }
 
 /// Works like [`run`], on keys that begin with `prefix`.
-pub(crate) fn run_with_prefix(
+#[doc(hidden)]
+pub fn run_with_prefix(
     load: Load,
     prefix: &str,
     mut proceed: impl FnMut(Progress) -> bool,
@@ -159,7 +161,8 @@ pub(crate) fn run_with_prefix(
 }
 
 /// Returns the name of the key with this number.
-pub(crate) fn key(prefix: &str, number: u64) -> String {
+#[doc(hidden)]
+pub fn key(prefix: &str, number: u64) -> String {
     format!("{prefix}{number:010}")
 }
 

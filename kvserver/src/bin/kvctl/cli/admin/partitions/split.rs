@@ -1,0 +1,123 @@
+//! `kvctl database split`: has the cluster plan a split, and waits for its end.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use clap::Args;
+use squall_api::partitions::{NodeReport, PartitionMap, SplitRequest, Stage};
+use squall_client::AdminClient;
+
+use super::view::View;
+use crate::cli::Cluster;
+use crate::cli::output::Progress;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CONTINUES: &str = "the cluster continues the split by itself; see `kvctl partition list`";
+
+pub const HELP: &str = "\
+A partition is a shard with its own leader and replicas, and can use its own CPU core. Split when a
+node's only worker thread is busy, other cores are idle, and there are hundreds of clients. A split
+cannot be undone: partitions never merge.
+
+  kvctl database split 0 --into 8    divides database 0 by hash slot, like Redis Cluster. A command,
+                                     transaction or script then fails with CROSSSLOT unless all its
+                                     keys are in one slot. Keys with the same {tag} share a slot.
+  kvctl database split 3             moves all of database 3 into one partition of its own.
+
+Before the first split, every node has all data. Afterwards each partition has 3 replicas, so more
+nodes add capacity. The setting `replicas` or `kvctl database set` changes that number.
+
+Clients stay connected, and their requests pause for less than a second. It is safe to interrupt the
+command, and to repeat it. Afterwards restart the nodes one by one, so that they start more worker
+threads.";
+
+#[derive(Args)]
+pub struct Split {
+    /// The number of the database.
+    database: u8,
+    /// The number of partitions after the split: a multiple of the current number.
+    #[arg(long, value_name = "PARTITIONS", default_value_t = 1)]
+    into: usize,
+    /// Split even if clients have sent commands within the last day that would fail after the
+    /// split.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Split {
+    /// Returns the view after the split.
+    pub fn run(self, cluster: &Cluster) -> Result<View> {
+        let Self { database, into: count, force } = self;
+        let mut admin = cluster.admin();
+        let planned = admin.split(SplitRequest { database, count, force })?;
+        let progress = Progress::interruptible(cluster.format)?;
+        let view = wait(&mut admin, &planned, &progress, cluster.timeout)?;
+        let partitions = view.partitions().len();
+        if view.reports.values().all(|report| report.workers == 1) && partitions > 1 {
+            progress.warn(format_args!(
+                "the nodes have one worker thread each. To use more cores, restart them one by one"
+            ));
+        }
+        explain_replicas(&mut admin, database, &progress, cluster.timeout);
+        // The layout comes a moment after the first split.
+        Ok(admin.partition_reports().map_or(view, View::of))
+    }
+}
+
+/// Waits for the layout, and says so if it keeps the database on only some of the nodes.
+fn explain_replicas(admin: &mut AdminClient, database: u8, progress: &Progress, timeout: Duration) {
+    let started = Instant::now();
+    let overview = loop {
+        match admin.overview() {
+            Ok(overview) if overview.version > 0 => break overview,
+            _ if started.elapsed() >= timeout || progress.check_interrupted().is_err() => return,
+            _ => std::thread::sleep(POLL_INTERVAL),
+        }
+    };
+    let nodes = overview.nodes.iter().filter(|node| !node.is_standby).count();
+    if let Some(&replicas) = overview.replicas.get(usize::from(database))
+        && usize::from(replicas) < nodes
+    {
+        progress.warn(format_args!(
+            "the partitions of database {database} keep {replicas} replicas on the {nodes} nodes, \
+             so each node has only a part of the data. `kvctl database set --all --replicas N` \
+             changes the number"
+        ));
+    }
+}
+
+/// Waits until the splits of `planned` have ended, and their children have leaders. A large store
+/// takes long, so only the loss of the root's leader counts against `timeout`.
+fn wait(
+    admin: &mut AdminClient,
+    planned: &PartitionMap,
+    progress: &Progress,
+    timeout: Duration,
+) -> Result<View> {
+    let mut led_at = Instant::now();
+    loop {
+        let view = View::of(admin.partition_reports().unwrap_or_default());
+        let has_ended = planned
+            .splits
+            .iter()
+            .all(|split| view.map.stage_of(split.parent) == Some(Stage::Retired));
+        if has_ended && view.partitions().iter().all(|row| row.leader.is_some()) {
+            return Ok(view);
+        }
+        let leads_root = |(id, report): (&u64, &NodeReport)| {
+            report.replicas.first().is_some_and(|root| root.leader == Some(*id))
+        };
+        if !has_ended && view.reports.iter().any(leads_root) {
+            led_at = Instant::now();
+        } else if led_at.elapsed() >= timeout {
+            bail!("no leader responds. Once a majority of the nodes is running, {CONTINUES}");
+        }
+        let state = view
+            .split_in_progress()
+            .unwrap_or_else(|| "the partitions are electing their leaders".into());
+        if progress.show(format_args!("{state}")).is_err() {
+            bail!("interrupted; {CONTINUES}");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

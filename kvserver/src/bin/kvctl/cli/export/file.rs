@@ -1,0 +1,88 @@
+//! Writes the cluster's data as an RDB file, by way of a backup.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use squall_rdb::{Format, Reader};
+
+use crate::cli::Cluster;
+use crate::cli::admin::percent_received;
+use crate::cli::admin::staging::StagingDir;
+use crate::cli::output::Progress;
+
+pub struct ExportFile {
+    pub output: PathBuf,
+    /// Whether the expiries of hash fields are written for Valkey instead of Redis.
+    pub valkey: bool,
+}
+
+impl ExportFile {
+    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
+        let name = self.output.display();
+        self.write(cluster).with_context(|| format!("cannot export to {name}"))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn write(&self, cluster: &Cluster) -> Result<()> {
+        let staging = StagingDir::beside(&self.output)?;
+        let progress = &Progress::interruptible(cluster.format)?;
+        let backup_path = staging.path("backup");
+        let backup = cluster.server.save(&mut cluster.admin(), None, &backup_path, &mut |now| {
+            progress.show(format_args!("copying the state: {} %", percent_received(&now))).is_ok()
+        })?;
+
+        let rdb_path = staging.path("rdb");
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&rdb_path)?;
+        let mut out = BufWriter::new(ProgressWriter { file, bytes: 0, progress });
+        let format_if_fields_expire = if self.valkey { Format::Valkey9 } else { Format::Redis74 };
+        let (format, keys) =
+            cluster.server.export(&backup_path, format_if_fields_expire, &mut out)?;
+        out.flush()?;
+        let ProgressWriter { file, bytes, .. } = out.get_ref();
+        file.sync_all()?;
+        let version = Reader::new(File::open(&rdb_path)?)?.version();
+        staging.publish(&rdb_path)?;
+
+        let servers = match format {
+            _ if version != format.version() => "Redis 8.8 or later, because there are arrays",
+            Format::Redis70 => "Redis 7.0 or later, and Valkey",
+            Format::Redis74 => "Redis 7.4 or later, because hash fields expire",
+            Format::Valkey9 => "Valkey 9 or later, because hash fields expire",
+        };
+        progress.report(
+            json!({
+                "keys": keys,
+                "bytes": bytes,
+                "revision": backup.revision,
+                "rdb_version": version,
+            }),
+            format_args!("exported {keys} keys in {bytes} bytes, for {servers}"),
+        );
+        Ok(())
+    }
+}
+
+/// A file that shows how much is written to it. A write fails after an interruption.
+pub(super) struct ProgressWriter<'a> {
+    pub file: File,
+    pub bytes: usize,
+    pub progress: &'a Progress,
+}
+
+impl Write for ProgressWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.progress.show(format_args!("writing: {} MiB", self.bytes >> 20))?;
+        let written = self.file.write(bytes)?;
+        self.bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
