@@ -13,7 +13,7 @@ BENCHES = runtime_bench store_bench tier_bench micro_bench bench_threads bench_e
 	console install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
-BUILD = tools/build --workspace
+BUILD = tools/build --workspace --exclude squall-test-bins-by-name
 
 all:
 	@$(BUILD) --bin test_hook --bin test_iomanager
