@@ -36,7 +36,7 @@ impl Routes {
         let latest = |has: &dyn Fn(&Partition) -> bool| {
             *started.iter().rfind(|partition| has(partition)).expect("the root has everything")
         };
-        let ranges: [Vec<_>; _] = std::array::from_fn(|database| {
+        let ranges: [Vec<_>; DATABASES as usize] = std::array::from_fn(|database| {
             let bounds = started.iter().map(|partition| partition.scope.slots());
             let mut starts = Vec::from_iter(bounds.flat_map(|(first, last)| [first, last + 1]));
             starts.sort_unstable();
