@@ -58,14 +58,16 @@ test:
 test-long:
 	cargo test --workspace --tests -- --ignored --skip scenario:: --skip upgrade::million
 
-# A million keys that the commit RELEASED has written are upgraded and split under load.
-RELEASED = 52d8693
+# A million keys that each commit of RELEASED has written are upgraded and split under load.
+RELEASED = 52d8693 9930d50
 test-upgrade: bin/kvserver
-	mkdir -p target/$(RELEASED) && git archive $(RELEASED) | tar -x -C target/$(RELEASED)
-	cd target/$(RELEASED) && cargo build --release --bin kvserver
-	SQUALL_RELEASED=$(CURDIR)/target/$(RELEASED)/target/release/kvserver \
-	SQUALL_CURRENT=$(CURDIR)/bin/kvserver \
-		cargo test --workspace --test cluster -- --ignored --nocapture upgrade::million
+	set -e; for commit in $(RELEASED); do \
+		tree=$(CURDIR)/target/$$commit; \
+		mkdir -p $$tree; git archive $$commit | tar -x -C $$tree; \
+		(cd $$tree && cargo build --release --bin kvserver --target-dir target); \
+		SQUALL_RELEASED=$$tree/target/release/kvserver SQUALL_CURRENT=$(CURDIR)/bin/kvserver \
+			cargo test --workspace --test cluster -- --ignored --nocapture upgrade::million; \
+	done
 
 # The simulation's scenarios with debug assertions. `make scenarios` is faster, without them.
 test-scenarios:
@@ -93,7 +95,7 @@ FUZZ = 600
 fuzz:
 	fuzz/build --features server && fuzz/run $(FUZZ)
 
-# Compares the public API with the last release; see docs/crates.md.
+# Compares the public API with each release; see docs/crates.md.
 .PHONY: api-check
 api-check:
 	python3 -B compat/api/check.py

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that programs written against a release still compile with the working tree.
+"""Checks that programs written against the releases still compile with the working tree.
 
 1. cargo-semver-checks compares the API of every publishable crate, re-exports included.
 2. Fields, constants and functions must have the same types, and features must still exist.
@@ -24,8 +24,10 @@ from rustdoc import Api
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 WORK = ROOT / "target" / "api"
+CURRENT = WORK / "current"
 
-RELEASE = "52d8693"
+# The oldest first.
+RELEASES = ["52d8693", "9930d50"]
 # It must know the JSON format of the toolchain's rustdoc.
 SEMVER_CHECKS_VERSION = "0.51.0"
 # docs/crates.md calls these internal.
@@ -100,22 +102,18 @@ def program_compiles(release: Api, crates: list[str], tree: Path, work: Path) ->
     return subprocess.run(command, cwd=project, env=environment, check=False).returncode == 0
 
 
-def check(release: str) -> bool:
-    semver_checks = semver_checks_program()
+def check(release: str, new: Api, semver_checks: str) -> bool:
     command = ["git", "rev-parse", "--verify", "--short=7", f"{release}^{{commit}}"]
     commit = subprocess.check_output(command, cwd=ROOT, text=True).strip()
     old_work = WORK / commit
     old_tree = old_work / "source"
-    new_work = WORK / "current"
 
     step(f"reading the API of {commit}")
     extract(commit, old_tree)
     old = describe(old_tree, old_work)
-    step("reading the API of the working tree")
-    new = describe(ROOT, new_work)
 
     step(f"cargo-semver-checks, for {len(old.items)} paths")
-    passed = passes_semver_checks(semver_checks, old_work, new_work)
+    passed = passes_semver_checks(semver_checks, old_work, CURRENT)
 
     step("types and features")
     old_packages = rustdoc.publishable_packages(old_tree)
@@ -123,13 +121,15 @@ def check(release: str) -> bool:
     problems = [
         *rules.changed_types(old, new),
         *rules.missing_features(old_packages, new_packages),
-        *rules.rigid_types(old, new, new_packages.keys() - INTERNAL_CRATES),
     ]
+    # A type that any release has can no longer be marked, so only the last one tells what is new.
+    if commit not in RELEASES[:-1]:
+        problems += rules.rigid_types(old, new, new_packages.keys() - INTERNAL_CRATES)
     for problem in problems:
         print(problem)
 
     # The program is valid only if the release accepts it.
-    for name, tree, work in [(commit, old_tree, old_work), ("the working tree", ROOT, new_work)]:
+    for name, tree, work in [(commit, old_tree, old_work), ("the working tree", ROOT, CURRENT)]:
         step(f"compiling program.rs against {name}")
         passed &= program_compiles(old, list(old_packages), tree, work)
     return passed and not problems
@@ -139,18 +139,24 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("release", nargs="?", default=RELEASE, help=f"a commit; default {RELEASE}")
-    release = parser.parse_args().release
+    text = f"commits; default {' '.join(RELEASES)}"
+    parser.add_argument("releases", nargs="*", default=RELEASES, metavar="RELEASE", help=text)
+    releases = parser.parse_args().releases
     try:
-        is_compatible = check(release)
+        semver_checks = semver_checks_program()
+        step("reading the API of the working tree")
+        new = describe(ROOT, CURRENT)
+        results = {release: check(release, new, semver_checks) for release in releases}
     except (subprocess.CalledProcessError, OSError) as error:
         print(f"api-check: {error}", file=sys.stderr)
-        print(f"It needs a tree that builds, and {release} in git's history.", file=sys.stderr)
+        needed = " and ".join(releases)
+        print(f"It needs a tree that builds, and {needed} in git's history.", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
         return 130
-    print(f"{'compatible' if is_compatible else 'NOT compatible'} with {release}")
-    return 0 if is_compatible else 1
+    for release, is_compatible in results.items():
+        print(f"{'compatible' if is_compatible else 'NOT compatible'} with {release}")
+    return 0 if all(results.values()) else 1
 
 
 if __name__ == "__main__":

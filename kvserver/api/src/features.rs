@@ -8,7 +8,8 @@
 
 /// The highest level that this version supports.
 ///
-/// The last release has level 5. Until the next one, new features may join level 6.
+/// Level 6 is released (commit 9930d50), so it is closed. The next replicated feature raises this
+/// to 7, which further features may join until the next release.
 pub const LEVEL: u32 = 6;
 
 /// The level of releases without levels, and of a new cluster until its leader raises it.
