@@ -1,5 +1,6 @@
 //! Checks of the repository's own text.
 
+mod features;
 mod invariants;
 mod language;
 mod layers;
