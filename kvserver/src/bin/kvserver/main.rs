@@ -205,6 +205,9 @@ fn supervise(config: &ConfigFile, ids: &[u64], files: &Files) -> anyhow::Result<
             show(format!("        {}", further.join(", ")));
         }
     }
+    if cfg!(debug_assertions) {
+        show("this is a debug build; `cargo run --release` is several times faster".to_owned());
+    }
     show(format!("data in {data}, configuration in {}; Ctrl-C stops", files.config.display()));
     Ok(processes.supervise(ids, &files.config, &files.data, &sender, &events)?)
 }
