@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::harness::{Cluster, Ports, Reply, eventually, free_ports};
 
-const SETTINGS: &[&str] = &["password=secret", "leader_wait_timeout_ms=30000"];
+const SETTINGS: &[&str] = &["password=secret"];
 
 fn move_node(cluster: &mut Cluster, id: u64, host: &str) {
     let free = free_ports(3);

@@ -218,13 +218,6 @@ impl Restored {
     }
 }
 
-fn single_node(settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
-    cluster.start_all();
-    cluster.wait_for_all_features();
-    cluster
-}
-
 /// Writes a time as `--at` accepts it.
 fn time(unix_ms: u64) -> String {
     format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000)

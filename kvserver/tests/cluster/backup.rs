@@ -10,7 +10,6 @@ use crate::harness::{Cluster, Redis, Reply, eventually};
 
 const OLD_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const WRITERS: usize = 3;
 
 fn number(redis: &mut Redis, key: &str) -> u64 {
@@ -28,7 +27,7 @@ fn kvctl(cluster: &Cluster, code: i32, arguments: &[&str]) -> (String, String) {
 
 #[test]
 fn backup_under_load_is_consistent_and_restores() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, OLD_ID]);
+    let mut cluster = Cluster::start(&[OLD_ID]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     redis.call(&["SET", "lease", "held", "PX", "600000"]);
@@ -100,7 +99,7 @@ fn backup_under_load_is_consistent_and_restores() {
     );
     assert!(!cluster.data_dir().exists());
 
-    cluster.write_config("127.0.0.1", &[LONG_LEADER_WAIT, NEW_ID]);
+    cluster.write_config("127.0.0.1", &[NEW_ID]);
     kvctl(&cluster, 0, &["snapshot", "restore", path, "--data-dir", data]);
     for id in cluster.ids() {
         cluster.start_node(id);
@@ -145,7 +144,7 @@ fn backup_under_load_is_consistent_and_restores() {
 #[ignore = "long: `make test-long`"]
 fn log_is_compacted_on_request() {
     // An idle node compacts by itself once its log has an eighth of this limit.
-    let cluster = Cluster::start(&[LONG_LEADER_WAIT, "snapshot_log_bytes=2147483648"]);
+    let cluster = Cluster::start(&["snapshot_log_bytes=2147483648"]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     let value = "x".repeat(1 << 20);

@@ -43,13 +43,6 @@ fn stop_all(cluster: &mut Cluster) {
     }
 }
 
-fn start_all(cluster: &mut Cluster) {
-    for id in cluster.ids() {
-        cluster.start_node(id);
-    }
-    cluster.wait_for_leader();
-}
-
 #[test]
 fn invalid_configuration_is_refused_with_file_line_and_key() {
     let cluster = Cluster::prepare(&[]);
@@ -121,7 +114,7 @@ fn data_of_another_cluster_or_another_node_is_refused_and_left_alone() {
     swap();
     assert!(files_below(&cluster.data_dir()) == before, "the refusals changed files");
 
-    start_all(&mut cluster);
+    cluster.start_all();
     cluster.ids().into_iter().for_each(|id| check_keys(&cluster, id, 20));
 }
 

@@ -49,9 +49,7 @@ const SMALL_LIMITS: &[&str] = &["key_bytes_max=1024", "value_bytes_max=65536"];
 const LONG_LIST_LEN: i64 = 4000;
 
 fn single_node(settings: &[&str]) -> (Cluster, Redis) {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let cluster = Cluster::single_node(settings);
     let redis = cluster.redis(1);
     (cluster, redis)
 }
@@ -329,7 +327,7 @@ fn large_key_is_whole_or_absent_whatever_happens_halfway() {
 
 #[test]
 fn bring_back_outlasts_a_failover_and_wakes_a_blocked_client() {
-    let mut cluster = Cluster::start(&[SMALL_LIMITS, &["leader_wait_timeout_ms=30000"]].concat());
+    let mut cluster = Cluster::start(SMALL_LIMITS);
     cluster.wait_for_all_features();
     let mut redis = cluster.redis(1);
     Halfway::prepare(&cluster, &mut redis);

@@ -123,7 +123,7 @@ fn replies_that_are_too_long_for_a_bundle_and_a_session_arrive() {
 
 #[test]
 fn each_write_of_a_bundle_runs_once_through_a_failover() {
-    let mut cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::start(&[]);
     cluster.wait_for_all_features();
     let [leader, follower] = leader_and_follower(&cluster);
     let mut clients = connect(&cluster, follower);

@@ -47,7 +47,7 @@ fn check_lifetimes(redis: &mut Redis) {
 
 #[test]
 fn one_wrong_clock_is_outvoted_and_reported() {
-    let mut cluster = Cluster::prepare(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare(&[]);
     start_ahead(&mut cluster);
     (2..=3).for_each(|id| cluster.start_node(id));
     let mut redis = cluster.redis(2);
@@ -70,7 +70,7 @@ fn one_wrong_clock_is_outvoted_and_reported() {
 
 #[test]
 fn cluster_returns_from_the_future_with_its_lifetimes() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
     let switch = start_ahead(&mut cluster);
     assert_eq!(cluster.redis(1).call(&["SET", "hour", "x", "EX", "3600"]), Reply::ok());
     fs::remove_file(switch).unwrap();

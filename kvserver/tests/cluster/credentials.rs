@@ -12,12 +12,11 @@ use squall_kvserver::resp::RespClient;
 use crate::encryption::{has_openssl, make_certificates, settings};
 use crate::harness::{Cluster, Redis, TIMEOUT};
 
-const WAIT: &str = "leader_wait_timeout_ms=30000";
 /// A plain server does not respond to a TLS handshake, so the client must give up.
 const REFUSAL: Duration = Duration::from_millis(500);
 
 fn write(cluster: &Cluster, lines: &str) -> ClusterConfig {
-    cluster.write_config("127.0.0.1", &[WAIT, lines]);
+    cluster.write_config("127.0.0.1", &[lines]);
     cluster.config()
 }
 
@@ -141,7 +140,7 @@ fn password_changes() {
 #[test]
 fn transition_does_not_reach_the_record_of_the_default_user() {
     let mut cluster = Cluster::prepare(&[]);
-    cluster.write_config_of(1, &[WAIT, "password=a\nsecond_password=b\npassword_mode=prefer"]);
+    cluster.write_config_of(1, &["password=a\nsecond_password=b\npassword_mode=prefer"]);
     cluster.start_node(1);
     let mut redis = cluster.redis(1);
     assert!(redis.run("AUTH c").contains("WRONGPASS"));

@@ -8,8 +8,6 @@ use serde_json::Value;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually};
 
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
-
 /// Runs `kvctl wal … --json` on a node's files; returns its exit code and what it prints.
 fn wal(cluster: &Cluster, id: u64, command: &str, options: &[&str]) -> (Option<i32>, Value) {
     let dir = cluster.node_dir(id);
@@ -36,7 +34,7 @@ fn damage(cluster: &Cluster, id: u64) -> u64 {
 
 #[test]
 fn damaged_log_is_repaired_from_other_members() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let addresses: Vec<_> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
     let clients = Clients::start(&addresses);
     clients.wait_for_operations(300);
@@ -78,7 +76,7 @@ fn damaged_log_is_repaired_from_other_members() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn damaged_snapshot_is_repaired_from_other_members() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let leader = cluster.wait_for_leader();
     let victim = 1 + leader % 3;
     let mut redis = cluster.redis(leader);

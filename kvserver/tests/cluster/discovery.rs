@@ -18,8 +18,7 @@ impl Nodes {
         let mut cluster = Cluster::prepare(&[]);
         let sentinel_ports = free_ports(3);
         let cluster_ports = free_ports(3);
-        let mut lines = vec!["leader_wait_timeout_ms=30000".to_owned()];
-        lines.extend(settings.iter().map(|line| (*line).to_owned()));
+        let mut lines = Vec::from_iter(settings.iter().map(|line| (*line).to_owned()));
         for index in 0..3 {
             lines.push(format!("node{index}sentinelport={}", sentinel_ports[index]));
             lines.push(format!("node{index}clusterport={}", cluster_ports[index]));

@@ -63,7 +63,7 @@ fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
 
 #[test]
 fn supervisor_keeps_the_majority_when_one_node_cannot_run() {
-    let mut cluster = Cluster::start_supervised(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::start_supervised(&[]);
     cluster.wait_for_all_features();
     flip(&newest(&cluster, 2, "wal", "wal"), 100);
     cluster.kill_node(2);
@@ -75,8 +75,7 @@ fn supervisor_keeps_the_majority_when_one_node_cannot_run() {
 
 #[test]
 fn leader_replaces_a_rotten_snapshot_before_it_sends_it() {
-    let mut cluster =
-        Cluster::start(&["snapshot_log_bytes=1048576", "leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576"]);
     cluster.kill_node(3);
     for key in 0..40 {
         assert_eq!(

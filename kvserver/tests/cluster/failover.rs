@@ -5,8 +5,6 @@ use std::time::Duration;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, eventually};
 
-/// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 /// The target is 2 s. This bound only separates a slow machine from a stuck cluster.
 const RESUME_MAX: Duration = Duration::from_secs(10);
 
@@ -18,20 +16,16 @@ fn wait_until_writes_resume(load: &Load, nodes: &[u64]) {
     assert!(resumed < RESUME_MAX, "{resumed:?}");
 }
 
-fn others(cluster: &Cluster, id: u64) -> Vec<u64> {
-    cluster.ids().into_iter().filter(|other| *other != id).collect()
-}
-
 #[test]
 fn a_supervised_leader_that_is_killed_again_and_again_loses_nothing() {
-    let mut cluster = Cluster::start_supervised(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start_supervised(&[]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     for _ in 0..3 {
         let leader = cluster.wait_for_leader();
         let process = cluster.pid(leader);
         cluster.kill_node(leader);
-        wait_until_writes_resume(&load, &others(&cluster, leader));
+        wait_until_writes_resume(&load, &cluster.others(leader));
         eventually("the supervisor has started the node again", || {
             cluster.number(leader, "process_id").filter(|pid| *pid != process.as_raw() as u64)
         });
@@ -44,11 +38,11 @@ fn a_supervised_leader_that_is_killed_again_and_again_loses_nothing() {
 
 #[test]
 fn a_leader_that_stays_dead_is_replaced_and_catches_up_when_it_returns() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     let dead = cluster.wait_for_leader();
-    let survivors = others(&cluster, dead);
+    let survivors = cluster.others(dead);
     cluster.kill_node(dead);
     wait_until_writes_resume(&load, &survivors);
     load.wait_for_rounds(&survivors, 50);
@@ -67,5 +61,5 @@ fn a_leader_that_stays_dead_is_replaced_and_catches_up_when_it_returns() {
     let next = cluster.wait_for_leader();
     cluster.kill_node(next);
     cluster.wait_for_other_leader(next);
-    record.check(&cluster, &others(&cluster, next));
+    record.check(&cluster, &cluster.others(next));
 }

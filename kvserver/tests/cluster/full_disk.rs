@@ -9,7 +9,7 @@ use crate::harness::history::{Clients, REGISTERS};
 use crate::harness::{Cluster, Redis, Reply, eventually};
 
 /// A small log, so that snapshots come often and a small disk is enough.
-const SETTINGS: &[&str] = &["leader_wait_timeout_ms=30000", "snapshot_log_bytes=2097152"];
+const SETTINGS: &[&str] = &["snapshot_log_bytes=2097152"];
 const DISK_MIB: u64 = 24;
 const VALUE_BYTES: usize = 50_000;
 
@@ -214,16 +214,16 @@ fn follower_full_of_snapshots_recovers_when_the_data_shrink() {
 
 #[test]
 fn follower_full_of_log_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 700, true);
+    follower_recovers_when_the_data_shrink(&[], 700, true);
 }
 
 #[test]
 fn follower_with_the_rest_of_the_log_in_memory_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 520, false);
+    follower_recovers_when_the_data_shrink(&[], 520, false);
 }
 
 #[test]
 #[ignore = "long: `make test-long`"]
 fn follower_on_its_reserve_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 370, false);
+    follower_recovers_when_the_data_shrink(&[], 370, false);
 }

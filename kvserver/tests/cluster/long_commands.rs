@@ -6,7 +6,7 @@ use crate::harness::{Cluster, Reply, eventually};
 
 #[test]
 fn nodes_commit_and_elect_while_a_command_computes_on_all_of_them() {
-    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&[]);
     cluster.wait_for_all_features();
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
@@ -36,7 +36,7 @@ fn nodes_commit_and_elect_while_a_command_computes_on_all_of_them() {
 
 #[test]
 fn large_requests_pass_through_a_follower() {
-    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&[]);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);
     assert_eq!(redis.call(&["SET", "large", &"x".repeat(16 << 20)]), Reply::ok());
     let watch = std::iter::once("WATCH".to_owned()).chain((0..50_000).map(|key| key.to_string()));

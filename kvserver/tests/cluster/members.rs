@@ -8,8 +8,6 @@ use serde_json::Value;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually, free_ports};
 
-/// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const CLUSTER_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
 /// Runs `kvctl … --json`, which must succeed, and returns what it prints.
@@ -41,10 +39,10 @@ fn grow(cluster: &mut Cluster, id: u64) {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_write() {
-    let mut cluster = Cluster::prepare_to_grow(5, 1, &[LONG_LEADER_WAIT, CLUSTER_ID]);
+    let mut cluster = Cluster::prepare_to_grow(5, 1, &[CLUSTER_ID]);
     cluster.start_node(1);
     cluster.wait_for_leader();
-    cluster.write_config_of(5, &[LONG_LEADER_WAIT, CLUSTER_ID]);
+    cluster.write_config_of(5, &[CLUSTER_ID]);
     let redis = |cluster: &Cluster, ids: &[u64]| {
         ids.iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>()
     };
@@ -87,7 +85,7 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
     if cluster.wait_for_leader() != last {
         kvctl(&cluster, &["transfer", &last.to_string()]);
     }
-    cluster.write_config_of(last as usize - 1, &[LONG_LEADER_WAIT, CLUSTER_ID]);
+    cluster.write_config_of(last as usize - 1, &[CLUSTER_ID]);
     let written = cluster.kvctl(&["--timeout", "50", "put", "by", "an old file"]);
     assert!(written.status.success(), "{written:?}");
     println!("{} operations", clients.check());
@@ -95,7 +93,7 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
 
 #[test]
 fn wiped_node_is_rejected_and_rejoins_under_its_id() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, CLUSTER_ID]);
+    let mut cluster = Cluster::start(&[CLUSTER_ID]);
     let clients = Clients::start(
         &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
     );
@@ -133,7 +131,7 @@ fn wiped_node_is_rejected_and_rejoins_under_its_id() {
 
 #[test]
 fn leadership_transfers_leave_no_write_uncertain() {
-    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let cluster = Cluster::start(&[]);
     let clients = Clients::start(
         &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
     );
@@ -155,7 +153,7 @@ fn leadership_transfers_leave_no_write_uncertain() {
 
 #[test]
 fn stopping_leader_transfers_leadership() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let leader = cluster.wait_for_leader();
     // A leader has recent contact with its followers, so it has a transfer target.
     assert_eq!(cluster.stop_node(leader).code(), Some(0));
@@ -186,7 +184,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> String {
 
 #[test]
 fn removal_that_leaves_no_responding_majority_is_refused() {
-    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let cluster = Cluster::start(&[]);
     cluster.make_leader(1);
     cluster.wait_until_replicas_agree();
     // Its connections stay open, and the leader has just received its messages.
@@ -206,7 +204,7 @@ fn removal_that_leaves_no_responding_majority_is_refused() {
 
 #[test]
 fn forced_removal_completes_when_the_majority_returns() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     cluster.make_leader(1);
     cluster.kill_node(3);
     let message = refusal(&cluster, &["member", "remove", "2", "--force"]);

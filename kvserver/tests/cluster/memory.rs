@@ -5,9 +5,7 @@ use crate::harness::{Cluster, Redis, Reply, eventually};
 const LIMIT: &str = "memory_bytes_max=2000000";
 
 fn start_one(settings: &[&str]) -> (Cluster, Redis) {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let cluster = Cluster::single_node(settings);
     let redis = cluster.redis(1);
     (cluster, redis)
 }

@@ -59,14 +59,6 @@ call('SELECT', 15) call('SET', 'last', 'database')";
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('f', function() return 42 end)";
 const SMALL_LIMITS: &[&str] = &["value_bytes_max=65536"];
 
-/// Saves the time of two nodes, where replication does not matter.
-fn single_node(settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
-    cluster.start_all();
-    cluster.wait_for_all_features();
-    cluster
-}
-
 fn fill(server: &mut Redis) {
     assert_eq!(server.call(&["EVAL", FILL, "0"]), Reply::Nil);
     assert_eq!(server.call(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");

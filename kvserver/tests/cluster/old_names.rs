@@ -15,15 +15,9 @@ use squall_kvserver::operator::{Operator, OperatorError};
 
 use crate::harness::{Cluster, KVCTL, KVSERVER, Reply, TIMEOUT, eventually, http_get};
 
-fn single_node() -> Cluster {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &["leader_wait_timeout_ms=30000"]);
-    cluster.start_all();
-    cluster
-}
-
 #[test]
 fn rust_types() {
-    let cluster = single_node();
+    let cluster = Cluster::single_node(&[]);
     let client: KvClient = Clerk::new(&cluster.config()).unwrap().with_timeout(TIMEOUT);
     let length: Result<_, ClerkError> = client.append("a", "12");
     assert_eq!(length.unwrap(), 2);
@@ -47,15 +41,12 @@ fn configuration_keys() {
 
 #[test]
 fn flags() {
-    let mut cluster = single_node();
+    let mut cluster = Cluster::single_node(&[]);
     let backup = cluster.config_file().with_file_name("backup");
     cluster.kvctl_ok(&["put", "a", "1"]);
     cluster.kvctl_ok(&["snapshot", "save", backup.to_str().unwrap()]);
     cluster.kill_all();
-    cluster.write_config_of(
-        1,
-        &["cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33", "leader_wait_timeout_ms=30000"],
-    );
+    cluster.write_config_of(1, &["cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33"]);
     for (config_flag, data_flag) in [("-f", "--data"), ("--config", "--data-dir")] {
         let data = tempfile::tempdir().unwrap();
         let command = |program: &str, words: &[&str]| {
@@ -79,7 +70,7 @@ fn flags() {
 
 #[test]
 fn metrics() {
-    let cluster = single_node();
+    let cluster = Cluster::single_node(&[]);
     let mut connection = cluster.redis(1);
     connection.call(&["PING"]);
     for (old, new, least) in [
@@ -104,7 +95,7 @@ fn metrics() {
 
 #[test]
 fn json_fields() {
-    let cluster = single_node();
+    let cluster = Cluster::single_node(&[]);
     let list: Value =
         serde_json::from_str(&cluster.kvctl_ok(&["member", "list", "--json"])).unwrap();
     for document in [list, cluster.status(1).unwrap()] {

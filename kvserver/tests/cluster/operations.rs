@@ -89,7 +89,7 @@ fn follower_passes_on_a_refusal_with_one_code() {
     let mut cluster = Cluster::prepare(&["value_bytes_max=10", "feature_level_max=3"]);
     (1..=2).for_each(|id| cluster.start_node(id));
     cluster.wait_for_leader();
-    cluster.write_config_of(3, &["election_timeout_ms=60000", "leader_wait_timeout_ms=30000"]);
+    cluster.write_config_of(3, &["election_timeout_ms=60000"]);
     cluster.start_node(3);
     let refusal = cluster.redis(3).call(&["SET", "key", "eleven bytes"]).text();
     assert!(refusal.starts_with("ERR value is"), "{refusal}");

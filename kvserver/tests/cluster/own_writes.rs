@@ -6,7 +6,7 @@ const ROUNDS: usize = 20;
 
 /// Returns the cluster, and clients of the leader and of both followers, and the first follower.
 fn start() -> (Cluster, [Redis; 3], u64) {
-    let cluster = Cluster::start(&["election_timeout_ms=1000", "leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&["election_timeout_ms=1000"]);
     cluster.wait_for_all_features();
     let leader = cluster.wait_for_leader();
     let clients = [0, 1, 2].map(|step| cluster.redis((leader - 1 + step) % 3 + 1));

@@ -28,13 +28,11 @@ fn end(cluster: &Cluster, clients: Clients) {
     cluster.wait_until_replicas_agree();
 }
 
-fn others(cluster: &Cluster, id: u64) -> impl Iterator<Item = u64> {
-    cluster.ids().into_iter().filter(move |other| *other != id)
-}
-
 fn leave_only_links_of(cluster: &Cluster, hub: u64) {
-    for one in others(cluster, hub) {
-        others(cluster, hub)
+    for one in cluster.others(hub) {
+        cluster
+            .others(hub)
+            .into_iter()
             .filter(|other| *other > one)
             .for_each(|other| cluster.network().unlink(one, other));
     }
@@ -46,7 +44,10 @@ fn replaces_a_leader_that(loses: impl Fn(&Network, u64, u64)) {
     for reads in [QUORUM, "read_mode=lease"] {
         let Some((cluster, clients)) = start(3, reads) else { return };
         let leader = cluster.wait_for_leader();
-        others(&cluster, leader).for_each(|other| loses(cluster.network(), leader, other));
+        cluster
+            .others(leader)
+            .into_iter()
+            .for_each(|other| loses(cluster.network(), leader, other));
         cluster.wait_for_other_leader(leader);
         clients.wait_for_operations(200);
         end(&cluster, clients);
@@ -93,7 +94,7 @@ fn leadership_is_stable_with_one_link_cut() {
 #[test]
 fn the_only_node_that_sees_a_majority_comes_to_lead() {
     let Some((cluster, clients)) = start(5, QUORUM) else { return };
-    let hub = others(&cluster, cluster.wait_for_leader()).next().unwrap();
+    let hub = cluster.others(cluster.wait_for_leader())[0];
     leave_only_links_of(&cluster, hub);
     eventually("the hub leads", || (cluster.leader() == Some(hub)).then_some(()));
     clients.wait_for_operations(200);
@@ -107,11 +108,11 @@ fn the_only_node_that_sees_a_majority_comes_to_lead() {
 fn a_node_that_lacks_entries_does_not_lead_though_only_it_sees_a_majority() {
     let Some((cluster, clients)) = start(5, QUORUM) else { return };
     let old = cluster.wait_for_leader();
-    let hub = others(&cluster, old).next().unwrap();
-    others(&cluster, hub).for_each(|other| cluster.network().unlink(hub, other));
+    let hub = cluster.others(old)[0];
+    cluster.others(hub).into_iter().for_each(|other| cluster.network().unlink(hub, other));
     clients.wait_for_operations(100);
     leave_only_links_of(&cluster, hub);
-    others(&cluster, hub).filter(|other| *other != old).for_each(|other| {
+    cluster.others(hub).into_iter().filter(|other| *other != old).for_each(|other| {
         cluster.network().restore(hub, other);
         cluster.network().restore(other, hub);
     });

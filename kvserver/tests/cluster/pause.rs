@@ -46,7 +46,7 @@ fn a_leader_that_was_frozen_finds_its_lease_over() {
 }
 
 fn freeze_leader(reads: &str) {
-    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000", reads]);
+    let cluster = Cluster::start(&[reads]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     let old = cluster.wait_for_leader();

@@ -6,58 +6,32 @@ use std::fs;
 use std::time::Duration;
 
 use squall_api::partitions::{GroupId, NodeState, Operation, Overview, SeatState};
-use squall_client::admin_client::AdminClient;
 use squall_client::execute::ExecuteFailure;
 use squall_client::{KvClient, KvClientError};
 
 use crate::harness::history::Clients;
 use crate::harness::load::Load;
-use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
+use crate::harness::{Cluster, Redis, Reply, eventually};
 
-/// Clients wait out an election on a busy machine.
-const WAIT: &str = "leader_wait_timeout_ms=30000";
 /// The default would change with the nodes of the file.
 const ID: &str = "cluster_id=000102030405060708090a0b0c0d0e0f";
 
-fn admin(cluster: &Cluster) -> AdminClient {
-    AdminClient::new(&cluster.config(), TIMEOUT)
-}
-
-fn wait_for(cluster: &Cluster, what: &str, holds: impl Fn(&Overview) -> bool) -> Overview {
-    let mut admin = admin(cluster);
-    eventually(what, || {
-        std::thread::sleep(Duration::from_millis(100));
-        admin.overview().ok().filter(&holds)
-    })
-}
-
-/// Waits until nothing is left to do, and each running node has the files of its seats alone.
-fn wait_for_balance(cluster: &Cluster) -> Overview {
-    let overview = wait_for(cluster, "the cluster is balanced", |overview| {
-        let has_leaders = overview.partitions.iter().all(|view| view.leader.is_some());
-        overview.version > 0
-            && overview.is_balanced()
-            && overview.missing_replicas() == 0
-            && has_leaders
-    });
+/// Waits until rebalancing has ended, and each running node has only the files of its replicas.
+fn wait_for_cleanup(cluster: &Cluster) -> Overview {
+    let overview = cluster.wait_for_balance();
     for id in cluster.running() {
         let held = overview.partitions.iter().filter(|it| it.seats.iter().any(|it| it.node == id));
         let held = BTreeSet::from_iter(held.map(|view| u8::from(view.partition.group)));
         eventually("the node has deleted the others", || {
-            (groups_on_disk(cluster, id) == held).then_some(())
+            (cluster.groups_on_disk(id) == held).then_some(())
         });
     }
     overview
 }
 
-fn groups_on_disk(cluster: &Cluster, id: u64) -> BTreeSet<u8> {
-    let names = fs::read_dir(cluster.node_dir(id)).unwrap().map(|entry| entry.unwrap().file_name());
-    names.filter_map(|name| name.to_str()?.strip_prefix("group-")?.parse().ok()).collect()
-}
-
 /// Starts four nodes, whose database 0 is whole in a partition of three replicas.
 fn start_with_a_node_to_spare(settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare_to_grow(4, 4, &[&[WAIT], settings].concat());
+    let mut cluster = Cluster::prepare_to_grow(4, 4, settings);
     cluster.start_all();
     cluster.wait_for_all_features();
     cluster.kvctl_ok(&["database", "split", "0"]);
@@ -76,9 +50,9 @@ struct Place {
 impl Place {
     /// Also pauses the balancer, so that it stays so.
     fn find(cluster: &Cluster) -> Self {
-        wait_for_balance(cluster);
-        admin(cluster).operate(Operation::Pause).unwrap();
-        let overview = wait_for_balance(cluster);
+        wait_for_cleanup(cluster);
+        cluster.admin().operate(Operation::Pause).unwrap();
+        let overview = wait_for_cleanup(cluster);
         let view = overview.partitions.iter().find(|it| it.partition.scope.has(0, 0)).unwrap();
         let (leader, nodes) =
             (view.leader.unwrap(), Vec::from_iter(view.seats.iter().map(|it| it.node)));
@@ -91,11 +65,12 @@ impl Place {
     }
 
     fn begin_move(&self, cluster: &Cluster, from: u64, to: u64) {
-        admin(cluster).operate(Operation::Move { group: self.group, from, to }).unwrap();
+        cluster.admin().operate(Operation::Move { group: self.group, from, to }).unwrap();
     }
 
     fn finish_move(&self, cluster: &Cluster) -> Vec<u64> {
-        let overview = wait_for(cluster, "the move ends", |it| it.moving().next().is_none());
+        let overview =
+            cluster.wait_for_overview("the move ends", |it| it.moving().next().is_none());
         let view = overview.partitions.iter().find(|view| view.partition.group == self.group);
         view.unwrap().seats.iter().map(|seat| seat.node).collect()
     }
@@ -110,11 +85,11 @@ fn wait_until_blocked(cluster: &Cluster, id: u64) {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn cluster_grows_loses_a_node_and_shrinks_under_load() {
-    let settings = [WAIT, ID, "partitions=8", "lost_after_ms=3000"];
+    let settings = [ID, "partitions=8", "lost_after_ms=3000"];
     let mut cluster = Cluster::prepare_to_grow(6, 3, &settings);
     cluster.start_all();
     assert_eq!(cluster.redis(1).run("DEBUG POPULATE 20000 filler 200"), "OK");
-    let before = wait_for_balance(&cluster).nodes[0].bytes;
+    let before = wait_for_cleanup(&cluster).nodes[0].bytes;
     let addresses = |cluster: &Cluster, ids: &[u64]| {
         Vec::from_iter(ids.iter().map(|id| cluster.redis_address(*id)))
     };
@@ -126,7 +101,7 @@ fn cluster_grows_loses_a_node_and_shrinks_under_load() {
         cluster.kvctl_ok(&["member", "add", &id.to_string()]);
     }
     let load = Load::start(&cluster);
-    let grown = wait_for_balance(&cluster);
+    let grown = wait_for_cleanup(&cluster);
     let all_bytes: u64 = grown.partitions.iter().map(|view| view.bytes).sum();
     assert!(all_bytes >= before);
     for node in &grown.nodes {
@@ -137,11 +112,11 @@ fn cluster_grows_loses_a_node_and_shrinks_under_load() {
     clients.use_nodes(&addresses(&cluster, &[2, 3, 4, 5]));
     clients.wait_for_operations(200);
     cluster.kill_node(1);
-    wait_for(&cluster, "the node is lost, and has nothing", |overview| {
+    cluster.wait_for_overview("the node is lost, and has nothing", |overview| {
         let lost = overview.node(1).unwrap();
         lost.state == NodeState::Lost && lost.replicas == 0 && !lost.votes_in_root
     });
-    let healed = wait_for_balance(&cluster);
+    let healed = wait_for_cleanup(&cluster);
     assert_eq!(healed.nodes.iter().filter(|node| node.votes_in_root).count(), 3);
     cluster.kvctl_ok(&["node", "forget", "1"]);
 
@@ -151,7 +126,7 @@ fn cluster_grows_loses_a_node_and_shrinks_under_load() {
     assert_eq!([2, 3, 4, 5, 6].map(|id| record.in_doubt(id)), [0; 5]);
     cluster.kvctl_ok(&["node", "forget", "6"]);
     assert_eq!(cluster.wait_for_node(6).code(), Some(3));
-    let shrunk = wait_for_balance(&cluster);
+    let shrunk = wait_for_cleanup(&cluster);
     assert_eq!(Vec::from_iter(shrunk.nodes.iter().map(|node| node.id)), [2, 3, 4, 5]);
     clients.wait_for_operations(100);
     assert_eq!(clients.errors(), Vec::<String>::new());
@@ -276,7 +251,7 @@ fn interrupted_move_is_undone_or_finished() {
     let Place { spare, leader, .. } = place;
     let before = place.finish_move(&cluster);
     let wait_for_copy = |cluster: &Cluster| {
-        wait_for(cluster, "the copy is on its way", |overview| {
+        cluster.wait_for_overview("the copy is on its way", |overview| {
             let mut seats = overview.moving().flat_map(|view| &view.seats);
             seats.any(|seat| {
                 seat.state == SeatState::Joining
@@ -291,7 +266,7 @@ fn interrupted_move_is_undone_or_finished() {
     assert_eq!(place.finish_move(&cluster), before);
     cluster.start_node(spare);
     eventually("the node deletes the part that it has", || {
-        (!groups_on_disk(&cluster, spare).contains(&place.group.into())).then_some(())
+        (!cluster.groups_on_disk(spare).contains(&place.group.into())).then_some(())
     });
 
     place.begin_move(&cluster, leader, spare);
@@ -306,10 +281,10 @@ fn interrupted_move_is_undone_or_finished() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn limits_on_memory_count_the_cluster_or_the_fullest_node() {
-    let settings = [WAIT, "partitions=2", "replicas=1", "memory_bytes_max=3mb"];
+    let settings = ["partitions=2", "replicas=1", "memory_bytes_max=3mb"];
     let mut cluster = Cluster::prepare_to_grow(3, 3, &settings);
     cluster.start_all();
-    wait_for_balance(&cluster);
+    wait_for_cleanup(&cluster);
     // Each node has one partition. The keys of each tag are in another.
     let fill = |tag: &str| {
         let (mut redis, value) = (cluster.redis(1), "v".repeat(50_000));
@@ -341,23 +316,23 @@ fn limits_on_memory_count_the_cluster_or_the_fullest_node() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn learner_that_was_forgotten_while_away_exits_when_it_returns() {
-    let mut cluster = Cluster::prepare_to_grow(4, 3, &[WAIT, ID, "partitions=2"]);
+    let mut cluster = Cluster::prepare_to_grow(4, 3, &[ID, "partitions=2"]);
     cluster.start_all();
-    cluster.write_config_of(4, &[WAIT, ID, "partitions=2"]);
+    cluster.write_config_of(4, &[ID, "partitions=2"]);
     cluster.start_node_to_join(4);
     cluster.kvctl_ok(&["member", "add", "4"]);
-    assert!(wait_for_balance(&cluster).node(4).is_some_and(|node| node.replicas > 0));
+    assert!(wait_for_cleanup(&cluster).node(4).is_some_and(|node| node.replicas > 0));
     cluster.kill_node(4);
     cluster.kvctl_ok(&["node", "forget", "4"]);
-    wait_for_balance(&cluster);
+    wait_for_cleanup(&cluster);
     cluster.start_node(4);
     assert_eq!(cluster.wait_for_node(4).code(), Some(3));
 }
 
 #[test]
 fn node_that_is_not_added_yet_does_not_hold_a_client() {
-    let mut cluster = Cluster::prepare_to_grow(2, 1, &[WAIT, ID, "partitions=2"]);
-    cluster.write_config_of(2, &[WAIT, ID, "partitions=2"]);
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &[ID, "partitions=2"]);
+    cluster.write_config_of(2, &[ID, "partitions=2"]);
     cluster.start_node_to_join(2);
     let mut config = cluster.config();
     config.nodes.retain(|node| node.id == 2);
@@ -371,14 +346,12 @@ fn node_that_is_not_added_yet_does_not_hold_a_client() {
 /// A power loss can undo the deletion of the directory, and keep that of its marker.
 #[test]
 fn start_deletes_what_is_left_of_a_group_that_has_split() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let mut cluster = Cluster::single_node(&[]);
     cluster.kvctl_ok(&["database", "split", "0"]);
-    let before = groups_on_disk(&cluster, 1);
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "2"]);
+    let before = cluster.groups_on_disk(1);
+    cluster.split("0", "2");
     let parent = eventually("the node has deleted the parent", || {
-        let parent = before.difference(&groups_on_disk(&cluster, 1)).next().copied()?;
+        let parent = before.difference(&cluster.groups_on_disk(1)).next().copied()?;
         let names = fs::read_dir(cluster.node_dir(1)).unwrap().flatten().map(|it| it.file_name());
         let markers = names.filter(|name| name.to_string_lossy().starts_with("partition-"));
         (markers.count() == 3).then_some(parent)
@@ -387,5 +360,5 @@ fn start_deletes_what_is_left_of_a_group_that_has_split() {
     fs::create_dir_all(cluster.node_dir(1).join(format!("group-{parent}/wal"))).unwrap();
     cluster.start_all();
     assert_eq!(cluster.redis(1).run("DBSIZE"), "0");
-    assert!(!groups_on_disk(&cluster, 1).contains(&parent));
+    assert!(!cluster.groups_on_disk(1).contains(&parent));
 }

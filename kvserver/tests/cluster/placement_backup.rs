@@ -5,37 +5,18 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::Value;
 use squall_api::partitions::{GroupId, Operation, Overview, PartitionView};
-use squall_kvserver::admin_client::AdminClient;
 
 use crate::harness::{Cluster, eventually};
 use crate::recover::{recover, set_aside};
-use crate::split_backup::{KEYS, NEW_ID, WAIT, assert_filled, beside, fill, restore, save, text};
+use crate::split_backup::{KEYS, NEW_ID, assert_filled, beside, fill, restore, save, text};
 
 const OLD_ID: &str = "cluster_id=bb0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
 /// The nodes of each partition.
 type Holders = BTreeMap<GroupId, Vec<u64>>;
-
-pub fn admin(cluster: &Cluster) -> AdminClient {
-    AdminClient::new(&cluster.config(), Duration::from_secs(30))
-}
-
-/// Waits until each partition has its replicas and no others, and nothing is left to do.
-pub fn wait_for_balance(cluster: &Cluster) -> Overview {
-    let is_settled = |view: &PartitionView| {
-        view.leader.is_some() && [view.seats.len(), view.replicas_up] == [view.replicas_wanted; 2]
-    };
-    eventually("the replicas are balanced", || {
-        let overview = admin(cluster).overview().ok()?;
-        let has_settled =
-            !overview.partitions.is_empty() && overview.partitions.iter().all(is_settled);
-        (overview.version > 0 && has_settled && overview.is_balanced()).then_some(overview)
-    })
-}
 
 fn holders(overview: &Overview) -> Holders {
     let nodes = |view: &PartitionView| view.seats.iter().map(|seat| seat.node).collect();
@@ -53,19 +34,12 @@ fn holders_on_disk(cluster: &Cluster) -> Holders {
 /// Starts five nodes, each with three of the five partitions. The balancer is then paused.
 fn start(settings: &[&str]) -> (Cluster, Holders) {
     let mut cluster =
-        Cluster::prepare_to_grow(5, 5, &[&[WAIT, OLD_ID, "partitions=4"], settings].concat());
+        Cluster::prepare_to_grow(5, 5, &[&[OLD_ID, "partitions=4"], settings].concat());
     cluster.start_all();
-    let holders = holders(&wait_for_balance(&cluster));
-    admin(&cluster).operate(Operation::Pause).unwrap();
+    let holders = holders(&cluster.wait_for_balance());
+    cluster.admin().operate(Operation::Pause).unwrap();
     eventually("the surplus is deleted", || (holders_on_disk(&cluster) == holders).then_some(()));
     (cluster, holders)
-}
-
-#[track_caller]
-fn assert_fails(cluster: &Cluster, arguments: &[&str], code: i32, problem: &str) {
-    let output = cluster.kvctl(arguments);
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && message.contains(problem), "{output:?}");
 }
 
 fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -107,12 +81,12 @@ fn data_beyond_one_node_are_saved_exported_imported_and_restored() {
     assert_eq!(json(&cluster, &["snapshot", "save", text(backup), "--node", "5"])["keys"], KEYS);
     assert_eq!(json(&cluster, &["export", text(rdb)])["keys"], KEYS);
     let own_address = cluster.redis_address(1).to_string();
-    assert_fails(&cluster, &["export", "--to", &own_address], 1, "no node has every partition");
+    cluster.kvctl_fails(&["export", "--to", &own_address], 1, "no node has every partition");
     assert_eq!(cluster.redis(1).run("FLUSHALL"), "OK");
     cluster.kvctl_ok(&["import", text(rdb)]);
     assert_eq!(save(&cluster, backup)["keys"], KEYS);
     cluster.write_config_of(1, &[OLD_ID, "memory_bytes_max=2097152"]);
-    assert_fails(&cluster, &["import", "--flush", text(rdb)], 1, "there is space for 3495253");
+    cluster.kvctl_fails(&["import", "--flush", text(rdb)], 1, "there is space for 3495253");
 
     download(cluster.admin_address(1), &beside(&cluster, "console"));
     let downloaded = beside(&cluster, "console/squall-backup");
@@ -122,14 +96,14 @@ fn data_beyond_one_node_are_saved_exported_imported_and_restored() {
     cluster.kill_all();
     set_aside(&cluster, 1);
     let racks = "node0rack=a\nnode1rack=a\nnode2rack=b\nnode3rack=b\nnode4rack=c";
-    cluster.write_config_of(5, &[WAIT, NEW_ID, "replicas=5", racks]);
+    cluster.write_config_of(5, &[NEW_ID, "replicas=5", racks]);
     cluster.ids().iter().for_each(|id| restore(&cluster, backup, &["--id", &id.to_string()]));
     let restored = holders_on_disk(&cluster);
     let is_in_three_racks = |nodes: &Vec<u64>| matches!(nodes[..], [1 | 2, 3 | 4, 5]);
     assert!(restored.len() == 5 && restored.values().all(is_in_three_racks), "{restored:?}");
     cluster.start_all();
     cluster.ids().into_iter().for_each(|id| assert_filled(cluster.redis(id), value));
-    let overview = wait_for_balance(&cluster);
+    let overview = cluster.wait_for_balance();
     assert!(!overview.is_paused && holders(&overview) == restored, "{overview:?}");
 }
 
@@ -143,9 +117,9 @@ fn empty_replica_is_neither_saved_nor_recovered() {
     let nodes = &holders[&group];
     let others = Vec::from_iter(cluster.ids().into_iter().filter(|id| !nodes.contains(id)));
     let joining = others[0];
-    admin(&cluster).operate(Operation::Move { group, from: nodes[0], to: joining }).unwrap();
+    cluster.admin().operate(Operation::Move { group, from: nodes[0], to: joining }).unwrap();
     let is_joining = |cluster: &Cluster| {
-        Some(admin(cluster).partition_reports().ok()?.get(&joining)?.replica(group)?.is_joining)
+        Some(cluster.admin().partition_reports().ok()?.get(&joining)?.replica(group)?.is_joining)
     };
     eventually("the replica waits for its data", || is_joining(&cluster)?.then_some(()));
     let backup = &beside(&cluster, "backup");
@@ -168,7 +142,7 @@ fn empty_replica_is_neither_saved_nor_recovered() {
     );
 
     // Each write is at two of the four nodes that ran, so one of those may be lost.
-    cluster.write_config_of(5, &[WAIT, NEW_ID]);
+    cluster.write_config_of(5, &[NEW_ID]);
     let survivors = [dir(joining), dir(others[1]), dir(nodes[2])];
     let report = recover(&cluster, 0, &dir(stale), &survivors.each_ref().map(|dir| text(dir)));
     assert!(

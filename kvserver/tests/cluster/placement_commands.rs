@@ -12,11 +12,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, KVCTL, Reply, eventually};
 
-const SETTINGS: [&str; 3] = [
-    "election_timeout_ms=1000",
-    "leader_wait_timeout_ms=30000",
-    "cluster_id=0b6f1c7e-52d4-4a39-8e17-c3a9d5f20e64",
-];
+const SETTINGS: [&str; 2] =
+    ["election_timeout_ms=1000", "cluster_id=0b6f1c7e-52d4-4a39-8e17-c3a9d5f20e64"];
 
 /// Runs commands with a copy of the cluster's file, which thus lacks later members.
 struct Operator(PathBuf);

@@ -1,19 +1,12 @@
 //! What the doctor and the metrics show of a cluster with more nodes than replicas.
 
-use std::time::Duration;
-
 use serde_json::Value;
-use squall_api::partitions::{Operation, Overview};
-use squall_client::AdminClient;
+use squall_api::partitions::Operation;
 
-use crate::harness::{Cluster, eventually, http_get};
+use crate::harness::{Cluster, eventually};
 
-const SETTINGS: [&str; 4] = [
-    "partitions=2",
-    "election_timeout_ms=1000",
-    "leader_wait_timeout_ms=30000",
-    "cluster_id=7b1d3c0e-52a4-4f6b-8d17-0c9e5a2f4b68",
-];
+const SETTINGS: [&str; 3] =
+    ["partitions=2", "election_timeout_ms=1000", "cluster_id=7b1d3c0e-52a4-4f6b-8d17-0c9e5a2f4b68"];
 /// A busy host causes findings of other kinds, such as slow requests.
 const KINDS: [&str; 8] = [
     "no_leader",
@@ -26,17 +19,10 @@ const KINDS: [&str; 8] = [
     "placement",
 ];
 
-fn admin(cluster: &Cluster) -> AdminClient {
-    AdminClient::new(&cluster.config(), Duration::from_secs(30))
-}
-
 /// Adds up a sample over the running nodes; `None` if none has it.
 fn metric(cluster: &Cluster, sample: &str) -> Option<u64> {
-    let of_node = |id| {
-        let page = http_get(cluster.admin_address(id), "/metrics").ok()?.1;
-        page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
-    };
-    cluster.running().into_iter().filter_map(of_node).reduce(|a: f64, b| a + b).map(|n| n as u64)
+    let of_node = |id| cluster.metric(id, sample);
+    cluster.running().into_iter().filter_map(of_node).reduce(|a, b| a + b).map(|n| n as u64)
 }
 
 #[track_caller]
@@ -62,12 +48,6 @@ fn wait_for_findings(cluster: &Cluster, parts: &[&str]) {
     });
 }
 
-fn wait_for_balance(cluster: &Cluster, is_reached: impl Fn(&Overview) -> bool) -> Overview {
-    eventually("the cluster is balanced", || {
-        admin(cluster).overview().ok().filter(|view| view.is_balanced() && is_reached(view))
-    })
-}
-
 #[test]
 #[ignore = "long: `make test-long`"]
 fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
@@ -79,7 +59,9 @@ fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
     cluster.write_config_of(4, &SETTINGS);
     cluster.start_node_to_join(4);
     cluster.kvctl_ok(&["member", "add", "4"]);
-    let overview = wait_for_balance(&cluster, |view| view.node(4).is_some_and(|n| n.replicas > 0));
+    let overview = cluster.wait_for_overview("the new node has its share", |view| {
+        view.is_balanced() && view.node(4).is_some_and(|node| node.replicas > 0)
+    });
 
     // Node 4 is a learner of the root, and some nodes lack a partition.
     wait_for_findings(&cluster, &[]);
@@ -99,25 +81,25 @@ fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
         wait_for_metric(&cluster, sample, expected);
     }
 
-    admin(&cluster).operate(Operation::Pause).unwrap();
+    cluster.admin().operate(Operation::Pause).unwrap();
     cluster.kill_node(4);
     wait_for_metric(&cluster, "squall_replicas_missing", overview.node(4).unwrap().replicas as u64);
     wait_for_metric(&cluster, "squall_balance_paused", 1);
     wait_for_findings(&cluster, &["Node 4 sends no report", "lack replicas", "balance resume"]);
 
-    admin(&cluster).operate(Operation::Forget { node: 4 }).unwrap();
+    cluster.admin().operate(Operation::Forget { node: 4 }).unwrap();
     wait_for_findings(&cluster, &["lack replicas", "balance resume", "Node 4 is lost, and not"]);
     wait_for_metric(&cluster, r#"squall_nodes{state="lost"}"#, 1);
     assert!(metric(&cluster, "squall_balance_steps") > Some(0));
 
-    admin(&cluster).operate(Operation::Resume).unwrap();
+    cluster.admin().operate(Operation::Resume).unwrap();
     wait_for_findings(&cluster, &["kvctl node forget 4"]);
     cluster.kvctl_ok(&["node", "forget", "4"]);
     wait_for_findings(&cluster, &[]);
 
     for (node, rack) in [(1, "a"), (2, "a"), (3, "b")] {
         let rack = Some(rack.to_owned());
-        admin(&cluster).operate(Operation::SetNode { node, rack, weight: None }).unwrap();
+        cluster.admin().operate(Operation::SetNode { node, rack, weight: None }).unwrap();
     }
     wait_for_findings(&cluster, &["Replicas share a rack"]);
     wait_for_metric(&cluster, "squall_rack_dependent_partitions", 3);

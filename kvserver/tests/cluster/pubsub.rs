@@ -88,7 +88,7 @@ fn a_subscriber_that_reads_nothing_is_disconnected() {
 
 #[test]
 fn messages_stay_in_order_when_the_subscribers_node_pauses() {
-    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&[]);
     let leader = cluster.wait_for_leader();
     let (mut publisher, mut subscriber) = (cluster.redis(leader), cluster.redis(leader % 3 + 1));
     subscriber.run("SUBSCRIBE news");

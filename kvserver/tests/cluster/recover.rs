@@ -7,7 +7,6 @@ use std::process::{Command, Output};
 use crate::bundles::together;
 use crate::harness::{Cluster, KVSERVER, eventually, files_below, is_alive};
 
-const WAIT: &str = "leader_wait_timeout_ms=30000";
 const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
 /// Moves the data of a stopped cluster aside, and returns the directory of node `id` there.
@@ -53,7 +52,7 @@ fn survivor_becomes_a_new_cluster_that_rejects_the_old_nodes() {
     assert!(same_id.contains("put cluster_id="), "{same_id}");
     let old_config = cluster.config_file().with_file_name("old.conf");
     fs::copy(cluster.config_file(), &old_config).unwrap();
-    cluster.write_config("127.0.0.1", &[WAIT, NEW_ID]);
+    cluster.write_config("127.0.0.1", &[NEW_ID]);
     let in_place = recover(&cluster, 2, &cluster.node_dir(survivor), &[]);
     assert!(in_place.contains("is never overwritten"), "{in_place}");
 
@@ -91,7 +90,7 @@ fn entry_that_exhausts_memory_is_found_and_left_out() {
     let start_capped = |cluster: &mut Cluster| {
         cluster.ids().into_iter().for_each(|id| cluster.start_node_under(id, &CAP));
     };
-    let mut cluster = Cluster::prepare(&[WAIT, LARGE_VALUES]);
+    let mut cluster = Cluster::prepare(&[LARGE_VALUES]);
     start_capped(&mut cluster);
     cluster.wait_for_all_features();
     let leader = cluster.wait_for_leader();
@@ -115,7 +114,7 @@ fn entry_that_exhausts_memory_is_found_and_left_out() {
     let list = String::from_utf8(found.stdout).unwrap();
     let index = index_of("SETRANGE large", list.lines().last().unwrap());
 
-    cluster.write_config("127.0.0.1", &[WAIT, LARGE_VALUES, NEW_ID]);
+    cluster.write_config("127.0.0.1", &[LARGE_VALUES, NEW_ID]);
     let report = recover(&cluster, 0, &old, &["--skip", index]);
     assert!(report.contains(&format!("Left out: entry {index}: SETRANGE large")), "{report}");
     start_capped(&mut cluster);
@@ -124,7 +123,7 @@ fn entry_that_exhausts_memory_is_found_and_left_out() {
 
 #[test]
 fn entries_are_left_out_one_by_one_or_from_an_index_on() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
     cluster.start_all();
     let mut redis = cluster.redis(1);
     redis.run("SET a 1");
@@ -151,9 +150,7 @@ fn entries_are_left_out_one_by_one_or_from_an_index_on() {
 
 #[test]
 fn one_request_of_a_shared_entry_is_left_out() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let mut cluster = Cluster::single_node(&[]);
     let mut clients = Vec::from_iter((0..16).map(|_| cluster.redis(1)));
     for round in 0..5 {
         together(&cluster, 1, &mut clients, |client| format!("SET {round}:{client} 1"));
@@ -176,7 +173,7 @@ fn one_request_of_a_shared_entry_is_left_out() {
 
 #[test]
 fn damaged_log_is_recovered_up_to_the_damage_and_says_so() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[WAIT]);
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
     cluster.start_all();
     let mut redis = cluster.redis(1);
     redis.run("SET a 1");

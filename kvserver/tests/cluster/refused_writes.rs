@@ -19,7 +19,7 @@ fn codes(redis: &mut Redis, lines: &str) -> String {
 
 #[test]
 fn pipeline_loses_only_its_refused_commands() {
-    let cluster = Cluster::start(&["memory_bytes_max=100000", "leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&["memory_bytes_max=100000"]);
     cluster.wait_for_all_features();
     for mut redis in cluster.ids().into_iter().map(|node| cluster.redis(node)) {
         fill(&mut redis);
@@ -33,8 +33,7 @@ fn pipeline_loses_only_its_refused_commands() {
 
 #[test]
 fn leader_divides_the_batches_of_clients_and_of_earlier_nodes() {
-    let settings = ["memory_bytes_max=100000", "leader_wait_timeout_ms=30000"];
-    let cluster = Cluster::start(&[&settings[..], &["feature_level_max=5"]].concat());
+    let cluster = Cluster::start(&["memory_bytes_max=100000", "feature_level_max=5"]);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);
     fill(&mut redis);
     assert_eq!(codes(&mut redis, "SET a 1;GET kept;EXPIRE kept 1000"), "OOM 1 1");

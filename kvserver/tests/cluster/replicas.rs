@@ -13,7 +13,6 @@ use tempfile::TempDir;
 
 use crate::harness::{Cluster, Reply, eventually, http_get};
 
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 const OFTEN: &str = "compare_interval_ms=100";
 const NEVER: &str = "compare_interval_ms=0";
@@ -21,7 +20,7 @@ const NEVER: &str = "compare_interval_ms=0";
 /// Returns a directory with a backup of one cluster after each value of `key`.
 fn backups<const N: usize>(values: [&str; N]) -> (TempDir, [PathBuf; N]) {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Cluster::prepare_to_grow(1, 1, &[LONG_LEADER_WAIT]);
+    let mut old = Cluster::prepare_to_grow(1, 1, &[]);
     old.start_all();
     let files = values.map(|value| {
         assert_eq!(old.redis(1).call(&["SET", "key", value]), Reply::ok());
@@ -103,7 +102,7 @@ fn restored_node_and_empty_nodes_refuse_each_other() {
 #[test]
 fn node_with_another_backup_is_refused_also_after_a_compaction_until_it_is_emptied() {
     let (_dir, [monday, tuesday]) = backups(["monday", "tuesday"]);
-    let mut cluster = Cluster::prepare(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::prepare(&[]);
     for (id, backup) in [(1, &monday), (2, &monday), (3, &tuesday)] {
         restore(&cluster, id, backup);
     }
@@ -133,10 +132,10 @@ fn node_with_another_backup_is_refused_also_after_a_compaction_until_it_is_empti
 #[test]
 fn new_member_joins_a_restored_cluster() {
     let (_dir, [backup]) = backups(["restored"]);
-    let mut cluster = Cluster::prepare_to_grow(2, 1, &[LONG_LEADER_WAIT, NEW_ID]);
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &[NEW_ID]);
     restore(&cluster, 1, &backup);
     cluster.start_all();
-    cluster.write_config_of(2, &[LONG_LEADER_WAIT, NEW_ID]);
+    cluster.write_config_of(2, &[NEW_ID]);
     cluster.start_node_to_join(2);
     cluster.kvctl_ok(&["member", "add", "2"]);
     assert_eq!(get(&cluster, 2), Reply::bulk("restored"));
@@ -145,7 +144,7 @@ fn new_member_joins_a_restored_cluster() {
 
 #[test]
 fn follower_that_differs_repairs_itself() {
-    let mut cluster = start_with_key(&[LONG_LEADER_WAIT, OFTEN]);
+    let mut cluster = start_with_key(&[OFTEN]);
     let follower = cluster.wait_for_leader() % 3 + 1;
     falsify(&mut cluster, follower, "wrong");
     cluster.start_node(follower);
@@ -159,7 +158,7 @@ fn follower_that_differs_repairs_itself() {
 
 #[test]
 fn leader_that_differs_repairs_itself_after_a_requested_check() {
-    let mut cluster = start_with_key(&[LONG_LEADER_WAIT]);
+    let mut cluster = start_with_key(&[]);
     falsify(&mut cluster, 1, "wrong");
     cluster.start_node(1);
     cluster.wait_until_replicas_agree();
@@ -174,7 +173,7 @@ fn leader_that_differs_repairs_itself_after_a_requested_check() {
 
 #[test]
 fn node_that_is_killed_before_its_repair_does_not_start_from_its_wrong_state() {
-    let mut cluster = start_with_key(&[LONG_LEADER_WAIT, NEVER]);
+    let mut cluster = start_with_key(&[NEVER]);
     falsify(&mut cluster, 1, "wrong");
     cluster.kill_all();
     fs::write(cluster.node_dir(1).join("diverged"), "").unwrap();
@@ -190,12 +189,12 @@ fn node_that_is_killed_before_its_repair_does_not_start_from_its_wrong_state() {
 
 #[test]
 fn replicas_without_an_equal_majority_raise_an_alarm_and_keep_their_data() {
-    let mut cluster = start_with_key(&[LONG_LEADER_WAIT, NEVER]);
+    let mut cluster = start_with_key(&[NEVER]);
     for (id, value) in [(1, "one"), (2, "two")] {
         falsify(&mut cluster, id, value);
     }
     cluster.kill_all();
-    cluster.write_config("127.0.0.1", &[LONG_LEADER_WAIT, OFTEN]);
+    cluster.write_config("127.0.0.1", &[OFTEN]);
     cluster.start_all();
     for id in cluster.ids() {
         wait_for_status(&cluster, id, "/comparison/result", json!("no_majority"));

@@ -5,8 +5,6 @@ use nix::sys::signal::Signal;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, Reply, eventually};
 
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
-
 fn kill_all(cluster: &mut Cluster) {
     // Signal all nodes before reaping any, so that none continues alone.
     for id in cluster.ids() {
@@ -17,22 +15,15 @@ fn kill_all(cluster: &mut Cluster) {
     }
 }
 
-fn start_all(cluster: &mut Cluster) {
-    for id in cluster.ids() {
-        cluster.start_node(id);
-    }
-    cluster.wait_for_leader();
-}
-
 #[test]
 #[ignore = "long: `make test-long`"]
 fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let load = Load::start(&cluster);
     for _ in 0..4 {
         load.wait_for_rounds(&cluster.ids(), 100);
         kill_all(&mut cluster);
-        start_all(&mut cluster);
+        cluster.start_all();
     }
     load.wait_for_rounds(&cluster.ids(), 1);
     load.stop().check(&cluster, &cluster.ids());
@@ -42,13 +33,13 @@ fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn a_cluster_that_is_stopped_under_load_loses_nothing() {
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    let mut cluster = Cluster::start(&[]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     for id in cluster.ids() {
         assert_eq!(cluster.stop_node(id).code(), Some(0), "node {id}");
     }
-    start_all(&mut cluster);
+    cluster.start_all();
     load.wait_for_rounds(&cluster.ids(), 1);
     load.stop().check(&cluster, &cluster.ids());
     cluster.wait_until_replicas_agree();
@@ -58,7 +49,7 @@ fn a_cluster_that_is_stopped_under_load_loses_nothing() {
 #[ignore = "long: `make test-long`"]
 fn snapshots_compact_the_log_and_catch_up_a_lagging_node() {
     const LOG_BYTES: u64 = 1 << 20;
-    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, "snapshot_log_bytes=1048576"]);
+    let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576"]);
     let leader = cluster.wait_for_leader();
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.redis(leader).call(&["SET", "before", "1"]);
@@ -111,7 +102,7 @@ fn snapshots_compact_the_log_and_catch_up_a_lagging_node() {
     check(&cluster);
     // Recover from the snapshots and the remaining logs.
     kill_all(&mut cluster);
-    start_all(&mut cluster);
+    cluster.start_all();
     cluster.wait_until_replicas_agree();
     check(&cluster);
     eventually("the log stays short", || {

@@ -10,6 +10,9 @@ use squall_kvserver::features::LEVEL;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, TIMEOUT, eventually};
 
+/// The server's default. A restart that delays a request for longer must fail these tests.
+const LEADER_WAIT: &str = "leader_wait_timeout_ms=5000";
+
 fn restart(cluster: &mut Cluster, id: u64) {
     assert_eq!(cluster.stop_node(id).code(), Some(0));
     cluster.start_node(id);
@@ -60,7 +63,7 @@ fn no_request_fails_while(cluster: &mut Cluster, operate: impl FnOnce(&mut Clust
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::start(&[LEADER_WAIT]);
     no_request_fails_while(&mut cluster, |cluster, clients| {
         for id in cluster.ids() {
             restart(cluster, id);
@@ -72,10 +75,10 @@ fn a_rolling_restart_fails_no_request() {
 #[test]
 fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() {
     const OLD: &str = "feature_level_max=1";
-    let mut cluster = Cluster::start(&[OLD]);
+    let mut cluster = Cluster::start(&[OLD, LEADER_WAIT]);
     let level = |cluster: &Cluster, id: u64| cluster.number(id, "feature_level");
     no_request_fails_while(&mut cluster, |cluster, _| {
-        cluster.write_config("127.0.0.1", &[]);
+        cluster.write_config("127.0.0.1", &[LEADER_WAIT]);
         for id in cluster.ids() {
             assert_eq!(level(cluster, 3), Some(1), "one of them cannot do more yet");
             restart(cluster, id);
@@ -103,7 +106,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
 
 #[test]
 fn new_commands_and_databases_are_refused_below_their_feature_level() {
-    let cluster = Cluster::start(&["feature_level_max=3", "leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&["feature_level_max=3"]);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);
     for lines in ["LPUSH list a", "SELECT 1; SET key a"] {
         assert!(redis.run(lines).contains("ERR this request needs feature level 4"), "{lines}");
@@ -116,17 +119,16 @@ fn new_commands_and_databases_are_refused_below_their_feature_level() {
 
 #[test]
 fn new_cluster_serves_all_types_without_a_node_that_has_the_previous_release() {
-    const WAIT: &str = "leader_wait_timeout_ms=30000";
-    let mut cluster = Cluster::prepare(&[WAIT]);
+    let mut cluster = Cluster::prepare(&[]);
     cluster.start_node(1);
     cluster.start_node(2);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 2 + 1);
     assert_eq!(redis.run("HSET user name Ada; EVAL return(7) 0; ACL SETUSER ada"), "1, 7, OK");
 
-    cluster.write_config("127.0.0.1", &[WAIT, &format!("feature_level_max={}", LEVEL - 1)]);
+    cluster.write_config("127.0.0.1", &[&format!("feature_level_max={}", LEVEL - 1)]);
     cluster.start_node(3);
     assert_eq!(cluster.redis(3).run("HLEN user"), "1");
-    cluster.write_config("127.0.0.1", &[WAIT]);
+    cluster.write_config("127.0.0.1", &[]);
     restart(&mut cluster, 3);
     cluster.wait_for_all_features();
 }
@@ -140,7 +142,7 @@ fn member_that_is_down_keeps_the_level_and_is_named() {
     });
     cluster.wait_until_replicas_agree();
     cluster.kill_all();
-    cluster.write_config("127.0.0.1", &["leader_wait_timeout_ms=30000"]);
+    cluster.write_config("127.0.0.1", &[]);
     cluster.start_node(1);
     cluster.start_node(2);
     let reply = cluster.redis(cluster.wait_for_leader()).run("HSET user name Ada");

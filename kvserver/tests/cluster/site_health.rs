@@ -3,25 +3,20 @@
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Cluster, eventually, http_get};
+use crate::harness::{Cluster, eventually};
 
 /// Starts three voters at the site `east`, and node 4 as a standby at `west`.
 pub fn start_with_standby() -> Cluster {
     let sites = ["node0site=east", "node1site=east", "node2site=east", "node3site=west"];
-    let others = ["standby_site=west", "leader_wait_timeout_ms=30000"];
-    let mut cluster = Cluster::prepare_to_grow(4, 4, &[&sites[..], &others].concat());
+    let mut cluster =
+        Cluster::prepare_to_grow(4, 4, &[&sites[..], &["standby_site=west"]].concat());
     cluster.start_all();
     cluster.wait_for_all_features();
     cluster
 }
 
-fn metric(cluster: &Cluster, id: u64, sample: &str) -> Option<f64> {
-    let page = http_get(cluster.admin_address(id), "/metrics").ok()?.1;
-    page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
-}
-
 fn lag_seconds(cluster: &Cluster, id: u64) -> Option<f64> {
-    metric(cluster, id, r#"squall_standby_lag_seconds{node="4",site="west"}"#)
+    cluster.metric(id, r#"squall_standby_lag_seconds{node="4",site="west"}"#)
 }
 
 fn wait_for_doctor(cluster: &Cluster, part: &str) -> String {
@@ -36,9 +31,9 @@ fn standby_is_healthy_and_its_lag_grows_while_it_is_frozen() {
     let cluster = start_with_standby();
     wait_for_doctor(&cluster, "The cluster is healthy");
     assert_eq!(cluster.status(4).unwrap()["site"], "west");
-    assert_eq!(metric(&cluster, 1, r#"squall_site{site="east"}"#), Some(1.0));
-    assert_eq!(metric(&cluster, 4, r#"squall_site_voters{site="east"}"#), Some(3.0));
-    assert_eq!([1, 4].map(|id| metric(&cluster, id, "squall_standby")), [Some(0.0), Some(1.0)]);
+    assert_eq!(cluster.metric(1, r#"squall_site{site="east"}"#), Some(1.0));
+    assert_eq!(cluster.metric(4, r#"squall_site_voters{site="east"}"#), Some(3.0));
+    assert_eq!([1, 4].map(|id| cluster.metric(id, "squall_standby")), [Some(0.0), Some(1.0)]);
     let status = cluster.kvctl_ok(&["status"]);
     let row = Vec::from_iter(status.lines().last().unwrap().split_whitespace());
     assert!(matches!(row[..], ["4", "standby", lag, "west"] if lag.contains('.')), "{status}");
@@ -60,8 +55,8 @@ fn standby_shows_the_loss_of_the_other_site() {
         cluster.kill_node(id);
     }
     eventually("it has no leader, and counts the outage", || {
-        let unavailable = metric(&cluster, 4, "squall_unavailable_seconds_total")?;
-        (metric(&cluster, 4, "squall_raft_has_leader")? == 0.0 && unavailable > 0.0).then_some(())
+        let unavailable = cluster.metric(4, "squall_unavailable_seconds_total")?;
+        (cluster.metric(4, "squall_raft_has_leader")? == 0.0 && unavailable > 0.0).then_some(())
     });
     assert!(cluster.status(4).unwrap()["leader"].is_null());
     eventually("the lag grows", || lag_seconds(&cluster, 4).filter(|lag| *lag > 1.0));

@@ -12,7 +12,7 @@ use crate::harness::{Cluster, KVSERVER, Redis, eventually, free_ports};
 
 const GET_MASTER: &str = "SENTINEL get-master-addr-by-name mymaster";
 /// Keeps the leadership where it is, also on a busy machine.
-const PATIENT: [&str; 2] = ["election_timeout_ms=1000", "leader_wait_timeout_ms=30000"];
+const PATIENT: &str = "election_timeout_ms=1000";
 
 /// The first nodes are at `east`, and the others at the standby site `west`.
 struct Sites {
@@ -22,7 +22,7 @@ struct Sites {
 
 impl Sites {
     fn prepare(east: usize, west: usize) -> Sites {
-        let cluster = Cluster::prepare_to_grow(east + west, east, &PATIENT);
+        let cluster = Cluster::prepare_to_grow(east + west, east, &[PATIENT]);
         Sites { cluster, sentinel_ports: free_ports(east + west) }
     }
 
@@ -32,7 +32,7 @@ impl Sites {
             lines.push(format!("node{index}site={}", if index < east { "east" } else { "west" }));
             lines.push(format!("node{index}sentinelport={port}"));
         }
-        let lines = Vec::from_iter(lines.iter().map(String::as_str).chain(PATIENT));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str).chain([PATIENT]));
         self.cluster.write_config("127.0.0.1", &lines);
     }
 

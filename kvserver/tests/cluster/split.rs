@@ -12,29 +12,16 @@ use crate::harness::{Cluster, KVCTL, Reply, eventually};
 
 /// Its clients wait out an election on a busy machine.
 fn start_with_two_workers() -> Cluster {
-    let mut cluster = Cluster::prepare(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare(&[]);
     cluster.node_options = vec!["--workers", "2"];
     cluster.start_all();
     cluster.wait_for_all_features();
     cluster
 }
 
-fn split(cluster: &Cluster, database: &str, into: &str) {
-    cluster.kvctl_ok(&["database", "split", database, "--into", into]);
-}
-
 fn partitions(cluster: &Cluster) -> Value {
     serde_json::from_slice(&cluster.kvctl(&["partition", "list", "--json"]).stdout)
         .unwrap_or_default()
-}
-
-/// Returns the numbers of the groups that have a directory at a node.
-fn groups_on_disk(cluster: &Cluster, id: u64) -> Vec<u8> {
-    let names = fs::read_dir(cluster.node_dir(id)).unwrap().map(|entry| entry.unwrap().file_name());
-    let group = |name: std::ffi::OsString| name.to_str()?.strip_prefix("group-")?.parse().ok();
-    let mut groups = Vec::from_iter(names.filter_map(group));
-    groups.sort_unstable();
-    groups
 }
 
 /// Waits until no split is in progress, and each of `count` partitions has a leader and 3 replicas.
@@ -46,7 +33,7 @@ fn wait_until_whole(cluster: &Cluster, count: usize) {
             row["leader"].is_u64() && row["responding"].as_array().unwrap().len() == 3
         };
         let has_deleted_parents =
-            cluster.ids().iter().all(|id| groups_on_disk(cluster, *id).len() == count);
+            cluster.ids().iter().all(|id| cluster.groups_on_disk(*id).len() == count);
         (list["split"].is_null()
             && rows.len() == count
             && rows.iter().all(is_whole)
@@ -61,7 +48,7 @@ fn splits_under_load_lose_nothing_and_show_no_error() {
     assert_eq!(cluster.redis(1).run("DEBUG POPULATE 5000 filler"), "OK");
     let (clients, load) = (Clients::of(&cluster, None), Load::start(&cluster));
     for (database, into) in [("1", "1"), ("0", "2"), ("0", "4")] {
-        split(&cluster, database, into);
+        cluster.split(database, into);
         clients.wait_for_operations(100);
         load.wait_for_rounds(&cluster.ids(), 3);
     }
@@ -119,7 +106,7 @@ fn waiting_watching_and_listening_clients_live_through_a_split() {
     let refused = cluster.kvctl(&["database", "split", "0", "--into", "4"]);
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(message.contains("node 3 ran BLPOP with keys of several slots"), "{refused:?}");
-    assert_eq!((refused.status.code(), groups_on_disk(&cluster, 1)), (Some(2), Vec::new()));
+    assert_eq!((refused.status.code(), cluster.groups_on_disk(1)), (Some(2), [].into()));
     cluster.kvctl_ok(&["database", "split", "0", "--into", "4", "--force"]);
 
     assert_eq!(across.next(), "CROSSSLOT Keys in request don't hash to the same slot");
@@ -165,13 +152,13 @@ fn scripts_in_doubt_at_the_first_split_run_once_where_their_keys_are() {
 fn member_that_misses_two_splits_catches_up() {
     let mut cluster = start_with_two_workers();
     assert_eq!(cluster.redis(1).run("DEBUG POPULATE 2000"), "OK");
-    split(&cluster, "0", "2");
+    cluster.split("0", "2");
     cluster.kill_node(3);
-    split(&cluster, "0", "4");
-    split(&cluster, "2", "1");
+    cluster.split("0", "4");
+    cluster.split("2", "1");
     assert_eq!(cluster.redis(2).run("SET key:7 later;DEL key:8"), "OK, 1");
     eventually("the parents are deleted", || {
-        (groups_on_disk(&cluster, 1) == [4, 5, 6, 7, 8, 9]).then_some(())
+        (cluster.groups_on_disk(1) == [4, 5, 6, 7, 8, 9].into()).then_some(())
     });
 
     cluster.start_node(3);
@@ -186,7 +173,7 @@ fn lost_files_of_a_partition_stop_the_node_and_destroy_nothing() {
     let mut cluster = Cluster::prepare_to_grow(1, 1, &["partitions=2"]);
     cluster.start_all();
     assert_eq!(cluster.redis(1).run("SET a 1;SET b 2"), "OK, OK");
-    split(&cluster, "0", "2");
+    cluster.split("0", "2");
     eventually("the root has dropped the seal", || {
         cluster.number(1, "snapshot_index").filter(|index| *index > 0)
     });
@@ -226,7 +213,7 @@ fn kills_at_each_stage_of_a_split_lose_nothing() {
             let victim = cluster.wait_for_leader();
             let progress = |cluster: &Cluster| match stage {
                 Some(text) => cluster.log(&format!("node-{victim}")).matches(text).count(),
-                None => groups_on_disk(cluster, victim).len(),
+                None => cluster.groups_on_disk(victim).len(),
             };
             let before = progress(&cluster);
             let mut kvctl = start_split(&cluster, into);

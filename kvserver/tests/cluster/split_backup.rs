@@ -11,19 +11,14 @@ use squall_kvserver::backup;
 use crate::harness::{Cluster, Redis, Reply, eventually, files_below};
 use crate::recover::{index_of, recover, set_aside};
 
-pub const WAIT: &str = "leader_wait_timeout_ms=30000";
 pub const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 pub const KEYS: usize = 200;
 
 fn start(nodes: usize) -> Cluster {
-    let mut cluster = Cluster::prepare_to_grow(nodes, nodes, &[WAIT]);
+    let mut cluster = Cluster::prepare_to_grow(nodes, nodes, &[]);
     cluster.start_all();
     cluster.wait_for_all_features();
     cluster
-}
-
-fn split(cluster: &Cluster, database: &str, count: &str) {
-    cluster.kvctl_ok(&["database", "split", database, "--into", count]);
 }
 
 fn on_keys(redis: &mut Redis, name: &str, arguments: &[&str]) -> Vec<Reply> {
@@ -64,7 +59,7 @@ pub fn restore(cluster: &Cluster, backup: &Path, options: &[&str]) {
 /// Stops a cluster, and gives it a new id. Returns the old directory of node 1.
 fn renew(cluster: &mut Cluster, nodes: usize) -> PathBuf {
     cluster.kill_all();
-    cluster.write_config_of(nodes, &[WAIT, NEW_ID]);
+    cluster.write_config_of(nodes, &[NEW_ID]);
     set_aside(cluster, 1)
 }
 
@@ -88,7 +83,7 @@ fn directory_restores_keys_scopes_and_shared_state() {
     let (earlier, backup) = (&beside(&cluster, "earlier"), &beside(&cluster, "backup"));
     fill(&cluster, "old");
     assert!(save(&cluster, backup).get("partitions").is_none() && backup.is_file());
-    split(&cluster, "0", "2");
+    cluster.split("0", "2");
     save(&cluster, earlier);
     let mut redis = cluster.redis(2);
     fill(&cluster, "new");
@@ -144,7 +139,7 @@ fn backups_during_splits_have_all_keys() {
     let (mixed, latest) = (&beside(&cluster, "mixed"), &beside(&cluster, "latest"));
     for count in ["2", "4"] {
         thread::scope(|scope| {
-            let splitting = scope.spawn(|| split(&cluster, "0", count));
+            let splitting = scope.spawn(|| cluster.split("0", count));
             while !splitting.is_finished() {
                 assert_eq!(save(&cluster, latest)["keys"], KEYS);
             }
@@ -164,7 +159,7 @@ fn backups_during_splits_have_all_keys() {
     eventually("the new cluster completes the plan", || {
         (count_partitions(&cluster) == 5).then_some(())
     });
-    split(&cluster, "1", "2");
+    cluster.split("1", "2");
     assert_filled(cluster.redis(1), "value");
 }
 
@@ -172,7 +167,7 @@ fn backups_during_splits_have_all_keys() {
 fn survivor_is_recovered_with_all_groups() {
     let mut cluster = start(1);
     fill(&cluster, "before");
-    split(&cluster, "0", "2");
+    cluster.split("0", "2");
     fill(&cluster, "after");
     assert_eq!(cluster.redis(1).run("DEL key:0"), "1");
     let old = &renew(&mut cluster, 1);

@@ -22,7 +22,7 @@ impl Nodes {
     fn start() -> Nodes {
         let mut cluster = Cluster::prepare(&[]);
         let (sentinel_ports, cluster_ports) = (free_ports(3), free_ports(3));
-        let mut lines = vec!["leader_wait_timeout_ms=30000".to_owned(), "partitions=4".to_owned()];
+        let mut lines = vec!["partitions=4".to_owned()];
         for index in 0..3 {
             lines.push(format!("node{index}sentinelport={}", sentinel_ports[index]));
             lines.push(format!("node{index}clusterport={}", cluster_ports[index]));
@@ -210,9 +210,9 @@ fn watchers_continue_through_splits() {
     blocked.send(b"CHANGES 0 KEY late BLOCK 0\r\n").unwrap();
 
     write_keys(&mut redis, "w-first");
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "2"]);
+    cluster.split("0", "2");
     write_keys(&mut redis, "w-second");
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "4"]);
+    cluster.split("0", "4");
     write_keys(&mut redis, "w-third");
 
     let key_of = |line: std::io::Result<String>| {

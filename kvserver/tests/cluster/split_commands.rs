@@ -15,7 +15,7 @@ const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot"
 const CROSS_DATABASE: &str = "CROSSSLOT Keys in request are in databases of different partitions";
 
 fn start() -> Cluster {
-    Cluster::start(&["partitions=4", "leader_wait_timeout_ms=30000"])
+    Cluster::start(&["partitions=4"])
 }
 
 fn eval(redis: &mut Redis, script: &str, keys: &[&str]) -> String {
@@ -80,7 +80,7 @@ fn commands_of_all_keys_cover_all_partitions() {
     let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
     for page in 0.. {
         if page == 3 {
-            cluster.kvctl_ok(&["database", "split", "0", "--into", "8"]);
+            cluster.split("0", "8");
         }
         let Reply::Array(reply) = redis.call(&["SCAN", &cursor]) else { panic!() };
         let [next, Reply::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
@@ -191,7 +191,7 @@ fn rust_client_uses_all_partitions_also_across_a_split() {
         |count: i64| format!("{:?}", vec![squall_kvserver::resp::Reply::Integer(count); 4]);
     let increments = "INCR a;INCR b;INCR c;INCR d";
     assert_eq!(run(increments), counts(1));
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "4"]);
+    cluster.split("0", "4");
     assert_eq!(run(increments), counts(2));
     assert_eq!(run("DBSIZE;STRLEN none;DBSIZE;DBSIZE").matches("Integer(4)").count(), 3);
     assert!(run("MSET a 1 b 1;GET a").contains("CROSSSLOT"));
@@ -204,9 +204,7 @@ fn rust_client_uses_all_partitions_also_across_a_split() {
 
 #[test]
 fn batch_that_is_repeated_after_a_split_gets_its_first_replies() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let cluster = Cluster::single_node(&[]);
     let cluster_id = cluster.config().settings.cluster_id.to_be_bytes();
     let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
     let client = Client::new(cluster.rpc_address(1), ClientConfig::default(), local).unwrap();
@@ -224,7 +222,7 @@ fn batch_that_is_repeated_after_a_split_gets_its_first_replies() {
     for (seq, into, count) in [(2, "2", 1), (3, "4", 2)] {
         let expected = [count, count, count, count, 4i64].map(Into::into);
         assert_eq!(run(seq, batch), expected);
-        cluster.kvctl_ok(&["database", "split", "0", "--into", into]);
+        cluster.split("0", into);
         assert_eq!(run(seq, batch), expected, "into {into}");
     }
     client.close();
@@ -232,9 +230,7 @@ fn batch_that_is_repeated_after_a_split_gets_its_first_replies() {
 
 #[test]
 fn watchers_of_all_keys_and_numbers_in_scripts_hold_a_split_back() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
-    cluster.start_all();
-    cluster.wait_for_all_features();
+    let cluster = Cluster::single_node(&[]);
     let redis = &mut cluster.redis(1);
     redis.run("SET a 1;CHANGES 0 KEY a;CHANGES 0 PREFIX {a};CHANGES 0 SLOT 0-16383");
     cluster.kvctl_ok(&["watch", "--from", "0", "--count", "1"]);
@@ -245,5 +241,5 @@ fn watchers_of_all_keys_and_numbers_in_scripts_hold_a_split_back() {
         let message = String::from_utf8_lossy(&refused.stderr);
         assert!(message.contains(&format!("ran {command} with")), "{refused:?}");
     }
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "2"]);
+    cluster.split("0", "2");
 }

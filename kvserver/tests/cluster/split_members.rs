@@ -11,12 +11,8 @@ use squall_client::AdminClient;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually, http_get};
 
-const SETTINGS: [&str; 4] = [
-    "partitions=2",
-    "election_timeout_ms=1000",
-    "leader_wait_timeout_ms=30000",
-    "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33",
-];
+const SETTINGS: [&str; 3] =
+    ["partitions=2", "election_timeout_ms=1000", "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33"];
 const KEYS: usize = 20;
 
 fn reports(cluster: &Cluster) -> BTreeMap<u64, NodeReport> {

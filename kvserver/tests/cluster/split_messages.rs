@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use squall_client::admin_client::AdminClient;
 
-use crate::harness::{Cluster, TIMEOUT, eventually};
+use crate::harness::{Cluster, eventually};
 
 /// Celery sends its job without waiting for the confirmation, and then continues with the next job.
 #[test]
 #[ignore = "long: `make test-long`"]
 fn partition_without_a_leader_costs_no_message_of_another() {
-    let mut cluster = Cluster::prepare_to_grow(3, 3, &["partitions=2", "replicas=1"]);
+    // Each confirmation waits this long for the partition without a leader.
+    let settings = ["partitions=2", "replicas=1", "leader_wait_timeout_ms=2000"];
+    let mut cluster = Cluster::prepare_to_grow(3, 3, &settings);
     cluster.start_all();
-    let mut admin = AdminClient::new(&cluster.config(), TIMEOUT);
+    let mut admin = cluster.admin();
     let (of_database_0, of_database_1) = eventually("each node has one partition", || {
         let overview = admin.overview().ok()?;
         let leader = |database| {

@@ -6,8 +6,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, eventually, http_get};
 
-const SETTINGS: [&str; 3] =
-    ["partitions=2", "election_timeout_ms=1000", "leader_wait_timeout_ms=30000"];
+const SETTINGS: [&str; 2] = ["partitions=2", "election_timeout_ms=1000"];
 const KEYS: u64 = 20;
 
 fn start_one_node(settings: &[&str]) -> Cluster {

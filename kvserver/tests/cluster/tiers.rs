@@ -8,7 +8,6 @@ use crate::harness::history::Clients;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, Redis, Reply, eventually};
 
-const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const ALL_COLD: &str = "hot_bytes_max=1";
 const KEYS: usize = 200;
 
@@ -66,7 +65,7 @@ fn rot(cluster: &Cluster, id: u64, key: usize) {
 }
 
 fn start_cold(settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start(&[&[LONG_LEADER_WAIT, ALL_COLD], settings].concat());
+    let cluster = Cluster::start(&[&[ALL_COLD], settings].concat());
     cluster.wait_for_all_features();
     cluster.make_leader(1);
     fill(&cluster);
@@ -122,7 +121,7 @@ fn split_under_load_and_its_backup_keep_cold_values() {
     let cluster = start_cold(&[]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 3);
-    cluster.kvctl_ok(&["database", "split", "0", "--into", "4"]);
+    cluster.split("0", "4");
     load.wait_for_rounds(&cluster.ids(), 3);
     load.stop().check(&cluster, &cluster.ids());
     for id in cluster.ids() {
@@ -139,7 +138,7 @@ fn split_under_load_and_its_backup_keep_cold_values() {
     let backup = dir.path().join("backup").display().to_string();
     cluster.kvctl_ok(&["snapshot", "save", &backup]);
     let new_id = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
-    let mut new = Cluster::prepare(&[LONG_LEADER_WAIT, ALL_COLD, new_id]);
+    let mut new = Cluster::prepare(&[ALL_COLD, new_id]);
     let data = new.data_dir().display().to_string();
     new.kvctl_ok(&["snapshot", "restore", &backup, "--data-dir", &data]);
     new.start_all();
@@ -180,7 +179,7 @@ fn damaged_value_reaches_no_client_and_its_node_repairs_itself() {
 
 #[test]
 fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
-    let mut cluster = Cluster::prepare_to_grow(1, 1, &[LONG_LEADER_WAIT, ALL_COLD]);
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[ALL_COLD]);
     cluster.start_all();
     fill(&cluster);
     wait_until_cold(&cluster, 1);
@@ -201,7 +200,7 @@ fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
 #[test]
 fn fast_writes_are_slowed_and_a_follower_stays_within_a_lower_limit() {
     const MIB: u64 = 1 << 20;
-    let cluster = Cluster::start(&[LONG_LEADER_WAIT, "hot_bytes_max=8mb", "node1hotbytesmax=6mb"]);
+    let cluster = Cluster::start(&["hot_bytes_max=8mb", "node1hotbytesmax=6mb"]);
     cluster.make_leader(2);
     let value = "v".repeat(64 << 10);
     let mut highest = 0;

@@ -29,7 +29,7 @@ fn increment_watched(redis: &mut Redis, key: &str) -> bool {
 #[test]
 fn optimistic_increments_over_all_nodes_lose_none_while_the_leader_dies() {
     const EACH: usize = 40;
-    let mut cluster = Cluster::start_supervised(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::start_supervised(&[]);
     let leader = cluster.wait_for_leader();
     // Avoid the leader: its connections break when it is killed.
     let nodes: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();

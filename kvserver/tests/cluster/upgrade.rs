@@ -57,7 +57,7 @@ fn checksums(cluster: &Cluster, node: u64) -> Vec<u64> {
 #[test]
 #[ignore = "needs the server of a release: `make test-upgrade`"]
 fn million_keys_of_a_release_are_upgraded_and_split_under_load() {
-    let mut cluster = Cluster::prepare(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare(&[]);
     cluster.program = program("SQUALL_RELEASED");
     let leader = cluster.start_all();
     cluster.kvctl_ok(&["status", "--wait"]);

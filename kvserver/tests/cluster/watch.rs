@@ -42,7 +42,7 @@ impl Watcher {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn nothing_is_lost_repeated_or_out_of_order_while_nodes_die() {
-    let mut cluster = Cluster::start_supervised(&["leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::start_supervised(&[]);
     let finished = AtomicBool::new(false);
     let addresses: Vec<_> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
     // Ends the watchers also when the writer fails.

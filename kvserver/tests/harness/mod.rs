@@ -7,6 +7,7 @@ pub mod history;
 mod linearizability;
 pub mod load;
 mod network;
+mod partitions;
 pub mod redis;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use squall_client::AdminClient;
 use squall_kvserver::config::ClusterConfig;
 
 pub use network::Network;
@@ -31,6 +33,10 @@ pub use redis::{Redis, Reply};
 pub const PASSWORD: &str = "open sesame";
 /// Only keeps a broken test from hanging.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Lets clients wait out an election on a busy machine. A test that waits for `CLUSTERDOWN` sets a
+/// short `leader_wait_timeout_ms` itself.
+const DEFAULT_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000\n";
 
 pub const KVSERVER: &str = env!("CARGO_BIN_EXE_kvserver");
 pub const KVCTL: &str = env!("CARGO_BIN_EXE_kvctl");
@@ -121,6 +127,10 @@ impl Cluster {
             text += &format!("node{index}ip={ip}\nnode{index}port={rpc}\n");
             text += &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
         }
+        // As the last line, so that `settings` keep their line numbers in error messages.
+        if !["leader_wait_timeout_ms", "no_leader_wait_ms"].iter().any(|key| text.contains(key)) {
+            text += DEFAULT_LEADER_WAIT;
+        }
         fs::write(self.config_file(), text).unwrap();
     }
 
@@ -208,9 +218,17 @@ impl Cluster {
         });
     }
 
-    /// Starts a cluster whose clients wait out an election on a busy machine.
+    /// Starts three nodes, and waits until they have the highest feature level.
     pub fn start_with_all_features() -> Cluster {
-        let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+        let cluster = Cluster::start(&[]);
+        cluster.wait_for_all_features();
+        cluster
+    }
+
+    /// Starts a cluster of one node, and waits until it has the highest feature level.
+    pub fn single_node(settings: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
+        cluster.start_all();
         cluster.wait_for_all_features();
         cluster
     }
@@ -228,6 +246,18 @@ impl Cluster {
         let output = self.kvctl(&[arguments, &["--timeout", "50"]].concat());
         assert!(output.status.success(), "{output:?}");
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    /// Runs kvctl, which must exit with `code` and name `problem` on its standard error.
+    #[track_caller]
+    pub fn kvctl_fails(&self, arguments: &[&str], code: i32, problem: &str) {
+        let output = self.kvctl(arguments);
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && message.contains(problem), "{output:?}");
+    }
+
+    pub fn admin(&self) -> AdminClient {
+        AdminClient::new(&self.config(), TIMEOUT)
     }
 
     fn spawn_node(&mut self, id: u64, mut command: Command) {
@@ -286,6 +316,11 @@ impl Cluster {
         (1..=self.ports.len() as u64).collect()
     }
 
+    /// Lists all nodes except `id`.
+    pub fn others(&self, id: u64) -> Vec<u64> {
+        self.ids().into_iter().filter(|other| *other != id).collect()
+    }
+
     /// Lists the nodes that the test has started and not reaped.
     pub fn running(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
@@ -340,6 +375,12 @@ impl Cluster {
     pub fn number(&self, id: u64, field: &str) -> Option<u64> {
         let status = self.status(id)?;
         Some(status[field].as_u64().unwrap_or_else(|| panic!("no number {field} in {status}")))
+    }
+
+    /// Fetches a sample of `/metrics`, by its name with all its labels.
+    pub fn metric(&self, id: u64, sample: &str) -> Option<f64> {
+        let page = http_get(self.admin_address(id), "/metrics").ok()?.1;
+        page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// Returns the leader of the highest term, if there is one.

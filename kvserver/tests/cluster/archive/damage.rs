@@ -39,7 +39,7 @@ fn damaged(intact: &[u8], other_object: &Path) -> Vec<Vec<u8>> {
 #[test]
 fn missing_cut_or_damaged_object_is_named_and_restores_nothing() {
     for archive in [Archive::plain(), Archive::encrypted()] {
-        let [first_ms, second_ms, third_ms] = fill(&archive, &single_node(&[]));
+        let [first_ms, second_ms, third_ms] = fill(&archive, &Cluster::single_node(&[]));
         let [first, second] = [first_ms, second_ms].map(|ms| log_object_at(&archive, ms));
         let snapshot = archive.objects("snapshots").remove(0);
         for (object, if_missing) in [(&second, "missing"), (&snapshot, "has no snapshot")] {
@@ -74,7 +74,8 @@ fn missing_cut_or_damaged_object_is_named_and_restores_nothing() {
 
 #[test]
 fn wrong_or_absent_key_neither_reads_nor_writes() {
-    let (cluster, plain, encrypted) = (single_node(&[]), Archive::plain(), Archive::encrypted());
+    let (cluster, plain, encrypted) =
+        (Cluster::single_node(&[]), Archive::plain(), Archive::encrypted());
     fill(&plain, &cluster);
     fill(&encrypted, &cluster);
     let other_key = plain.scratch.path().join("other-key");
@@ -105,7 +106,7 @@ fn wrong_or_absent_key_neither_reads_nor_writes() {
 fn only_points_within_the_archive_restore() {
     let archive = Archive::plain();
     archive.refuses(&[], "has no snapshot");
-    for (count, time_ms) in (1..).zip(fill(&archive, &single_node(&[]))) {
+    for (count, time_ms) in (1..).zip(fill(&archive, &Cluster::single_node(&[]))) {
         assert_eq!(archive.restore(&["--at", &time(time_ms)]).counter(), count);
     }
     let period = archive.periods().remove(0);
@@ -126,8 +127,8 @@ fn only_points_within_the_archive_restore() {
 #[test]
 fn second_cluster_under_one_prefix_is_refused() {
     let (archive, other) = (Archive::plain(), Archive::plain());
-    fill(&archive, &single_node(&[FIRST_ID]));
-    let (second, before) = (single_node(&[SECOND_ID]), files_below(&archive.dir));
+    fill(&archive, &Cluster::single_node(&[FIRST_ID]));
+    let (second, before) = (Cluster::single_node(&[SECOND_ID]), files_below(&archive.dir));
     archive.start(&second, OFTEN).fails("a prefix of its own");
     let reported = second.status(1).unwrap()["archives"][0]["failure"].to_string();
     assert!(reported.contains("a prefix of its own"), "{reported}");
@@ -148,7 +149,7 @@ fn second_cluster_under_one_prefix_is_refused() {
 
 #[test]
 fn process_ends_once_another_cluster_has_the_addresses() {
-    let (mut cluster, archive) = (single_node(&[FIRST_ID]), Archive::plain());
+    let (mut cluster, archive) = (Cluster::single_node(&[FIRST_ID]), Archive::plain());
     let mut run = archive.command(&["run", "--to", &archive.url(), "--timeout", "1"]);
     run.args(OFTEN).arg("-f").arg(cluster.config_file());
     let archiver = Archiver::spawn(&mut run, archive.scratch.path());
@@ -163,7 +164,7 @@ fn process_ends_once_another_cluster_has_the_addresses() {
 #[test]
 fn cluster_that_was_wiped_does_not_continue_its_archive() {
     const MESSAGE: &str = "an earlier cluster with the same id";
-    let (mut cluster, archive) = (single_node(&[FIRST_ID]), Archive::plain());
+    let (mut cluster, archive) = (Cluster::single_node(&[FIRST_ID]), Archive::plain());
     fill(&archive, &cluster);
     let archiver = archive.start(&cluster, OFTEN);
     archive.wait_for_present();

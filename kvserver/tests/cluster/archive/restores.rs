@@ -91,7 +91,7 @@ fn set_large_value(redis: &mut Redis) {
 
 #[test]
 fn log_warns_of_earlier_writes_in_the_request_of_a_mistake() {
-    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
     let (mut redis, archiver) = (cluster.redis(1), archive.start(&cluster, OFTEN));
     archive.wait_for_present();
     redis.run("FLUSHDB");

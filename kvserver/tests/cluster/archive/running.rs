@@ -8,7 +8,7 @@ use crate::harness::Reply;
 /// Writes and lists the archive, until `count` snapshots have been deleted. Passes each listed
 /// period to `check`, with the number of snapshots that have been seen so far.
 fn watch_retention(options: &[&str], count: usize, check: impl Fn(&Value, usize)) {
-    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
     let archiver =
         archive.start(&cluster, &[OFTEN, &["--snapshot-every", "300ms"], options].concat());
     let first_ms = archive.wait_for_present();
@@ -50,7 +50,8 @@ fn retention_keeps_every_moment_of_its_age() {
 
 #[test]
 fn frozen_process_delays_no_compaction_and_leaves_a_listed_gap() {
-    let (cluster, archive) = (single_node(&["snapshot_log_bytes=1048576"]), Archive::plain());
+    let (cluster, archive) =
+        (Cluster::single_node(&["snapshot_log_bytes=1048576"]), Archive::plain());
     let (mut redis, archiver) = (cluster.redis(1), archive.start(&cluster, OFTEN));
     redis.run("INCR counter");
     let before_ms = archive.wait_for_present();
@@ -87,7 +88,7 @@ fn frozen_process_delays_no_compaction_and_leaves_a_listed_gap() {
 
 #[test]
 fn archive_of_an_idle_cluster_advances_without_growing() {
-    let (cluster, archive) = (single_node(&["compare_interval_ms=0"]), Archive::plain());
+    let (cluster, archive) = (Cluster::single_node(&["compare_interval_ms=0"]), Archive::plain());
     let archiver = archive.start(&cluster, OFTEN);
     let (first_ms, applied) = (archive.wait_for_present(), cluster.number(1, "applied"));
     (0..12).for_each(|_| _ = archive.wait_for_present());
@@ -100,7 +101,7 @@ fn archive_of_an_idle_cluster_advances_without_growing() {
 
 #[test]
 fn sigterm_stores_the_last_writes() {
-    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
     let archiver = archive.start(&cluster, &["--log-every", "1h"]);
     eventually("there is a snapshot", || archive.periods().pop());
     assert_eq!(cluster.redis(1).run("INCR counter;INCR counter"), "1, 2");

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use squall_api::partitions::{Operation, key_slot};
 
 use super::*;
-use crate::placement_backup::{admin, wait_for_balance};
 
 /// The keys `c0`, `c1` and so on. Each quarter of the slots has some.
 const COUNTERS: usize = 16;
@@ -15,10 +14,6 @@ const COUNTERS: usize = 16;
 fn count(cluster: &Cluster) {
     let mut redis = cluster.redis(1);
     (0..COUNTERS).for_each(|number| _ = redis.call(&["INCR", &format!("c{number}")]).integer());
-}
-
-fn split(cluster: &Cluster, partitions: &str) {
-    cluster.kvctl_ok(&["database", "split", "0", "--into", partitions]);
 }
 
 /// Returns how often it has incremented the counters meanwhile.
@@ -33,7 +28,7 @@ fn split_under_load(cluster: &Cluster, partitions: &str) -> u64 {
             }
             rounds
         });
-        let splitter = scope.spawn(|| split(cluster, partitions)).join();
+        let splitter = scope.spawn(|| cluster.split("0", partitions)).join();
         is_done.store(true, Relaxed);
         splitter.and(load.join()).unwrap()
     })
@@ -145,8 +140,8 @@ fn moments_before_across_and_after_splits_restore_and_undo_a_flush() {
 
 #[test]
 fn split_while_the_process_is_down_leaves_a_gap_only_if_the_log_is_gone() {
-    let (mut cluster, archive) = (single_node(&[]), Archive::plain());
-    split(&cluster, "2");
+    let (mut cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
+    cluster.split("0", "2");
     let is_deleted = |cluster: &Cluster, group| {
         (!cluster.node_dir(1).join(format!("group-{group}")).exists()).then_some(())
     };
@@ -154,7 +149,7 @@ fn split_while_the_process_is_down_leaves_a_gap_only_if_the_log_is_gone() {
     archive.wait_for_present();
     drop(archiver);
     count(&cluster);
-    split(&cluster, "4");
+    cluster.split("0", "4");
     eventually("the parents are deleted", || is_deleted(&cluster, 3));
     count(&cluster);
 
@@ -166,7 +161,7 @@ fn split_while_the_process_is_down_leaves_a_gap_only_if_the_log_is_gone() {
     archiver.stop();
 
     count(&cluster);
-    split(&cluster, "8");
+    cluster.split("0", "8");
     eventually("the parents are deleted", || is_deleted(&cluster, 7));
     // The last entries of the parents were only in memory.
     cluster.kill_all();
@@ -186,9 +181,9 @@ fn split_while_the_process_is_down_leaves_a_gap_only_if_the_log_is_gone() {
 
 #[test]
 fn cluster_that_is_restored_with_other_group_numbers_gets_its_own_archive() {
-    let (cluster, archive) = (single_node(&[]), Archive::plain());
-    split(&cluster, "2");
-    split(&cluster, "4");
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
+    cluster.split("0", "2");
+    cluster.split("0", "4");
     count(&cluster);
     let archiver = archive.start(&cluster, OFTEN);
     archive.wait_for_present();
@@ -206,7 +201,7 @@ fn cluster_that_is_restored_with_other_group_numbers_gets_its_own_archive() {
     let archiver = archive.start(&cluster, OFTEN);
     count(&cluster);
     let quarters_ms = archive.wait_for_present();
-    split(&cluster, "8");
+    cluster.split("0", "8");
     count(&cluster);
     archive.wait_for_present();
     archiver.stop();
@@ -217,14 +212,14 @@ fn cluster_that_is_restored_with_other_group_numbers_gets_its_own_archive() {
 
 #[test]
 fn retired_groups_age_out_and_the_slowest_group_ends_the_archive() {
-    let (cluster, archive) = (single_node(&[]), Archive::plain());
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
     let options = [OFTEN, &["--snapshot-every", "500ms", "--keep-snapshots", "2"]].concat();
     let archiver = archive.start(&cluster, &options);
     count(&cluster);
     let whole_ms = archive.wait_for_present();
-    split(&cluster, "2");
+    cluster.split("0", "2");
     archive.wait_for_present();
-    split(&cluster, "4");
+    cluster.split("0", "4");
     eventually("the parents' objects are deleted", || {
         let is_gone = ["log-2", "log-3"].iter().all(|folder| archive.objects(folder).is_empty());
         (is_gone && archive.periods().first()?["from_unix_ms"].as_u64()? > whole_ms).then_some(())
@@ -257,16 +252,16 @@ fn retired_groups_age_out_and_the_slowest_group_ends_the_archive() {
 
 #[test]
 fn retention_keeps_the_last_time_of_a_partition_that_is_lost() {
-    let settings = ["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"];
+    let settings = ["partitions=2", "replicas=1"];
     let (mut cluster, archive) = (Cluster::prepare(&settings), Archive::plain());
     cluster.start_all();
-    wait_for_balance(&cluster);
+    cluster.wait_for_balance();
     let options = [OFTEN, &["--snapshot-every", "200ms", "--keep-snapshots", "1"]].concat();
     let _archiver = archive.start(&cluster, &options);
     count(&cluster);
     archive.wait_for_present();
 
-    let partitions = admin(&cluster).overview().unwrap().partitions;
+    let partitions = cluster.admin().overview().unwrap().partitions;
     let lost = partitions[0].seats[0].node;
     let other = partitions.iter().find(|view| view.seats[0].node != lost).unwrap().partition.group;
     cluster.kill_node(lost);
@@ -280,21 +275,21 @@ fn retention_keeps_the_last_time_of_a_partition_that_is_lost() {
 
 #[test]
 fn partitions_are_found_and_followed_at_whichever_node_has_them() {
-    let settings = ["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"];
+    let settings = ["partitions=2", "replicas=1"];
     let (mut cluster, archive) = (Cluster::prepare(&settings), Archive::plain());
     cluster.start_all();
-    wait_for_balance(&cluster);
-    admin(&cluster).operate(Operation::Pause).unwrap();
+    cluster.wait_for_balance();
+    cluster.admin().operate(Operation::Pause).unwrap();
     // No node has the children of both halves, so none knows all splits.
-    split(&cluster, "4");
+    cluster.split("0", "4");
     let archiver = archive.start(&cluster, OFTEN);
     count(&cluster);
     let before_ms = archive.wait_for_present();
 
     // The only replica moves, so the new one has another disk, and its log begins with a snapshot.
-    let view = admin(&cluster).overview().unwrap().partitions.remove(0);
+    let view = cluster.admin().overview().unwrap().partitions.remove(0);
     let (group, from) = (view.partition.group, view.seats[0].node);
-    admin(&cluster).operate(Operation::Move { group, from, to: from % 3 + 1 }).unwrap();
+    cluster.admin().operate(Operation::Move { group, from, to: from % 3 + 1 }).unwrap();
     let mut rounds = 1;
     eventually("the old replica is deleted", || {
         count(&cluster);
@@ -309,7 +304,7 @@ fn partitions_are_found_and_followed_at_whichever_node_has_them() {
 
     // While the process is down, a move leaves a gap at most.
     count(&cluster);
-    admin(&cluster).operate(Operation::Move { group, from: from % 3 + 1, to: from }).unwrap();
+    cluster.admin().operate(Operation::Move { group, from: from % 3 + 1, to: from }).unwrap();
     let left = cluster.node_dir(from % 3 + 1).join(format!("group-{group}"));
     eventually("the old replica is deleted", || (!left.exists()).then_some(()));
     let archiver = archive.start(&cluster, OFTEN);

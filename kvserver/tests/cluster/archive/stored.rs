@@ -106,7 +106,7 @@ fn write_bundle(cluster: &Cluster, archive: &Archive) -> Point {
 /// Writes the archives into `dir`. Database 1 precedes the first snapshot, and 2 the second.
 fn record(dir: &Path) {
     fs::write(dir.join("key"), KEY).unwrap();
-    let (cluster, archives) = (single_node(&[]), archives_in(dir));
+    let (cluster, archives) = (Cluster::single_node(&[]), archives_in(dir));
     assert_eq!(cluster.redis(1).call(&["FUNCTION", "LOAD", LIBRARY]), Reply::bulk("stored"));
     let start = |options: &[&str]| archives.each_ref().map(|it| it.start(&cluster, options));
     let present = || {

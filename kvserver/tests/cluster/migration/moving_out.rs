@@ -60,14 +60,12 @@ fn content(server: &mut RedisServer) -> String {
 
 #[track_caller]
 fn assert_fails(cluster: &Cluster, arguments: &[&str], code: i32, problem: &str) {
-    let output = cluster.kvctl(&[&["export", "--switch-over", "--to"], arguments].concat());
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && message.contains(problem), "{message}");
+    cluster.kvctl_fails(&[&["export", "--switch-over", "--to"], arguments].concat(), code, problem);
 }
 
 #[test]
 fn target_follows_every_kind_of_change() {
-    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     fill(&mut redis);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -102,7 +100,7 @@ fn target_follows_every_kind_of_change() {
 
 #[test]
 fn large_queue_costs_only_its_traffic() {
-    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.call(&["EVAL", "for i = 1, 50000 do redis.call('RPUSH', 'queue', i) end", "0"]);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -183,7 +181,7 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
-    let cluster = single_node(&["watch_history_bytes=65536"]);
+    let cluster = Cluster::single_node(&["watch_history_bytes=65536"]);
     let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());
     fill(&mut redis);
     let mut export = start_export(&cluster, target.address, &[]);
@@ -207,7 +205,7 @@ fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
 
 #[test]
 fn difference_at_the_target_prevents_the_switch_over() {
-    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.run("RPUSH list a b;SET text a EX 9000;XADD s 1 a b;XGROUP CREATE s g 0");
     for damage in ["LSET list 1 c", "DEL list", "PERSIST text", "XGROUP SETID s g 1", "SET more 1"]
@@ -222,7 +220,7 @@ fn difference_at_the_target_prevents_the_switch_over() {
 
 #[test]
 fn target_that_cannot_hold_the_data_is_named() {
-    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let (mut redis, address) = (cluster.redis(1), &*target.address.to_string());
     redis.run("DEBUG POPULATE 500 key 10000");
     target.client.run("SELECT 5;SET own 1");
@@ -242,7 +240,7 @@ fn target_that_cannot_hold_the_data_is_named() {
 
 #[test]
 fn target_that_is_loading_does_not_count_as_empty() {
-    let cluster = single_node(&[]);
+    let cluster = Cluster::single_node(&[]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     // As a Redis that loads its first key, for a user who may only run `INFO`.

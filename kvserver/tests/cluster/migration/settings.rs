@@ -17,9 +17,7 @@ struct Fixture {
 
 impl Fixture {
     fn start(settings: &[&str]) -> Self {
-        let mut cluster = Cluster::prepare_to_grow(1, 1, settings);
-        cluster.start_all();
-        cluster.wait_for_all_features();
+        let cluster = Cluster::single_node(settings);
         Self { cluster, dir: tempfile::tempdir().unwrap() }
     }
 

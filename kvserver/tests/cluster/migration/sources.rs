@@ -33,7 +33,7 @@ fn import_by_scans_loses_nothing_through_failover_and_reconnection() {
 
 #[test]
 fn import_from_a_locked_service_says_that_writes_continue() {
-    let (cluster, mut source) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut source) = (Cluster::single_node(&[]), RedisServer::start());
     source.client.call(&["FUNCTION", "LOAD", LIBRARY]);
     source.client.run("SET gone 1;SET lease 1 EX 9000");
     let mut import = start_scan(&cluster, &mut source, "-pexpiretime");
@@ -49,7 +49,7 @@ fn import_from_a_locked_service_says_that_writes_continue() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn another_cluster_is_a_source_and_a_target() {
-    let clusters = [(); 2].map(|()| single_node(&[]));
+    let clusters = [(); 2].map(|()| Cluster::single_node(&[]));
     let [here, there] = clusters.each_ref().map(|cluster| cluster.redis_address(1).to_string());
     let mut redis = clusters[0].redis(1);
     fill(&mut redis);
@@ -82,7 +82,7 @@ fn data_moves_in_and_out_over_tls() {
     }
     let [ca, certificate, key] =
         ["ca.pem", "pem", "key"].map(|name| dir.path().join(name).display().to_string());
-    let (cluster, mut server) = (single_node(&[]), RedisServer::filled());
+    let (cluster, mut server) = (Cluster::single_node(&[]), RedisServer::filled());
     let port = free_ports(1)[0];
     let enable = format!(
         "CONFIG SET tls-ca-cert-file {ca} tls-cert-file {certificate} tls-key-file {key} \

@@ -5,16 +5,11 @@ use squall_api::partitions::Operation;
 use super::moving_out::start_export;
 use super::sync::save_with_cli;
 use super::*;
-use crate::placement_backup::{admin, wait_for_balance};
-
-fn split(cluster: &Cluster, count: &str) {
-    cluster.kvctl_ok(&["database", "split", "0", "--into", count]);
-}
 
 #[test]
 fn files_move_in_and_out_with_all_partitions() {
-    let (cluster, mut source) = (single_node(SMALL_LIMITS), RedisServer::filled());
-    split(&cluster, "3");
+    let (cluster, mut source) = (Cluster::single_node(SMALL_LIMITS), RedisServer::filled());
+    cluster.split("0", "3");
     source.client.run("SAVE");
     cluster.kvctl_ok(&["import", &source.file()]);
     assert_eq!(RedisServer::exported_from(&cluster).content(), source.content());
@@ -36,8 +31,8 @@ fn files_move_in_and_out_with_all_partitions() {
 
 #[test]
 fn live_import_divides_commands_or_stops() {
-    let (cluster, mut source) = (single_node(&[]), RedisServer::filled());
-    split(&cluster, "3");
+    let (cluster, mut source) = (Cluster::single_node(&[]), RedisServer::filled());
+    cluster.split("0", "3");
     let import = Migration::import(&cluster, &mut source, "+config", &[]);
     let writes = "MSET a 1 b 2 c 3 d 4;MULTI;INCR a;DEL b c;SELECT 2;MSETNX a 1 b 2;SELECT 0;EXEC;\
         SMOVE set other a;UNLINK list hash;SET lease v EX 9000;RENAME d {d}moved";
@@ -59,7 +54,7 @@ fn live_import_divides_commands_or_stops() {
 
 #[test]
 fn export_follows_through_splits_and_reconnections() {
-    let (cluster, mut target) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     let mut write_and_wait = |target: &mut RedisServer, round: u32| {
         let keys = || (0..20).map(|key| format!("key:{key}"));
@@ -70,7 +65,7 @@ fn export_follows_through_splits_and_reconnections() {
     };
     let mut export = start_export(&cluster, target.address, &[]);
     write_and_wait(&mut target, 1);
-    split(&cluster, "3");
+    cluster.split("0", "3");
     write_and_wait(&mut target, 2);
     // Each partition resumes from its own revision, without a new copy.
     export.signal(Signal::SIGSTOP);
@@ -88,15 +83,15 @@ fn export_follows_through_splits_and_reconnections() {
 
 #[test]
 fn export_uses_the_only_node_with_every_partition() {
-    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000", "partitions=2", "replicas=1"]);
-    let overview = wait_for_balance(&cluster);
-    admin(&cluster).operate(Operation::Pause).unwrap();
+    let cluster = Cluster::start(&["partitions=2", "replicas=1"]);
+    let overview = cluster.wait_for_balance();
+    cluster.admin().operate(Operation::Pause).unwrap();
     for view in overview.partitions.iter().filter(|view| view.seats[0].node != 3) {
         let (group, from) = (view.partition.group, view.seats[0].node);
-        admin(&cluster).operate(Operation::Move { group, from, to: 3 }).unwrap();
+        cluster.admin().operate(Operation::Move { group, from, to: 3 }).unwrap();
     }
     eventually("node 3 has all partitions", || {
-        let overview = admin(&cluster).overview().ok()?;
+        let overview = cluster.admin().overview().ok()?;
         overview.partitions.iter().all(|view| view.seats.len() == 1).then_some(())
     });
     assert_eq!(cluster.redis(1).run("SET a 1;SET b 2;SELECT 7;SET c 3"), "OK, OK, OK, OK");

@@ -28,7 +28,7 @@ fn redis_cli_saves_a_current_file_at_every_node() {
 
 #[test]
 fn replica_never_comes_online() {
-    let (cluster, mut replica) = (single_node(&[]), RedisServer::start());
+    let (cluster, mut replica) = (Cluster::single_node(&[]), RedisServer::start());
     let node = cluster.redis_address(1);
     replica.client.run(&format!("SET own 1;REPLICAOF {} {}", node.ip(), node.port()));
     let log = replica.dir.path().join("log");
@@ -42,7 +42,7 @@ fn replica_never_comes_online() {
 
 #[test]
 fn copy_needs_an_administrator_of_all_keys_outside_transactions() {
-    let cluster = single_node(&[]);
+    let cluster = Cluster::single_node(&[]);
     let mut redis = cluster.redis(1);
     for command in ["SYNC", "EXPORT CHANGES"] {
         assert!(redis.run(&format!("MULTI;{command};DISCARD")).contains("not allowed"));
@@ -57,7 +57,7 @@ fn copy_needs_an_administrator_of_all_keys_outside_transactions() {
 
 #[test]
 fn client_that_reads_no_file_holds_little_memory_until_it_leaves() {
-    let cluster = single_node(&[]);
+    let cluster = Cluster::single_node(&[]);
     let (mut redis, mut stalled) = (cluster.redis(1), cluster.redis(1));
     redis.run("DEBUG POPULATE 400 key 100000");
     let id = stalled.run("CLIENT ID");
