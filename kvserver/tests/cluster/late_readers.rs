@@ -1,4 +1,6 @@
 //! Clients that read their replies late or never.
+//!
+//! `sim/cluster/tests/late_readers.rs` has the pauses that are too long for a real clock.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -85,13 +87,4 @@ fn idle_timeout_ends_a_client_with_unread_replies() {
     let (cluster, _) = start(&["timeout=1"]);
     let _sleeper = request(&cluster, "sleeper", FLOOD_BYTES >> 20);
     assert!(wait_for_disconnection(&cluster, "sleeper").contains("(timeout)"));
-}
-
-#[test]
-#[ignore = "long: `make test-long`"]
-fn client_may_pause_for_over_a_minute() {
-    let (cluster, _) = start(&["output_bytes_max=1048576"]);
-    let mut paused = request(&cluster, "paused", FLOOD_BYTES >> 20);
-    std::thread::sleep(std::time::Duration::from_secs(63));
-    receive_values(&mut paused, FLOOD_BYTES >> 20);
 }
