@@ -7,20 +7,35 @@
 //! `level-6-bundles.tar.gz` has a log whose entries have the requests of several clients.
 //! `level-6-partitions.tar.gz` has state format 8: the directory of one node after three splits,
 //! and a backup's directory. `level-6-layout.tar.gz` has state format 9: two nodes with one replica
-//! of each partition, after a move.
+//! of each partition, after a move. `release.rs` opens what a whole release has written.
+
+mod release;
 
 use std::fmt::Display;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::harness::{Cluster, Redis, Reply};
 
 const CLUSTER_ID: &str = "cluster_id=5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
-fn unpack(cluster: &Cluster, level: impl Display, name: &str) {
-    let archive = format!("{}/tests/stored/level-{level}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+/// Extracts one file or folder of `stored/STEM.tar.gz`, next to the cluster's data directory.
+fn extract(cluster: &Cluster, stem: &str, name: &str) -> PathBuf {
+    let archive = format!("{}/tests/stored/{stem}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     tar.args(["-xzf", &archive, name]).current_dir(cluster.data_dir().parent().unwrap());
     assert!(tar.status().unwrap().success());
+    cluster.data_dir().with_file_name(name)
+}
+
+fn unpack(cluster: &Cluster, level: impl Display, name: &str) -> PathBuf {
+    extract(cluster, &format!("level-{level}"), name)
+}
+
+/// Makes the data directories of all nodes from a backup.
+fn restore(cluster: &Cluster, backup: &Path) {
+    let (backup, data) = (backup.to_str().unwrap(), cluster.data_dir());
+    cluster.kvctl_ok(&["snapshot", "restore", backup, "--data-dir", data.to_str().unwrap()]);
 }
 
 fn check(redis: &mut Redis, numbers: std::ops::Range<i64>, suffix: &str) {
@@ -110,7 +125,7 @@ fn data_directories_open_and_migrate() {
 /// Database 1 is in the snapshot, and 2 is in the log.
 #[test]
 fn types_and_settings_of_redis_8_open() {
-    let mut cluster = Cluster::prepare(&[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
     unpack(&cluster, "6-redis-8", "data");
     cluster.start_all();
     let mut redis = cluster.redis(1);
@@ -129,7 +144,7 @@ fn types_and_settings_of_redis_8_open() {
 
 #[test]
 fn bundles_replay() {
-    let mut cluster = Cluster::prepare(&[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
     unpack(&cluster, "6-bundles", "data");
     cluster.start_all();
     let mut redis = cluster.redis(1);
@@ -142,15 +157,7 @@ fn bundles_replay() {
 fn backup_restores() {
     for level in 2..=6 {
         let mut cluster = Cluster::prepare(&[]);
-        unpack(&cluster, level, "backup");
-        let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
-        cluster.kvctl_ok(&[
-            "snapshot",
-            "restore",
-            backup.to_str().unwrap(),
-            "--data-dir",
-            data.to_str().unwrap(),
-        ]);
+        restore(&cluster, &unpack(&cluster, level, "backup"));
         cluster.start_all();
         check(&mut cluster.redis(1), 0..100, "");
         if level >= 4 {
@@ -181,17 +188,14 @@ fn check_partitions(cluster: &Cluster, keys: usize) {
 
 #[test]
 fn partitions_open_and_restore() {
-    let prepare = |id| Cluster::prepare_to_grow(1, 1, &[id, "leader_wait_timeout_ms=30000"]);
+    let prepare = |id| Cluster::prepare_to_grow(1, 1, &[id]);
     let mut cluster = prepare(CLUSTER_ID);
     unpack(&cluster, "6-partitions", "data");
     cluster.start_all();
     check_partitions(&cluster, 150);
 
     let mut cluster = prepare("cluster_id=6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b");
-    unpack(&cluster, "6-partitions", "backup");
-    let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
-    let (backup, data) = (backup.to_str().unwrap(), data.to_str().unwrap());
-    cluster.kvctl_ok(&["snapshot", "restore", backup, "--data-dir", data]);
+    restore(&cluster, &unpack(&cluster, "6-partitions", "backup"));
     cluster.start_all();
     check_partitions(&cluster, 100);
 }
@@ -199,7 +203,7 @@ fn partitions_open_and_restore() {
 /// The rack and the pause are in the root's snapshot, and the move is in its log.
 #[test]
 fn layout_opens_with_each_replica_at_its_node() {
-    let mut cluster = Cluster::prepare_to_grow(2, 2, &[CLUSTER_ID, "leader_wait_timeout_ms=30000"]);
+    let mut cluster = Cluster::prepare_to_grow(2, 2, &[CLUSTER_ID]);
     unpack(&cluster, "6-layout", "data");
     cluster.start_all();
     let mut redis = cluster.redis(1);
