@@ -91,7 +91,7 @@ pub struct LoggedCommand<'a> {
     pub earlier_writes: u64,
     pub log_time_ms: u64,
     pub database: u64,
-    /// Entries name the user only while the cluster restricts one.
+    /// Entries name the user only if the replicas must check or track its commands.
     pub user: Option<&'a [u8]>,
     /// In lower case, such as `set` or `config|set`.
     pub name: &'static str,
