@@ -29,8 +29,8 @@ const CHANGE_ALL_KEYS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 const SLACK_MS: u64 = 60_000;
 /// An entry that commits later than this after its time may be listed out of order.
 const COMMIT_MS_MAX: u64 = 5000;
-const USERS_HINT: &str = "the log names the user only if that user has a memory limit, is restricted \
-    and runs a script, or uses CLIENT TRACKING";
+const USERS_HINT: &str = "the log names the user only if that user has a memory limit, is \
+    restricted and runs a script, or uses CLIENT TRACKING";
 const SHOWN_KEYS_MAX: usize = 3;
 const SHOWN_KEY_BYTES_MAX: usize = 64;
 
