@@ -2,17 +2,18 @@
 # Both need only Rust and a C compiler.
 PROGRAMS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stress_test \
 	conn_pool_test io_speed_test kv_raft_performance_test squall-test kvserver kvctl \
-	squall-profile squall-doctor sim squall-bench bench_squall fiberize
+	squall-profile squall-doctor sim squall-bench runtime_bench store_bench micro_bench \
+	bench_squall fiberize
 # Subcommands of squall-bench that also start under their own names.
-BENCHES = runtime_bench store_bench tier_bench micro_bench bench_threads bench_epoll bench_load \
-	bench_store_load comprehensive_performance_test
+BENCHES = tier_bench backups_bench bench_threads bench_epoll bench_load bench_store_load \
+	comprehensive_performance_test
 
 .PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \
 	connections models arm64 allocators glibc soak sim scenarios planted bench bench-runtime \
 	bench-store bench-page bench-backups bench-partitions bench-placement instructions perf clean \
 	console install-c deb release fiberize FORCE
 
-# With --workspace a dependency has the same features for every program, so it is compiled once.
+# The excluded package has the test programs a second time.
 BUILD = tools/build --workspace --exclude squall-test-bins-by-name
 
 all:
@@ -39,7 +40,7 @@ bin/planted: bin/sim
 
 # What a program starts or loads.
 bin/kv_raft_performance_test: bin/kvserver bin/kvctl bin/squall-profile
-bin/store_bench: bin/kvserver bin/kvctl
+bin/store_bench bin/tier_bench bin/backups_bench: bin/kvserver bin/kvctl
 bin/runtime_bench bin/micro_bench: bin/bench_squall
 bin/squall-doctor: bin/libsquall_preload.so
 bin/comprehensive_performance_test: all

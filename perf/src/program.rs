@@ -38,7 +38,7 @@ impl Programs {
 
     /// Returns the executable of a name or an absolute path: this one for its own subcommands.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
-        if crate::Program::has_subcommand(name) {
+        if crate::cli::Program::has_subcommand(name) {
             return std::env::current_exe().ok();
         }
         self.folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file())
@@ -54,7 +54,7 @@ impl Programs {
         }
         let mut command = Command::new(&path);
         command
-            .args(crate::Program::has_subcommand(program).then_some(program))
+            .args(crate::cli::Program::has_subcommand(program).then_some(program))
             .args(arguments)
             // open-coroutine's hooks are a shared library in cargo's `deps` folder.
             .env("LD_LIBRARY_PATH", path.with_file_name("deps"))

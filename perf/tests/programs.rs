@@ -40,8 +40,9 @@ fn only_bench_squall_links_the_hooks() {
 
 #[test]
 fn runner_starts_echo_servers_and_the_load_generator() {
-    let output = Command::new(SQUALL_BENCH)
-        .args(["runtime_bench", "--quick", "--only=echo-1", "--runtimes=private,epoll"])
+    // Under this name it must still be able to start itself as the other programs.
+    let output = Command::new(env!("CARGO_BIN_EXE_runtime_bench"))
+        .args(["--quick", "--only=echo-1", "--runtimes=private,epoll"])
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

@@ -4,9 +4,9 @@
 
 use crate::process::{Running, command_under};
 use crate::program::compile_c;
+use crate::servers::Host;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sched::{CloneFlags, unshare};
-use squall_perf::servers::Host;
 use std::ffi::OsString;
 use std::fs;
 use std::net::Ipv4Addr;

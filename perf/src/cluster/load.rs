@@ -3,9 +3,9 @@
 use super::Cluster;
 use crate::load::store::StoreFigures;
 use crate::program::{Programs, cores};
+use crate::servers::Kind;
 use crate::wait::check_stop;
 use anyhow::{Result, bail, ensure};
-use squall_perf::servers::Kind;
 use std::thread;
 
 /// A round is repeated if a leader has moved, or if a stall of the disk has outlasted it.

@@ -18,9 +18,9 @@ pub use load::{Load, Request, Route, WRITE, period};
 
 use crate::load::cpu_time_of;
 use crate::process::memory_bytes_of;
+use crate::servers::{Kind, Options, Store};
 use crate::wait::Wait;
 use anyhow::{Context, Result};
-use squall_perf::servers::{Kind, Options, Store};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -2,9 +2,9 @@
 
 use super::session::WAIT;
 use crate::cluster::{Cluster, Spec};
+use crate::servers::{Kind, Options};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use squall_perf::servers::{Kind, Options};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fmt, fs};

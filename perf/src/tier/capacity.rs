@@ -7,11 +7,11 @@ use crate::cluster::Cluster;
 use crate::page::Table;
 use crate::record::Record;
 use crate::report::{grouped, number};
+use crate::servers::Options;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::json;
-use squall_perf::servers::Options;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 

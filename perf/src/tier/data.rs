@@ -145,7 +145,7 @@ impl Data {
     /// Fails unless the server has exactly these keys and values. Returns the number of retries.
     pub fn verify(&self, server: SocketAddr) -> Result<u32> {
         let retries = self.run(Pass::Verify, server)?;
-        let keys = squall_perf::servers::call(server, &["DBSIZE"])?;
+        let keys = crate::servers::call(server, &["DBSIZE"])?;
         ensure!(keys == self.keys.to_string(), "the server has {keys} keys, not {}", self.keys);
         Ok(retries)
     }

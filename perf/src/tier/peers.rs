@@ -3,9 +3,9 @@
 use super::WAIT;
 use super::cgroup::Cgroup;
 use crate::process::{Running, command_under};
+use crate::servers::call;
 use crate::wait::check_stop;
 use anyhow::{Context, Result};
-use squall_perf::servers::call;
 use std::fs::File;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

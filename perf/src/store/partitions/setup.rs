@@ -1,9 +1,9 @@
 //! The clusters that the benchmarks of partitions and placement compare.
 
 use crate::cluster::{Cluster, Spec};
+use crate::servers::{Kind, Options};
 use crate::store::session::WAIT;
 use anyhow::Result;
-use squall_perf::servers::{Kind, Options};
 use std::fmt;
 use std::path::Path;
 
