@@ -171,7 +171,8 @@ fn nothing_below_the_server_brings_an_event_loop_along() {
     // The runtime is what hides the event loop, so what it uses does not count.
     let runtime = RUNTIME.map(|folder| format!("squall_{folder}"));
     let mut queue: Vec<&str> = vec!["squall_rpc", "squall_raft", "squall_kvserver"];
-    let mut seen = BTreeSet::new();
+    // Cargo.lock also lists dev-dependencies. This one has no code, and only selects features.
+    let mut seen = BTreeSet::from(["squall_features"]);
     while let Some(name) = queue.pop() {
         if runtime.iter().any(|part| part == name) || !seen.insert(name) {
             continue;
