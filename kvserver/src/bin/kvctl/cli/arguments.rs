@@ -25,7 +25,7 @@ Tasks:
   Add a node                  kvctl member add 4 10.0.0.4:7001
   Decommission a node         kvctl node drain 2 --wait && kvctl node forget 2
   Remove a dead node          kvctl node forget 2
-  Shard a database            kvctl database split 0 --into 8
+  Shard or reshard            kvctl database split 0 --into 8
   Watch rebalancing           kvctl balance wait
   Back up continuously        kvctl backup run --to s3://bucket/shop
   Point-in-time recovery      kvctl backup --help
@@ -33,6 +33,7 @@ Tasks:
   Restore to a new cluster    kvctl snapshot restore --help
   Migrate from Redis          kvctl import --from redis.example:6379
   Recover from quorum loss    kvserver recover --help
+  Disaster recovery           kvserver recover --help
 
 Examples:
   kvctl put greeting hello               kvctl get greeting
@@ -50,13 +51,13 @@ Examples:
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
 
 Terms:
-  partition     A shard: a part of the keys. A cluster has none until `kvctl database split`.
+  partition     A shard: a part of the keys. Until the first split, the root group has all keys.
   replica       One node's copy of the data, or of a partition. The leader's copy counts, too.
   leader        The replica that accepts writes, like a Redis primary. The voters elect it.
   voter         A replica that votes in elections and acknowledges writes. A learner does neither.
   quorum        A majority of the voters, such as 2 of 3. Elections and writes need a quorum.
   Raft group    A leader and the other replicas of the same data. Each partition is one.
-  root group    The first Raft group. After a split it has no keys, only the cluster's metadata.
+  root group    The first Raft group, number 0. After a split it has only the cluster's metadata.
   log entry     A numbered record in a Raft group's log of writes, which is like Redis's AOF.
 
 When kvctl connects with the configuration file, each write is applied exactly once, even across

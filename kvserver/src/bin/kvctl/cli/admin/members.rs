@@ -26,7 +26,7 @@ const MEMBERS: Table<7> = Table([
 
 pub const HELP: &str = "\
 A member is a node that belongs to the cluster. To add a node, start it with `kvserver --join`, and
-run `kvctl member add`. If no database is split, then run `kvctl member promote`, too.
+run `kvctl member add`. In a cluster without partitions, also run `kvctl member promote`.
 
 To decommission a node or remove a dead one, use `kvctl node drain` and `kvctl node forget`.";
 
@@ -57,8 +57,8 @@ pub enum Member {
     Promote {
         /// The learner's id.
         id: u64,
-        /// Promote it even if the new set of voters has no quorum. The cluster is then unavailable
-        /// until a majority of them responds.
+        /// Promote it even if it is a standby node, or if the new set of voters has no quorum.
+        /// Without a quorum, the cluster is unavailable until a majority of the voters responds.
         #[arg(long)]
         force: bool,
     },

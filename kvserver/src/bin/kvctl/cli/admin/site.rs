@@ -33,6 +33,10 @@ pub enum Site {
     #[command(after_help = "Exit code 2: no leader responds.")]
     Status,
     /// Add a standby site: its nodes in the configuration file join as learners (non-voters).
+    ///
+    /// First add the site's nodes and the setting standby_site to the configuration file on all
+    /// hosts, and start those nodes. Afterwards restart the voters one by one, so that they read
+    /// their site from the file.
     Add {
         /// The site's name, as in lines such as node3site=… in the configuration file.
         name: String,

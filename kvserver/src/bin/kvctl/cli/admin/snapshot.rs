@@ -55,8 +55,8 @@ pub enum Snapshot {
     Save {
         /// The file to write; a directory if the cluster has partitions.
         output: PathBuf,
-        /// Back up this node instead of the leader; it may lack the latest writes. Partitions that
-        /// this node does not hold are read from other nodes.
+        /// Back up this node instead of the leader. The backup may then lack the latest writes.
+        /// Partitions that this node does not hold are read from other nodes.
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
     },

@@ -40,11 +40,12 @@ pub struct Restore {
     /// Restore the state at this time.
     #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
     at: Option<u64>,
-    /// Restore the state before this log entry, as `kvctl backup log` shows it: 4711, 4711.2 or
-    /// 5:4711.
+    /// Restore the state before this log entry, as `kvctl backup log` shows it: 4711, 4711.2 (the
+    /// second request in that entry) or 5:4711 (an entry of partition 5).
     #[arg(long, value_name = "ENTRY", value_parser = EntryName::parse, conflicts_with = "at")]
     before: Option<EntryName>,
-    /// Restore each partition to its own latest write, not to the latest time that all share.
+    /// Restore each partition to its own latest archived write. By default, all partitions stop at
+    /// the latest time that the archive has for every partition.
     #[arg(long, conflicts_with_all = ["at", "before"])]
     uneven: bool,
     /// The backup file to write. An existing file is replaced only once the new one is complete.

@@ -67,6 +67,9 @@ Exit code 2: a partition has no leader.";
 #[derive(Subcommand)]
 pub enum Database {
     /// List the databases that have keys or partitions, with their counts of cross-slot commands.
+    ///
+    /// A cross-slot command uses keys of several hash slots, so it fails with CROSSSLOT once the
+    /// database is divided among partitions. Each node counts these commands from its start.
     List,
     /// Split (shard) a database into partitions, without downtime.
     #[command(after_help = split::HELP)]
@@ -103,7 +106,7 @@ pub enum Partition {
     /// Allow rebalancing to move the replicas that `kvctl partition move` has pinned.
     Unpin {
         /// The partition's number, as in `kvctl partition list`.
-        #[arg(value_parser = parse_group)]
+        #[arg(value_name = "PARTITION", value_parser = parse_group)]
         group: GroupId,
     },
 }

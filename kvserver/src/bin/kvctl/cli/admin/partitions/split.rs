@@ -35,7 +35,8 @@ threads.";
 pub struct Split {
     /// The number of the database.
     database: u8,
-    /// The number of partitions after the split: a multiple of the current number.
+    /// The number of partitions after the split: a multiple of the current number. With 1, the
+    /// database stays whole, and gets a partition of its own.
     #[arg(long, value_name = "PARTITIONS", default_value_t = 1)]
     into: usize,
     /// Split even if clients have sent commands within the last day that would fail after the

@@ -31,7 +31,7 @@ The replica is then pinned: it moves again only if its node is drained or lost, 
 #[derive(Args)]
 pub struct Move {
     /// The partition's number, as in `kvctl partition list`.
-    #[arg(value_parser = parse_group)]
+    #[arg(value_name = "PARTITION", value_parser = parse_group)]
     group: GroupId,
     /// The id of the node that holds the replica now.
     #[arg(long, value_name = "NODE")]

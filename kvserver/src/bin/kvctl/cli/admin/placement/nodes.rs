@@ -35,6 +35,12 @@ Examples:
 
 To add a node, see `kvctl member --help`.";
 
+const LIST_HELP: &str = "\
+The column `root` shows the node's role in the root group, which holds the cluster's metadata.
+`leads` is the number of partitions that the node leads, and `of MiB` is how much data it can hold.
+
+Exit code 2: the root group has no leader.";
+
 const SET_HELP: &str = "\
 A rack is a failure domain: nodes that may fail together, such as an availability zone. The balancer
 puts the replicas of a partition in different racks, if there are enough racks. A node with no rack
@@ -70,7 +76,7 @@ It also refuses if a partition would have no quorum without the node: see `kvser
 #[derive(Subcommand)]
 pub enum Node {
     /// List the nodes, each with its state, rack, weight, replicas and data size.
-    #[command(after_help = "Exit code 2: the root group has no leader.")]
+    #[command(after_help = LIST_HELP)]
     List,
     /// Set a node's rack (failure domain) or weight (share of the replicas).
     #[command(after_help = SET_HELP)]
