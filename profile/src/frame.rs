@@ -151,6 +151,7 @@ impl Call {
             }
             Origin::Unknown => {}
         }
+        let name = merged_name(&name).unwrap_or(name);
         let kind = if is_runtime { Kind::Runtime } else { Kind::Program };
         Self { frame: Frame::new(name, kind), is_inlined }
     }
@@ -186,6 +187,36 @@ fn split_origin(text: &str) -> Option<(&str, Origin<'_>)> {
         None if place.ends_with(".rs") => Some((name, Origin::Source { file: place, line: 0 })),
         None => place.contains(['/', '.']).then_some((name, Origin::Library(place))),
     }
+}
+
+/// Types of std that have methods with equal code. The compiler has merged those, so one address is
+/// both `TcpStream::read` and `UnixStream::read`, and no table shows which one the program called.
+struct Merged {
+    /// Stands for any of the types.
+    name: &'static str,
+    types: &'static str,
+    /// The beginnings of the methods' names.
+    methods: &'static str,
+}
+
+const MERGED: [Merged; 3] = [
+    Merged {
+        name: "Descriptor",
+        types: "File PipeReader PipeWriter ChildStdin ChildStdout ChildStderr \
+            TcpListener TcpStream UdpSocket UnixDatagram UnixListener UnixStream",
+        methods: "read write recv send peek set_ shutdown take_error try_clone local_addr \
+            peer_addr ttl",
+    },
+    Merged { name: "Time", types: "Instant SystemTime", methods: "checked_ add sub" },
+    Merged { name: "StandardStream", types: "Stdout Stderr", methods: "lock" },
+];
+
+/// Returns the name that is true for all functions which std has merged with this one.
+fn merged_name(name: &str) -> Option<String> {
+    let mut segments = name.strip_prefix("std::")?.rsplit("::");
+    let (method, owner) = (segments.next()?, segments.next()?);
+    let merged = MERGED.iter().find(|merged| merged.types.split(' ').any(|it| it == owner))?;
+    starts_with_any(method, merged.methods).then(|| format!("std::{}::{method}", merged.name))
 }
 
 fn is_runtime_name(name: &str) -> bool {
@@ -288,6 +319,25 @@ mod tests {
             ("Matrix::operator<<", "Matrix::operator<<"),
         ] {
             assert_eq!(plain(symbol), name);
+        }
+    }
+
+    #[test]
+    fn merged_methods_of_std_name_no_type() {
+        for (symbol, label) in [
+            ("<&std::net::tcp::TcpStream as std::io::Read>::read", "Descriptor::read"),
+            (
+                "<&std::os::unix::net::stream::UnixStream as std::io::Read>::read",
+                "Descriptor::read",
+            ),
+            ("<&std::fs::File as std::io::Write>::write_vectored", "Descriptor::write_vectored"),
+            ("<std::net::udp::UdpSocket>::set_read_timeout", "Descriptor::set_read_timeout"),
+            ("<std::time::SystemTime>::checked_add", "Time::checked_add"),
+            ("<std::io::stdio::Stdout>::lock", "StandardStream::lock"),
+            ("std::fs::File::sync_all", "File::sync_all"),
+            ("app::File::read", "File::read"),
+        ] {
+            assert_eq!(Call::parse(symbol, &mut Sources::default()).frame.label(), label);
         }
     }
 

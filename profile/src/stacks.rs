@@ -251,13 +251,13 @@ mod tests {
         let folded = parse(SEND).to_string();
         assert_eq!(
             folded,
-            "client;app::serve;app::reply;std::net::TcpStream::write_[r];\
+            "client;app::serve;app::reply;std::Descriptor::write_[r];\
              __arm64_sys_sendto_[k] 3\n"
         );
         assert_eq!(parse(&folded).to_string(), folded);
         assert_eq!(
             parse(SEND).to_labels(),
-            "client;app::serve;app::reply;TcpStream::write;__arm64_sys_sendto_[k] 3\n"
+            "client;app::serve;app::reply;Descriptor::write;__arm64_sys_sendto_[k] 3\n"
         );
         assert_eq!(parse("a;app::sum;core::ops::add_[i] 1").to_string(), "a;app::sum 1\n");
         assert_eq!(parse("a;[unknown];[unknown];sort 1").to_string(), "a;[unknown];sort 1\n");
