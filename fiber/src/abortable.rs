@@ -8,9 +8,11 @@
 use crate::blocking::{Job, Lane};
 use crate::fiber::{Current, WaitKind, Wake};
 use crate::lock::Lock;
+use crate::signal::SignalTimer;
 use crate::{probe, sys};
 use core::cell::Cell;
-use core::ffi::{c_int, c_long, c_void};
+use core::ffi::{c_int, c_void};
+use core::ptr;
 use core::sync::atomic::{Ordering, compiler_fence};
 use std::time::{Duration, Instant};
 
@@ -49,24 +51,11 @@ fn armed(signal: Option<c_int>, call: &mut dyn FnMut()) {
 /// Blocks the thread for up to 0.5 ms.
 pub unsafe fn briefly(call: &mut dyn FnMut()) -> bool {
     let Some(signal) = probe::handled_signal() else { return false };
-    let interval = libc::timespec { tv_sec: 0, tv_nsec: INTERVAL.subsec_nanos().into() };
-    let setting = libc::itimerspec { it_interval: interval, it_value: interval };
-    let mut timer: c_int = 0;
-    // SAFETY: zeroes are a valid event, all pointers are live, and the timer is this function's.
-    unsafe {
-        let mut event: libc::sigevent = core::mem::zeroed();
-        (event.sigev_notify, event.sigev_signo) = (libc::SIGEV_THREAD_ID, signal);
-        event.sigev_notify_thread_id = sys::thread_id();
-        let (clock, event) = (libc::CLOCK_MONOTONIC.into(), &raw const event as c_long);
-        let arguments = [clock, event, &raw mut timer as c_long, 0, 0, 0];
-        if sys::raw_syscall(libc::SYS_timer_create, arguments) != 0 {
-            return false;
-        }
-        let arguments = [timer.into(), 0, &raw const setting as c_long, 0, 0, 0];
-        sys::raw_syscall(libc::SYS_timer_settime, arguments);
-        armed(Some(signal), call);
-        sys::raw_syscall(libc::SYS_timer_delete, [timer.into(), 0, 0, 0, 0, 0]);
-    }
+    let (clock, thread_id) = (libc::CLOCK_MONOTONIC, sys::thread_id());
+    // SAFETY: the probe's handler accepts null.
+    let timer = unsafe { SignalTimer::start(clock, INTERVAL, thread_id, signal, ptr::null_mut()) };
+    let Some(_timer) = timer else { return false };
+    armed(Some(signal), call);
     true
 }
 

@@ -53,6 +53,8 @@ impl Builder {
 
     /// Names the fiber in lists and overflow reports. With private thread-locals,
     /// `std::thread::current().name()` and panic messages have the name too.
+    ///
+    /// Profiles merge similar fibers: `client 7 addr=[::1]:80` becomes `client #`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(Name::new(&name.into()));
         self

@@ -1,15 +1,18 @@
 //! Samples the fiber that a worker runs, by a real-time signal. For dumps, profiles and watchdog.
 //!
-//! The handler walks the interrupted stack into a static buffer, so one request runs at a time.
+//! The handler walks the interrupted stack into the buffer of a request. [`sample`] has one static
+//! request, so one call runs at a time. Each [`CpuProbe`] has its own, which its signal points to.
+//!
 //! Interrupted system calls restart, except `poll`, `nanosleep` and the like, which a fiber makes
 //! only when it bypasses the hooks.
 
 use crate::backtrace::Chain;
 use crate::context::with_current;
-use crate::signal::{current_action, set_handler};
+use crate::signal::{SignalTimer, current_action, set_handler};
 use crate::{arch, sys};
 use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
+use core::ptr;
 use core::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,7 +20,7 @@ use std::time::{Duration, Instant};
 /// A thread that takes longer is in an uninterruptible system call or gets no CPU.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer names are truncated.
-const NAME_BYTES: usize = 64;
+const NAME_BYTES: usize = 128;
 
 const IDLE: u32 = 0;
 const REQUESTED: u32 = 1;
@@ -31,22 +34,38 @@ struct SampleRequest {
     result: UnsafeCell<Sample>,
 }
 
-// SAFETY: `result` belongs to the handler while the state is ANSWERING, and otherwise to the holder
-// of `REQUEST_LOCK`.
+// SAFETY: `result` belongs to the handler while the state is SAMPLING, and otherwise to the
+// request's owner: the holder of `REQUEST_LOCK`, or a `CpuProbe`.
 unsafe impl Sync for SampleRequest {}
 
-static REQUEST: SampleRequest = SampleRequest {
-    state: AtomicU32::new(IDLE),
-    thread_id: AtomicI32::new(0),
-    result: UnsafeCell::new(Sample {
-        fiber: 0,
-        name: [0; NAME_BYTES],
-        name_length: None,
-        stack_depth: 0,
-        chain: Chain::new(),
-    }),
-};
+impl SampleRequest {
+    const fn new() -> Self {
+        let result = UnsafeCell::new(Sample {
+            fiber: 0,
+            name: [0; NAME_BYTES],
+            name_length: None,
+            stack_depth: 0,
+            chain: Chain::new(),
+        });
+        Self { state: AtomicU32::new(IDLE), thread_id: AtomicI32::new(0), result }
+    }
+
+    /// # Safety
+    /// The caller owns the request, and has seen the state SAMPLED.
+    unsafe fn result(&self) -> SampleResult {
+        // SAFETY: by the contract.
+        let running = unsafe { &*self.result.get() };
+        match running.fiber {
+            0 => SampleResult::NoFiber,
+            _ => SampleResult::Fiber(Box::new(running.clone())),
+        }
+    }
+}
+
+static REQUEST: SampleRequest = SampleRequest::new();
 static REQUEST_LOCK: Mutex<()> = Mutex::new(());
+/// The requests of dropped probes. They are never freed, because a signal can outlive its timer.
+static SPARE_REQUESTS: Mutex<Vec<&SampleRequest>> = Mutex::new(Vec::new());
 
 /// A sample of a running fiber.
 #[derive(Debug, Clone)]
@@ -96,7 +115,7 @@ pub(crate) enum SampleResult {
     Fiber(Box<Sample>),
     /// The thread runs no fiber.
     NoFiber,
-    /// The thread timed out or has exited.
+    /// The thread has not handled a signal in time, or has exited.
     NoResponse,
 }
 
@@ -122,22 +141,70 @@ pub(crate) fn sample(thread_id: i32) -> SampleResult {
         sys::futex_wait(state, seen, Some(left.max(Duration::from_millis(1))));
     }
     // SAFETY: the handler is done, and this thread holds the lock.
-    let running = unsafe { &*REQUEST.result.get() };
-    let result = match running.fiber {
-        0 => SampleResult::NoFiber,
-        _ => SampleResult::Fiber(Box::new(running.clone())),
-    };
+    let result = unsafe { REQUEST.result() };
     REQUEST.state.store(IDLE, Ordering::Relaxed);
     result
 }
 
+/// Samples a thread each time it has used a period of CPU time, so never while it waits for a core.
+///
+/// The kernel checks the timer at its tick, which limits the rate to 100 to 1000 Hz.
+pub(crate) struct CpuProbe {
+    request: &'static SampleRequest,
+    _timer: SignalTimer,
+}
+
+impl CpuProbe {
+    /// Returns `None` if the runtime has no signal or the kernel no timer.
+    pub(crate) fn start(thread_id: i32, period: Duration) -> Option<Self> {
+        let signal = handled_signal()?;
+        let mut spare = SPARE_REQUESTS.lock().unwrap_or_else(PoisonError::into_inner);
+        let request = spare.pop().unwrap_or_else(|| Box::leak(Box::new(SampleRequest::new())));
+        let (clock, value) = (sys::cpu_clock(thread_id), ptr::from_ref(request).cast_mut().cast());
+        // SAFETY: the handler accepts a request that is never freed.
+        let timer = unsafe { SignalTimer::start(clock, period, thread_id, signal, value) };
+        let Some(timer) = timer else {
+            spare.push(request);
+            return None;
+        };
+        request.thread_id.store(thread_id, Ordering::Relaxed);
+        // This discards the last owner's sample, but must not take the buffer from a handler.
+        let renew = |state| (state != SAMPLING).then_some(REQUESTED);
+        let _ = request.state.fetch_update(Ordering::AcqRel, Ordering::Relaxed, renew);
+        Some(Self { request, _timer: timer })
+    }
+
+    /// Returns the first sample since the last call. Does not wait for one.
+    pub(crate) fn take(&mut self) -> SampleResult {
+        if self.request.state.load(Ordering::Acquire) != SAMPLED {
+            return SampleResult::NoResponse;
+        }
+        // SAFETY: the handler is done, and the request is this probe's.
+        let result = unsafe { self.request.result() };
+        self.request.state.store(REQUESTED, Ordering::Release);
+        result
+    }
+}
+
+impl Drop for CpuProbe {
+    fn drop(&mut self) {
+        SPARE_REQUESTS.lock().unwrap_or_else(PoisonError::into_inner).push(self.request);
+    }
+}
+
 /// Must not allocate, lock or change errno.
-extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
+extern "C" fn on_signal(_signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
     // SAFETY: the kernel has passed the context.
     unsafe { crate::abortable::on_signal(context) };
+    // SAFETY: the kernel has passed the information. A timer's value is null or a leaked request.
+    let request = unsafe {
+        let value = ((*info).si_code == libc::SI_TIMER).then(|| (*info).si_value().sival_ptr);
+        value.and_then(|value| value.cast::<SampleRequest>().as_ref())
+    };
+    let request = request.unwrap_or(&REQUEST);
     // Ignore the late signal of a withdrawn request.
-    if REQUEST.thread_id.load(Ordering::Relaxed) != sys::thread_id()
-        || REQUEST
+    if request.thread_id.load(Ordering::Relaxed) != sys::thread_id()
+        || request
             .state
             .compare_exchange(REQUESTED, SAMPLING, Ordering::Acquire, Ordering::Relaxed)
             .is_err()
@@ -145,7 +212,7 @@ extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *m
         return;
     }
     // SAFETY: this handler has claimed the buffer.
-    let result = unsafe { &mut *REQUEST.result.get() };
+    let result = unsafe { &mut *request.result.get() };
     // SAFETY: the kernel has passed the context.
     let at = unsafe { arch::interrupted_registers(context) };
     result.fiber = 0;
@@ -167,6 +234,6 @@ extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *m
         // SAFETY: the fiber's own stack.
         unsafe { result.chain.walk(at, true, low..top) };
     });
-    REQUEST.state.store(SAMPLED, Ordering::Release);
-    sys::futex_wake(&REQUEST.state, 1);
+    request.state.store(SAMPLED, Ordering::Release);
+    sys::futex_wake(&request.state, 1);
 }

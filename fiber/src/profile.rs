@@ -1,6 +1,7 @@
 //! Sampling profilers for fibers. They add no cost to a switch or a wait.
 //!
-//! On-CPU: `probe.rs` samples each awake worker, weighted by its CPU time since its last sample.
+//! On-CPU: `probe.rs` samples each worker by its own CPU clock, weighted by the CPU time since its
+//! last sample. The wall clock would mostly find a busy host's workers where they wait for a core.
 //! Off-CPU: `backtrace.rs` walks each suspended fiber, weighted by the time since the last round.
 //! Events shorter than the period are right only on average.
 
@@ -8,13 +9,13 @@ use crate::backtrace::{Backtrace, Frame, Names};
 use crate::blocking::run_blocking;
 use crate::fiber::WaitKind;
 use crate::name::Name;
-use crate::probe::{self, SampleResult};
+use crate::probe::{CpuProbe, SampleResult};
 use crate::scheduler::Shared;
 use crate::watchdog::thread_cpu_time;
 use crate::{metrics, sys};
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicU32, Ordering};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -65,7 +66,8 @@ impl Profile {
     }
 
     /// Formats folded stacks for flame graphs: `name;outermost;…;innermost microseconds` per line.
-    /// Numbers in fiber names become `#`. Off-CPU stacks end with the kind of wait in brackets.
+    /// Numbers in fiber names become `#`, and a name ends before its first ` key=value`. Off-CPU
+    /// stacks end with the kind of wait in brackets.
     ///
     /// # Blocking
     /// The first call blocks the thread while it reads the executable.
@@ -154,10 +156,12 @@ fn library_of(address: usize) -> Option<String> {
     }
 }
 
-/// Masks the numbers in a name, so that similar fibers are merged.
+/// Merges similar fibers: masks the numbers in a name, and ends it before the first ` key=value`.
 fn group(name: Option<&str>) -> String {
+    let name = name.unwrap_or("fiber");
+    let details = name.find('=').and_then(|at| name[..at].rfind(' '));
     let mut group = String::new();
-    for c in name.unwrap_or("fiber").chars() {
+    for c in name[..details.unwrap_or(name.len())].chars() {
         match c {
             '0'..='9' if group.ends_with('#') => {}
             '0'..='9' => group.push('#'),
@@ -172,12 +176,42 @@ fn group(name: Option<&str>) -> String {
 /// The kind of wait of a fiber in a run queue.
 const READY: &str = "ready";
 
+/// The thread of a worker, in an on-CPU profile.
+struct SampledThread {
+    id: i32,
+    probe: Option<CpuProbe>,
+    /// Its CPU time at the last sample.
+    cpu_time: Duration,
+}
+
+impl SampledThread {
+    fn new(id: i32, period: Duration) -> Self {
+        let probe = CpuProbe::start(id, period);
+        if probe.is_none() {
+            crate::warning!("the profile omits thread {id}: no signal or timer can sample it");
+        }
+        Self { id, probe, cpu_time: thread_cpu_time(id) }
+    }
+
+    /// Returns the next sample and its weight, if the thread has run long enough for one.
+    fn take_sample(&mut self) -> Option<(Place, Duration)> {
+        let (fiber, calls) = match self.probe.as_mut()?.take() {
+            SampleResult::Fiber(running) => {
+                (group(running.name().as_deref()), Some(Backtrace::new(&running.chain, true)))
+            }
+            SampleResult::NoFiber => ("[scheduler]".into(), None),
+            SampleResult::NoResponse => return None,
+        };
+        let before = core::mem::replace(&mut self.cpu_time, thread_cpu_time(self.id));
+        Some((Place { fiber, calls, waits_for: None }, self.cpu_time.saturating_sub(before)))
+    }
+}
+
 struct Sampler {
     profile: Profile,
     period: Duration,
     last: Instant,
-    /// CPU time at the last sample, by thread id.
-    cpu_times: HashMap<i32, Duration>,
+    threads: Vec<SampledThread>,
 }
 
 /// Sampling takes at most one part in this many of the time.
@@ -188,14 +222,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 impl Sampler {
     fn new(kind: Kind, rate_hz: u32) -> Self {
         let period = Duration::from_secs(1) / rate_hz.clamp(1, 10_000);
-        let mut sampler = Self {
-            profile: Profile::new(kind),
-            period,
-            last: Instant::now(),
-            cpu_times: HashMap::new(),
-        };
-        for worker in metrics::schedulers().iter().flat_map(|shared| shared.workers.iter()) {
-            sampler.cpu_time_since_sample(worker.thread_id());
+        let mut sampler =
+            Self { profile: Profile::new(kind), period, last: Instant::now(), threads: Vec::new() };
+        if kind == Kind::OnCpu {
+            sampler.follow_workers();
         }
         sampler
     }
@@ -205,10 +235,10 @@ impl Sampler {
         thread::sleep((self.last + self.period).saturating_duration_since(Instant::now()));
         let began = Instant::now();
         let passed = began - self.last;
-        for shared in metrics::schedulers() {
-            match self.profile.kind {
-                Kind::OnCpu => self.sample_workers(&shared),
-                Kind::OffCpu => self.visit_waiting(&shared, passed),
+        match self.profile.kind {
+            Kind::OnCpu => self.collect_samples(),
+            Kind::OffCpu => {
+                metrics::schedulers().iter().for_each(|shared| self.visit_waiting(shared, passed));
             }
         }
         // A round over many fibers is slow.
@@ -217,27 +247,22 @@ impl Sampler {
         self.last = began;
     }
 
-    fn cpu_time_since_sample(&mut self, thread_id: i32) -> Duration {
-        let now = thread_cpu_time(thread_id);
-        now.saturating_sub(self.cpu_times.insert(thread_id, now).unwrap_or(now))
-    }
-
-    fn sample_workers(&mut self, shared: &Shared) {
-        for worker in shared.workers.iter().filter(|worker| worker.is_awake(shared)) {
-            let place = match probe::sample(worker.thread_id()) {
-                SampleResult::Fiber(running) => Place {
-                    fiber: group(running.name().as_deref()),
-                    calls: Some(Backtrace::new(&running.chain, true)),
-                    waits_for: None,
-                },
-                SampleResult::NoFiber => {
-                    Place { fiber: "[scheduler]".into(), calls: None, waits_for: None }
-                }
-                SampleResult::NoResponse => continue,
-            };
-            let time = self.cpu_time_since_sample(worker.thread_id());
+    fn collect_samples(&mut self) {
+        for (place, time) in self.threads.iter_mut().filter_map(SampledThread::take_sample) {
             self.profile.add(place, time);
         }
+        self.follow_workers();
+    }
+
+    /// Updates `threads`: schedulers start and stop, and a blocked worker gets a new thread.
+    fn follow_workers(&mut self) {
+        let schedulers = metrics::schedulers();
+        let workers = schedulers.iter().flat_map(|shared| shared.workers.iter());
+        let mut ids: HashSet<i32> = workers.map(|worker| worker.thread_id()).collect();
+        // That of a worker without a thread.
+        ids.remove(&0);
+        self.threads.retain(|thread| ids.remove(&thread.id));
+        self.threads.extend(ids.into_iter().map(|id| SampledThread::new(id, self.period)));
     }
 
     fn visit_waiting(&mut self, shared: &Shared, passed: Duration) {
@@ -272,7 +297,9 @@ fn profile(kind: Kind, duration: Duration, rate_hz: u32) -> Profile {
     })
 }
 
-/// Samples the running fibers of the process; 99 Hz is usual. Use `perf` for other threads.
+/// Samples the running fibers of the process. Use `perf` for other threads.
+///
+/// The rate is per second of a worker's CPU time; 99 Hz is usual. The kernel's tick limits it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -421,6 +448,12 @@ mod tests {
         assert_eq!(group(Some("connection 4711 of 12")), "connection # of #");
         assert_eq!(group(Some("a;b\n")), "a,b ");
         assert_eq!(group(None), "fiber");
+    }
+
+    #[test]
+    fn details_in_names_are_omitted() {
+        assert_eq!(group(Some("client 7 addr=[fe80::a]:80 fd=9")), "client #");
+        assert_eq!(group(Some("shard=7")), "shard=#");
     }
 
     #[test]

@@ -45,6 +45,12 @@ pub(crate) fn thread_id() -> i32 {
     unsafe { raw_syscall(libc::SYS_gettid, [0; 6]) as i32 }
 }
 
+/// Returns the clock that measures the CPU time of a thread of this process.
+pub(crate) fn cpu_clock(thread_id: i32) -> libc::clockid_t {
+    // The kernel's encoding of "the CPU clock (2) of one thread (4)", see clock_getcpuclockid(3).
+    ((!thread_id) << 3) | 2 | 4
+}
+
 pub(crate) fn yield_thread() {
     // SAFETY: the call takes nothing.
     unsafe { raw_syscall(libc::SYS_sched_yield, [0; 6]) };

@@ -336,8 +336,7 @@ pub(crate) fn thread_cpu_time(thread_id: i32) -> Duration {
     if thread_id == 0 {
         return Duration::ZERO;
     }
-    // The kernel's encoding of "the CPU clock (2) of one thread (4)", see clock_getcpuclockid(3).
-    let clock = ((!thread_id) << 3) | 2 | 4;
+    let clock = crate::sys::cpu_clock(thread_id);
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: fills the struct that it is given.
     match unsafe { libc::clock_gettime(clock, &mut time) } {

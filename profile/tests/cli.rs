@@ -48,7 +48,7 @@ fn child_that_is_profiled() {
                 })
             })
             .collect();
-        let computing = squall::Builder::new().name("computer").spawn(|| {
+        let computing = squall::Builder::new().name("computer addr=[fe80::a]:80").spawn(|| {
             #[inline(always)]
             fn inlined_caller() {
                 function_that_computes(Duration::from_secs(1));

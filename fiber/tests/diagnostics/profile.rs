@@ -2,6 +2,7 @@
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, profile_off_cpu, profile_on_cpu};
 use std::hint::black_box;
+use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -86,6 +87,63 @@ fn each_fiber_is_in_the_profile_that_it_belongs_to() {
         for fiber in [waiter, yielder, spinner] {
             fiber.join().expect("it does not panic");
         }
+    });
+}
+
+/// Confines this thread, and those that it starts, to one core.
+fn use_one_core() {
+    // SAFETY: zeroes are an empty set, and its size is passed.
+    unsafe {
+        let mut cores: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(libc::sched_getcpu() as usize, &mut cores);
+        assert_eq!(libc::sched_setaffinity(0, size_of_val(&cores), &cores), 0);
+    }
+}
+
+/// Keeps this thread from preempting another when it wakes, as on a busy host.
+fn wait_for_the_core_after_waking() {
+    // SAFETY: zeroes are the parameters of this policy.
+    assert_eq!(unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed()) }, 0);
+}
+
+fn compute(duration: Duration) {
+    let end = Instant::now() + duration;
+    while Instant::now() < end {}
+}
+
+/// The worker computes in its fiber, but spends more time between two fibers, waiting for the core.
+#[test]
+fn waiting_for_a_core_is_not_the_schedulers_time() {
+    crate::isolated(|| {
+        use_one_core();
+        // Its `drop` would wait for the fiber, which never ends.
+        let scheduler = ManuallyDrop::new(crate::workers(1));
+        let (done, is_done) = mpsc::channel();
+        let bursts = scheduler.spawn(Builder::new().name("bursts"), move || {
+            wait_for_the_core_after_waking();
+            while done.send(()).is_ok() {
+                squall_fiber::park();
+                compute(Duration::from_micros(900));
+            }
+        });
+        std::thread::spawn(move || {
+            for () in is_done {
+                // The worker falls asleep.
+                std::thread::sleep(Duration::from_micros(200));
+                bursts.fiber().unpark();
+                compute(Duration::from_millis(2));
+            }
+        });
+        let (mut samples, mut folded) = (0, String::new());
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while samples < 40 {
+            assert!(Instant::now() < deadline, "only {samples} samples");
+            let mut profile = profile_on_cpu(Duration::from_secs(1), 199);
+            samples += profile.samples();
+            folded += &profile.folded();
+        }
+        let [own, fibers] = ["[scheduler]", "bursts"].map(|root| weight_us(&folded, &[root]));
+        assert!(2 * own < fibers, "{own} µs in the scheduler, {fibers} µs in the fiber");
     });
 }
 

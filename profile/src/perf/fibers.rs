@@ -164,10 +164,12 @@ fn children(pid: u32) -> Vec<u32> {
     lists.collect::<String>().split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// Masks the numbers in a name, as the runtime's sampler does, so that similar fibers are merged.
+/// Merges similar fibers, as the runtime's sampler does: masks the numbers in a name, and ends it
+/// before the first ` key=value`.
 pub(super) fn group(name: &str) -> String {
+    let details = name.find('=').and_then(|at| name[..at].rfind(' '));
     let mut group = String::new();
-    for c in name.chars() {
+    for c in name[..details.unwrap_or(name.len())].chars() {
         match c {
             '0'..='9' if group.ends_with('#') => {}
             '0'..='9' => group.push('#'),
@@ -192,7 +194,7 @@ impl Memory {
     /// Reads the address and length of a name, then its bytes.
     fn name(&self, field: u64) -> io::Result<String> {
         /// The runtime's sampler has the same limit.
-        const NAME_BYTES_MAX: u64 = 64;
+        const NAME_BYTES_MAX: u64 = 128;
         let [address @ (1..), length] = self.words(field)? else { return Ok(UNNAMED.into()) };
         let mut bytes = vec![0; length.min(NAME_BYTES_MAX) as usize];
         self.0.read_exact_at(&mut bytes, address)?;
