@@ -322,21 +322,22 @@ impl Shared {
             }
         }
         let connection = Arc::new(Connection::new(self.config.queue_bytes_max));
+        let endpoint = self.endpoint();
+        let name = format!("rpc-client addr={endpoint}");
         let task = {
             let shared = self.clone();
             let connection = connection.clone();
-            move || shared.run(index, &connection)
+            move || shared.run(index, &connection, endpoint)
         };
-        spawn_named("rpc-client", task);
+        spawn_named(name, task);
         state.running.push(connection.clone());
         state.phase = Phase::Live(connection.clone());
         Ok(connection)
     }
 
     /// The task of a connection: connects, reads until the end, cleans up.
-    fn run(&self, index: usize, connection: &Arc<Connection>) {
+    fn run(&self, index: usize, connection: &Arc<Connection>, endpoint: Endpoint) {
         let began = Instant::now();
-        let endpoint = self.endpoint();
         let end = self.run_connection(connection, &endpoint);
         if !connection.was_opened() {
             let mut endpoints = self.endpoints.lock();
@@ -419,7 +420,7 @@ impl Shared {
             let stream = reader.source_mut().clone();
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
-        let writer = spawn_named("rpc-client-writer", writer);
+        let writer = spawn_named(format!("rpc-client-writer addr={endpoint}"), writer);
         let reason = connection.write_half.close(self.read_responses(connection, &mut reader));
         writer.join().expect("the writer does not panic");
         reason.into()

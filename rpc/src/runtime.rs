@@ -21,7 +21,9 @@ mod threads {
         name: impl Into<String>,
         task: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
-        Builder::new().name(name.into()).spawn(task).expect("the system allows another thread")
+        // A name can contain a peer's host name, and std panics at a NUL.
+        let name = name.into().replace('\0', "?");
+        Builder::new().name(name).spawn(task).expect("the system allows another thread")
     }
 
     /// Displays a duration as the runtime's `Rounded` does: `250 µs`, `72 ms`, `1.5 s`, `3.0 min`.

@@ -274,7 +274,7 @@ impl Shared {
             let over_limit = present >= config.connections_max;
             move || shared.run(id, &connection, stream, over_limit)
         };
-        spawn_named("rpc-server", task);
+        spawn_named(format!("rpc-server addr={addr}"), task);
         state.connections_ever += 1;
         state.connections.insert(id, connection);
     }
@@ -323,7 +323,7 @@ impl Shared {
             let metrics = self.config.metrics.clone();
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
-        let writer = spawn_named("rpc-server-writer", writer);
+        let writer = spawn_named(format!("rpc-server-writer addr={}", connection.addr), writer);
         let reason = connection.write_half.close(self.read_requests(connection, peer, &mut reader));
         writer.join().expect("the writer does not panic");
         reason

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -261,7 +262,12 @@ fn spawn_connection(
     }
     let front = Arc::clone(front);
     let tasks = Arc::clone(tasks);
-    squall_hook::spawn_named(format!("redis-{peer}"), move || {
+    // As in `CLIENT LIST`. The clients of a Unix socket all have the same address.
+    let name = match addresses.socket_path {
+        Some(_) => format!("redis-connection fd={}", stream.socket().as_raw_fd()),
+        None => format!("redis-connection addr={peer}"),
+    };
+    squall_hook::spawn_named(name, move || {
         let result = encrypt(&stream, &addresses, &front).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
             None => serve_socket(&stream, addresses, &front),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::harness::{Cluster, eventually, http_get};
+use crate::harness::{Cluster, Redis, eventually, http_get};
 
 #[test]
 fn the_admin_port_says_what_each_fiber_waits_for_and_since_when() {
@@ -54,6 +54,25 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     );
     // The node keeps running.
     assert!(cluster.status(1).is_some());
+}
+
+#[test]
+fn connections_are_separate_in_dumps_and_merged_in_profiles() {
+    let cluster = Cluster::start(&["node0unixsocket=first.sock"]);
+    let get = |path| http_get(cluster.admin_address(1), path).unwrap().1;
+    let unix = Redis::connect_unix(&cluster.config_file().with_file_name("first.sock")).unwrap();
+    let mut clients = [(cluster.redis(1), "addr="), (unix, "fd=")];
+    for (client, key) in &mut clients {
+        let info = client.run("CLIENT INFO");
+        let field = info.split(' ').find(|field| field.starts_with(*key)).unwrap();
+        let fibers = get("/fibers");
+        assert!(fibers.contains(&format!("'redis-connection {field}'")), "{field}: {fibers}");
+    }
+    let folded = get("/debug/offcpu?seconds=1&folded=1");
+    for label in ["redis-connection;", "rpc-server;", "rpc-client;", "admin-request;"] {
+        assert!(folded.lines().any(|line| line.starts_with(label)), "{label} {folded}");
+    }
+    assert!(folded.contains("Descriptor::read") && !folded.contains("UnixStream"), "{folded}");
 }
 
 #[test]

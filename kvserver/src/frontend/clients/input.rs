@@ -55,7 +55,8 @@ impl Client {
     pub fn request_input(self: &Arc<Self>) {
         self.mailbox.request_input(|| {
             let client = Arc::clone(self);
-            squall_hook::spawn_named(format!("redis-reader-{}", self.peer), move || {
+            let name = format!("redis-reader id={} addr={}", self.id, self.show(self.peer));
+            squall_hook::spawn_named(name, move || {
                 client.mailbox.serve_input_requests(|| read_once(&*client));
             });
         });

@@ -59,7 +59,7 @@ fn accept(listener: &TcpListener, admin: &Arc<Admin>, is_stopping: &AtomicBool) 
         let stream = Arc::new(Stream::new(stream));
         let slot = slots.admit(id, stream.clone(), peer.ip());
         let connection = Connection { admin: admin.clone(), stream, peer, slot };
-        spawn_named("admin-request", move || {
+        spawn_named(format!("admin-request addr={peer}"), move || {
             if let Err(error) = connection.serve() {
                 log::debug!("admin client {peer}: {error}");
             }
