@@ -1,6 +1,6 @@
 //! A running `kvctl backup run`. The names of its objects show how far it is.
 
-use super::WAIT;
+use super::{TIED, WAIT};
 use crate::cluster::Cluster;
 use crate::process::{Running, memory_bytes_of};
 use anyhow::{Context, Result};
@@ -22,8 +22,7 @@ impl Archive {
         let folder = std::path::absolute(cluster.store.file("archive"))?;
         fs::create_dir(&folder)?;
         let url = format!("file://{}", folder.display());
-        // The kernel ends the process with this one, even after SIGKILL.
-        let launcher = ["setpriv", "--pdeathsig", "KILL"].map(Into::into);
+        let launcher = TIED.map(Into::into);
         let words = ["backup", "run", "--log-every=1s", "--to", &url];
         Ok(Self { running: cluster.start_kvctl(&launcher, &words)?, url, folder })
     }

@@ -3,7 +3,7 @@
 use super::archive::Archive;
 use super::link::Link;
 use super::results::{LOADS, MIB, Results, Sample, Setup};
-use super::{Sizes, WAIT};
+use super::{Sizes, TIED, WAIT};
 use crate::cluster::{Cluster, Load, Route, Spec, period};
 use crate::figures::{Rounds, alternate};
 use crate::load::cpu_time_of;
@@ -89,11 +89,11 @@ impl Benchmark<'_> {
             _ => [&all[..]; 2],
         };
         let mut options =
-            Options { followers: VOTERS - 1, launcher: taskset(cpus), ..Options::default() };
+            Options { followers: VOTERS - 1, launcher: launcher(cpus), ..Options::default() };
         let mut link = None;
         if let Setup::SharedCores | Setup::OwnCores = setup {
             let round_trip = Duration::from_secs_f64(self.sizes.round_trip_ms / 1e3);
-            let started = Link::start(setup as u8, round_trip, &taskset(standby_cpus), self.disk)?;
+            let started = Link::start(setup as u8, round_trip, &launcher(standby_cpus), self.disk)?;
             options = with_standby(options, link.insert(started), self.sizes.learners.into());
         }
         let mut cluster = self.start_cluster(options)?;
@@ -250,10 +250,11 @@ fn halves(cpus: &[usize]) -> [&[usize]; 2] {
     [&cpus[..middle.max(1)], &cpus[middle..]]
 }
 
-/// Returns the words that confine a program to these processors.
-fn taskset(cpus: &[usize]) -> Vec<OsString> {
+/// Returns the words that confine a program to these processors. They also end a node with this
+/// program: one that has lost its link would not finish an orderly stop.
+fn launcher(cpus: &[usize]) -> Vec<OsString> {
     let list = Vec::from_iter(cpus.iter().map(usize::to_string)).join(",");
-    vec!["taskset".into(), "--cpu-list".into(), list.into()]
+    TIED.into_iter().chain(["taskset", "--cpu-list", &list]).map(Into::into).collect()
 }
 
 /// Counts the writes so far.

@@ -12,13 +12,11 @@
 #include <net/if.h>
 #include <poll.h>
 #include <sched.h>
-#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <sys/prctl.h>
 #include <sys/queue.h>
 #include <time.h>
 #include <unistd.h>
@@ -81,7 +79,6 @@ static int64_t send_due(void) {
 int main(int count, char **words) {
     if (count != 3) errx(2, "usage: link NAME DELAY_NS");
     int64_t delay_ns = atoll(words[2]);
-    prctl(PR_SET_PDEATHSIG, SIGKILL);
     int here = open_device(words[1]);
     if (unshare(CLONE_NEWNET) < 0) err(1, "creating a network namespace");
     int there = open_device(words[1]);

@@ -29,6 +29,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 const WAIT: Wait = Wait { timeout: Duration::from_secs(120), poll: Duration::from_millis(20) };
+/// Starts a program that the kernel ends with this one, even after SIGKILL.
+const TIED: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 /// Measures what the archive and a standby site cost, and prints the tables of perf/backups.md.
 ///

@@ -208,6 +208,7 @@ impl<'a> Connection<'a> {
 
 fn log_in(mut stream: &TcpStream, password: &str) -> anyhow::Result<()> {
     let request = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
+    stream.set_read_timeout(Some(super::SILENCE_MAX))?;
     stream.write_all(request.as_bytes())?;
     let mut reply = String::new();
     BufReader::new(stream).read_line(&mut reply)?;
