@@ -34,17 +34,12 @@ const LAYERS: [(&str, &[&str]); 2] = [
     ("kvserver/core/src", &["compat", "state_machine", "command", "store", "codec", "host"]),
 ];
 
-/// A path that a module names.
-struct Import {
-    user: Names,
-    used: Names,
-}
-
 /// The modules of a crate and their imports, without tests.
 #[derive(Default)]
 struct Crate {
     modules: BTreeSet<Names>,
-    imports: Vec<Import>,
+    /// By module: the paths that it names.
+    imports: BTreeMap<Names, BTreeSet<Names>>,
 }
 
 impl Crate {
@@ -52,7 +47,8 @@ impl Crate {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
         let mut found = Self::default();
         found.read_module(&folder, &[]);
-        assert!(found.imports.len() > 100, "{}: too few imports", folder.display());
+        let imports = found.imports.values().flatten().count();
+        assert!(imports > 100, "{}: too few imports", folder.display());
         found
     }
 
@@ -89,7 +85,7 @@ impl Crate {
                     let mut paths = Vec::new();
                     rest = take_path(tail, vec![word.to_string()], &mut paths);
                     let used = paths.iter().map(|path| resolve(module, path));
-                    self.imports.extend(used.map(|used| Import { user: module.to_vec(), used }));
+                    self.imports.entry(module.to_vec()).or_default().extend(used);
                 }
                 (TokenTree::Group(group), _) => children.extend(self.scan(group.stream(), module)),
                 _ => {}
@@ -116,22 +112,21 @@ impl Crate {
         {
             return released;
         }
-        let re_export = self.imports.iter().find(|import| {
-            import.user == module
-                && import.used.last() == Some(name)
-                && self.module_of(&import.used) != module
-        });
-        re_export.map_or(module, |import| self.definition(&import.used))
+        let mut imports = self.imports.get(module).into_iter().flatten();
+        let re_export =
+            imports.find(|used| used.last() == Some(name) && self.module_of(used) != module);
+        re_export.map_or(module, |used| self.definition(used))
     }
 
     /// Returns which module uses which of its siblings. A module includes its children.
     fn arrows(&self) -> BTreeMap<String, BTreeSet<String>> {
         let mut arrows = BTreeMap::<_, BTreeSet<_>>::new();
-        for Import { user, used } in &self.imports {
-            let used = self.definition(used);
-            let shared = user.iter().zip(used).take_while(|(a, b)| a == b).count();
-            if let (Some(user), Some(used)) = (user.get(..=shared), used.get(..=shared)) {
-                arrows.entry(user.join("::")).or_default().insert(used.join("::"));
+        for (user, paths) in &self.imports {
+            for used in paths.iter().map(|path| self.definition(path)) {
+                let shared = user.iter().zip(used).take_while(|(a, b)| a == b).count();
+                if let (Some(user), Some(used)) = (user.get(..=shared), used.get(..=shared)) {
+                    arrows.entry(user.join("::")).or_default().insert(used.join("::"));
+                }
             }
         }
         arrows
