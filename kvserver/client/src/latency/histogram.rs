@@ -25,10 +25,12 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Counts a duration.
+    #[inline]
     pub fn record(&self, time: Duration) {
         self.record_many(time, 1);
     }
 
+    #[inline]
     pub(super) fn record_many(&self, time: Duration, count: u64) {
         let ns = u64::try_from(time.as_nanos())
             .unwrap_or(u64::MAX)

@@ -97,6 +97,7 @@ pub struct StageTimestamps {
 pub struct StageTimes([Duration; Stage::ALL.len()]);
 
 impl From<StageTimestamps> for StageTimes {
+    #[inline]
     fn from(timestamps: StageTimestamps) -> Self {
         let StageTimestamps {
             received,
@@ -136,6 +137,7 @@ impl StageTimes {
     }
 
     /// Returns each stage with its duration.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (Stage, Duration)> {
         Stage::ALL.into_iter().zip(self.0)
     }
@@ -146,6 +148,7 @@ impl StageTimes {
     }
 
     /// Returns the time from arrival to reply.
+    #[inline]
     pub fn total(&self) -> Duration {
         self.iter().filter(|(stage, _)| *stage != Stage::Wal).map(|(_, time)| time).sum()
     }
@@ -160,6 +163,7 @@ pub struct Latencies {
 
 impl Latencies {
     /// Counts a write.
+    #[inline]
     pub fn record(&self, times: &StageTimes) {
         for (histogram, time) in self.stages.iter().zip(times.0) {
             histogram.record(time);
@@ -169,6 +173,7 @@ impl Latencies {
 
     /// Begins to count the writes of a log entry. Each brings its own `received` and `parsed`.
     #[doc(hidden)]
+    #[inline]
     pub fn of_entry(&self, timestamps: StageTimestamps) -> EntryLatencies<'_> {
         let proposed = timestamps.proposed;
         let shared = StageTimestamps { received: proposed, parsed: proposed, ..timestamps };
@@ -197,6 +202,7 @@ pub struct EntryLatencies<'a> {
 
 impl EntryLatencies<'_> {
     /// Counts a write, and returns the durations of all its stages.
+    #[inline]
     pub fn record(&mut self, received: Instant, parsed: Instant) -> StageTimes {
         let parse = parsed.saturating_duration_since(received);
         let propose = self.proposed.saturating_duration_since(parsed);
@@ -212,6 +218,7 @@ impl EntryLatencies<'_> {
 }
 
 impl Drop for EntryLatencies<'_> {
+    #[inline]
     fn drop(&mut self) {
         for (stage, time) in self.shared.iter().skip(Stage::Queue as usize) {
             self.node.stages[stage as usize].record_many(time, self.writes);
