@@ -258,10 +258,12 @@ fn locks_on_files_and_transfers() {
         is_interrupted_in_every_way(|| {
             let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
             let (ours, theirs) = (File::open(&path).unwrap(), File::open(&path).unwrap());
-            theirs.lock().unwrap();
+            // SAFETY: the file is open.
+            let lock = |file: &File| unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX) };
+            assert_eq!(lock(&theirs), 0);
             move || {
                 let _held = theirs;
-                ours.lock().map(|()| 0)
+                check(lock(&ours) as isize)
             }
         });
         is_interrupted_in_every_way(|| {

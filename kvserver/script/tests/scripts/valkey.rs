@@ -14,7 +14,7 @@ fn payload(body: &[u8], version: u16) -> Vec<u8> {
 }
 
 fn restore(replica: &mut Replica, body: &[u8], version: u16) -> Frame {
-    replica.execute(&[b"FUNCTION", &b"RESTORE"[..], &payload(body, version), b"REPLACE"])
+    replica.execute(&[&b"FUNCTION"[..], b"RESTORE", &payload(body, version), b"REPLACE"])
 }
 
 #[test]

@@ -126,7 +126,7 @@ impl Database {
                     2 => " A partition is then unavailable while either of its two nodes is down.",
                     _ => "",
                 };
-                let text = format_args!(
+                let text = format!(
                     "{which} now has replicas={replicas}, or one replica per node if there are \
                      fewer nodes; `kvctl balance wait` shows the progress.{warning}"
                 );
@@ -155,7 +155,7 @@ impl Partition {
             }
             Partition::Move(request) => request.run(cluster),
             Partition::Unpin { group } => {
-                let text = format_args!("The balancer may move all replicas of partition {group}.");
+                let text = format!("The balancer may move all replicas of partition {group}.");
                 operate(cluster, Operation::Unpin { group }, text)
             }
         }

@@ -56,7 +56,7 @@ impl Balance {
         match self {
             Balance::Plan => plan(cluster),
             Balance::Pause => {
-                let text = format_args!(
+                let text = format!(
                     "The balancer is paused: there is no rebalancing or re-replication until \
                      `kvctl balance resume`. Moves in progress continue."
                 );

@@ -6,7 +6,7 @@ mod moves;
 mod nodes;
 mod watch;
 
-use std::fmt::Arguments;
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -22,7 +22,7 @@ use crate::cli::{Cluster, FAILED};
 const NO_BALANCER: &str = "the root group has no leader, so the balancer does not run";
 
 /// Has the root record a change, and prints `text` or the version of the layout.
-pub fn operate(cluster: &Cluster, operation: Operation, text: Arguments) -> Result<ExitCode> {
+pub fn operate(cluster: &Cluster, operation: Operation, text: impl Display) -> Result<ExitCode> {
     let version = cluster.admin().operate(operation)?;
     match cluster.format {
         OutputFormat::Text => say!("{text}"),

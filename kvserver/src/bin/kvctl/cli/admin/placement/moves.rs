@@ -53,7 +53,7 @@ impl Move {
         let Self { group, from, to, wait } = self;
         let operation = Operation::Move { group, from, to };
         if !wait {
-            let text = format_args!(
+            let text = format!(
                 "Partition {group} is moving from node {from} to node {to}; `kvctl partition list` \
                  shows the progress."
             );

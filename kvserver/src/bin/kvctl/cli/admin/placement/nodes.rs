@@ -117,17 +117,17 @@ impl Node {
         match self {
             Node::List => list(cluster),
             Node::Set { id, rack, weight } => {
-                let text = format_args!(
+                let text = format!(
                     "Node {id} is updated; `kvctl balance plan` shows any resulting moves."
                 );
                 operate(cluster, Operation::SetNode { node: id, rack, weight }, text)
             }
             Node::Drain { id, cancel: true, .. } => {
-                let text = format_args!("Node {id} accepts replicas again.");
+                let text = format!("Node {id} accepts replicas again.");
                 operate(cluster, Operation::Undrain { node: id }, text)
             }
             Node::Drain { id, wait: false, .. } => {
-                let text = format_args!(
+                let text = format!(
                     "Node {id} is draining; `kvctl node drain {id} --wait` shows the progress."
                 );
                 operate(cluster, Operation::Drain { node: id }, text)
