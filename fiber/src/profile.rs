@@ -259,7 +259,7 @@ impl Sampler {
         let schedulers = metrics::schedulers();
         let workers = schedulers.iter().flat_map(|shared| shared.workers.iter());
         let mut ids: HashSet<i32> = workers.map(|worker| worker.thread_id()).collect();
-        // That of a worker without a thread.
+        // 0 is the id of a worker without a thread.
         ids.remove(&0);
         self.threads.retain(|thread| ids.remove(&thread.id));
         self.threads.extend(ids.into_iter().map(|id| SampledThread::new(id, self.period)));

@@ -215,7 +215,7 @@ impl Current<'_> {
     /// As for `sigaltstack`.
     ///
     /// # Errors
-    /// Those of `sigaltstack`.
+    /// The errors of `sigaltstack`.
     ///
     /// # Blocking
     /// Never.

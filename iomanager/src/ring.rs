@@ -56,7 +56,7 @@ pub(crate) enum Ring {
     Ready {
         ring: heap::Box<IoUring>,
         calls: u32,
-        /// Those of `calls` that write.
+        /// The number of `calls` that write.
         writes: u32,
         chooser: PathChooser,
     },

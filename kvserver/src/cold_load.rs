@@ -49,7 +49,7 @@ impl Spiller {
     /// Moves the values to a temporary file in `dir`, if many have changed. That rewrites all.
     ///
     /// # Errors
-    /// Those of that file, or a command has failed to read its value since the last call.
+    /// The errors of that file, or a command has failed to read its value since the last call.
     pub fn tidy(&mut self, store: &mut Store, dir: &Path) -> io::Result<()> {
         store.take_tier_failure()?;
         let sizes = store.tier_sizes();

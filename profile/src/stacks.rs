@@ -14,9 +14,9 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expand {
-    /// Those of the scheduler, the hooks, std and libc.
+    /// The frames of the scheduler, the hooks, std and libc.
     pub runtime: bool,
-    /// Those of Linux.
+    /// The frames of Linux.
     pub kernel: bool,
 }
 

@@ -149,7 +149,7 @@ impl Client {
     /// frozen or unreachable peer would otherwise hold the caller until the timeout.
     ///
     /// # Errors
-    /// Those of [`Client::call`], and [`RpcError::GivenUp`].
+    /// The errors of [`Client::call`], and [`RpcError::GivenUp`].
     ///
     /// # Blocking
     /// As [`Client::call`].

@@ -248,7 +248,7 @@ impl Stream {
     /// Shuts down the sending direction.
     ///
     /// # Errors
-    /// Those of the socket: most likely the peer has left.
+    /// The errors of the socket: most likely the peer has left.
     pub fn end(&self) -> io::Result<()> {
         if let Some(session) = self.session.get() {
             let mut output = session.output.lock();

@@ -33,7 +33,7 @@ const DESCRIPTORS_SPARE: RawFd = 8;
 
 pub(crate) struct Runtime {
     pub(crate) scheduler: Scheduler,
-    /// Those of the workers, in ascending order.
+    /// The descriptors of the workers, in ascending order.
     descriptors: Vec<RawFd>,
     /// As of the start.
     pub(crate) cgroup_threads_max: Option<u64>,

@@ -58,7 +58,7 @@ impl IdSupply {
     /// Returns a number that no other call on any client returns.
     ///
     /// # Errors
-    /// Those of [`KvClient::next_ids`]. Repeating the call is always safe.
+    /// The errors of [`KvClient::next_ids`]. Repeating the call is always safe.
     ///
     /// # Blocking
     /// Suspends the calling fiber or thread while any caller fetches a range.

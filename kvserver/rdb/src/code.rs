@@ -45,7 +45,7 @@ pub const END: u8 = 255;
 pub const ENTRY_DELETED: i64 = 1;
 pub const ENTRY_SAME_FIELDS: i64 = 2;
 
-/// That of Redis 8.8.
+/// The RDB version of Redis 8.8.
 pub const REDIS_VERSION_MAX: u16 = 14;
 /// The first with arrays.
 pub const ARRAYS_VERSION: u16 = 14;

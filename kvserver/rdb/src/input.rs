@@ -11,7 +11,7 @@ pub(crate) struct Input<R> {
     pub digest: Digest,
     pub version: u16,
     pub string_bytes_max: u64,
-    /// Those of the latest stream. They are no [`Element`](crate::Element).
+    /// The producers of the latest stream. They are no [`Element`](crate::Element).
     pub producers: Option<Producers>,
 }
 

@@ -16,7 +16,7 @@ impl Frame {
     /// Writes the frame in `protocol`.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// The errors of `out`.
     ///
     /// # Blocking
     /// As `out` does. A large string is written in one piece.

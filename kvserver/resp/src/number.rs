@@ -2,7 +2,7 @@
 
 use crate::grisu::Decimal;
 
-/// Those of `i64::MIN`. No number of this length overflows a `u64`.
+/// The digits of `i64::MIN`. No number of this length overflows a `u64`.
 const INTEGER_DIGITS_MAX: usize = 19;
 
 /// Parses a decimal integer in its canonical form: no plus sign, leading zero or space.

@@ -58,7 +58,7 @@ impl Reply {
     /// Writes the reply in `protocol`.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// The errors of `out`.
     ///
     /// # Blocking
     /// As `out` does. A large string is written in one piece, without a copy.

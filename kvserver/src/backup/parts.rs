@@ -95,8 +95,8 @@ pub(crate) struct Parts {
     pub root: Part,
     /// By group.
     pub partitions: Vec<Part>,
-    /// That of a restored cluster; see [`PartitionMap::of_parts`]. The root's own may be of another
-    /// moment than the partitions.
+    /// The map of a restored cluster; see [`PartitionMap::of_parts`]. The root's own may be of
+    /// another moment than the partitions.
     pub map: PartitionMap,
 }
 

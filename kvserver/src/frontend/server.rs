@@ -186,7 +186,7 @@ impl FrontEnd {
     /// the next reply; [`RedisServer`] sends them immediately.
     ///
     /// # Errors
-    /// Those of `reader` and `writer`. A protocol violation only gets an error reply.
+    /// The errors of `reader` and `writer`. A protocol violation only gets an error reply.
     ///
     /// # Blocking
     /// For as long as the connection lasts.

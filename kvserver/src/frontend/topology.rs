@@ -61,7 +61,7 @@ pub(crate) struct LedSlots {
 pub(crate) enum Leaders {
     /// The one of [`Topology::leader_id`].
     Any,
-    /// That of one slot of database 0.
+    /// The leader of one slot of database 0.
     OfSlot(u16),
     OfAllSlots,
 }

@@ -178,7 +178,7 @@ impl Drop for WorkDir {
 
 /// The stopped nodes of one cluster.
 pub struct Survivors {
-    /// That of the first directory.
+    /// The identity of the first directory.
     identity: Identity,
     /// Invariant: it has the root, and each group's logs descend by the term and index of their
     /// ends. The first then has every committed entry that another has.

@@ -103,7 +103,7 @@ pub struct Membership {
     members: BTreeMap<NodeId, Member>,
     voters: BTreeSet<NodeId>,
     outgoing: BTreeSet<NodeId>,
-    /// Those of `outgoing` that are not in `voters`, and stay as learners.
+    /// The nodes of `outgoing` that are not in `voters`, and stay as learners.
     demoted: BTreeSet<NodeId>,
 }
 

@@ -35,7 +35,7 @@ impl StateFile {
     /// Returns the size of the whole file.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// The errors of the file system.
     pub fn size_bytes(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -44,7 +44,7 @@ impl StateFile {
     /// meaningless.
     ///
     /// # Errors
-    /// Those of the disk, after several attempts.
+    /// The errors of the disk, after several attempts.
     ///
     /// # Blocking
     /// For the disk. Any number of tasks may read at once.

@@ -45,7 +45,7 @@ pub struct Member {
     start: Mutex<Start>,
     /// How many processes it has had.
     pub starts: AtomicU64,
-    /// That of its latest process.
+    /// The limit of its latest process.
     pub hot_bytes_max: AtomicU64,
     /// The disk's current faults, and what it has had since the latest start.
     disk: Mutex<(DiskFaults, DiskTrouble)>,

@@ -114,7 +114,7 @@ impl Kernel {
         }
         let Some(switches) = &mut state.switches else { return };
         switches.settlers += 1;
-        // Those of all hosts: they may hold a lock that a fiber of this host needs.
+        // The preempted fibers of all hosts: they may hold a lock that a fiber of this host needs.
         for waker in switches.preempted.iter().filter_map(|fiber| fiber.waker.as_ref()) {
             waker.wake(Wake::Ready);
         }

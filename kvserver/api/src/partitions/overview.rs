@@ -65,7 +65,7 @@ pub struct Overview {
     /// The root's leader, which has made the overview. With `None` another node has made it from
     /// what it could reach, and the balancer does not run.
     pub balancer: Option<u64>,
-    /// That of the layout. It is 0 in a cluster that has none, where nothing is balanced.
+    /// The version of the layout. It is 0 in a cluster that has none, where nothing is balanced.
     pub version: u64,
     pub is_paused: bool,
     /// By database.

@@ -119,7 +119,7 @@ pub enum Scope {
 
 impl Scope {
     pub const EVERYTHING: Self = Self::Databases(DatabaseSet::ALL);
-    /// That of a group after its split.
+    /// The scope of a group after its split.
     pub const NOTHING: Self = Self::Databases(DatabaseSet::NONE);
 
     /// Returns the databases of which it has any slot.

@@ -38,7 +38,7 @@ impl AdminClient {
     pub fn operate(&mut self, operation: Operation) -> Result<u64, AdminError> {
         let started = Instant::now();
         let request = PartitionsRequest::Operate(operation);
-        // That of a node which has responded explains more than that of one which is down.
+        // The error of a node which has responded explains more than that of one which is down.
         let (mut reason, mut failure) = (None, None);
         loop {
             for (id, report) in self.request_reports(&self.nodes.ids())? {

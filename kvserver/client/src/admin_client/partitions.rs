@@ -110,7 +110,7 @@ impl AdminClient {
     pub fn split(&mut self, request: SplitRequest) -> Result<PartitionMap, AdminError> {
         let started = Instant::now();
         let request = PartitionsRequest::Split(request);
-        // That of a node which has responded explains more than that of one which is down.
+        // The error of a node which has responded explains more than that of one which is down.
         let (mut reason, mut failure) = (None, None);
         for id in self.nodes.ids().into_iter().cycle() {
             match call(self.nodes.client(id)?, id, &request, PLAN_TIMEOUT) {

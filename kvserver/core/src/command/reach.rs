@@ -85,7 +85,7 @@ pub enum Slots {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Footprint {
-    /// Those of its keys.
+    /// The databases of its keys.
     pub databases: DatabaseSet,
     pub slots: Slots,
     pub needs_base: bool,

@@ -54,7 +54,7 @@ impl MachineView {
     /// Writes the snapshot, and releases each bucket once it is written.
     ///
     /// # Errors
-    /// Those of `out`, or a cold value is unreadable.
+    /// The errors of `out`, or a cold value is unreadable.
     ///
     /// # Blocking
     /// As `out` does. Yields after each write of about 64 KiB.

@@ -20,7 +20,8 @@ struct Held {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum HeldExpiry {
-    /// Those of a hash's fields. They come first, because the index has only the earliest field.
+    /// The expiries of a hash's fields. They come first, because the index has only the earliest
+    /// field.
     Fields,
     /// The true expiry of a key.
     Key { at_ms: u64 },

@@ -41,7 +41,8 @@ impl NextId {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ids {
     pub(super) next: NextId,
-    /// Those of the ancestors, then this cluster's. Empty below the feature level that has ids.
+    /// The generations of the ancestors, then this cluster's. Empty below the feature level that
+    /// has ids.
     generations: Vec<u8>,
 }
 

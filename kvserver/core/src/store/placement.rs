@@ -31,7 +31,7 @@ pub struct Placement {
     pub shared_version: u64,
     /// Empty except in the root.
     pub map: Arc<PartitionMap>,
-    /// Those of its ancestors, and then its own if it has split.
+    /// The seals of its ancestors, and then its own if it has split.
     pub seals: Arc<Vec<SealPoint>>,
     /// 0 except in a root that has a layout.
     pub layout_version: u64,

@@ -12,7 +12,7 @@ pub struct ColdRule {
 }
 
 impl ColdRule {
-    /// That of a store without a tier.
+    /// The threshold of a store without a tier.
     pub(super) const NEVER: Self = Self { bytes_min: u64::MAX };
     /// Every record that saves memory by it.
     pub const WORTHWHILE: Self = Self { bytes_min: COLD_BYTES_MIN };

@@ -43,7 +43,7 @@ pub(super) enum Capture {
 pub(super) struct Matcher<'a> {
     pub context: Context<'a>,
     pub text: &'a [u8],
-    /// Those of the latest search, in the order of their opening parentheses.
+    /// The captures of the latest search, in the order of their opening parentheses.
     pub captures: Vec<Capture>,
     pub is_anchored: bool,
     /// Without its anchor.

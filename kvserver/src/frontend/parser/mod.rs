@@ -186,7 +186,7 @@ impl RequestParser {
     /// Reads once from `source`, and returns the number of bytes; 0 at the end of the stream.
     ///
     /// # Errors
-    /// Those of `source`.
+    /// The errors of `source`.
     ///
     /// # Blocking
     /// As `source` does.

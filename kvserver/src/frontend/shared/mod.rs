@@ -78,7 +78,7 @@ pub(crate) struct SharedState {
     pub blocked: BlockedClients,
     /// Held across yields while a message is matched against many patterns.
     pub subscribers: StdMutex<Subscribers>,
-    /// Those of the Sentinel port, who receive only this node's events.
+    /// The subscribers of the Sentinel port, who receive only this node's events.
     sentinel_subscribers: StdMutex<Subscribers>,
     /// Holds while some node has a monitor.
     pub monitor_lease: Lease,

@@ -39,7 +39,7 @@ pub struct Backups {
     world: World,
     config: ClusterConfig,
     nodes: Vec<Host>,
-    /// That of the archiver which is always restarted, and that of all others.
+    /// The host of the archiver which is always restarted, and that of all others.
     hosts: [Host; 2],
     process: Mutex<Option<Process>>,
     bucket: MemoryBucket,

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Birth {
     pub partition: Partition,
-    /// That of the seal.
+    /// The log index of the seal.
     pub index: Index,
 }
 

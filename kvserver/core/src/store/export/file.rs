@@ -30,8 +30,8 @@ impl ExportView {
     /// [`Format::Redis74`], which that extends.
     ///
     /// # Errors
-    /// Those of `out`, an unreadable cold value, and [`io::ErrorKind::InvalidInput`] for an array
-    /// in Valkey's format.
+    /// The errors of `out`, an unreadable cold value, and [`io::ErrorKind::InvalidInput`] for an
+    /// array in Valkey's format.
     pub fn write_rdb(
         &self,
         content: Content,

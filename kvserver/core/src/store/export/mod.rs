@@ -48,7 +48,7 @@ pub struct ExportView {
     dumper: Dumper,
     /// The groups whose keys it has, each with its revision.
     revisions: Vec<(Partition, u64)>,
-    /// That of `scripts` and `dumper`.
+    /// The version of `scripts` and `dumper`.
     shared_version: u64,
     /// In log time.
     now_ms: u64,

@@ -26,13 +26,13 @@ pub trait ColdSource: Send + Sync {
     /// Reads one value. Returns fewer bytes at the end.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// The errors of the disk.
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
 
     /// As [`Self::read_value`], for a pass over many values.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// The errors of the disk.
     fn read_ahead(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.read_value(offset, length)
     }
@@ -79,7 +79,7 @@ type Loading = Arc<OnceLock<Result<Record, Unreadable>>>;
 /// A snapshot that has values of a store. The last record that needs it closes it.
 pub(in crate::store) struct ColdFile {
     source: Arc<dyn ColdSource>,
-    /// That of the store's collections.
+    /// The hash seed of the store's collections.
     seed: u64,
     /// By offset: the values that a [`Fetched`] holds, each with the number of its holders.
     fetched: Mutex<BTreeMap<u64, (Loading, usize)>>,

@@ -130,7 +130,7 @@ impl Search<'_> {
 
     fn check_tiers(&mut self, ConfigFile { cluster, .. }: &ConfigFile) {
         let store_bytes_max = cluster.settings.memory_bytes_max;
-        // That of the cluster, and those of the nodes in either form of the file.
+        // The limit of the cluster, and those of the nodes in either form of the file.
         let is_limit = |key: &str| key.replace('_', "").ends_with("hotbytesmax");
         for setting in self.report.settings.iter().filter(|setting| is_limit(&setting.key)) {
             let message = match setting.number {

@@ -60,7 +60,7 @@ pub struct LoadOptions {
     pub holds_expiries: bool,
     /// Whether the data of modules is omitted. Otherwise it is an error.
     pub skips_modules: bool,
-    /// That of the cluster, or a lower one.
+    /// The feature level of the cluster, or a lower one.
     pub feature_level: u32,
 }
 
