@@ -32,6 +32,8 @@ struct SampleRequest {
     thread_id: AtomicI32,
     /// Filled in place: a signal handler has little stack.
     result: UnsafeCell<Sample>,
+    /// All requests form a list from `REQUEST`, which only grows.
+    next: OnceLock<&'static SampleRequest>,
 }
 
 // SAFETY: `result` belongs to the handler while the state is SAMPLING, and otherwise to the
@@ -47,7 +49,20 @@ impl SampleRequest {
             stack_depth: 0,
             chain: Chain::new(),
         });
-        Self { state: AtomicU32::new(IDLE), thread_id: AtomicI32::new(0), result }
+        let next = OnceLock::new();
+        Self { state: AtomicU32::new(IDLE), thread_id: AtomicI32::new(0), result, next }
+    }
+
+    /// Does not lock, so a signal handler may call it.
+    fn all() -> impl Iterator<Item = &'static Self> {
+        core::iter::successors(Some(&REQUEST), |request| request.next.get().copied())
+    }
+
+    /// Adds a request to the list.
+    fn leak() -> &'static Self {
+        let new = &*Box::leak(Box::new(Self::new()));
+        Self::all().find(|last| last.next.set(new).is_ok()).expect("the list has an end");
+        new
     }
 
     /// # Safety
@@ -159,9 +174,9 @@ impl CpuProbe {
     pub(crate) fn start(thread_id: i32, period: Duration) -> Option<Self> {
         let signal = handled_signal()?;
         let mut spare = SPARE_REQUESTS.lock().unwrap_or_else(PoisonError::into_inner);
-        let request = spare.pop().unwrap_or_else(|| Box::leak(Box::new(SampleRequest::new())));
+        let request = spare.pop().unwrap_or_else(SampleRequest::leak);
         let (clock, value) = (sys::cpu_clock(thread_id), ptr::from_ref(request).cast_mut().cast());
-        // SAFETY: the handler accepts a request that is never freed.
+        // SAFETY: the handler accepts any value.
         let timer = unsafe { SignalTimer::start(clock, period, thread_id, signal, value) };
         let Some(timer) = timer else {
             spare.push(request);
@@ -196,11 +211,10 @@ impl Drop for CpuProbe {
 extern "C" fn on_signal(_signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
     // SAFETY: the kernel has passed the context.
     unsafe { crate::abortable::on_signal(context) };
-    // SAFETY: the kernel has passed the information. A timer's value is null or a leaked request.
-    let request = unsafe {
-        let value = ((*info).si_code == libc::SI_TIMER).then(|| (*info).si_value().sival_ptr);
-        value.and_then(|value| value.cast::<SampleRequest>().as_ref())
-    };
+    // SAFETY: the kernel has passed the information.
+    let value = unsafe { (*info).si_value().sival_ptr };
+    // The value is only compared, because the program's own timers may send this signal too.
+    let request = SampleRequest::all().find(|request| ptr::addr_eq(*request, value));
     let request = request.unwrap_or(&REQUEST);
     // Ignore the late signal of a withdrawn request.
     if request.thread_id.load(Ordering::Relaxed) != sys::thread_id()
