@@ -12,7 +12,7 @@ pub fn find(name: &str, package: &str) -> Result<PathBuf> {
     let path = env::current_exe()?.with_file_name(name);
     if let Some(cargo) = env::var_os("CARGO").filter(|_| !path.exists()) {
         let mut build = Command::new(cargo);
-        build.args(["build", "--package", package]);
+        build.args(["build", "--package", package, "--package", "squall-features"]);
         build.args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")]);
         build.args((!cfg!(debug_assertions)).then_some("--release"));
         ensure!(build.status().context("starting cargo")?.success(), "cannot build {name}");
