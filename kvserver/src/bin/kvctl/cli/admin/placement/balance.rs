@@ -56,8 +56,8 @@ impl Balance {
         match self {
             Balance::Plan => plan(cluster),
             Balance::Pause => {
-                let text = "The balancer is paused: there is no rebalancing or re-replication until \
-                     `kvctl balance resume`. Moves in progress continue.";
+                let text = "The balancer is paused: there is no rebalancing or re-replication \
+                    until `kvctl balance resume`. Moves in progress continue.";
                 operate(cluster, Operation::Pause, text)
             }
             Balance::Resume => {
