@@ -1,13 +1,18 @@
-//! Released functions of [`Store`] and [`Record`] that no node calls.
+//! Released functions and traits of [`Store`] and [`Record`] that no node uses.
 
 use alloc::sync::Arc;
 use alloc::vec::{Drain, Vec};
 use core::ops::Bound;
+use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
 use squall_api::features::LEVEL;
 
 use crate::store::{Change, ChangeKind, Event, Record, ScanPage, Store, StringLayout};
+
+// Only the source of cold values lacks these traits, and a program's own store has none.
+impl UnwindSafe for Store {}
+impl RefUnwindSafe for Store {}
 
 impl Store {
     /// Creates an empty store. All replicas must use the same `hash_key`; keep it from clients.
