@@ -29,6 +29,11 @@ announce() {
     printf '\n== %s (%d:%02d)\n' "$1" $((SECONDS / 60)) $((SECONDS % 60))
 }
 
+# is_selected NAME: whether this run has that step.
+is_selected() {
+    [[ " ${selected[*]} " = *" $1 "* ]]
+}
+
 # Runs the steps of the command line, or all, and stops at the first that fails.
 run_steps() {
     for name; do
@@ -39,6 +44,7 @@ run_steps() {
         fi
     done
     (($#)) || set -- "${steps[@]}"
+    selected=("$@")
     announce "tools"
     install_tools
     trap 'echo "the step failed; repeat it with: $0 $name" >&2' EXIT
