@@ -5,6 +5,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::sys;
+
+/// The threads of the runtime that glibc counts, because they have not run yet.
+pub(crate) static STARTING_THREADS: AtomicU32 = AtomicU32::new(0);
+/// How long a refusal waits for them. They never run in the child of a `fork`.
+const START_WAIT_MS_MAX: u32 = 1000;
 
 /// Returns the lowest `pids.max` of the process's cgroup and its ancestors.
 pub(crate) fn cgroup_threads_max() -> Option<u64> {
@@ -26,8 +34,25 @@ fn read_pids_max(folder: &Path) -> Option<u64> {
     fs::read_to_string(folder.join("pids.max")).ok()?.trim().parse().ok()
 }
 
-/// Whether a process with this many threads and fibers must not create another.
-pub(crate) fn are_reached(threads: u64, cgroup_threads_max: Option<u64>) -> bool {
+/// Whether the process must not create another fiber. `threads` is glibc's count, with the fibers.
+pub(crate) fn are_reached(threads: &AtomicU32, cgroup_threads_max: Option<u64>) -> bool {
+    let is_starting = || STARTING_THREADS.load(Ordering::SeqCst) > 0;
+    for _ in 0..START_WAIT_MS_MAX {
+        let was_starting = is_starting();
+        if !are_reached_by(threads.load(Ordering::SeqCst).into(), cgroup_threads_max) {
+            return false;
+        }
+        if !was_starting && !is_starting() {
+            break;
+        }
+        let pause = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
+        // SAFETY: the call only reads the pause.
+        unsafe { sys::kernel!(SYS_nanosleep, &raw const pause) };
+    }
+    true
+}
+
+fn are_reached_by(threads: u64, cgroup_threads_max: Option<u64>) -> bool {
     let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
     // SAFETY: the first call fills the struct, and the second takes no arguments.
     let is_user_at_limit = unsafe {

@@ -91,8 +91,7 @@ impl Thread {
         publish: impl FnOnce(pthread_t),
     ) -> Option<()> {
         let glibc = Glibc::get()?;
-        let threads = glibc.threads.load(Ordering::SeqCst);
-        if limits::are_reached(threads.into(), runtime.cgroup_threads_max) {
+        if limits::are_reached(glibc.threads, runtime.cgroup_threads_max) {
             return None;
         }
         let stack_bytes = new.stack_bytes.max(STACK_BYTES_MIN);

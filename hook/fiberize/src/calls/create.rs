@@ -9,6 +9,7 @@ use squall_fiber::lock::NoHandlers;
 
 use super::{Call, Word, kernel_state, processes, signals, to_c11};
 use crate::glibc::{self, Glibc, Module};
+use crate::limits::STARTING_THREADS;
 use crate::report::{self, Reason};
 use crate::sys::{self, Signals};
 use crate::thread::{self, NewThread, Thread};
@@ -176,8 +177,10 @@ fn create_for_runtime(call: Call) -> Word {
     let start = Start { routine: call.words[ROUTINE], argument: call.words[ARGUMENT] };
     let start = Box::into_raw(Box::new(start));
     let routine = run_uncounted as *const () as Word;
+    STARTING_THREADS.fetch_add(1, Ordering::SeqCst);
     let error = call.with(ROUTINE, routine).with(ARGUMENT, start as Word).libc();
     if error as c_int != 0 {
+        STARTING_THREADS.fetch_sub(1, Ordering::SeqCst);
         // SAFETY: no thread has got it.
         drop(unsafe { Box::from_raw(start) });
     }
@@ -200,6 +203,7 @@ unsafe extern "C" fn run_uncounted(start: *mut Start) -> Word {
             // The program's last thread has ended meanwhile, and has counted this one.
             libc::exit(0);
         }
+        STARTING_THREADS.fetch_sub(1, Ordering::SeqCst);
         let result = mem::transmute::<Word, Routine>(routine)(argument);
         if threads.fetch_add(1, Ordering::SeqCst) == 0 {
             // The process is exiting, and glibc would start that again.
