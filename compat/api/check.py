@@ -37,6 +37,7 @@ INTERNAL_CRATES = {
     "squall_fiberize_hooks",
     "squall_health",
     "squall_kvserver_core",
+    "squall_kvserver_frontend",
 }
 
 

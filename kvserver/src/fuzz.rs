@@ -15,6 +15,7 @@ use squall_api::limits::Limits;
 use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command::Call;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
+use squall_kvserver_frontend::{Request, RequestParser};
 use squall_raft::core::types::{Entry, EntryKind, HardState, SnapshotMeta};
 use squall_raft::core::{Body, Config, Membership, Message, Raft};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
@@ -26,7 +27,6 @@ use squall_rpc::proto::raft::MessageBatch;
 use squall_rpc::proto::{self};
 
 use crate::config::{ClusterConfig, MemberAddress};
-use crate::frontend::{Request, RequestParser};
 use crate::node::{http, wire};
 use crate::{backup, features};
 

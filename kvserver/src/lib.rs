@@ -8,7 +8,7 @@
 //! - [`node`] runs the state machine behind Raft; [`supervisor`] runs one process per node.
 //! - [`backup`] saves, verifies and restores backups; [`export`] converts them for Redis.
 //! - [`resp`] parses requests and serves Redis connections; [`change_feed`] keeps changes for
-//!   watchers.
+//!   watchers. Both are from `squall-kvserver-frontend`.
 //! - [`state_machine`], [`session`], [`command`] and [`store`] are the deterministic part, from
 //!   `squall-kvserver-core`.
 
@@ -16,11 +16,9 @@
 
 mod archived;
 pub mod backup;
-pub mod change_feed;
 mod cold_load;
 mod compat;
 pub mod export;
-mod frontend;
 #[cfg(test)]
 mod fuzz;
 pub mod node;
@@ -28,8 +26,6 @@ pub mod node;
 pub mod recover;
 mod scratch;
 pub mod supervisor;
-mod sync;
-mod trace_parent;
 
 #[doc(hidden)]
 pub use archived::StoreReplayer;

@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What a server in blocking style is made of.
-const SERVER: [&str; 5] = ["rpc", "raft", "kvserver", "kvserver/archive", "kvserver/client"];
+const SERVER: [&str; 6] =
+    ["rpc", "raft", "kvserver", "kvserver/archive", "kvserver/client", "kvserver/frontend"];
 /// Where `unsafe` may be written.
 const RUNTIME: [&str; 3] = ["fiber", "iomanager", "hook"];
 /// What rpc, raft and kvserver may neither name in their code nor depend on, directly or through

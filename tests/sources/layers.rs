@@ -12,7 +12,7 @@ use std::path::Path;
 type Names = Vec<String>;
 
 /// The crates of the server, with their top-level modules. Each may use only those after it.
-const LAYERS: [(&str, &[&str]); 2] = [
+const LAYERS: [(&str, &[&str]); 3] = [
     (
         "kvserver/src",
         &[
@@ -25,8 +25,28 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "backup",
             "cold_load",
             "node",
-            "frontend",
+        ],
+    ),
+    (
+        "kvserver/frontend/src",
+        &[
+            "compat",
+            "server",
+            "console",
+            "serve",
+            "local",
+            "connection",
+            "front_end",
+            "settings",
+            "shared",
+            "clients",
+            "cluster",
+            "server_info",
+            "topology",
+            "unix_socket",
+            "parser",
             "change_feed",
+            "log_start",
             "trace_parent",
             "sync",
         ],

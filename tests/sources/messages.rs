@@ -7,7 +7,7 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 20] = [
+const FOLDERS: [&str; 21] = [
     "doctor/src",
     "fiber/src",
     "hook/c/src",
@@ -20,6 +20,7 @@ const FOLDERS: [&str; 20] = [
     "kvserver/balancer/src",
     "kvserver/client/src",
     "kvserver/core/src",
+    "kvserver/frontend/src",
     "kvserver/health/src",
     "kvserver/rdb/src",
     "kvserver/resp/src",

@@ -1,9 +1,6 @@
 //! Released names that the server itself does not use. Only `lib.rs` imports this module.
 
-mod backend;
-mod backend_feed;
 mod renamed;
-mod unwind_safety;
 
 #[doc(hidden)]
 pub use renamed::*;
@@ -17,17 +14,24 @@ pub mod resp {
     pub use squall_api::limits::Limits;
     pub use squall_client::RespClient;
     pub use squall_kvserver_core::command::Refusal;
-    pub use squall_resp::{DecodeError, Protocol, Reply, split_inline};
-
-    pub use super::backend::Backend;
-    pub use crate::frontend::{
-        BackendError, ClientSession, Clients, FrontEnd, FrontEndOptions, OutputBuffer,
+    pub use squall_kvserver_frontend::{
+        Backend, BackendError, ClientSession, Clients, FrontEnd, FrontEndOptions, OutputBuffer,
         ProtocolError, RedisServer, Request, RequestParser, ServerInfo, protected_mode_refusal,
     };
+    pub use squall_resp::{DecodeError, Protocol, Reply, split_inline};
 
     /// The released name of [`OutputBuffer`].
     #[deprecated = "use `OutputBuffer`"]
     pub type BacklogWriter = OutputBuffer;
+}
+
+/// The latest changes of the store, for watchers.
+///
+/// All replicas assign the same revisions, so a watcher can resume at any node without loss,
+/// repetition or reordering. A node that lacks the next changes returns
+/// [`Compacted`](change_feed::Compacted), and the watcher reads the keys again.
+pub mod change_feed {
+    pub use squall_kvserver_frontend::change_feed::{ChangeFeed, Compacted, Filter, Page};
 }
 
 /// The commands: their table, parsing and execution. Error texts are those of Redis 7.0.

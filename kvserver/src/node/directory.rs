@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use squall_client::config::{ConfigFile, MemberAddress, NodeSettings};
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
 use super::request::Router;
 use super::routing::Replicas;
 use super::shared::Shared;
-use crate::frontend::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -14,6 +14,13 @@ use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::hash::key_slot;
+use squall_kvserver_frontend::change_feed::{
+    ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange,
+};
+use squall_kvserver_frontend::{
+    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders, Part,
+    PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology, TraceParent,
+};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{Member, MembersRequest, MembersResponse};
@@ -26,12 +33,6 @@ use super::replica::Query;
 use super::request::{Messages, Replica, Router, SpanQueue};
 use super::routing::{Dispatcher, Replicas, in_parallel};
 use super::shared::{Shared, reported_role};
-use crate::change_feed::{ALL_SLOTS, Compacted, Filter, Page, Selection, SlotRange};
-use crate::frontend::{
-    BackendError, BatchKind, ClientSession, Cluster, EntryId, IsWanted, LeaderLoss, Leaders, Part,
-    PartitionInfo, Partitioner, ServerInfo, StoreStats, SyncedCopies, Topology,
-};
-use crate::trace_parent::TraceParent;
 
 /// Longer than a leadership transfer takes with usual election timeouts.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);

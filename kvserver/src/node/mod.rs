@@ -44,6 +44,7 @@ use std::sync::Arc;
 pub use squall_client::config::data_dir;
 use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig};
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_kvserver_frontend::RedisServer;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 
@@ -57,7 +58,6 @@ use self::start::Parts;
 pub use self::upkeep::reload_certificates;
 #[cfg(test)]
 pub(crate) use self::{admin::http, cluster::wire};
-use crate::frontend::RedisServer;
 
 /// A running node.
 pub struct Node {

@@ -8,13 +8,12 @@ use std::time::Duration;
 use squall_api::limits::APPEND_BYTES_MAX;
 use squall_api::partitions::{GroupId, Partition, SLOTS};
 use squall_client::config::{ConfigFile, ServerSettings, Settings};
+use squall_kvserver_frontend::NodeLimits;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{MemberChange, Membership};
 use squall_raft::group::{GroupConfig, Observer, ReadMode};
 use squall_raft::wal::WalOptions;
 use squall_rpc::{ClientConfig, RpcMetrics, ServerConfig};
-
-use crate::frontend::NodeLimits;
 
 /// Election timeouts between two heartbeats of a quiesced leader.
 const QUIESCE_TIMEOUTS: u64 = 4;

@@ -9,6 +9,8 @@ use squall_api::features;
 use squall_api::partitions::{GroupId, Partition};
 use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
+use squall_kvserver_frontend::change_feed::ChangeFeed;
+use squall_kvserver_frontend::{Backlog, LeaderLoss, SharedState};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
@@ -19,8 +21,6 @@ use super::cluster::{
     Peers, RaftTransport, Sites, reported_peer_role,
 };
 use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Tier, Traces};
-use crate::change_feed::ChangeFeed;
-use crate::frontend::{Backlog, LeaderLoss, SharedState};
 
 pub(super) struct Shared {
     pub id: NodeId,

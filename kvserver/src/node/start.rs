@@ -10,6 +10,7 @@ use squall_client::config::{
     ClusterConfig, ConfigError, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
 };
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::{FrontEnd, FrontEndOptions, Port, RedisServer, UnixSocket};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 
@@ -23,7 +24,6 @@ use super::request::SpanQueue;
 use super::routing::Dispatcher;
 use super::service::Service;
 use super::upkeep;
-use crate::frontend::{FrontEnd, FrontEndOptions, Port, RedisServer, UnixSocket};
 
 /// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
 /// those beyond std's 128 would stall for a second or more.

@@ -115,7 +115,7 @@ fn a_node_draws_flame_graphs_of_itself() {
     load.join().unwrap();
     let svg = svg.unwrap();
     assert!(
-        svg.starts_with("<?xml") && svg.contains("squall_kvserver::frontend::serve::serve"),
+        svg.starts_with("<?xml") && svg.contains("squall_kvserver_frontend::serve::serve"),
         "{svg}"
     );
 

@@ -38,6 +38,7 @@ fn failure_of_a_start_is_a_json_object() {
 #[test]
 fn level_changes_for_one_node_or_all() {
     let cluster = Cluster::start(&[]);
+    // The released name of `squall_kvserver_frontend::local::debug`.
     let module = "squall_kvserver::frontend::local::debug";
     cluster.kvctl_ok(&["log-level", "warn"]);
     cluster.kvctl_ok(&["log-level", &format!("warn,{module}=info"), "--node", "2"]);

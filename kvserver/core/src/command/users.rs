@@ -1,4 +1,4 @@
-//! The replicated part of `ACL`. The connection's part is `frontend/local/acl.rs`.
+//! The replicated part of `ACL`. The connection's part is the front end's `local/acl.rs`.
 
 use super::prelude::*;
 use crate::store::users::{DEFAULT_USER, Edition};

@@ -136,7 +136,9 @@ impl Sink {
     }
 
     fn set_filter(&self, text: &str) {
-        let filter = env_filter::Builder::new().parse(text).build();
+        // A released filter names the front end as a module of the server.
+        let modules = text.replace("squall_kvserver::frontend", "squall_kvserver_frontend");
+        let filter = env_filter::Builder::new().parse(&modules).build();
         log::set_max_level(filter.filter());
         *self.filter.write() = filter;
         *self.filter_text.lock() = text.to_owned();

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use squall_client::config::{Settings, Transition};
+use squall_kvserver_frontend::protected_mode_refusal;
 use squall_raft::core::types::NodeId;
 
 use super::http::{Request, Response, Status};
-use crate::frontend::protected_mode_refusal;
 
 /// Fails with the response that refuses a request to node `id`.
 pub(super) fn check(

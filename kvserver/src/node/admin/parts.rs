@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use squall_client::config::{ClusterConfig, NodeConfig, Transition};
+use squall_kvserver_frontend::FrontEnd;
 use squall_rpc::RpcMetrics;
 
 use super::history::History;
-use crate::frontend::FrontEnd;
 use crate::node::directory::Directory;
 use crate::node::partitions::Partitions;
 use crate::node::replica::TraceReport;

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Shutdown};
 use std::sync::Arc;
 
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_rpc::tls::Stream;
-
-use crate::sync::StdMutex;
 
 const CONNECTIONS_MAX: usize = 256;
 /// Requests that may run for long, and are not displaced meanwhile.

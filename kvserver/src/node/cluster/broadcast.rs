@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::Owner;
+use squall_kvserver_frontend::VACANCY_RELIED_ON;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::{Client, Method, RpcError, UNTRACED};
@@ -18,8 +20,6 @@ use super::inbox::{Stamp, VACANT, encode_broadcast};
 use super::members::Members;
 use super::peers::Peers;
 use super::sites::Sites;
-use crate::frontend::VACANCY_RELIED_ON;
-use crate::sync::StdMutex;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);

@@ -17,10 +17,9 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
+use squall_kvserver_frontend::sync::{StdMutex, StdMutexGuard};
 use squall_raft::core::Membership;
 use squall_raft::core::types::{NodeId, Term};
-
-use crate::sync::{StdMutex, StdMutexGuard};
 
 /// Clocks that differ by no more than this agree.
 const TOLERANCE_MS: u64 = 1000;

@@ -13,11 +13,10 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::is_large_message;
+use squall_kvserver_frontend::SharedState;
+use squall_kvserver_frontend::sync::{Condvar, StdMutex};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
-
-use crate::frontend::SharedState;
-use crate::sync::{Condvar, StdMutex};
 
 /// The one-way messages may be lost. Well below the sender's timeout.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -25,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const LARGE_BYTES_MIN: usize = 1 << 20;
 
 /// Follows the results of published messages, where earlier releases ignore it: the node has no
-/// subscribers, and promises that this lasts; see `frontend/shared/vacancy.rs`.
+/// subscribers, and promises that this lasts; see the front end's `shared/vacancy.rs`.
 pub(super) const VACANT: &[u8] = b"V";
 
 /// Follows the request in the body, where earlier releases ignore it.

@@ -8,9 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use squall_client::config::Settings;
+use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::core::types::NodeId;
-
-use crate::frontend::LeaderLoss;
 
 /// An ordinary election takes less than both of these, even with a split vote.
 const ELECTION_MS_MAX: u64 = 2000;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::GroupId;
 use squall_fiber::offload_if;
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_raft::core::{Body, Message};
 use squall_raft::group::Sent;
@@ -18,7 +19,6 @@ use squall_rpc::proto::raft::MessageBatch;
 use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, proto};
 
 use super::wire;
-use crate::sync::StdMutex;
 
 /// Entries from this size on, together, are large.
 const LARGE_BYTES_MIN: usize = 4 << 20;

@@ -11,6 +11,8 @@ use squall_client::config::{ConfigFile, MemberAddress};
 use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Offspring};
+use squall_kvserver_frontend::change_feed::ChangeFeed;
+use squall_kvserver_frontend::{ApplyObserver, Backlog, SharedState};
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Storage, Timeline};
@@ -18,8 +20,6 @@ use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
 use super::roster;
-use crate::change_feed::ChangeFeed;
-use crate::frontend::{ApplyObserver, Backlog, SharedState};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Pace,
     Peers, RaftTransport, Sites,

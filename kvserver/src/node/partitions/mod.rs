@@ -49,6 +49,8 @@ use parking_lot::Mutex;
 use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_client::config::ServerSettings;
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::Backlog;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::RaftError;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Role;
@@ -64,8 +66,6 @@ use super::replica::stop_group;
 use super::request::{Replica, Router};
 use super::routing::{Replicas, in_parallel};
 use super::upkeep::{self, Comparisons};
-use crate::frontend::Backlog;
-use crate::sync::StdMutex;
 
 /// How long a node that the root has removed waits until the partitions have removed it, too.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_kvserver_core::store::{Change, ChangeKind};
+use squall_kvserver_frontend::change_feed::{Compacted, Filter, Page, Selection};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, Status, UNTRACED, proto};
 
 use super::view::Remote;
-use crate::change_feed::{Compacted, Filter, Page, Selection};
 
 /// A longer wait takes several calls, so that it follows the replicas and notices a frozen one.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use squall_api::partitions::Partition;
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::sync::StdMutex;
+use squall_kvserver_frontend::{KeyPage, LeaderLoss, Notice, NoticePage};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_rpc::{Method, UNTRACED, proto};
 
 use super::wire::{HOLD, KeyCursor, Mode, Poll, Response};
-use crate::frontend::{KeyPage, LeaderLoss, Notice, NoticePage};
 use crate::node::cluster::LeaderWatch;
 use crate::node::replica::visit;
 use crate::node::shared::Shared;
-use crate::sync::StdMutex;
 
 /// A member that does not lead responds at once.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::store::Message;
+use squall_kvserver_frontend::{KeyPage, KeyRequest, KeyStep, Notice, NoticePage};
 use squall_resp::Frame;
 
-use crate::frontend::{KeyPage, KeyRequest, KeyStep, Notice, NoticePage};
 use crate::node::replica::Figures;
 
 /// How long a leader holds a poll without an event. The figures are that old at most.

@@ -11,11 +11,11 @@ use squall_api::partitions::{DATABASES, Layout, Partition, PartitionMap, SealPoi
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineStats, Presence, RemovalCounts};
 use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_core::store::{DatabaseStats, Placement, Setting, Store};
+use squall_kvserver_frontend::StoreStats;
 
 use super::checks::Checks;
 use super::figures::Figures;
 use super::tier::TierState;
-use crate::frontend::StoreStats;
 
 /// Returning less memory is not worth the pause of the allocator.
 const RETURNED_BYTES_MIN: u64 = 4 << 20;

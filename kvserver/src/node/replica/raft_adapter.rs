@@ -20,6 +20,8 @@ use squall_kvserver_core::state_machine::{
 };
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::{ColdValue, SnapshotError, Unreadable};
+use squall_kvserver_frontend::ApplyObserver;
+use squall_kvserver_frontend::change_feed::ChangeFeed;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine};
@@ -28,8 +30,6 @@ use squall_raft::snapshot::StateFile;
 use super::gauges::Gauges;
 use super::tier::{ReplicaTier, Tier};
 use super::traces::Traces;
-use crate::change_feed::ChangeFeed;
-use crate::frontend::ApplyObserver;
 use crate::node::oneshot;
 
 /// The interval of log lines while a snapshot loads.

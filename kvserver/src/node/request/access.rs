@@ -8,16 +8,16 @@ use parking_lot::Mutex;
 use squall_api::partitions::Partition;
 use squall_client::execute::Request;
 use squall_kvserver_core::command::Batch;
+use squall_kvserver_frontend::LeaderLoss;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::NodeId;
 
 use super::failure::NO_LEADER;
 use super::forward::{Destination, Forwarder};
 use super::replica::Replica;
 use super::{ExecuteResult, bundles};
-use crate::frontend::LeaderLoss;
 use crate::node::remote::Remote;
 use crate::node::shared::Shared;
-use crate::sync::StdMutex;
 
 pub(crate) struct Access {
     /// Invariant: `remote` polls unless this is `Serving`.

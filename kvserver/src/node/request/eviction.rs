@@ -11,14 +11,14 @@ use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, Random};
 use squall_kvserver_core::state_machine::MachineStats;
 use squall_kvserver_core::store::EvictionOrder;
+use squall_kvserver_frontend::BroadcastRequest;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_resp::Frame::{self, Array, Bulk, Integer};
 
 use super::failure;
 use super::memory::MemoryLimits;
-use crate::frontend::BroadcastRequest;
 use crate::node::cluster::Broadcast;
 use crate::node::shared::Shared;
-use crate::sync::StdMutex;
 
 const CANDIDATES_PER_VICTIM: usize = 5;
 /// The bounds of the keys that one round plans to evict.

@@ -1,11 +1,9 @@
-//! Converts the errors of Raft and of the state machine to the failure of a request, and that to
-//! the error of a Redis client.
+//! Converts the errors of Raft and of the state machine to the failure of a request.
 
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::state_machine::ApplyError;
 use squall_raft::group::{ProposeError, ReadError};
 
-use crate::frontend::BackendError;
 use crate::node::replica::Unserved;
 
 pub(crate) const NO_LEADER: ExecuteFailure = ExecuteFailure::NotLeader { leader: None };
@@ -59,25 +57,5 @@ pub(super) fn without_doubt(failure: ExecuteFailure) -> ExecuteFailure {
     match failure {
         ExecuteFailure::Indefinite(_) => NO_LEADER,
         failure => failure,
-    }
-}
-
-impl From<ExecuteFailure> for BackendError {
-    fn from(failure: ExecuteFailure) -> Self {
-        match failure {
-            ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => {
-                BackendError::NoLeader
-            }
-            ExecuteFailure::Indefinite(reason) => BackendError::Uncertain(reason),
-            ExecuteFailure::Overloaded(reason) => BackendError::Overloaded(reason),
-            ExecuteFailure::Session(error) => BackendError::Refused(error.to_string()),
-            // The leader's refusal of a forwarded command is a whole error reply.
-            ExecuteFailure::Refused(reason) => {
-                BackendError::Refused(reason.trim_start_matches("ERR ").to_owned())
-            }
-            ExecuteFailure::OutOfMemory(reason) => BackendError::OutOfMemory(reason),
-            ExecuteFailure::DiskFull(reason) => BackendError::DiskFull(reason),
-            ExecuteFailure::Stopped => BackendError::Stopping,
-        }
     }
 }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::store::EvictionOrder;
+use squall_kvserver_frontend::StoreStats;
 
-use crate::frontend::StoreStats;
 use crate::node::replica::{Gauges, NodeGauges};
 use crate::node::shared::Shared;
 

@@ -7,13 +7,13 @@ use squall_api::partitions::GroupId;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::group::ProposeError;
 
 use super::admission::check_disk_space;
 use super::failure;
 use super::router::Router;
 use super::sessions::{NO_SESSION, Session};
-use crate::frontend::{ClientSession, IsWanted};
 
 impl Router {
     /// Routes a write as the next request of the connection's session, or of a borrowed one.

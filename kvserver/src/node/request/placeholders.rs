@@ -7,10 +7,10 @@
 
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_kvserver_core::command::{Batch, Shortage, flag};
+use squall_kvserver_frontend::BackendError;
 use squall_resp::Frame;
 
 use super::leader::Leader;
-use crate::frontend::BackendError;
 use crate::node::replica::Gauges;
 
 /// The reply to a retry that is admitted after an attempt with placeholders has run.

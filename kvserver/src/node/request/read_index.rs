@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use squall_client::execute::{ExecuteFailure, failure_from_wire, from_rpc_error};
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
@@ -15,7 +16,6 @@ use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
 use super::failure::from_read_error;
 use super::rpc::failure_to_wire;
-use crate::frontend::LeaderLoss;
 use crate::node::oneshot;
 use crate::node::replica::{Query, RaftGroup};
 use crate::node::shared::Shared;

@@ -14,6 +14,8 @@ use squall_client::config::Settings;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Reach};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::sync::{Condvar, StdMutex};
+use squall_kvserver_frontend::{IsWanted, LeaderLoss};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId, Term};
 
@@ -24,11 +26,9 @@ use super::forward::Stale;
 use super::leader::opens_session;
 use super::replica::Replica;
 use super::sessions::SessionPool;
-use crate::frontend::{IsWanted, LeaderLoss};
 use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
 use crate::node::shared::Shared;
-use crate::sync::{Condvar, StdMutex};
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

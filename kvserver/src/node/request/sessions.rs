@@ -11,8 +11,7 @@ use std::sync::atomic::AtomicUsize;
 
 use parking_lot::Mutex;
 use squall_api::partitions::GroupId;
-
-use crate::frontend::ClientSession;
+use squall_kvserver_frontend::ClientSession;
 
 /// The `client_id` of a connection that has no session.
 pub(super) const NO_SESSION: u128 = 0;

@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use squall_client::config::Settings;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::Batch;
+use squall_kvserver_frontend::TraceParent;
 use squall_resp::Frame;
-
-use crate::trace_parent::TraceParent;
 
 /// Requests in one export. All nodes' together must fit in `replica/traces.rs`.
 const QUEUE_MAX: usize = 100;

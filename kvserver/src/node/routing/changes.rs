@@ -6,15 +6,14 @@
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::Partition;
+use squall_kvserver_frontend::change_feed::{Compacted, Page, Selection};
 
 use super::replicas::Replicas;
-use crate::change_feed::{Compacted, Page, Selection};
 use crate::node::request::{Replica, Router};
 use crate::node::shared::Shared;
 
 impl Replicas {
-    /// As [`ChangeFeed::read_selected`](crate::change_feed::ChangeFeed::read_selected). The wait
-    /// also ends when no partition has all selected slots.
+    /// As `ChangeFeed::read_selected`. The wait also ends when no partition has all selected slots.
     pub fn changes(
         &self,
         selection: &Selection,

@@ -13,12 +13,12 @@ use squall_kvserver_core::command::{
     Batch, Call, Footprint, Reach, SEVERAL_REVISIONS, Shortage, flag,
 };
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::{BackendError, ClientSession, IsWanted};
 use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
 use super::merge::merge_replies;
 use super::routes::{Routes, Target};
-use crate::frontend::{BackendError, ClientSession, IsWanted};
 use crate::node::request::{ExecuteResult, NO_LEADER, lost_bundle};
 
 /// The client repeats a request itself, and does not tell when it leaves.

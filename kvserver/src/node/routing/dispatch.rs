@@ -12,12 +12,12 @@ use squall_api::partitions::{GroupId, Partition};
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Caller, Elsewhere, Footprint, Reach, Shortage};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
+use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::replicas::Replicas;
 use super::routes::{Routes, Target};
-use crate::frontend::{ClientSession, IsWanted};
 use crate::node::request::{NO_LEADER, Router, group_of_session};
 
 /// How often a request checks whether a new cluster has made its first split.
@@ -46,7 +46,7 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// As [`Cluster::execute`](crate::frontend::Cluster::execute).
+    /// As [`Cluster::execute`](squall_kvserver_frontend::Cluster::execute).
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     pub fn execute(
         &self,

@@ -9,13 +9,13 @@ use squall_api::partitions::{DatabaseSet, Partition};
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Merge, Reach};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::change_feed::SlotRange;
+use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_resp::Frame;
 
 use super::dispatch::{Dispatched, Dispatcher, Pin};
 use super::merge::merge_replies;
 use super::routes::Routes;
-use crate::change_feed::SlotRange;
-use crate::frontend::{ClientSession, IsWanted};
 use crate::node::request::NO_LEADER;
 
 /// How often the waiting task checks whether its client has left.

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use squall_api::partitions::{GROUPS_MAX, GroupId, Partition};
 use squall_kvserver_core::state_machine::MachineStats;
+use squall_kvserver_frontend::{IsWanted, LeaderLoss, StoreStats};
 
 use super::routes::Routes;
-use crate::frontend::{IsWanted, LeaderLoss, StoreStats};
 use crate::node::cluster::GroupProgress;
 use crate::node::request::{Replica, Router};
 

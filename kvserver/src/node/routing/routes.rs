@@ -2,8 +2,7 @@
 
 use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS};
 use squall_kvserver_core::command::{Batch, Call, Footprint, Merge, Reach, Slots, scanned_slot};
-
-use crate::change_feed::SlotRange;
+use squall_kvserver_frontend::change_feed::SlotRange;
 
 pub(crate) struct Routes {
     /// 0 while the root is the only replica.

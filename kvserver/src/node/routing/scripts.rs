@@ -12,11 +12,11 @@ use squall_api::partitions::Partition;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, flag};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::IsWanted;
 use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
 use super::routes::Routes;
-use crate::frontend::IsWanted;
 use crate::node::replica::visit;
 use crate::node::request::{NO_LEADER, Router};
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use squall_api::partitions::DatabaseSet;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
+use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::dispatch::{Dispatcher, changes_shared};
-use crate::frontend::{ClientSession, IsWanted};
 use crate::node::replica::visit;
 use crate::node::request::Replica;
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::Index;
 use squall_rpc::Status;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse};
 
 use super::failure::failed;
 use crate::node::replica::{Query, RaftGroup};
-use crate::sync::StdMutex;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 /// An idle backup is dropped after this time: its open file may hold the space of a deleted one.

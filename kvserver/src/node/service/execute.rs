@@ -15,20 +15,19 @@ use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::Setting;
+use squall_kvserver_frontend::{BackendError, ClientSession, Completed, FrontEnd, TraceParent};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
 use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
 
 use super::failure::failed;
 use super::held::HeldResponses;
-use crate::frontend::{BackendError, ClientSession, Completed, FrontEnd};
 use crate::node::admin::Admin;
 use crate::node::request::{
     ExecuteResult, Replica, SpanQueue, Write, execute_admitted, response_to_wire,
 };
 use crate::node::routing::Dispatcher;
 use crate::node::shared::Shared;
-use crate::trace_parent::TraceParent;
 
 /// The responses of a bundle have at most this size together, which every node accepts.
 const BUNDLE_RESPONSE_BYTES_MAX: usize = 4 << 20;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use squall_api::features;
 use squall_kvserver_core::state_machine::Proposal;
+use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::core::Status;
 use squall_raft::group::ProposeError;
 
 use super::leader_wait::LeaderWait;
 use super::presence::OwnerWatch;
-use crate::frontend::LeaderLoss;
 use crate::node::cluster::is_clock_off;
 use crate::node::request::Replica;
 use crate::node::shared::Shared;

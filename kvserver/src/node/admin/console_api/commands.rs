@@ -6,10 +6,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use squall_kvserver_core::command::Spec;
+use squall_kvserver_frontend::{Consent, ConsoleRequest, LineOutcome};
 use squall_resp::{Frame, format_double};
 
 use super::{failed, refused};
-use crate::frontend::{Consent, ConsoleRequest, LineOutcome};
 use crate::node::admin::http::Response;
 
 /// What the key browser sends. Other commands could block, or change the connection.

@@ -17,6 +17,7 @@ use squall_health::{
     InspectError, InspectRequest, Language, Report, Reports, Span, Summary, Window, Workload,
     examine, latest_archives, newest_overview,
 };
+use squall_kvserver_frontend::{Addresses, ConsoleRequest, Permission, Port};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::tls::Stream;
@@ -26,7 +27,6 @@ use super::history::{Week, step_ms};
 use super::http::{Outcome, Response, Status};
 use super::inspect::{inspect_all, inspect_nodes};
 use super::parts::Admin;
-use crate::frontend::{Addresses, ConsoleRequest, Permission, Port};
 
 /// The timeout of an operator's action.
 const TIMEOUT: Duration = Duration::from_secs(30);

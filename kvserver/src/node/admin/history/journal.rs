@@ -9,8 +9,7 @@ use std::{fs, io};
 
 use squall_health::{Service, Span, Totals};
 use squall_kvserver_core::host::paced;
-
-use crate::frontend::Outcomes;
+use squall_kvserver_frontend::Outcomes;
 
 /// A minute: longer than the timeout of a forwarded request.
 const OPEN_TICKS_MAX: usize = 240;

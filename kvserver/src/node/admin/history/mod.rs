@@ -22,6 +22,8 @@ use squall_api::status::ArchiveStatus;
 use squall_client::config::Settings;
 use squall_health::certificates::Certificate;
 use squall_health::{Sample, Service, Span, Totals, Window, Workload};
+use squall_kvserver_frontend::FrontEnd;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::NodeId;
 
 use self::archives::Archives;
@@ -31,10 +33,8 @@ pub(super) use self::samples::resident_bytes;
 use self::samples::{Sampler, Samples};
 pub(super) use self::week::{Week, step_ms};
 use super::totals::{self, Groups};
-use crate::frontend::FrontEnd;
 use crate::node::routing::Replicas;
 use crate::node::shared::Shared;
-use crate::sync::StdMutex;
 
 const ARCHIVES_FILE: &str = "archives.json";
 const JOURNAL_FILE: &str = "availability.jsonl";

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use squall_api::status::TierCounts;
 use squall_client::latency::{Counted, Stage};
 use squall_health::{HISTORY_MS, Sample, Window, Workload};
+use squall_kvserver_frontend::FrontEnd;
+use squall_kvserver_frontend::sync::StdMutex;
 
-use crate::frontend::FrontEnd;
 use crate::node::admin::totals;
 use crate::node::routing::Replicas;
 use crate::node::shared::Shared;
-use crate::sync::StdMutex;
 
 /// Samples end at multiples of this, so those of different nodes can be added.
 pub(super) const SAMPLE_MS: u64 = 5000;
@@ -135,5 +135,5 @@ impl<'a> Sampler<'a> {
 
 /// Returns the memory of the process.
 pub(crate) fn resident_bytes() -> u64 {
-    crate::frontend::local::memory::ResidentMemory::read().bytes
+    squall_kvserver_frontend::ResidentMemory::read().bytes
 }

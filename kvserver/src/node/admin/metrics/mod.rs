@@ -20,6 +20,7 @@ use squall_api::status::{ArchiveState, ArchiveStatus};
 use squall_client::latency::Counted;
 use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
 use squall_health::certificates::Certificate;
+use squall_kvserver_frontend::SharedState;
 use squall_raft::group::GroupStatus;
 use squall_rpc::RpcMetrics;
 
@@ -27,7 +28,6 @@ use super::history::resident_bytes;
 use super::http::{MetricsFormat, Response, Status};
 use super::parts::Admin;
 use super::totals::{self, Groups};
-use crate::frontend::SharedState;
 use crate::node::request::{Replica, Router};
 use crate::node::routing::Replicas;
 use crate::node::shared::Shared;

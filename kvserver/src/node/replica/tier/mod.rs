@@ -22,6 +22,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use squall_kvserver_core::store::ColdRule;
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::snapshot::StateFile;
 
 pub(super) use self::applier::ReplicaTier;
@@ -32,7 +33,6 @@ use self::pace::WritePace;
 pub(crate) use self::source::fetch_all;
 use self::source::{ReadLimit, SnapshotSource};
 use super::TierGauges;
-use crate::sync::StdMutex;
 
 /// What the replicas of a node share.
 pub(crate) struct Tier {

@@ -8,10 +8,10 @@ use std::time::Instant;
 
 use squall_fiber::sync::{Semaphore, SemaphorePermit};
 use squall_kvserver_core::store::{ColdSource, ColdValue, Fetched, Unreadable};
+use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::snapshot::StateFile;
 
 use crate::node::replica::TierGauges;
-use crate::sync::StdMutex;
 
 /// The reads that one request has in flight.
 const READERS_MAX: usize = 32;

@@ -1,0 +1,66 @@
+//! Orders what a node does outside the log after the writes that its clients have completed.
+//!
+//! A follower replies to a write before it has applied it. Only the requests that could observe the
+//! difference wait here, so other writes take no longer.
+
+use std::time::{Duration, Instant};
+
+use squall_kvserver_core::command::{Batch, Call, Local, flag};
+
+use super::Connection;
+use super::progress::{Goal, NodeProgress};
+use super::publish::count_receivers_request;
+use crate::BroadcastRequest;
+
+/// A node that lags further must not hold up the clients of the others.
+const LAG_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Connection<'_> {
+    /// Precedes a local command.
+    pub(super) fn wait_for_own_writes(&self, call: &Call) {
+        // A client that waits for a PONG expects all earlier pushes before it.
+        if call.spec.has(flag::CATCH_UP) || (call.spec.is(Local::Ping) && self.receives_pushes()) {
+            self.front.cluster.catch_up();
+        }
+    }
+
+    /// Follows a write, so that the pushes that it causes precede its replies.
+    pub(super) fn wait_for_pushes_of(&mut self, write: &Batch) {
+        if self.caching.is_on() || self.subscriptions.is_listening() {
+            self.front.cluster.catch_up();
+        }
+        if write.has(flag::LUA | flag::PUBSUB) {
+            self.has_logged_messages = true;
+            if self.front.shared.is_monitored() {
+                // Each node shows the commands of a script when it applies them.
+                self.wait_for_nodes([BroadcastRequest::CountMonitors]);
+            }
+        }
+    }
+
+    /// Precedes a plain `PUBLISH`, which must not overtake the messages of this client's scripts
+    /// and transactions.
+    pub(super) fn wait_for_logged_messages(&mut self, publishes: &[Call]) {
+        if std::mem::take(&mut self.has_logged_messages) {
+            self.wait_for_nodes(publishes.iter().map(count_receivers_request));
+        }
+    }
+
+    /// Waits until the nodes have applied what the furthest has now. Each of `receiver_counts` has
+    /// a number as its result: a node for which all are 0 is not awaited.
+    #[cold]
+    fn wait_for_nodes<'a>(&self, receiver_counts: impl IntoIterator<Item = BroadcastRequest<'a>>) {
+        let receiver_counts = Vec::from_iter(receiver_counts);
+        let is_done = |node: &NodeProgress| {
+            node.has_reached_goal || node.numbers.iter().all(|receivers| *receivers <= 0)
+        };
+        let started = Instant::now();
+        let mut goal = Goal::default();
+        while started.elapsed() < LAG_MAX
+            && !goal.poll(self.front, &receiver_counts).iter().all(is_done)
+        {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
