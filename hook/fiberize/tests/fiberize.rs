@@ -145,11 +145,22 @@ fn fibers_count_against_the_limit_of_the_cgroup() {
     // The root of either version's hierarchy is an ancestor of every cgroup.
     let script = r#"cd /sys/fs; mount -t tmpfs none cgroup; mkdir cgroup/pids
         echo $PIDS_MAX | tee cgroup/pids.max >cgroup/pids/pids.max
-        exec "$0" "$1" cgroup_limit_fails_creation"#;
-    let sandbox = ["env", "PIDS_MAX=50", "unshare", "-rm"];
+        for _ in $(seq $RUNS); do "$0" "$1" cgroup_limit_fails_creation; done"#;
     let launcher = env!("CARGO_BIN_EXE_fiberize");
-    let result = run(&[&sandbox[..], &["sh", "-ec", script, launcher, &program]].concat());
-    assert_eq!(result, (Some(0), String::new()));
+    let sandbox = ["unshare", "-rm", "sh", "-ec", script, launcher, &program];
+    let passed = (Some(0), String::new());
+    assert_eq!(run(&[&["env", "PIDS_MAX=50", "RUNS=1"][..], &sandbox].concat()), passed);
+
+    // In about one run of 50 on one core, a thread of the runtime has not started at the limit.
+    let core = first_allowed_core();
+    let one_core = ["env", "PIDS_MAX=2", "RUNS=300", "taskset", "--cpu-list", &core];
+    assert_eq!(run(&[&one_core[..], &sandbox].concat()), passed);
+}
+
+fn first_allowed_core() -> String {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let (_, cores) = status.split_once("Cpus_allowed_list:").unwrap();
+    cores.trim_start().chars().take_while(char::is_ascii_digit).collect()
 }
 
 #[test]
