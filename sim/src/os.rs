@@ -684,6 +684,9 @@ impl Os for ProcessOs {
             let Kind::Listener { listener, .. } = &mut state.objects[id].kind else {
                 return Err(Errno::INVAL.into());
             };
+            if listener.is_shut_down {
+                return Err(Errno::INVAL.into());
+            }
             let empty = would_block(nonblocking, Queue::Object(id));
             let connection = listener.backlog.pop_front().ok_or(empty)?;
             let from = state.end(connection, 0).ok_or(Errno(libc::ECONNABORTED))?.address.clone();

@@ -814,6 +814,7 @@ impl State {
                 let readable = if socket.inbox.is_empty() { 0 } else { libc::POLLIN };
                 (readable | libc::POLLOUT, Some(Queue::Object(id)))
             }
+            Kind::Listener { listener, .. } if listener.is_shut_down => (libc::POLLHUP, None),
             Kind::Listener { listener, .. } => (
                 if listener.backlog.is_empty() { 0 } else { libc::POLLIN },
                 Some(Queue::Object(id)),

@@ -109,6 +109,8 @@ pub(crate) struct Connection {
 pub(crate) struct Listener {
     pub(crate) backlog: VecDeque<ConnectionId>,
     pub(crate) limit: usize,
+    /// It then refuses connections, and `accept` fails.
+    pub(crate) is_shut_down: bool,
     pub(crate) waiters: Waiters,
 }
 
@@ -293,7 +295,8 @@ impl State {
         let (host, port) = (connection.ends[1].host, connection.port);
         let boot = self.hosts[host].boot;
         let object = self.listeners.get(&(host, port)).copied();
-        let Some(listener) = object.and_then(|object| self.listener(object)) else {
+        let listener = object.and_then(|object| self.listener(object));
+        let Some(listener) = listener.filter(|listener| !listener.is_shut_down) else {
             return self.transmit(id, 1, Segment::Reset);
         };
         if listener.backlog.len() >= listener.limit {

@@ -159,7 +159,7 @@ impl World for ProcessOs {
     fn shutdown(&self, current: Current<'_>, fd: RawFd, how: c_int) -> Result<()> {
         let shut = |state: &mut State| {
             if let Kind::Listener { listener, .. } = &mut state.object(self.id, fd)?.kind {
-                // Linux wakes a blocked `accept` on shutdown.
+                listener.is_shut_down |= how != libc::SHUT_WR;
                 listener.waiters.wake();
                 return Ok(());
             }

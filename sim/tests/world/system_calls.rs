@@ -1,11 +1,12 @@
 //! Sockets, files, clocks, randomness and faults, as ordinary std code sees them in a simulation.
 
 use nix::fcntl::{Flock, FlockArg};
+use socket2::SockRef;
 use squall_sim::{Counted, DiskFaults, Exit, Simulation, World};
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::sync::mpsc;
@@ -32,6 +33,24 @@ fn time_advances_only_when_all_fibers_wait() {
     });
     assert_eq!(outcome.expect(), 86_405);
     assert!(real.elapsed() < Duration::from_secs(60));
+}
+
+#[test]
+fn shutdown_of_a_listener_ends_its_accept() {
+    let program = || {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let accepted = std::thread::scope(|scope| {
+            let accepting = scope.spawn(|| listener.accept());
+            sleep_ms(10);
+            SockRef::from(&listener).shutdown(Shutdown::Read).unwrap();
+            accepting.join().unwrap()
+        });
+        [accepted.unwrap_err().kind(), TcpStream::connect(address).unwrap_err().kind()]
+    };
+    let on_linux = program();
+    assert_eq!(on_linux, [ErrorKind::InvalidInput, ErrorKind::ConnectionRefused]);
+    assert_eq!(Simulation::new(1).run(move |_| program()).expect(), on_linux);
 }
 
 /// Samples each source of nondeterminism that a program can observe.
