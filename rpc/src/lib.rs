@@ -52,6 +52,8 @@ mod error;
 mod expiry;
 pub mod frame;
 mod handshake;
+#[doc(hidden)]
+pub mod listener;
 mod method;
 mod metrics;
 pub mod proto;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard};
@@ -17,6 +17,7 @@ use crate::config::ServerConfig;
 use crate::error::{CloseReason, RpcError, Status, StatusCode};
 use crate::frame::{FrameReader, HEADER_BYTES, Header, Kind};
 use crate::handshake::{self, LocalIdentity, Opening, PeerIdentity, Refusal};
+use crate::listener::AcceptWaker;
 use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto::rpc::Goaway;
@@ -30,8 +31,6 @@ use crate::write_half::{Outgoing, WriteHalf};
 const REFUSALS_MAX: usize = 64;
 /// Without descriptors, an immediate retry of `accept` would fail again.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// Timeout and retry interval for waking the accept task.
-const WAKE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The metadata of a request.
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +81,7 @@ pub struct Server {
 
 struct Shared {
     addr: SocketAddr,
+    accept_waker: AcceptWaker,
     config: ServerConfig,
     local: LocalIdentity,
     handler: Arc<dyn Handler>,
@@ -111,7 +111,7 @@ impl Server {
     ) -> Result<Server, RpcError> {
         config.validate()?;
         let bind_error = |error: io::Error| RpcError::Bind { addr, kind: error.kind() };
-        let listener = TcpListener::bind(addr).map_err(bind_error)?;
+        let listener = Arc::new(TcpListener::bind(addr).map_err(bind_error)?);
         let addr = listener.local_addr().map_err(bind_error)?;
         let state = State {
             stopping: false,
@@ -121,6 +121,7 @@ impl Server {
         };
         let shared = Arc::new(Shared {
             addr,
+            accept_waker: AcceptWaker::new(&listener),
             config,
             local,
             handler,
@@ -172,7 +173,7 @@ impl Drop for Server {
         for connection in self.shared.stop() {
             connection.write_half.close(CloseReason::Local);
         }
-        self.shared.wake_accept();
+        self.shared.accept_waker.wake();
     }
 }
 
@@ -190,14 +191,10 @@ impl Shared {
     /// # Blocking
     /// Until the accept task has ended.
     fn stop_accepting(&self) {
+        self.accept_waker.wake();
         let mut state = self.state.lock();
         while state.accepting {
-            drop(state);
-            self.wake_accept();
-            state = self.state.lock();
-            if state.accepting {
-                state = wait_until(&self.changed, state, Some(Instant::now() + WAKE_TIMEOUT)).0;
-            }
+            state = wait_until(&self.changed, state, None).0;
         }
     }
 
@@ -211,18 +208,7 @@ impl Shared {
         }
     }
 
-    /// Connects to the listener: std has no other way to interrupt `accept`.
-    fn wake_accept(&self) {
-        let ip = match self.addr.ip() {
-            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-            ip => ip,
-        };
-        // On failure, another connection woke it or the caller retries.
-        let _ = TcpStream::connect_timeout(&SocketAddr::new(ip, self.addr.port()), WAKE_TIMEOUT);
-    }
-
-    fn accept(self: &Arc<Self>, listener: TcpListener) {
+    fn accept(self: &Arc<Self>, listener: Arc<TcpListener>) {
         loop {
             let accepted = listener.accept();
             let mut state = self.state.lock();

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
+use squall_rpc::listener::AcceptWaker;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::clients::{Client, Dismissal, OutputBuffer};
@@ -28,13 +29,12 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 /// The time that connections get to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
-/// The timeout of the connection that wakes the acceptor.
-const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running listener. Dropping it does not stop it; see [`RedisServer::stop`].
 #[derive(Debug)]
 pub struct RedisServer {
     address: SocketAddr,
+    accept_waker: AcceptWaker,
     /// Its clients are served like those of the port.
     unix_socket: Option<Arc<UnixSocket>>,
     tasks: Arc<Tasks>,
@@ -90,7 +90,10 @@ impl RedisServer {
         front_end: Arc<FrontEnd>,
     ) -> io::Result<Self> {
         let local = listener.local_addr()?;
-        let server = Self { address: local, unix_socket: None, tasks: Arc::default() };
+        let listener = Arc::new(listener);
+        let accept_waker = AcceptWaker::new(&listener);
+        let server =
+            Self { address: local, accept_waker, unix_socket: None, tasks: Arc::default() };
         server.spawn_acceptor(front_end, move || {
             let (socket, peer) = listener.accept()?;
             Ok((socket, Addresses { peer, local, port, socket_path: None }))
@@ -174,13 +177,7 @@ impl RedisServer {
         if let Some(listener) = &self.unix_socket {
             listener.close();
         }
-        let ip = match self.address.ip() {
-            IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-            ip => ip,
-        };
-        // It fails if a client has woken the acceptor first.
-        _ = TcpStream::connect_timeout(&SocketAddr::new(ip, self.address.port()), WAKE_TIMEOUT);
+        self.accept_waker.wake();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Clusters whose files name no id move to other addresses, use names, and grow.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use crate::harness::{Cluster, Ports, Reply, eventually, free_ports};
@@ -30,6 +31,22 @@ fn cluster_moves_node_by_node_and_all_together() {
     cluster.kvctl_ok(&["status", "--wait"]);
     assert_eq!(cluster.kvctl_ok(&["get", "moved"]).trim(), "123");
     assert!(cluster.log("node-1").contains("node 2 has changed its address"));
+}
+
+#[test]
+fn node_stops_after_its_host_has_lost_its_address() {
+    let Some(mut cluster) = Cluster::start_in_network(1, &[]) else { return };
+    cluster.network().remove_address(1);
+    assert!(cluster.stop_node(1).success());
+}
+
+#[test]
+fn node_stops_after_another_host_has_taken_its_address() {
+    let Some(mut cluster) = Cluster::start_in_network(1, &[]) else { return };
+    cluster.network().take_over_address(1);
+    let addresses = [cluster.rpc_address(1), cluster.redis_address(1), cluster.admin_address(1)];
+    let _new_owner = addresses.map(|address| TcpListener::bind(address).unwrap());
+    assert!(cluster.stop_node(1).success());
 }
 
 #[test]

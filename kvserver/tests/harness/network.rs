@@ -70,6 +70,20 @@ impl Network {
         Visit { hub: &self.hub }
     }
 
+    /// Takes a node's address from its interface, as the end of a lease or of a pod does.
+    pub fn remove_address(&self, id: u64) {
+        let _there = self.visit(id);
+        ip("address flush dev eth0");
+    }
+
+    /// Moves a node's address to the test's namespace, and gives the node's interface another.
+    pub fn take_over_address(&self, id: u64) {
+        self.remove_address(id);
+        ip(&format!("address add {}/24 dev bridge", Network::address(id)));
+        let _there = self.visit(id);
+        ip(&format!("address add {}/24 dev eth0", Network::address(100 + id)));
+    }
+
     /// Silently drops all packets from `from` to `to`.
     pub fn cut(&self, from: u64, to: u64) {
         // No interface has this MAC address.

@@ -1,12 +1,13 @@
 //! The admin port's listener: one HTTP request per connection, in a task of its own.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use squall_hook::spawn_named;
+use squall_rpc::listener::AcceptWaker;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::http::{self, Outcome, Request, Response};
@@ -18,16 +19,21 @@ use super::{access, console_api, pages, probes};
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed `accept`, as when descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct AdminServer {
     address: SocketAddr,
+    accept_waker: AcceptWaker,
     is_stopping: Arc<AtomicBool>,
 }
 
 impl AdminServer {
     pub fn start(listener: TcpListener, admin: Arc<Admin>) -> io::Result<Self> {
-        let server = Self { address: listener.local_addr()?, is_stopping: Arc::default() };
+        let listener = Arc::new(listener);
+        let server = Self {
+            address: listener.local_addr()?,
+            accept_waker: AcceptWaker::new(&listener),
+            is_stopping: Arc::default(),
+        };
         let is_stopping = server.is_stopping.clone();
         spawn_named("admin-accept", move || accept(&listener, &admin, &is_stopping));
         Ok(server)
@@ -40,8 +46,7 @@ impl AdminServer {
     /// Stops accepting. Requests in progress run to completion.
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        // Wakes `accept`. A failure means that the listener is already closed.
-        let _ = TcpStream::connect_timeout(&self.address, WAKE_TIMEOUT);
+        self.accept_waker.wake();
     }
 }
 
