@@ -430,11 +430,9 @@ impl Cluster {
 
     /// Waits until a node that the test started has ended by itself.
     pub fn wait_for_node(&mut self, id: u64) -> ExitStatus {
-        let mut child = self.nodes.remove(&id).unwrap();
-        // Kept open until the end: closing it asks the node to stop.
-        let lifeline = child.stdin.take();
-        let status = wait_for(&mut child);
-        drop(lifeline);
+        // It stays in the list meanwhile, so that the drop ends it after a timeout.
+        let status = wait_for(self.nodes.get_mut(&id).unwrap());
+        self.nodes.remove(&id);
         status
     }
 
@@ -443,7 +441,9 @@ impl Cluster {
     }
 
     pub fn wait_for_supervisor(&mut self) -> ExitStatus {
-        wait_for(&mut self.supervisor.take().unwrap())
+        let status = wait_for(self.supervisor.as_mut().unwrap());
+        self.supervisor = None;
+        status
     }
 
     pub fn supervised_pids(&self) -> Vec<Pid> {
