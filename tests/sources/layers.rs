@@ -1,4 +1,4 @@
-//! The server's modules form no circle, and the top-level ones keep the order in ARCHITECTURE.md.
+//! The server's modules form no circle, and keep the order in ARCHITECTURE.md.
 //!
 //! The compiler orders crates, but not the modules of one crate. These tests read the paths in the
 //! sources. Unit tests may use any module.
@@ -53,6 +53,10 @@ const LAYERS: [(&str, &[&str]); 3] = [
     ),
     ("kvserver/core/src", &["compat", "state_machine", "command", "store", "codec", "host"]),
 ];
+
+/// The modules of `kvserver/src/node/`. Each may use only those after it.
+const NODE_PARTS: &str = "start service admin gateway directory partitions options routing upkeep \
+    request remote shared cluster replica bundler error marker oneshot";
 
 /// The modules of a crate and their imports, without tests.
 #[derive(Default)]
@@ -250,6 +254,22 @@ fn no_import_runs_upward() {
             for used in used.iter().filter(|used| !used.contains("::")) {
                 assert!(layer(&user) < layer(used), "{folder}: `{user}` uses `{used}` above it");
             }
+        }
+    }
+}
+
+#[test]
+fn no_part_of_the_node_uses_one_above_it() {
+    let layer = |module: &str| {
+        let layer = NODE_PARTS.split(' ').position(|part| module == format!("node::{part}"));
+        layer.unwrap_or_else(|| panic!("add `{module}` here and to node/mod.rs"))
+    };
+    let mut arrows = Crate::read("kvserver/src").arrows();
+    arrows.retain(|user, _| user.starts_with("node::") && user.matches("::").count() == 1);
+    assert!(arrows.len() > 10, "too few parts: {arrows:?}");
+    for (user, used) in arrows {
+        for used in used {
+            assert!(layer(&user) < layer(&used), "`{user}` uses `{used}` above it");
         }
     }
 }
