@@ -75,9 +75,15 @@ const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes to restore th
 const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it needs the cluster's \
     configuration file: pass that with -f instead of --url";
 
+/// Takes the value of `RUST_LOG`, which may have the released name of this module.
+fn log_filter(variable: Option<&str>) -> String {
+    variable.map_or(LOG_FILTER.into(), |text| text.replace("squall_client::kvctl", module_path!()))
+}
+
 /// Runs `kvctl` with the arguments of this process.
 pub fn main(server: &'static dyn Server) -> ExitCode {
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(LOG_FILTER)).init();
+    let filter = log_filter(std::env::var("RUST_LOG").ok().as_deref());
+    env_logger::Builder::new().parse_filters(&filter).init();
     match run(parse_arguments(), server) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -217,4 +223,15 @@ fn print_completions(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {
     clap_complete::generate(shell, &mut Arguments::command(), "kvctl", &mut script);
     io::stdout().write_all(&script)?;
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_filter_may_have_the_released_module_name() {
+        let filter = log_filter(Some("squall_client::kvctl::backup=info"));
+        assert_eq!(LOG_FILTER.rsplit(',').next(), Some(filter.as_str()));
+    }
 }
