@@ -52,6 +52,7 @@ impl ChangeBuffer {
     }
 
     /// Appends the next change, and evicts the oldest chunks beyond the limit.
+    #[inline]
     pub fn push(&mut self, change: ChangeRef) {
         let chunk_bytes = CHUNK_BYTES_MAX.min(self.bytes_max / CHUNKS_MIN);
         if self.chunks.back().is_none_or(|chunk| chunk.bytes >= chunk_bytes) {

@@ -138,6 +138,7 @@ impl KeyUse {
         self.current.store(next, Release);
     }
 
+    #[inline]
     fn table(&self) -> &[AtomicU32] {
         let first = || (0..CELLS_MIN).map(|_| AtomicU32::new(0)).collect();
         self.tables[self.current.load(Acquire)].get_or_init(first)
@@ -149,6 +150,7 @@ impl KeyUse {
         &table[(hash(key) >> (u64::BITS - table.len().ilog2())) as usize]
     }
 
+    #[inline]
     fn stamp(&self, now: Instant) -> Stamp {
         let ticks = now.saturating_duration_since(self.started).as_millis() as u64 / TICK_MS;
         Stamp((ticks as u32) << COUNTER_BITS)
