@@ -177,5 +177,5 @@ unsafe fn return_path(path: Result<PathBuf>, buffer: *mut c_char, bytes: usize) 
             if buffer.is_null() { libc::strdup(path) } else { libc::strcpy(buffer, path) }
         })
     });
-    stored.inspect_err(|errno| set_errno(*errno)).unwrap_or(core::ptr::null_mut())
+    stored.inspect_err(|errno| set_errno(*errno)).unwrap_or_default()
 }
