@@ -99,8 +99,12 @@ fn the_backtrace_of_a_running_fiber_reaches_the_function_that_was_spawned() {
         let over = done.clone();
         let fiber = scheduler
             .spawn(Builder::new().name(name).tls(tls), move || outer_function(|| compute(&over)));
-        let info =
-            find(name, |fiber| fiber.state == FiberState::Running && fiber.backtrace.is_some());
+        // A fiber also runs while it starts.
+        let is_computing = |fiber: &FiberInfo| {
+            let mut frames = fiber.backtrace.iter().flat_map(|backtrace| backtrace.frames());
+            frames.any(|frame| frame.function.is_some_and(|name| name.contains("compute")))
+        };
+        let info = find(name, |fiber| fiber.state == FiberState::Running && is_computing(fiber));
         assert_eq!(info.waiting_for, None);
         assert_reaches_the_spawned_function(&functions(&info), "compute");
         done.store(true, Ordering::Relaxed);

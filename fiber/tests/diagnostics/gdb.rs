@@ -15,8 +15,12 @@ fn function_that_waits() {
     black_box(());
 }
 
+/// A fiber also runs while it starts, so its state does not show this.
+static IS_COMPUTING: AtomicBool = AtomicBool::new(false);
+
 #[inline(never)]
 fn function_that_computes(until: &AtomicBool) {
+    IS_COMPUTING.store(true, Ordering::Relaxed);
     while !until.load(Ordering::Relaxed) {
         std::hint::spin_loop();
     }
@@ -48,7 +52,7 @@ fn child_that_stops_for_gdb() {
     loop {
         let count =
             |state| squall_fiber::dump().fibers.iter().filter(|fiber| fiber.state == state).count();
-        if (count(FiberState::Waiting), count(FiberState::Running)) == (2, 1) {
+        if count(FiberState::Waiting) == 2 && IS_COMPUTING.load(Ordering::Relaxed) {
             break;
         }
         assert!(Instant::now() < deadline, "{}", squall_fiber::dump());
