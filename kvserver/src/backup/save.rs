@@ -101,24 +101,28 @@ impl Download<'_> {
     /// Returns the root's file once the directory has all keys.
     fn run(&mut self) -> Result<Part, BackupError> {
         let mut failing_since = None;
+        // A split may have caused an error and ended since. So one more round follows its end.
+        let mut is_last_round = false;
         loop {
             let saved_before = self.saved.len();
             let error = match self.run_round() {
                 Ok(Some(root)) => return Ok(root),
-                Ok(None) if self.saved.len() > saved_before => continue,
+                Ok(None) if self.saved.len() > saved_before => {
+                    (failing_since, is_last_round) = (None, false);
+                    continue;
+                }
                 Ok(None) => AdminError::NotNow("a split does not advance".into()).into(),
                 Err(error @ BackupError::Operator(AdminError::NotNow(_))) => error,
                 Err(error) => return Err(error),
             };
             if self.saved.len() > saved_before {
                 failing_since = None;
-            }
-            let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if waited >= self.admin.timeout()
-                && (waited >= SPLIT_WAIT || !self.admin.is_splitting())
-            {
+            } else if is_last_round {
                 return Err(error);
             }
+            let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
+            is_last_round = waited >= self.admin.timeout()
+                && (waited >= SPLIT_WAIT || !self.admin.is_splitting());
             std::thread::sleep(RETRY_PAUSE);
         }
     }

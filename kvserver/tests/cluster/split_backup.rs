@@ -1,12 +1,17 @@
 //! Backups, restores and recoveries of a store with partitions.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use serde_json::Value;
 use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::backup;
+use squall_rpc::{CallContext, Client, ClientConfig, Handler, LocalIdentity, Method};
+use squall_rpc::{RpcError, Server, ServerConfig, Status, StatusCode};
 
 use crate::harness::{Cluster, Redis, Reply, eventually, files_below};
 use crate::recover::{index_of, recover, set_aside};
@@ -161,6 +166,55 @@ fn backups_during_splits_have_all_keys() {
     });
     cluster.split("1", "2");
     assert_filled(cluster.redis(1), "value");
+}
+
+/// Forwards calls to a node, but first refuses the root's snapshot as a node does during a split.
+struct LateRefusals {
+    node: Client,
+    /// The delay of each refusal that is left, the next one last.
+    delays: Mutex<Vec<Duration>>,
+}
+
+impl Handler for LateRefusals {
+    fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        if context.method == Method::KV_BACKUP
+            && let Some(delay) = self.delays.lock().pop()
+        {
+            thread::sleep(delay);
+            return Err(Status::new(StatusCode::Failed, "the state still needs the log"));
+        }
+        self.node.call(context.method, body, Duration::from_secs(30), 0).map_err(
+            |error| match error {
+                RpcError::Remote(status) => status,
+                error => Status::new(StatusCode::Failed, error.to_string()),
+            },
+        )
+    }
+
+    fn notify(&self, _: &CallContext, _: Bytes) {}
+}
+
+#[test]
+fn backup_succeeds_if_the_split_that_refused_it_has_just_ended() {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let cluster = start(1);
+    fill(&cluster, "value");
+    cluster.split("0", "2");
+    let mut config = cluster.config();
+    let cluster_id = config.settings.cluster_id.to_be_bytes();
+    let identity = |node_id| LocalIdentity { cluster_id, node_id, feature_level: 0 };
+    let node = Client::new(cluster.rpc_address(1), ClientConfig::default(), identity(0)).unwrap();
+    // The second refusal is the last of a split that has taken longer than the timeout.
+    let handler = Arc::new(LateRefusals { node, delays: vec![TIMEOUT, Duration::ZERO].into() });
+    let any_port = (cluster.rpc_address(1).ip(), 0).into();
+    let link = Server::bind(any_port, ServerConfig::default(), identity(1), handler.clone());
+    config.nodes[0].rpc_port = link.as_ref().unwrap().local_addr().port();
+
+    let admin = &mut AdminClient::new(&config, TIMEOUT);
+    // The search for the leader would find the node's own address.
+    let saved = backup::save_all(admin, Some(1), &beside(&cluster, "backup"), |_| true).unwrap();
+    assert_eq!(saved.content.keys, KEYS as u64);
+    assert_eq!(*handler.delays.lock(), []);
 }
 
 #[test]

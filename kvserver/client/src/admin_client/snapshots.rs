@@ -113,7 +113,7 @@ impl AdminClient {
             return Err(AdminError::NotNow(format!("node {id} has no data of group {group} yet")));
         }
         match begun.and_then(|begun| self.receive_backup(id, &begun, out, progress)) {
-            Err(error @ AdminError::Node { .. }) if !group.is_root() || self.is_splitting() => {
+            Err(error @ AdminError::Node { .. }) if !group.is_root() || self.has_splits() => {
                 Err(not_now(error))
             }
             result => result,
@@ -136,6 +136,13 @@ impl AdminClient {
     pub fn is_splitting(&mut self) -> bool {
         let reports = self.partition_reports().unwrap_or_default();
         reports.values().any(|report| report.map.current().is_some())
+    }
+
+    /// Returns whether a split has ever begun. The split that made the root refuse a snapshot may
+    /// have ended since the refusal.
+    fn has_splits(&mut self) -> bool {
+        let reports = self.partition_reports().unwrap_or_default();
+        reports.values().any(|report| !report.map.splits.is_empty())
     }
 
     /// Returns the limit that [`Self::new`] has received.
