@@ -76,17 +76,24 @@ fn start_cold(settings: &[&str]) -> Cluster {
 #[test]
 fn nodes_with_different_limits_stay_equal_through_restarts_and_a_lost_snapshot() {
     let mut cluster = start_cold(&["node1hotbytesmax=0", "node2hotbytesmax=200kb"]);
+    // A value that a restart replays from the log is hot, and its read would be no miss.
+    wait_until_cold(&cluster, 1);
     let clients = Clients::of(&cluster, None);
     for id in cluster.ids() {
         clients.wait_for_operations(100);
         cluster.kill_node(id);
         if id == 3 {
+            // Either of them may become the leader.
             cluster.kvctl_ok(&["compact", "1"]);
+            cluster.kvctl_ok(&["compact", "2"]);
             fs::write(cluster.node_dir(id).join("diverged"), "").unwrap();
         }
         cluster.start_node(id);
         eventually("the node serves", || cluster.status(id));
         cluster.wait_for_leader();
+        if id == 3 {
+            eventually("values are cold", || figure(&cluster, id, "cold_bytes").filter(|&n| n > 0));
+        }
         check(&cluster, id);
     }
     clients.check();
