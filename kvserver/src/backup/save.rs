@@ -105,19 +105,19 @@ impl Download<'_> {
         let mut is_last_round = false;
         loop {
             let saved_before = self.saved.len();
-            let error = match self.run_round() {
+            let outcome = self.run_round();
+            let has_advanced = self.saved.len() > saved_before;
+            if has_advanced {
+                (failing_since, is_last_round) = (None, false);
+            }
+            let error = match outcome {
                 Ok(Some(root)) => return Ok(root),
-                Ok(None) if self.saved.len() > saved_before => {
-                    (failing_since, is_last_round) = (None, false);
-                    continue;
-                }
+                Ok(None) if has_advanced => continue,
                 Ok(None) => AdminError::NotNow("a split does not advance".into()).into(),
                 Err(error @ BackupError::Operator(AdminError::NotNow(_))) => error,
                 Err(error) => return Err(error),
             };
-            if self.saved.len() > saved_before {
-                failing_since = None;
-            } else if is_last_round {
+            if is_last_round {
                 return Err(error);
             }
             let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
