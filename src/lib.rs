@@ -68,7 +68,8 @@
 //! # Groups
 //! The fibers of a [`group`] end as one: the first error or panic cancels the others, and the
 //! caller's cancellation and deadline reach them all. A [`CancellationToken`] stops a group from
-//! outside. The fibers of [`spawn`] and [`scope`] are independent, as threads are.
+//! outside. The fibers of [`supervise`] stop together, but fail alone. Those of [`spawn`] and
+//! [`scope`] are independent, as threads are.
 //!
 //! ```
 //! use std::net::TcpListener;
@@ -87,7 +88,8 @@
 //! # Limits
 //! - The crate needs x86_64 or aarch64 Linux with a dynamically linked glibc; see [`features`].
 //! - [`doctor()`] or `SQUALL_DOCTOR=1` reports which hooks are active in this process.
-//! - A fiber that computes without waiting blocks its worker: call [`yield_now`] regularly.
+//! - A fiber that computes keeps its thread, and its worker continues on another after 2 to 4 ms.
+//!   That excludes [`Tls::Shared`] and [`spawn_local`]; see also [`set_spare_threads`].
 //! - Calls that libc makes inside itself (stdio on `FILE *`, for one) are not hooked.
 
 #![forbid(unsafe_code)]
@@ -109,15 +111,19 @@ struct Cancellation;
 
 pub use squall_fiber::{
     AllFailed, Backtrace, BlockingMetrics, Builder, CancellationToken, Dump, Fiber, FiberInfo,
-    FiberLocal, FiberState, Frame, Group, GroupBuilder, GuardMethod, Interrupt, JoinHandle,
-    JoinSet, Member, Metrics, Profile, SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind,
-    WorkerMetrics, block_on, check_interrupt, current, deadline, dump, dump_on_signal, fiber_local,
-    fibers, first_ok, group, is_cancelled, main, metrics, park, park_timeout, profile_off_cpu,
-    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, test, try_sleep,
+    FiberLocal, FiberState, Frame, Group, GroupBuilder, GuardMethod, Histogram, Interrupt,
+    JoinHandle, JoinSet, MainBody, MainResult, Member, Metrics, Profile, SchedulerMetrics, Scope,
+    ScopedJoinHandle, Tls, WaitKind, WorkerMetrics, block_on, check_interrupt, current, deadline,
+    dump, dump_on_signal, fiber_local, fibers, first_ok, group, is_cancelled, main, metrics, park,
+    park_timeout, profile_off_cpu, profile_on_cpu, run_blocking, scope, set_spare_threads,
+    set_watchdog, shield, sleep, spawn, spawn_local, supervise, sync, test, try_sleep,
     try_sleep_until, with_deadline, with_deadline_at, yield_now,
 };
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};
 pub use squall_iomanager::{Event, IoManager};
+#[cfg(feature = "tracing")]
+#[doc(inline)]
+pub use squall_tracing as tracing;
 
 /// The mechanisms in use on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -48,6 +48,26 @@ pub(crate) fn heavy() {
     }
 }
 
+/// Whether [`try_heavy`] is likely to succeed.
+#[cfg(not(loom))]
+pub(crate) fn has_heavy() -> bool {
+    HAS_MEMBARRIER.load(Ordering::Relaxed)
+}
+
+/// A [`light`] fence that costs nothing, because the rare side can do without its fence.
+#[cfg(not(loom))]
+#[inline(always)]
+pub(crate) fn light_for_try_heavy() {
+    compiler_fence(Ordering::SeqCst);
+}
+
+/// Returns false if the kernel refuses. The caller must then assume that it has missed a write.
+#[cfg(not(loom))]
+pub(crate) fn try_heavy() -> bool {
+    fence(Ordering::SeqCst);
+    membarrier(MEMBARRIER_CMD_PRIVATE_EXPEDITED)
+}
+
 /// Loom models both sides as full fences.
 #[cfg(loom)]
 pub(crate) fn light() {
@@ -55,7 +75,18 @@ pub(crate) fn light() {
 }
 
 #[cfg(loom)]
-pub(crate) use light as heavy;
+pub(crate) use {light as heavy, light as light_for_try_heavy};
+
+#[cfg(loom)]
+pub(crate) fn try_heavy() -> bool {
+    heavy();
+    true
+}
+
+#[cfg(loom)]
+pub(crate) fn has_heavy() -> bool {
+    true
+}
 
 #[cfg(loom)]
 pub(crate) fn prepare() {}

@@ -10,7 +10,7 @@ use crate::reference::FiberRef;
 use crate::signal_stack::{AlternateStack, StackMemory};
 use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
-use crate::worker::Worker;
+use crate::worker::{Tenure, WorkerThread};
 use crate::{arch, context, sys};
 use core::cell::Cell;
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -45,7 +45,7 @@ pub(crate) struct Dedicated {
     pub(crate) is_active: Cell<bool>,
     /// The fibers that it spawns get threads that inherit from its thread.
     pub(crate) is_inherited: Cell<bool>,
-    /// The fiber shares values that are not `Send` with others on its worker.
+    /// The fiber shares values that are not `Send` with others on its worker, which it holds.
     pub(crate) is_forbidden: Cell<bool>,
     /// Holds the frame of the signal handler in which the fiber has left its worker.
     pub(crate) handler_stack: Cell<Option<StackMemory>>,
@@ -109,6 +109,7 @@ pub(crate) fn run(fiber: &Inner) -> Afterwards {
     let carrier = CarrierState::default();
     await_turn(fiber, None);
     fiber.dedicated.is_active.set(true);
+    fiber.thread_id.store(sys::thread_id(), Ordering::Relaxed);
     // SAFETY: this thread has exclusive access after each `await_turn`. It touches no thread-local
     // under the fiber's thread pointer.
     unsafe {
@@ -138,7 +139,7 @@ pub(crate) fn run(fiber: &Inner) -> Afterwards {
         fiber.dedicated.handler_stack.take();
         let afterwards = fiber.dedicated.loan.settle();
         // The worker must adopt it again, because this thread's malloc cache ends here.
-        fiber.switch.worker.set(core::ptr::null());
+        fiber.switch.tenure.set(Tenure::NONE);
         fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)]
             .push_remote(Runnable::new(fiber));
         afterwards
@@ -202,10 +203,6 @@ impl Current<'_> {
 
     /// Returns the thread that runs the fiber. It may change when the fiber suspends.
     pub fn carrier(self) -> libc::pthread_t {
-        match self.inner() {
-            fiber if fiber.dedicated.is_active.get() => fiber.carrier.get(),
-            // SAFETY: `Current` exists only inside the fiber that it names.
-            fiber => unsafe { Worker::of_running(fiber).pthread() },
-        }
+        self.worker_thread().map_or_else(|| self.inner().carrier.get(), WorkerThread::pthread)
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Waits on behalf of one worker. Lives on that worker's thread.
+/// Waits on behalf of one worker. That worker's thread may change.
 pub trait Driver: Send + Any {
     /// Waits for [`Unpark::unpark`], an event or `timeout`, and wakes the fibers whose events
     /// arrived. `Some(ZERO)` does not wait; `None` has no limit. May return early.
@@ -28,9 +28,9 @@ pub trait Driver: Send + Any {
     /// Releases resources after the worker's last `poll`.
     fn close(&mut self);
 
-    /// Releases what belongs to the worker's thread, which is about to end. Unless
-    /// [`Driver::close`] follows, another thread continues with this driver. If the thread is
-    /// blocked in a write of `squall-iomanager`, its successor makes this call.
+    /// Releases what belongs to the worker's thread. Unless [`Driver::close`] follows, another
+    /// thread continues with this driver. If a fiber keeps the thread, its successor makes this
+    /// call.
     fn leave_thread(&mut self) {}
 
     /// Reads the clock of the worker's timers. A simulation has its own.
@@ -101,7 +101,7 @@ impl Unpark for Word {
 
 /// Whether the caller is a fiber of a simulation. A thread that it started would be a fiber too.
 pub(crate) fn is_simulated() -> bool {
-    crate::with_driver(|driver| driver.picks()) == Some(true)
+    crate::in_fiber() && crate::context::with_scheduler(|it| it.is_some_and(|it| it.is_simulated()))
 }
 
 /// Fails in a simulation, where the runtime cannot start threads of its own.

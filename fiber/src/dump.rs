@@ -83,7 +83,7 @@ impl FiberInfo {
             all.retain(|fiber| {
                 fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension))
             });
-            all.iter().map(|fiber| Self::with_backtrace(shared, fiber)).collect()
+            all.iter().map(|fiber| Self::with_backtrace(fiber)).collect()
         })
     }
 
@@ -115,7 +115,7 @@ impl FiberInfo {
         }
     }
 
-    fn with_backtrace(shared: &Shared, fiber: &Inner) -> Self {
+    fn with_backtrace(fiber: &Inner) -> Self {
         let low = fiber.guard_end.load(Ordering::Relaxed);
         // Retry if the fiber ran meanwhile, so that backtrace and state match.
         for _ in 0..ATTEMPTS {
@@ -123,18 +123,19 @@ impl FiberInfo {
             let info = Self::of(fiber);
             match info.state {
                 FiberState::New => return info,
-                FiberState::Running => match probe::sample(shared.workers[info.worker].thread_id())
-                {
-                    SampleResult::Fiber(running) if running.fiber == fiber.id => {
-                        return Self {
-                            backtrace: Some(Backtrace::new(&running.chain, true)),
-                            stack_depth_bytes: running.stack_depth,
-                            ..info
-                        };
+                FiberState::Running => {
+                    match probe::sample(fiber.thread_id.load(Ordering::Relaxed)) {
+                        SampleResult::Fiber(running) if running.fiber == fiber.id => {
+                            return Self {
+                                backtrace: Some(Backtrace::new(&running.chain, true)),
+                                stack_depth_bytes: running.stack_depth,
+                                ..info
+                            };
+                        }
+                        SampleResult::NoResponse => return info,
+                        SampleResult::Fiber(_) | SampleResult::NoFiber => {}
                     }
-                    SampleResult::NoResponse => return info,
-                    SampleResult::Fiber(_) | SampleResult::NoFiber => {}
-                },
+                }
                 FiberState::Ready | FiberState::Waiting => {
                     if let Some(chain) = fiber.trace.capture(low)
                         && fiber.trace.runs() == runs
@@ -274,7 +275,7 @@ pub fn dump() -> Dump {
         let schedulers = metrics::schedulers();
         let mut fibers: Vec<FiberInfo> = Vec::new();
         for shared in &schedulers {
-            fibers.extend(list_with(shared, |fiber| FiberInfo::with_backtrace(shared, fiber)));
+            fibers.extend(list_with(shared, |fiber| FiberInfo::with_backtrace(fiber)));
         }
         fibers.sort_by_key(|fiber| fiber.id);
         Dump { fibers, workers: schedulers.iter().map(|shared| shared.workers.len()).sum() }

@@ -7,6 +7,7 @@ use crate::context::in_fiber;
 use crate::fiber::Current;
 use crate::handle::Builder;
 use crate::lock::Lock;
+use crate::main_result::{MainBody, MainResult};
 use crate::scope::scope;
 use crate::sync::{Sender, unbounded};
 use std::io::{self, Write};
@@ -33,13 +34,20 @@ const STACK_BYTES: usize = 8 << 20;
 /// }
 /// ```
 ///
+/// The result is `Send`, or its error is a `Box<dyn Error>`. Such an error keeps its texts and its
+/// sources, but only an `io::Error` keeps its type.
+///
 /// # Panics
 /// With the panic of `f`, which is printed once.
 ///
 /// # Blocking
 /// Blocks the thread until `f` returns. It does not wait for detached fibers.
 #[allow(clippy::needless_doctest_main, reason = "`main` is the subject")]
-pub fn run_main<T: Send>(f: impl FnOnce() -> T + Send) -> T {
+pub fn run_main<T>(f: impl MainBody<T, Output: MainResult<impl Sized>>) -> T {
+    if in_fiber() { f() } else { T::unpack(in_a_fiber(|| f().pack())) }
+}
+
+pub(crate) fn in_a_fiber<T: Send>(f: impl FnOnce() -> T + Send) -> T {
     if in_fiber() {
         return f();
     }
@@ -65,10 +73,11 @@ pub fn run_main<T: Send>(f: impl FnOnce() -> T + Send) -> T {
 ///
 /// # Blocking
 /// As [`main`](crate::main()).
-pub fn run_test<T: Send>(f: impl FnOnce() -> T + Send) -> T {
-    if in_fiber() {
-        return f();
-    }
+pub fn run_test<T>(f: impl MainBody<T, Output: MainResult<impl Sized>>) -> T {
+    if in_fiber() { f() } else { T::unpack(with_capture(|| f().pack())) }
+}
+
+fn with_capture<T: Send>(f: impl FnOnce() -> T + Send) -> T {
     let (sender, output) = unbounded();
     // A detached fiber may outlive the test.
     let capture: &'static Capture = Box::leak(Box::new(Capture(Lock::new(Some(sender)))));

@@ -10,12 +10,14 @@
 //! 4. `limits`, `locals` and the innermost of `regions` belong to the fiber itself.
 //! 5. `scheduler` is valid until the fiber has ended.
 
+use crate::ambient::Ambient;
 use crate::backtrace::UnwindInfo;
 use crate::completion::Completion;
 use crate::coroutine::{Coroutine, Yielder};
 use crate::dedicated::Dedicated;
 use crate::interrupt::Limits;
 use crate::local::Locals;
+use crate::lock::Lock;
 use crate::metrics::HookCounts;
 use crate::name::Name;
 use crate::reference::FiberRef;
@@ -29,18 +31,22 @@ use crate::task::Task;
 use crate::thread_state::ThreadState;
 use crate::timer::TimerId;
 use crate::tls::{self, TlsBlock};
-use crate::worker::Worker;
+use crate::worker::{Tenure, WorkerThread};
 use crate::{arch, context, heap};
 use core::any::Any;
 use core::cell::{Cell, OnceCell, UnsafeCell};
 use core::ffi::{c_int, c_void};
 use core::fmt;
 use core::marker::PhantomData;
-use core::mem::offset_of;
+use core::mem::{ManuallyDrop, offset_of};
 use core::panic::AssertUnwindSafe;
 use core::ptr::NonNull;
-use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use core::sync::atomic::{
+    AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
+};
 use std::panic::catch_unwind;
+use std::sync::Arc;
+use std::thread::Thread;
 use std::time::Instant;
 
 /// What kind of thread-locals a fiber has.
@@ -156,8 +162,10 @@ pub(crate) struct FiberMemory {
 /// Data that a fiber and its worker exchange in a switch. The side that leaves writes it.
 #[derive(Default)]
 pub(crate) struct SwitchData {
-    /// The worker that runs the fiber, or ran it last.
-    pub(crate) worker: Cell<*const Worker>,
+    /// The worker's thread that runs the fiber. It may dangle between two turns.
+    pub(crate) thread: Cell<*const WorkerThread>,
+    /// That thread's. Any other thread adopts the fiber before it runs it.
+    pub(crate) tenure: Cell<Tenure>,
     /// Set by the fiber when it starts.
     yielder: Cell<*const Yielder>,
     /// Why the fiber has switched away.
@@ -183,6 +191,12 @@ pub(crate) struct Inner {
     scheduler: NonNull<Shared>,
     pub(crate) wait_detail: AtomicU64,
     pub(crate) dedicated: Dedicated,
+    /// The kernel's id of the thread that runs it, or ran it last.
+    pub(crate) thread_id: AtomicI32,
+    /// See [`crate::worker::Worker::bind_thread`]. Used with exclusive access.
+    pub(crate) binds_thread: Cell<bool>,
+    /// `ready_since` is set. Used with exclusive access.
+    pub(crate) is_sampled: Cell<bool>,
     // Used by a switch.
     pub(crate) trace: UnwindInfo,
     pub(crate) memory: UnsafeCell<FiberMemory>,
@@ -196,6 +210,8 @@ pub(crate) struct Inner {
     // Cold fields.
     /// Its dedicated or borrowed thread, while it runs there.
     pub(crate) carrier: Cell<libc::pthread_t>,
+    /// See `metrics/delay.rs`.
+    pub(crate) ready_since: Cell<Option<Instant>>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -208,6 +224,11 @@ pub(crate) struct Inner {
     unpark_token: AtomicBool,
     /// The generation of the wait inside `park`, 0 when there is none.
     park_generation: AtomicU64,
+    /// What `unpark` unparks too, while a fiber of [`crate::thread`] runs its code.
+    std_thread: ManuallyDrop<Lock<Option<Thread>>>,
+    has_std_thread: AtomicBool,
+    /// The fiber takes it when it starts.
+    ambient: ManuallyDrop<Cell<Option<Arc<dyn Ambient>>>>,
     pub(crate) locals: OnceCell<heap::Box<Locals>>,
     pub(crate) regions: Regions,
     /// Belongs to the fiber itself.
@@ -223,7 +244,9 @@ unsafe impl Send for Inner {}
 // SAFETY: as above.
 unsafe impl Sync for Inner {}
 
-pub(crate) struct NewFiber {
+pub(crate) struct NewFiber<'a> {
+    /// The caller, if that is a fiber.
+    pub(crate) parent: Option<&'a Inner>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -231,6 +254,7 @@ pub(crate) struct NewFiber {
     pub(crate) pinned: bool,
     pub(crate) home: usize,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
+    pub(crate) ambient: Option<Arc<dyn Ambient>>,
     pub(crate) slot: Slot,
     pub(crate) task: Task,
 }
@@ -238,7 +262,7 @@ pub(crate) struct NewFiber {
 impl Inner {
     /// Creates a fiber with two references: the registry's and the spawner's.
     #[inline(always)]
-    pub(crate) fn new(scheduler: &Shared, new: NewFiber) -> Self {
+    pub(crate) fn new(scheduler: &Shared, new: NewFiber<'_>) -> Self {
         Self {
             id: new.id,
             name: new.name,
@@ -260,12 +284,19 @@ impl Inner {
             guard_start: AtomicUsize::new(0),
             guard_end: AtomicUsize::new(0),
             dedicated: Dedicated::default(),
-            thread_state: ThreadState::inherit(),
+            thread_id: AtomicI32::new(0),
+            binds_thread: Cell::new(false),
+            is_sampled: Cell::new(false),
+            ready_since: Cell::new(None),
+            thread_state: ThreadState::inherit(new.parent.map(|parent| &parent.thread_state)),
             carrier: Cell::new(0),
             trace: UnwindInfo::default(),
             hooks: HookCounts::default(),
             unpark_token: AtomicBool::new(false),
             park_generation: AtomicU64::new(0),
+            std_thread: ManuallyDrop::new(Lock::new(None)),
+            has_std_thread: AtomicBool::new(false),
+            ambient: ManuallyDrop::new(Cell::new(new.ambient)),
             wait_kind: AtomicU8::new(WaitKind::None as u8),
             wait_detail: AtomicU64::new(0),
             limits: Cell::default(),
@@ -376,6 +407,23 @@ impl Inner {
         if generation != 0 {
             self.wake(generation, Wake::Ready);
         }
+        if self.has_std_thread.load(Ordering::SeqCst) {
+            let thread = self.std_thread.lock().clone();
+            thread.inspect(Thread::unpark);
+        }
+    }
+
+    /// Returns "fiber 7 'name'", as messages write it.
+    pub(crate) fn description(&self) -> String {
+        let name = self.name.as_ref().map(|name| format!(" '{}'", name.to_text()));
+        format!("fiber {}{}", self.id, name.unwrap_or_default())
+    }
+
+    /// Returns the id by which pthread locks know a fiber with private thread-locals. It is right
+    /// only if the fiber has stayed suspended.
+    pub(crate) fn pseudo_thread_id(&self) -> Option<i32> {
+        // SAFETY: one word, which is empty or the address of a block.
+        unsafe { (&raw const (*self.memory.get()).tls).read_volatile() }?.thread_id()
     }
 
     /// Switches to the worker. Returns at the fiber's next turn, perhaps on another worker. Inlined
@@ -419,7 +467,7 @@ impl Inner {
             fiber.switch.yielder.set(yielder);
             fiber.live();
             // SAFETY: this is the fiber, and it has ended.
-            let Some(next) = (unsafe { Worker::reuse_stack(fiber) }) else { break };
+            let Some(next) = (unsafe { WorkerThread::reuse_stack(fiber) }) else { break };
             fiber = next;
         }
         fiber.switch.suspend.set(Suspend::End);
@@ -447,7 +495,15 @@ impl Inner {
         }
         // The task catches its function's panics. Only the drop of an unwanted result can unwind.
         // SAFETY: this is the fiber, and it starts once.
-        or_abort("a fiber's result panicked while it was dropped", || unsafe { Task::run(self) });
+        let run = || {
+            or_abort("a fiber's result panicked while it was dropped", || unsafe {
+                Task::run(self)
+            })
+        };
+        match self.ambient.take() {
+            None => run(),
+            Some(ambient) => surround(ambient, &mut { run }),
+        }
         if context::is_forked_child() {
             // The child's only thread ends, and it has no worker to return to.
             std::process::exit(0);
@@ -465,6 +521,11 @@ impl Inner {
             unsafe { crate::loan::end(self) };
         }
     }
+}
+
+#[cold]
+fn surround(ambient: Arc<dyn Ambient>, task: &mut dyn FnMut()) {
+    or_abort("the span around a fiber panicked", move || ambient.surround(task));
 }
 
 /// Aborts on a panic, which must not unwind past the root of a fiber's stack.
@@ -543,8 +604,12 @@ impl FiberRef {
     fn drop_result_in_a_fiber(self, shared: &Shared) {
         // On the same worker: the result of a local fiber may not leave it.
         let worker = self.home.load(Ordering::Relaxed);
-        // SAFETY: no other code uses the task any more.
-        shared.run_in_a_fiber(worker, move || unsafe { self.task.drop_result() });
+        let is_local = self.dedicated.is_forbidden.get();
+        shared.run_in_a_fiber(worker, move || {
+            context::with_current(|current| current.filter(|_| is_local).map(Current::pin_here));
+            // SAFETY: no other code uses the task any more.
+            unsafe { self.task.drop_result() }
+        });
     }
 }
 
@@ -585,7 +650,8 @@ impl Fiber {
         self.0.name.as_deref()
     }
 
-    /// Ends the fiber's current or next [`crate::park`]. Calls do not accumulate.
+    /// Ends the fiber's current or next [`crate::park`], and `std::thread::park` too if
+    /// [`crate::thread`] has spawned it. Calls do not accumulate.
     ///
     /// # Blocking
     /// Never.
@@ -595,7 +661,7 @@ impl Fiber {
 
     /// Cancels the fiber permanently. Its current wait and all later ones fail (hooked calls with
     /// `ECANCELED`) or return early (sleeps, [`crate::park`]). This excludes [`crate::shield`] and
-    /// waits that cannot fail: std and parking_lot locks, joins, started blocking-pool calls.
+    /// waits that cannot fail: std and parking_lot locks, joins, disk calls.
     ///
     /// It reaches the members of the fiber's [groups](crate::group()), but no other fiber.
     ///
@@ -603,6 +669,29 @@ impl Fiber {
     /// Never.
     pub fn cancel(&self) {
         self.0.cancel();
+    }
+}
+
+impl Fiber {
+    /// Makes [`Fiber::unpark`] unpark the thread too, until the result is dropped. Not inlined: a
+    /// simulation preempts code in a program's frames.
+    #[inline(never)]
+    pub(crate) fn also_unpark(self, thread: Thread) -> impl Sized {
+        struct Unparking(Fiber);
+        impl Drop for Unparking {
+            #[inline(never)]
+            fn drop(&mut self) {
+                let thread = self.0.0.std_thread.lock().take();
+                drop(thread);
+            }
+        }
+        *self.0.std_thread.lock() = Some(thread.clone());
+        self.0.has_std_thread.store(true, Ordering::SeqCst);
+        // An earlier `unpark` has not seen the flag.
+        if self.0.unpark_token.load(Ordering::SeqCst) {
+            thread.unpark();
+        }
+        Unparking(self)
     }
 }
 
@@ -627,25 +716,27 @@ impl<'a> Current<'a> {
         self.inner
     }
 
-    /// Pins the fiber to its current worker and returns that worker's index.
+    /// Pins the fiber to its current worker and returns that worker's index. From now on it never
+    /// runs in parallel with another fiber that has done so there.
     pub(crate) fn pin_here(self) -> usize {
         crate::loan::give_back(self);
-        assert!(
-            !self.inner.dedicated.is_active.get(),
-            "a fiber with a dedicated thread has no worker to share"
-        );
+        let worker = self.hold_worker().map(|hold| hold.keep().worker());
+        let worker = worker.expect("a fiber with a dedicated thread has no worker to share");
         self.inner.dedicated.is_forbidden.set(true);
-        self.stay_on_worker();
-        self.inner.home.load(Ordering::Relaxed)
+        self.inner.pinned.set(true);
+        worker.index
     }
 
-    /// Keeps the fiber on its present worker, for state that the kernel ties to that thread.
+    /// Keeps the fiber on its present worker, and that on its present thread, for state that the
+    /// kernel ties to the thread.
     #[doc(hidden)]
     pub fn stay_on_worker(self) {
         crate::loan::give_back(self);
+        if let Some(worker) = self.hold_worker() {
+            // SAFETY: the fiber holds the worker.
+            unsafe { worker.bind_thread(self.inner) };
+        }
         self.inner.pinned.set(true);
-        // SAFETY: the fiber has not ended.
-        unsafe { self.inner.scheduler() }.note_bound_fiber();
     }
 
     /// Counts a call that the hooks serve.

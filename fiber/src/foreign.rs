@@ -113,6 +113,8 @@ pub fn spawn(
     let (stack, block) = memory.stack.as_ref().zip(memory.tls.as_ref())?;
     let slot = shared.registry.enter_from_outside().ok()?;
     let new = NewFiber {
+        parent: None,
+        ambient: None,
         id: take_ids(1).start,
         name: Some(Name::blank(NAME_BYTES)),
         stack_bytes,

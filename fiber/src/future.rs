@@ -1,6 +1,6 @@
 //! Lets a fiber wait for a future ([`block_on`]) and any executor await a [`JoinHandle`].
 
-use crate::context::{with_current, with_worker};
+use crate::context::{with_current, with_last_worker};
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::handle::JoinHandle;
 use crate::lock::Lock;
@@ -122,7 +122,7 @@ impl<T> Future for JoinHandle<T> {
 /// Wakes a task that awaits a fiber. The executor may take a lock that a fiber of this worker
 /// holds, and the worker must not wait for it. So a new fiber makes the call.
 pub(crate) fn wake_task(waker: task::Waker) {
-    with_worker(|worker| match worker {
+    with_last_worker(|worker| match worker {
         Some((shared, worker)) => shared.run_in_a_fiber(worker.index, || waker.wake()),
         None => waker.wake(),
     });

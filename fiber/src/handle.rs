@@ -1,5 +1,6 @@
 //! The API that mirrors `std::thread`: `spawn`, `Builder`, `JoinHandle`, `sleep` and `park`.
 
+use crate::ambient::Heritage;
 use crate::context::with_current;
 use crate::fiber::{Current, Fiber, Tls, WaitKind, Wake};
 use crate::interrupt::{Interrupt, check_interrupt};
@@ -9,9 +10,11 @@ use crate::scheduler;
 use crate::stack::STACK_BYTES_DEFAULT;
 use crate::sync::Awaiting;
 use crate::task::Task;
+use crate::thread::Identity;
 use core::any::Any;
 use core::marker::PhantomData;
-use std::thread;
+use std::sync::Arc;
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 /// Configures a new fiber; mirrors `std::thread::Builder`.
@@ -28,6 +31,7 @@ pub struct Builder {
     pub(crate) tls: Tls,
     pub(crate) worker: Option<usize>,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
+    pub(crate) heritage: Heritage,
 }
 
 impl_debug!(Builder, |this|
@@ -48,6 +52,7 @@ impl Builder {
             tls: Tls::default(),
             worker: None,
             extension: None,
+            heritage: Heritage::OfSpawner,
         }
     }
 
@@ -103,10 +108,22 @@ impl Builder {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
+        // SAFETY: nothing is borrowed.
+        unsafe { self.spawn_unchecked(f) }
+    }
+
+    /// # Safety
+    /// The fiber is joined before anything that `f` or its result borrows ends.
+    #[inline(always)]
+    pub(crate) unsafe fn spawn_unchecked<T: Send>(
+        self,
+        f: impl FnOnce() -> T + Send,
+    ) -> JoinHandle<T> {
         let fiber = scheduler::spawn_here(self, Task::new(f));
         // SAFETY: the task was just made of `f`.
         unsafe { JoinHandle::new(fiber) }
     }
+
     /// Like [`spawn_local`], with this builder's settings except the worker.
     ///
     /// # Panics
@@ -202,6 +219,7 @@ where
 /// Owns the right to a fiber's result. Dropping it detaches the fiber.
 pub struct JoinHandle<T> {
     fiber: Fiber,
+    identity: Option<Arc<Identity>>,
     result: PhantomData<fn() -> T>,
 }
 
@@ -214,7 +232,12 @@ impl<T> JoinHandle<T> {
     /// # Safety
     /// The fiber's task was made of a function that returns a `T`, and this is its only handle.
     pub(crate) unsafe fn new(fiber: FiberRef) -> Self {
-        Self { fiber: Fiber(fiber), result: PhantomData }
+        Self { fiber: Fiber(fiber), identity: None, result: PhantomData }
+    }
+
+    pub(crate) fn with_identity(mut self, identity: Arc<Identity>) -> Self {
+        self.identity = Some(identity);
+        self
     }
 }
 
@@ -289,6 +312,18 @@ impl<T> JoinHandle<T> {
     pub fn fiber(&self) -> &Fiber {
         &self.fiber
     }
+
+    /// Returns what `std::thread::current` gives in the fiber.
+    ///
+    /// # Panics
+    /// Unless [`crate::thread`] has spawned the fiber.
+    ///
+    /// # Blocking
+    /// Suspends the calling fiber or blocks the thread until the fiber has started.
+    #[track_caller]
+    pub fn thread(&self) -> &Thread {
+        Identity::thread_of(self.identity.as_deref())
+    }
 }
 
 /// Returns the calling fiber, or `None` in a plain thread.
@@ -296,7 +331,8 @@ pub fn current() -> Option<Fiber> {
     with_current(|current| current.map(|current| current.handle()))
 }
 
-/// Lets the other fibers of this worker run first; outside a fiber, yields the thread.
+/// Lets the other fibers of this worker run first; outside a fiber, yields the thread. After a
+/// millisecond that includes the fibers whose sockets and timers have become ready.
 ///
 /// # Blocking
 /// Suspends the fiber.

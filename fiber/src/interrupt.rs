@@ -9,6 +9,7 @@ use crate::fiber::{Current, Inner, Wake};
 use crate::state::Causes;
 use core::panic::Location;
 use core::sync::atomic::{AtomicBool, Ordering};
+use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 /// Why a fiber's waits end early.
@@ -36,12 +37,17 @@ pub(crate) struct Limits {
     pub(crate) deadline: Option<Instant>,
     /// The cancellations that apply. A shield removes all, and a region inside it adds its own.
     pub(crate) causes: Causes,
+    /// The descriptors, modulo 32, that it has sent to since the innermost deadline or region
+    /// began.
+    pub(crate) sent_to: u32,
+    /// It has sent something, was interrupted, and has then entered a shield.
+    pub(crate) is_cleanup: bool,
 }
 
 impl Default for Limits {
     #[inline]
     fn default() -> Self {
-        Self { deadline: None, causes: Causes::ALL }
+        Self { deadline: None, causes: Causes::ALL, sent_to: 0, is_cleanup: false }
     }
 }
 
@@ -61,7 +67,7 @@ impl Drop for Restore<'_> {
 /// `ETIMEDOUT` and sleeps return early. The earliest of nested deadlines applies.
 ///
 /// It interrupts neither computation nor waits that cannot fail: std and parking_lot locks, joins,
-/// started blocking-pool calls. It reaches the members of [groups](crate::group()) inside `f`.
+/// disk calls. It reaches the members of [groups](crate::group()) inside `f`.
 ///
 /// Nothing interrupts a plain thread. There it prints a warning, once, and only calls `f`.
 ///
@@ -98,7 +104,10 @@ pub fn with_deadline_at<T>(deadline: Instant, f: impl FnOnce() -> T) -> T {
 }
 
 pub(crate) fn with_deadline_if_any<T>(deadline: Option<Instant>, f: impl FnOnce() -> T) -> T {
-    with_limits(|outer| Limits { deadline: earliest(outer.deadline, deadline), ..outer }, f)
+    with_limits(
+        |outer| Limits { deadline: earliest(outer.deadline, deadline), sent_to: 0, ..outer },
+        f,
+    )
 }
 
 /// `None` is a deadline that never comes.
@@ -156,7 +165,13 @@ pub fn check_interrupt() -> Result<(), Interrupt> {
 /// # Blocking
 /// As `f` does.
 pub fn shield<T>(f: impl FnOnce() -> T) -> T {
-    with_limits(|_| Limits { deadline: None, causes: Causes::NONE }, f)
+    let shielded = |outer: Limits| Limits {
+        deadline: None,
+        causes: Causes::NONE,
+        sent_to: 0,
+        is_cleanup: outer.is_cleanup || (outer.sent_to != 0 && check_interrupt().is_err()),
+    };
+    with_limits(shielded, f)
 }
 
 fn with_limits<T>(change: impl FnOnce(Limits) -> Limits, f: impl FnOnce() -> T) -> T {
@@ -180,6 +195,26 @@ pub fn is_cancelled() -> bool {
 }
 
 impl Current<'_> {
+    /// Records a write to a descriptor, for [`Current::may_have_sent`].
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn note_sent(self, fd: RawFd) {
+        // SAFETY: the limits belong to the fiber itself, and the reference ends here.
+        unsafe { (*self.inner().limits.as_ptr()).sent_to |= 1u32.wrapping_shl(fd as u32) };
+    }
+
+    /// False if the fiber has not written to the descriptor under its innermost deadline or token.
+    #[doc(hidden)]
+    pub fn may_have_sent(self, fd: RawFd) -> bool {
+        (self.inner().limits.get().sent_to & 1u32.wrapping_shl(fd as u32)) != 0
+    }
+
+    /// Whether the fiber runs in a shield, after its own request was interrupted.
+    #[doc(hidden)]
+    pub fn is_cleaning_up(self) -> bool {
+        self.inner().limits.get().is_cleanup
+    }
+
     /// Returns what would end an interruptible wait now. For calls that cannot stop once started.
     pub fn interruption(self) -> Option<Interrupt> {
         let limits = self.inner().limits.get();

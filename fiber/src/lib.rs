@@ -41,6 +41,8 @@ macro_rules! impl_debug {
 #[doc(hidden)]
 pub mod abortable;
 mod advice;
+#[doc(hidden)]
+pub mod ambient;
 mod arch;
 mod arena;
 mod asymmetric_fence;
@@ -71,6 +73,7 @@ mod interrupt;
 pub mod loan;
 mod local;
 pub mod lock;
+mod main_result;
 mod metrics;
 mod name;
 mod overflow;
@@ -86,6 +89,7 @@ mod retries;
 mod scheduler;
 mod scope;
 mod signal;
+mod signal_mask;
 mod signal_stack;
 mod stack;
 mod stack_pool;
@@ -93,6 +97,7 @@ mod state;
 pub mod sync;
 pub mod sys;
 mod task;
+pub mod thread;
 mod thread_state;
 mod timer;
 mod tls;
@@ -121,7 +126,7 @@ pub use fiber::{Current, Fiber, Tls, Wait, WaitKind, Wake, Waker};
 pub use future::block_on;
 #[doc(hidden)]
 pub use group::OpenGroup;
-pub use group::{AllFailed, Group, GroupBuilder, JoinSet, Member, first_ok, group};
+pub use group::{AllFailed, Group, GroupBuilder, JoinSet, Member, first_ok, group, supervise};
 pub use handle::{
     Builder, JoinHandle, current, park, park_timeout, sleep, spawn, spawn_local, try_sleep,
     try_sleep_until, yield_now,
@@ -130,8 +135,9 @@ pub use interrupt::{
     Interrupt, check_interrupt, deadline, is_cancelled, shield, with_deadline, with_deadline_at,
 };
 pub use local::FiberLocal;
+pub use main_result::{MainBody, MainResult};
 pub use metrics::{
-    BlockingMetrics, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics,
+    BlockingMetrics, Histogram, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics,
 };
 pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
@@ -141,6 +147,8 @@ pub use scheduler::{
 pub use scope::{Scope, ScopedJoinHandle, scope};
 pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method};
 pub use stack_pool::stack_high_water_bytes;
+#[doc(hidden)]
+pub use tls::with_pooled_thread_locals;
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};
 pub use token::CancellationToken;
 #[doc(hidden)]
@@ -148,3 +156,4 @@ pub use warning::WarningSite;
 pub use watchdog::set_watchdog;
 #[doc(hidden)]
 pub use watchdog::{await_watchdog, run_soon};
+pub use worker::set_spare_threads;

@@ -254,13 +254,11 @@ impl Sampler {
         self.follow_workers();
     }
 
-    /// Updates `threads`: schedulers start and stop, and a blocked worker gets a new thread.
+    /// Updates `threads`: schedulers start and stop, and a stalled worker gets a new thread.
     fn follow_workers(&mut self) {
         let schedulers = metrics::schedulers();
         let workers = schedulers.iter().flat_map(|shared| shared.workers.iter());
-        let mut ids: HashSet<i32> = workers.map(|worker| worker.thread_id()).collect();
-        // 0 is the id of a worker without a thread.
-        ids.remove(&0);
+        let mut ids: HashSet<i32> = workers.flat_map(|worker| worker.thread_ids()).collect();
         self.threads.retain(|thread| ids.remove(&thread.id));
         self.threads.extend(ids.into_iter().map(|id| SampledThread::new(id, self.period)));
     }

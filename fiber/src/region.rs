@@ -99,7 +99,7 @@ impl Binding {
         fiber.state.unmark_region();
         let bound = token.map(|token| Box::new(Bound { _link: token.link_fiber(fiber), token }));
         fiber.regions.innermost.set(bound);
-        fiber.limits.set(Limits { causes, ..fiber.limits.get() });
+        fiber.limits.set(Limits { causes, sent_to: 0, ..fiber.limits.get() });
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::backtrace::Backtrace;
 use crate::fiber::{Current, Inner, WaitKind, Wake};
-use crate::{foreign, metrics, run_blocking, sys, with_driver};
+use crate::{driver, foreign, metrics, run_blocking, sys};
 use core::cell::Cell;
 use core::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -54,7 +54,7 @@ impl Retries {
 #[cold]
 pub(crate) fn give_way(current: Current<'_>, wake: Wake, timeout: Option<Instant>) {
     // fiberize cancels for its own purposes, and a simulation must not depend on real time.
-    if foreign::is_enabled() || with_driver(|driver| driver.picks()) == Some(true) {
+    if foreign::is_enabled() || driver::is_simulated() {
         return current.yield_now();
     }
     let (fiber, retries) = (current.inner(), &current.inner().retries);
@@ -92,10 +92,9 @@ fn report(fiber: &Inner, wake: Wake) -> Option<String> {
         places.push(place.clone());
     }
     Some(format!(
-        "fiber {}{} spins: {}, so each sleep or wait returns at once, and its loop retries. End \
+        "{} spins: {}, so each sleep or wait returns at once, and its loop retries. End \
          the loop when {}, or wait inside a shield. Until then the runtime slows it down\n{}",
-        fiber.id,
-        fiber.name.as_ref().map_or_else(String::new, |name| format!(" '{}'", name.to_text())),
+        fiber.description(),
         if wake == Wake::Expired { "its deadline has passed" } else { "it is cancelled" },
         crate::advice::get().is_interrupted,
         place.map_or_else(String::new, |place| place.to_string()).trim_end()

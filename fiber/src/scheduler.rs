@@ -1,18 +1,19 @@
 //! The scheduler: starts and stops workers, and chooses the queue for a new or woken fiber.
 
+use crate::ambient::Heritage;
 use crate::completion::Completion;
 use crate::dedicated::{self, DedicatedThread};
 use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
 use crate::fiber::{Inner, NewFiber, Runnable, Tls, WaitKind};
 use crate::handle::{Builder, JoinHandle};
-use crate::heap::Queue;
+use crate::heap::{self, Queue};
 use crate::lock::Lock;
-use crate::metrics::{self, SchedulerMetrics};
+use crate::metrics::{self, Sampler, SchedulerMetrics};
 use crate::reference::FiberRef;
 use crate::registry::Registry;
 use crate::task::Task;
-use crate::worker::{Sleepers, Worker};
+use crate::worker::{Origin, Sleepers, Spares, Worker};
 use crate::{context, overflow, rest, tls, watchdog};
 use core::any::Any;
 use core::ops::Range;
@@ -67,19 +68,18 @@ pub(crate) struct Shared {
     /// The injection queue: unpinned fibers that were spawned outside the workers.
     injected: Lock<Queue<Runnable>>,
     injected_len: AtomicUsize,
+    injected_sampler: Sampler,
     pub(crate) sleepers: Sleepers,
     pub(crate) registry: Registry,
-    /// A fiber has relied on its worker's thread, or the system has refused a new one. No call
-    /// may then block a worker.
-    pub(crate) has_bound_fibers: AtomicBool,
+    pub(crate) spares: Spares,
     stopping: AtomicBool,
     stopped: Completion,
     /// Prefix of the threads' names.
     name: String,
     /// Worker 0 gets no thread.
     use_caller: bool,
-    /// Empty during a rest.
-    threads: Lock<Vec<thread::JoinHandle<()>>>,
+    /// Those of the workers and the spares. Empty during a rest.
+    threads: Lock<heap::Vec<thread::JoinHandle<()>>>,
 }
 
 /// The kernel's default limit for all threads. More would only exhaust the memory first.
@@ -108,7 +108,7 @@ impl Shared {
             match here {
                 Some((shared, worker)) if ptr::eq(shared, own) && may_run_on(worker) => {
                     // SAFETY: this is that worker's thread.
-                    unsafe { worker.push_local(fiber) };
+                    unsafe { worker.push_ready(fiber) };
                     shared.wake_thief_for(worker);
                 }
                 _ => own.workers[home].push_remote(fiber),
@@ -143,6 +143,7 @@ impl Shared {
     }
 
     pub(crate) fn inject(&self, fiber: Runnable) {
+        self.injected_sampler.offer(&fiber);
         {
             let mut injected = self.injected.lock();
             injected.push_back(fiber);
@@ -187,15 +188,12 @@ impl Shared {
         self.stopping.load(Ordering::SeqCst) && self.registry.close_if_empty()
     }
 
-    pub(crate) fn note_bound_fiber(&self) {
-        // Each store would take the cache line from the other workers.
-        if !self.has_bound_fibers.load(Ordering::Relaxed) {
-            self.has_bound_fibers.store(true, Ordering::Relaxed);
-        }
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.workers[0].driver_picks
     }
 
-    pub(crate) fn thread_name(&self, worker: usize) -> String {
-        format!("{}-{worker}", self.name)
+    pub(crate) fn thread_name(&self, role: impl core::fmt::Display) -> String {
+        format!("{}-{role}", self.name)
     }
 
     /// Starts the workers' threads unless they run. One thread calls it at a time.
@@ -203,21 +201,31 @@ impl Shared {
         if self.stopping.load(Ordering::SeqCst) || !self.threads.lock().is_empty() {
             return Ok(());
         }
-        let mut threads = Vec::new();
-        let result = (usize::from(self.use_caller)..self.workers.len()).try_for_each(|index| {
-            let shared = Arc::clone(self);
-            let builder = thread::Builder::new().name(self.thread_name(index));
-            builder.spawn(move || shared.workers[index].run(&shared)).map(|new| threads.push(new))
-        });
-        *self.threads.lock() = threads;
-        result
+        for index in usize::from(self.use_caller)..self.workers.len() {
+            let run = move |shared: &Arc<Self>| shared.run_workers(index, Origin::Scheduler);
+            self.start_thread(self.thread_name(index), run)?;
+        }
+        self.start_first_spare()
     }
 
-    /// Waits for the workers' threads. Call it when [`Shared::is_finished`] can become true.
+    /// Starts a thread that ends when [`Shared::is_finished`].
+    pub(crate) fn start_thread(
+        self: &Arc<Self>,
+        name: String,
+        run: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) -> io::Result<()> {
+        let shared = Arc::clone(self);
+        let thread = thread::Builder::new().name(name).spawn(move || run(&shared))?;
+        self.threads.lock().push(thread);
+        Ok(())
+    }
+
+    /// Waits for all threads. Call it when [`Shared::is_finished`] can become true.
     pub(crate) fn join_workers(&self) {
         self.unpark_all();
-        let threads = core::mem::take(&mut *self.threads.lock());
-        for thread in threads {
+        // One at a time, because a spare may start another.
+        let next = || self.threads.lock().pop();
+        while let Some(thread) = next() {
             // A worker's loop runs user code only inside fibers, which catch panics.
             thread.join().expect("a worker's loop does not panic");
         }
@@ -238,7 +246,7 @@ impl Shared {
     #[cold]
     pub(crate) fn run_in_a_fiber(&self, worker: usize, f: impl FnOnce() + Send + 'static) {
         if self.registry.add_guard().is_ok() {
-            Builder::new().worker(worker).spawn(f);
+            Builder { heritage: Heritage::Fixed(None), ..Builder::new() }.worker(worker).spawn(f);
             self.registry.remove_guard();
         } else {
             // The scheduler has ended, so blocking the worker is harmless.
@@ -250,13 +258,21 @@ impl Shared {
         for worker in &self.workers {
             worker.unpark(self);
         }
+        self.spares.wake_all();
     }
 
     fn spawn(&self, builder: Builder, task: Task) -> FiberRef {
+        let ambient = builder.heritage.resolve();
         let tls = if tls::support().is_ok() { builder.tls } else { Tls::Shared };
-        let here = context::with_worker(|worker| {
-            worker.and_then(|(shared, worker)| ptr::eq(shared, self).then_some(worker.index))
-        });
+        // SAFETY: the caller's fiber outlives this call, and its scheduler the fiber.
+        let (parent, hold) = unsafe {
+            let parent = context::with_current(|it| Some(ptr::from_ref(it?.inner())));
+            let thread = context::with_thread(|here| {
+                here.filter(|(shared, _)| ptr::eq(*shared, self)).map(|(_, it)| ptr::from_ref(it))
+            });
+            (parent.map(|parent| &*parent), thread.and_then(|thread| (*thread).hold()))
+        };
+        let here = hold.as_ref().map(|worker| worker.index);
         if here.is_none() && context::is_forked_child() {
             // SAFETY: it will not run.
             unsafe { task.discard() };
@@ -278,7 +294,8 @@ impl Shared {
         });
         let tls = if thread.is_some() { Tls::Private } else { tls };
         let wanted = builder.worker.map(|worker| worker % self.workers.len());
-        let inherited = || here.and_then(|_| context::with_current(|current| current?.extension()));
+        // SAFETY: as above.
+        let inherited = || parent.filter(|it| ptr::eq(unsafe { it.scheduler() }, self))?.extension;
         let home = wanted.or(here).unwrap_or(0);
         let (id, memory, slot) = match here.map(|index| (index, &self.workers[index])) {
             // SAFETY: `here` proves that this is the worker's thread.
@@ -300,6 +317,8 @@ impl Shared {
             Inner::new(
                 self,
                 NewFiber {
+                    parent,
+                    ambient,
                     id,
                     name: builder.name,
                     stack_bytes: builder.stack_bytes,
@@ -323,12 +342,12 @@ impl Shared {
         match (wanted, here) {
             (Some(index), Some(own)) if index == own => {
                 // SAFETY: `here` says that this is that worker's thread.
-                unsafe { self.workers[index].push_local(queued) }
+                unsafe { self.workers[index].push_ready(queued) }
             }
             (Some(index), _) => self.workers[index].push_remote(queued),
             (None, Some(index)) => {
                 // SAFETY: as above.
-                unsafe { self.workers[index].push_local(queued) };
+                unsafe { self.workers[index].push_ready(queued) };
                 // Even for one fiber, because the spawner may compute for a long time.
                 if self.sleepers.any() {
                     self.wake_searcher();
@@ -358,33 +377,38 @@ pub(crate) fn take_ids(count: u64) -> Range<u64> {
 /// Outside a fiber, in one of those fibers, or if the scheduler has several workers.
 ///
 /// # Blocking
-/// Never.
+/// Yields while a fiber computes on a thread that the worker has left. Never in a simulation.
 pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
     let is_target =
         |fiber: &Inner| fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension));
-    assert!(context::in_fiber(), "only a fiber can abandon others");
-    context::with_worker(|worker| {
-        let (shared, worker) = worker.expect("a fiber runs on a worker");
+    context::with_current(|current| {
+        let current = current.expect("only a fiber can abandon others");
+        // SAFETY: the caller's fiber has not ended.
+        let shared = unsafe { current.inner().scheduler() };
         assert_eq!(
             shared.workers.len(),
             1,
             "fibers can be abandoned only where no other worker runs them"
         );
+        assert!(!is_target(current.inner()), "a fiber cannot abandon itself");
+        let worker = loop {
+            let worker = current.hold_worker().expect("a fiber runs on a worker");
+            if worker.stalls().is_empty() {
+                break worker;
+            }
+            // A target may still run on another thread.
+            drop(worker);
+            current.yield_now();
+        };
         let mut targets = shared.registry.all();
         targets.retain(|fiber| is_target(fiber));
-        context::with_current(|current| {
-            let own = current.map(|current| current.id());
-            assert!(
-                targets.iter().all(|fiber| Some(fiber.id) != own),
-                "a fiber cannot abandon itself"
-            );
-        });
         // SAFETY: the caller is a fiber on that worker's thread.
         unsafe { worker.remove_queued(shared, is_target) };
         for fiber in &targets {
             // SAFETY: access is exclusive, because the only worker runs the caller.
             unsafe { shared.cancel_timer(fiber) };
             fiber.state.invalidate_wakers();
+            worker.unbind_thread(fiber);
             // SAFETY: on the worker's thread; it was in the registry, and nothing else will retire
             // it.
             drop(unsafe { shared.registry.retire(worker.index, fiber.as_ptr()) });
@@ -443,20 +467,22 @@ impl Scheduler {
         let workers: Box<[Worker]> = (0..config.threads)
             .map(|index| Ok(Worker::new(index, config.threads > 1, (config.driver)(index)?)))
             .collect::<io::Result<_>>()?;
+        let (registry, is_simulated) = (Registry::new(config.threads), workers[0].driver_picks);
         let shared = Arc::new(Shared {
             workers,
             processors: count_processors(),
             extension: config.extension,
             injected: Lock::new(Queue::new()),
             injected_len: AtomicUsize::new(0),
+            injected_sampler: Sampler::default(),
             sleepers: Sleepers::new(config.threads),
-            registry: Registry::new(config.threads),
-            has_bound_fibers: AtomicBool::new(false),
+            registry,
+            spares: Spares::new(is_simulated),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
             name: config.name,
             use_caller: config.use_caller,
-            threads: Lock::new(Vec::new()),
+            threads: Lock::new(heap::vec()),
         });
         // Keeps a rest from beginning. The end of an earlier one starts these workers too.
         let _guard = shared.registry.add_guard().map(|()| WorkGuard(Arc::clone(&shared)));
@@ -529,7 +555,7 @@ impl Scheduler {
         self.shared.unpark_all();
         if self.shared.use_caller {
             // A worker needs a thread, and the caller may be a fiber of another scheduler.
-            crate::run_blocking(|| self.shared.workers[0].run(&self.shared));
+            crate::run_blocking(|| self.shared.run_workers(0, Origin::Program));
         }
         self.shared.join_workers();
         self.shared.stopped.set();
@@ -594,12 +620,12 @@ impl Drop for Scheduler {
 }
 
 /// Calls `f`, which must not suspend, with the current worker's driver. `None` outside a fiber.
+///
+/// # Blocking
+/// Suspends a fiber whose worker has moved to another thread.
 pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
-    if !context::in_fiber() {
-        return None;
-    }
-    // SAFETY: the caller is a fiber on that worker's thread.
-    context::with_worker(|here| here.map(|(_, worker)| f(unsafe { worker.driver() })))
+    // SAFETY: the caller is a fiber that holds the worker.
+    context::with_current(|current| current?.hold_worker().map(|it| f(unsafe { it.driver() })))
 }
 
 /// Spawns in the caller's scheduler, or in the default one.

@@ -7,12 +7,13 @@ use crate::region::{Inheritance, Region};
 use crate::scheduler;
 use crate::sync::Awaiting;
 use crate::task::Task;
+use crate::thread::{Identity, Style};
 use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::panic::{catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::thread;
+use std::thread::{self, Thread};
 use std::time::Duration;
 
 struct Data {
@@ -23,6 +24,7 @@ struct Data {
     all_ended: Completion,
     /// Only for a scope inside a region.
     inheritance: Option<Inheritance>,
+    style: Style,
 }
 
 impl Data {
@@ -68,12 +70,20 @@ pub fn scope<'env, F, T>(f: F) -> T
 where
     F: for<'scope> FnOnce(&'scope Scope<'scope, 'env>) -> T,
 {
+    open_scope(Style::Fiber, f)
+}
+
+pub(crate) fn open_scope<'env, F, T>(style: Style, f: F) -> T
+where
+    F: for<'scope> FnOnce(&'scope Scope<'scope, 'env>) -> T,
+{
     let region = Region::open_nested();
     let data = Arc::new(Data {
         running: AtomicUsize::new(1),
         panicked: AtomicUsize::new(0),
         all_ended: Completion::new(),
         inheritance: region.as_ref().map(Region::inheritance),
+        style,
     });
     let scope = Scope { data: Arc::clone(&data), scope: PhantomData, env: PhantomData };
     let result = catch_unwind(AssertUnwindSafe(|| f(&scope)));
@@ -123,9 +133,26 @@ impl Builder {
         F: FnOnce() -> T + Send + 'scope,
         T: Send + 'scope,
     {
-        scope.data.running.fetch_add(1, Ordering::Relaxed);
+        scope.start(self, scope.data.style, f)
+    }
+}
+
+impl<'scope> Scope<'scope, '_> {
+    pub(crate) fn start<T: Send + 'scope>(
+        &'scope self,
+        builder: Builder,
+        style: Style,
+        f: impl FnOnce() -> T + Send + 'scope,
+    ) -> ScopedJoinHandle<'scope, T> {
+        let identity = (style == Style::Thread).then(Identity::new);
+        let own = identity.clone();
+        let f = move || match own {
+            Some(own) => own.publish_during(f),
+            None => f(),
+        };
+        self.data.running.fetch_add(1, Ordering::Relaxed);
         let result = Arc::new(crate::lock::Lock::new(None));
-        let (data, writer) = (Arc::clone(&scope.data), Arc::clone(&result));
+        let (data, writer) = (Arc::clone(&self.data), Arc::clone(&result));
         let entry: Box<dyn FnOnce() + Send + 'scope> = Box::new(move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| match &data.inheritance {
                 Some(inheritance) => inheritance.apply(f),
@@ -142,14 +169,21 @@ impl Builder {
         // SAFETY: only the lifetime changes. `scope` neither returns nor unwinds before this
         // closure calls `leave`, after its last use of a borrow.
         let entry: Box<dyn FnOnce() + Send> = unsafe { core::mem::transmute(entry) };
-        let fiber = Fiber(scheduler::spawn_here(self, Task::new(entry)));
-        ScopedJoinHandle { fiber, result, data: Arc::clone(&scope.data), scope: PhantomData }
+        let fiber = Fiber(scheduler::spawn_here(builder, Task::new(entry)));
+        ScopedJoinHandle {
+            fiber,
+            identity,
+            result,
+            data: Arc::clone(&self.data),
+            scope: PhantomData,
+        }
     }
 }
 
 /// Owns the right to a scoped fiber's result.
 pub struct ScopedJoinHandle<'scope, T> {
     fiber: Fiber,
+    identity: Option<Arc<Identity>>,
     result: Arc<crate::lock::Lock<Option<thread::Result<T>>>>,
     data: Arc<Data>,
     scope: PhantomData<&'scope ()>,
@@ -191,6 +225,18 @@ impl<T> ScopedJoinHandle<'_, T> {
     /// Returns a handle to the fiber.
     pub fn fiber(&self) -> &Fiber {
         &self.fiber
+    }
+
+    /// Returns what `std::thread::current` gives in the fiber.
+    ///
+    /// # Panics
+    /// Unless [`crate::thread`] has opened the scope or spawned the fiber.
+    ///
+    /// # Blocking
+    /// Suspends the calling fiber or blocks the thread until the fiber has started.
+    #[track_caller]
+    pub fn thread(&self) -> &Thread {
+        Identity::thread_of(self.identity.as_deref())
     }
 
     /// Waits for the fiber to end.

@@ -51,6 +51,15 @@ pub(crate) fn cpu_clock(thread_id: i32) -> libc::clockid_t {
     ((!thread_id) << 3) | 2 | 4
 }
 
+/// Sets the name that `top` and `perf` show for the calling thread. The kernel keeps 15 bytes.
+pub(crate) fn name_thread(name: &str) {
+    let mut text = [0u8; 16];
+    text[..15].iter_mut().zip(name.bytes()).for_each(|(place, byte)| *place = byte);
+    let arguments = [libc::PR_SET_NAME.into(), text.as_ptr() as i64, 0, 0, 0, 0];
+    // SAFETY: the text ends with NUL.
+    unsafe { raw_syscall(libc::SYS_prctl, arguments) };
+}
+
 pub(crate) fn yield_thread() {
     // SAFETY: the call takes nothing.
     unsafe { raw_syscall(libc::SYS_sched_yield, [0; 6]) };
@@ -102,4 +111,11 @@ pub(crate) fn set_signal_mask(mask: Option<u64>) -> u64 {
     // SAFETY: the kernel's signal set has 8 bytes.
     unsafe { raw_syscall(libc::SYS_rt_sigprocmask, args) };
     previous
+}
+
+/// Leaves the process's signals to the threads that run the program. Returns the previous mask.
+pub(crate) fn block_program_signals() -> u64 {
+    // glibc's `setuid` waits until every thread has handled this signal.
+    const SIGSETXID: u32 = 33;
+    set_signal_mask(Some(!(1 << (SIGSETXID - 1))))
 }

@@ -1,5 +1,5 @@
 //! The state of a thread that follows a fiber: its floating-point mode and exception flags, its
-//! signal stack, and whether it runs a signal handler.
+//! signal stack and mask, and whether it runs a signal handler.
 //!
 //! Between two fibers a thread has the default mode and its own signal stack. It keeps the last
 //! fiber's flags, because most programs raise "inexact" early and all their fibers inherit it. Only
@@ -8,6 +8,7 @@
 
 use crate::arch::{self, FloatState};
 use crate::fiber::Current;
+use crate::signal_mask::SignalMask;
 use crate::signal_stack::SignalStack;
 use core::cell::Cell;
 use core::ops::Range;
@@ -37,19 +38,23 @@ impl CarrierState {
 #[repr(C)]
 pub(crate) struct ThreadState {
     /// With this state in the processor, a switch has nothing to do. It is `float`, or `NONE` if
-    /// the fiber has another mode or has installed its signal stack.
+    /// the fiber has another mode or signal mask, or has installed its signal stack.
     needs_no_exchange: Cell<FloatState>,
     float: Cell<FloatState>,
     /// The mark of the innermost signal handler; null outside.
     handler: Cell<*const u64>,
+    pub(crate) signal_mask: SignalMask,
     pub(crate) signal_stack: SignalStack,
 }
 
 impl ThreadState {
-    /// As a new thread does, the fiber inherits the caller's mode and flags but no signal stack.
-    #[inline]
-    pub(crate) fn inherit() -> Self {
+    /// As a new thread does, the fiber inherits the caller's mode and flags but no signal stack. It
+    /// has the signal mask of `parent`, which is the caller, or else that of its worker.
+    #[inline(always)]
+    pub(crate) fn inherit(parent: Option<&Self>) -> Self {
+        let parent = parent.map(|parent| &parent.signal_mask).filter(|mask| mask.is_own());
         let state = Self {
+            signal_mask: parent.map_or_else(SignalMask::default, SignalMask::for_child),
             needs_no_exchange: Cell::new(FloatState::NONE),
             float: Cell::new(FloatState::NONE),
             handler: Cell::new(ptr::null()),
@@ -61,7 +66,7 @@ impl ThreadState {
 
     #[inline(always)]
     fn save(&self, float: FloatState) {
-        let is_ordinary = float == float.with_default_mode();
+        let is_ordinary = float == float.with_default_mode() && !self.signal_mask.is_own();
         self.float.set(float);
         self.needs_no_exchange.set(if is_ordinary { float } else { FloatState::NONE });
     }
@@ -70,8 +75,14 @@ impl ThreadState {
     #[inline(always)]
     pub(crate) fn install(&self, carrier: &CarrierState) {
         if self.needs_no_exchange.get() != carrier.0.get() {
-            self.exchange(carrier, self.float.get());
+            self.install_differences(carrier);
         }
+    }
+
+    #[cold]
+    fn install_differences(&self, carrier: &CarrierState) {
+        self.exchange(carrier, self.float.get());
+        self.signal_mask.install();
     }
 
     /// Called after the fiber has suspended or ended.
@@ -79,19 +90,24 @@ impl ThreadState {
     pub(crate) fn remove(&self, carrier: &CarrierState) {
         let float = FloatState::current();
         if float != self.needs_no_exchange.get() {
-            self.save(float);
-            carrier.0.set(float);
-            self.exchange(carrier, float.with_default_mode());
+            self.remove_differences(carrier, float);
         }
     }
 
     #[cold]
+    fn remove_differences(&self, carrier: &CarrierState, float: FloatState) {
+        carrier.0.set(float);
+        self.exchange(carrier, float.with_default_mode());
+        self.signal_mask.remove();
+        self.save(float);
+    }
+
     fn exchange(&self, carrier: &CarrierState, float: FloatState) {
         float.replace(carrier.0.replace(float));
         self.signal_stack.remove();
     }
 
-    /// Called by the fiber when it has installed its signal stack.
+    /// Called by the fiber when it has installed its signal stack, or owns its signal mask.
     pub(crate) fn exchange_at_next_switch(&self) {
         self.needs_no_exchange.set(FloatState::NONE);
     }

@@ -9,6 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+squall_test_support::without_spare_threads!();
+
 /// Repeats `call` on the only worker until another fiber has got a timer and a socket event.
 fn assert_shares_worker(mut call: impl FnMut() + Send + 'static) {
     let manager = IoManager::new(1, false).unwrap();

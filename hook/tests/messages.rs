@@ -94,6 +94,94 @@ fn deadlock_names_its_fibers() {
     assert_has(&own_channel, &["squall: deadlock", "waits to receive"]);
 }
 
+/// Keeps the process from being a deadlock as a whole: a handler, a pool with a timer, a listener.
+fn live_like_a_service() {
+    extern "C" fn ignore(_: i32) {}
+    // SAFETY: the handler does nothing.
+    unsafe { libc::signal(libc::SIGINT, ignore as *const () as usize) };
+    thread::spawn(|| thread::park_timeout(HOUR));
+    spawn(|| std::net::TcpListener::bind("127.0.0.1:0").unwrap().accept());
+}
+
+/// Lets two fibers take their own lock and then the other's. `with(index, f)` calls `f` under one.
+fn cross(with: impl Fn(usize, &dyn Fn()) + Send + Sync + 'static) {
+    live_like_a_service();
+    let shared = std::sync::Arc::new((with, Barrier::new(2)));
+    let fibers = [(0, "left"), (1, "right")].map(|(own, name)| {
+        let shared = std::sync::Arc::clone(&shared);
+        spawn_named(name, move || {
+            let (with, both_hold_one) = &*shared;
+            with(own, &|| {
+                both_hold_one.wait();
+                with(1 - own, &|| ());
+            });
+        })
+    });
+    fibers.into_iter().for_each(|fiber| fiber.join().unwrap());
+}
+
+fn under<G>(_guard: G, f: &dyn Fn()) {
+    f();
+}
+
+#[test]
+fn cycle_in_a_live_service_names_who_holds_what() {
+    static mut PTHREAD: [libc::pthread_mutex_t; 2] = [libc::PTHREAD_MUTEX_INITIALIZER; 2];
+    let [own, pthread, join, of_std, read_write] = first_messages([
+        || {
+            let locks = [sync::Mutex::new(()), sync::Mutex::new(())];
+            cross(move |index, f| under(locks[index].lock(), f));
+        },
+        // SAFETY: the mutexes are initialised, and do not move.
+        || cross(|index, f| under(unsafe { libc::pthread_mutex_lock(&raw mut PTHREAD[index]) }, f)),
+        || {
+            static LOCK: sync::RwLock<()> = sync::RwLock::new(());
+            live_like_a_service();
+            let join = || spawn_named("right", || drop(LOCK.read())).join().unwrap();
+            spawn_named("left", move || under(LOCK.write(), &join)).join().unwrap();
+        },
+        || {
+            let locks = [Mutex::new(()), Mutex::new(())];
+            cross(move |index, f| under(locks[index].lock(), f));
+        },
+        || {
+            let (mutex, lock) = (Mutex::new(()), std::sync::RwLock::new(()));
+            cross(
+                move |index, f| {
+                    if index == 0 { under(mutex.lock(), f) } else { under(lock.write(), f) }
+                },
+            );
+        },
+    ]);
+    for message in [own, pthread] {
+        assert_has(&message, &["deadlock: these fibers wait", "'left' holds", "'right' holds"]);
+    }
+    assert_has(&join, &["'left' waits for fiber", "'right' to end", "'left' holds"]);
+    for message in [of_std, read_write] {
+        assert_has(
+            &message,
+            &["'left' probably holds", "'right' probably holds", "messages::cross"],
+        );
+    }
+}
+
+/// The workers of two pools wait for their queue's lock, whose holder waits for a job.
+#[test]
+fn idle_pools_are_no_cycle() {
+    fn work(queue: &Mutex<mpsc::Receiver<()>>) {
+        while queue.lock().unwrap().recv().is_ok() {}
+    }
+    let [message] = first_messages([|| {
+        let (senders, queues): (Vec<_>, Vec<_>) = (0..2).map(|_| mpsc::channel()).unzip();
+        let queues = &*Vec::from_iter(queues.into_iter().map(Mutex::new)).leak();
+        let workers = Vec::from_iter((0..6).map(|index| spawn(move || work(&queues[index % 2]))));
+        thread::sleep(2 * LONG);
+        drop(senders);
+        workers.into_iter().for_each(|worker| worker.join().unwrap());
+    }]);
+    assert_eq!(message, "");
+}
+
 /// Waits in a fiber until the closure that `start` receives is called.
 fn wait_for(start: impl FnOnce(Box<dyn FnOnce() + Send>)) {
     let (sender, receiver) = mpsc::channel();

@@ -7,6 +7,8 @@
 use crate::reactor::ReactorDriver;
 use core::ffi::{c_int, c_long};
 use core::sync::atomic::{AtomicU32, Ordering};
+use squall_fiber::heap;
+use squall_fiber::lock::Lock;
 use squall_fiber::sys::raw_syscall;
 use std::os::fd::RawFd;
 
@@ -77,15 +79,35 @@ struct Completion {
 /// Belongs to the thread that has opened it.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
+    thread_id: c_long,
     /// Among the thread's registered rings; negative if the setup has failed.
     index: c_long,
     parameters: Parameters,
 }
 
+/// The rings of threads that have lost their workers. A thread can register only 16, and only that
+/// thread can unregister one. So it uses its ring again with its next worker.
+static LEFT: Lock<heap::Vec<Acceptor>> = Lock::new(heap::vec());
+
 impl Acceptor {
     /// `None` if the kernel is too old or forbids io_uring.
     #[cold]
-    pub(crate) fn open() -> Option<Self> {
+    pub(crate) fn for_this_thread() -> Option<Self> {
+        let mut left = LEFT.lock();
+        left.retain(Self::has_thread);
+        let own = left.iter().position(Self::is_of_this_thread).map(|it| left.swap_remove(it));
+        drop(left);
+        own.or_else(Self::open)
+    }
+
+    /// Closes the ring, or keeps it for its thread if that is not the caller.
+    pub(crate) fn leave(self) {
+        if !self.is_of_this_thread() {
+            LEFT.lock().push(self);
+        }
+    }
+
+    fn open() -> Option<Self> {
         let mut parameters = Parameters {
             flags: SETUP_NO_MMAP | SETUP_REGISTERED_FD_ONLY | SETUP_NO_SQARRAY,
             ..Parameters::default()
@@ -103,9 +125,20 @@ impl Acceptor {
             parameters.submissions.address = memory;
             parameters.completions.address = memory + AREA_BYTES as u64;
             let arguments = [1, &raw mut parameters as c_long, 0, 0, 0, 0];
-            Self { index: raw_syscall(libc::SYS_io_uring_setup, arguments), parameters }
+            let index = raw_syscall(libc::SYS_io_uring_setup, arguments);
+            Self { thread_id: thread_id(), index, parameters }
         };
         (ring.index >= 0 && (ring.parameters.features & FEAT_RECVSEND_BUNDLE) != 0).then_some(ring)
+    }
+
+    fn is_of_this_thread(&self) -> bool {
+        self.thread_id == thread_id()
+    }
+
+    fn has_thread(&self) -> bool {
+        let arguments = [std::process::id().into(), self.thread_id, 0, 0, 0, 0];
+        // SAFETY: signal 0 only checks that the thread exists.
+        unsafe { raw_syscall(libc::SYS_tgkill, arguments) == 0 }
     }
 
     fn at<T>(&self, offset: u32) -> *mut T {
@@ -142,16 +175,20 @@ impl Acceptor {
     }
 }
 
+fn thread_id() -> c_long {
+    // SAFETY: takes nothing and changes nothing.
+    unsafe { raw_syscall(libc::SYS_gettid, [0; 6]) }
+}
+
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        // An `io_uring_rsrc_update`. On a successor of the thread it fails, and the ring ends with
-        // the thread.
+        // An `io_uring_rsrc_update`. The ring of another thread ends with that thread.
         let update = [self.index as u32, 0, 0, 0];
         let operation = (UNREGISTER_RING_FDS | REGISTER_USE_REGISTERED_RING).into();
         let memory = self.parameters.submissions.address as c_long;
         // SAFETY: the ring and the mapping are this value's. The kernel has pinned what it uses.
         unsafe {
-            if self.index >= 0 {
+            if self.index >= 0 && self.is_of_this_thread() {
                 let arguments = [self.index, operation, &raw const update as c_long, 1, 0, 0];
                 raw_syscall(libc::SYS_io_uring_register, arguments);
             }

@@ -409,19 +409,24 @@ impl Slot {
         seen_edges: Option<u32>,
         add: impl FnOnce(&mut State),
     ) -> io::Result<bool> {
-        // A borrowed thread has no reactor.
-        with_current(|current| current.map(squall_fiber::loan::give_back));
-        let mut state = self.state.lock();
-        self.register(&mut state, Reactor::current)?;
-        if seen_edges.is_some_and(|seen| seen != self.edges(direction)) {
-            return Ok(false);
-        }
-        add(&mut state);
-        state.idle_edges = 0;
-        if !state.is_audited {
-            state.is_audited = self.join_audit();
-        }
-        Ok(true)
+        let register_and_add = || {
+            let mut state = self.state.lock();
+            self.register(&mut state, Reactor::current)?;
+            if seen_edges.is_some_and(|seen| seen != self.edges(direction)) {
+                return Ok(false);
+            }
+            add(&mut state);
+            state.idle_edges = 0;
+            if !state.is_audited {
+                state.is_audited = self.join_audit();
+            }
+            Ok(true)
+        };
+        // Only a worker has a reactor, and the fiber cannot return to one under the lock.
+        with_current(|current| match current {
+            Some(current) => current.on_worker(register_and_add),
+            None => register_and_add(),
+        })
     }
 
     /// Returns false if the caller's worker has no reactor.

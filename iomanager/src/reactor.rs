@@ -84,7 +84,7 @@ pub(crate) struct ReactorDriver {
     /// Never borrowed across a fiber switch.
     ring: RefCell<Ring>,
     audit: RefCell<Audit>,
-    /// Opened on the worker's thread, and dropped there or by its successor.
+    /// Of the worker's present thread.
     acceptor: OnceCell<Option<Acceptor>>,
 }
 
@@ -99,7 +99,7 @@ impl ReactorDriver {
     }
 
     pub(crate) fn acceptor(&self) -> Option<&Acceptor> {
-        self.acceptor.get_or_init(Acceptor::open).as_ref()
+        self.acceptor.get_or_init(Acceptor::for_this_thread).as_ref()
     }
 
     pub(crate) fn reactor(&self) -> &Arc<Reactor> {
@@ -196,6 +196,8 @@ impl Driver for ReactorDriver {
     }
 
     fn leave_thread(&mut self) {
-        self.acceptor = OnceCell::new();
+        if let Some(acceptor) = self.acceptor.take().flatten() {
+            acceptor.leave();
+        }
     }
 }

@@ -197,7 +197,7 @@ pub unsafe fn read(
 ///
 /// # Blocking
 /// Suspends the fiber. Ignores interrupts, because the disk reads the caller's memory. On a busy
-/// host a small write may delay the worker's other fibers, for about 30 ms at most.
+/// host a small write may delay the worker's other fibers, for about 12 ms at most.
 pub unsafe fn write(
     current: Current<'_>,
     fd: RawFd,
@@ -213,10 +213,11 @@ pub unsafe fn write(
         }
         let path = choose_path(current);
         let began = Instant::now();
-        let (result, ended) = match path {
-            Path::Ring => (run_in_ring(current, transfer)?, Instant::now()),
+        let result = match path {
+            Path::Ring => run_in_ring(current, transfer)?,
             Path::Worker => write_on_worker(current, fd, *vectors, offset),
         };
+        let ended = Instant::now();
         with_ring(|_, ring| ring.chooser().map(|chooser| chooser.record(path, began, ended)));
         Some(result)
     }
@@ -225,7 +226,7 @@ pub unsafe fn write(
 /// May suspend the fiber.
 fn choose_path(current: Current<'_>) -> Path {
     let chosen = || with_ring(|_, ring| ring.choose()).flatten();
-    // The thread that has submitted a call must complete it, so that one must not be replaced.
+    // The thread that has submitted a call must complete it, so that one must not block.
     let is_empty = || with_ring(|_, ring| matches!(ring, Ring::Ready { calls: 0, .. }));
     let may_block = current.may_suspend()
         && chosen() == Some(Path::Worker)
@@ -234,8 +235,6 @@ fn choose_path(current: Current<'_>) -> Path {
     if may_block { Path::Worker } else { Path::Ring }
 }
 
-/// Also returns when the write has ended: other fibers may run before this one.
-///
 /// # Safety
 /// [`choose_path`] has just chosen the worker. The buffer is the caller's.
 unsafe fn write_on_worker(
@@ -243,25 +242,17 @@ unsafe fn write_on_worker(
     fd: RawFd,
     buffer: libc::iovec,
     offset: i64,
-) -> (i32, Instant) {
+) -> i32 {
     let arguments = [fd.into(), buffer.iov_base as c_long, buffer.iov_len as c_long, offset, 0, 0];
-    let mut outcome = None;
-    // SAFETY: by the contract. The fiber waits, and no call is in the ring.
-    unsafe {
-        current.block_worker(&mut || {
-            outcome = Some((raw_syscall(libc::SYS_pwrite64, arguments) as i32, Instant::now()));
-        });
-    }
-    outcome.expect("the wait ends after the call")
+    // SAFETY: by the contract.
+    current.block_worker(|| unsafe { raw_syscall(libc::SYS_pwrite64, arguments) as i32 })
 }
 
 /// # Safety
 /// The vectors are the caller's.
 unsafe fn run_in_ring(current: Current<'_>, transfer: Transfer) -> Option<i32> {
     let Transfer { operation, fd, .. } = transfer;
-    if !current.may_suspend()
-        || !with_ring(|driver, ring| ring.has_capacity(operation, |fd| driver.watch_ring(fd)))?
-    {
+    if !current.may_suspend() {
         return None;
     }
     let kind = match operation {
@@ -271,9 +262,15 @@ unsafe fn run_in_ring(current: Current<'_>, transfer: Transfer) -> Option<i32> {
     let wait = current.begin_wait(kind, fd as u64);
     let mut call = Call { operation, waker: wait.waker(), result: 0 };
     let address = &raw mut call;
-    // SAFETY: no fiber ran since the capacity check, and all memory outlives the wait.
-    let submitted = with_ring(|_, ring| unsafe { ring.submit(transfer, address) });
-    submitted.expect("the fiber is still where its ring is");
+    let is_submitted = with_ring(|driver, ring| {
+        let has_capacity = ring.has_capacity(operation, |fd| driver.watch_ring(fd));
+        // SAFETY: all memory outlives the wait.
+        has_capacity.then(|| unsafe { ring.submit(transfer, address) }).is_some()
+    });
+    if is_submitted != Some(true) {
+        wait.abandon();
+        return None;
+    }
     wait.block(None);
     // SAFETY: the call is complete. Volatile, because the address passed through the kernel.
     Some(unsafe { (&raw const (*address).result).read_volatile() })

@@ -8,13 +8,16 @@
 //! - No futex lies in memory that another process can share.
 //!
 //! Nothing has run between equal observations, so all of this was true at one moment. Fibers that
-//! wait for each other while the rest of the process lives are not found.
+//! wait for each other while the rest of the process lives are left to `cycles.rs`.
 //!
 //! An idle process stays idle: one look a second after its last work ends the matter, unless only a
 //! thread could still wake the fibers. Then the time to the next look doubles.
 
+mod cycles;
+mod holders;
 mod threads;
 
+pub(crate) use cycles::CycleFinder;
 pub(crate) use threads::is_runnable;
 
 use crate::fiber::{Current, Inner, WaitKind};
@@ -157,11 +160,9 @@ impl StuckFiber {
             // The thread that makes the call decides.
             Kind::Blocking => true,
         };
-        let runs = fiber.trace.runs();
-        let polling_since = fiber.polling_since_run.load(Ordering::Relaxed);
         (is_internal && fiber.trace.is_suspended()).then(|| Self {
             id: fiber.id,
-            since_run: if polling_since == 0 { runs } else { polling_since },
+            since_run: fiber.waits_since_run(),
             polls: None,
             futex: (kind == Kind::Futex).then_some(detail as usize),
         })
@@ -185,6 +186,14 @@ fn report(threads: &Threads) {
 impl Inner {
     fn is_polling(&self) -> bool {
         self.polling_since_run.load(Ordering::Relaxed) != 0
+    }
+
+    /// Returns the run in which a suspended fiber began to wait.
+    fn waits_since_run(&self) -> u64 {
+        match self.polling_since_run.load(Ordering::Relaxed) {
+            0 => self.trace.runs(),
+            run => run,
+        }
     }
 }
 

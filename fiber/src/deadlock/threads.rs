@@ -31,6 +31,10 @@ impl Threads {
     ) -> Option<Self> {
         let is_worker =
             |id| schedulers.iter().flat_map(|it| &it.workers).any(|it| it.thread_id() == id);
+        let is_idle = |futex| {
+            blocking::is_idle_futex(futex)
+                || schedulers.iter().any(|it| it.spares.is_idle_futex(futex))
+        };
         let mut threads = Vec::new();
         for id in thread_ids()?.into_iter().filter(|id| *id != sys::thread_id()) {
             let read = |file| fs::read_to_string(format!("/proc/self/task/{id}/{file}")).ok();
@@ -40,7 +44,7 @@ impl Threads {
                 continue;
             }
             let call = SystemCall::parse(&call)?;
-            if is_worker(id) || call.futex().is_some_and(blocking::is_idle_futex) {
+            if is_worker(id) || call.futex().is_some_and(is_idle) {
                 continue;
             }
             threads.push(StuckThread {

@@ -10,7 +10,7 @@ mod roster;
 pub use first_ok::{AllFailed, first_ok};
 pub use results::{JoinSet, Member};
 
-use crate::entry::run_main;
+use crate::entry::in_a_fiber;
 use crate::handle::Builder;
 use crate::interrupt::{earliest, with_deadline_if_any};
 use crate::lock::Lock;
@@ -19,9 +19,11 @@ use crate::scheduler::Scheduler;
 use crate::sync::{WaitError, WaitLimit};
 use crate::token::CancellationToken;
 use core::marker::PhantomData;
-use results::Results;
+use core::panic::AssertUnwindSafe;
+use core::ptr::NonNull;
+use results::{Promise, Results};
 use roster::{Job, Roster};
-use std::panic::resume_unwind;
+use std::panic::{catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,6 +81,45 @@ where
     E: Send + 'env,
 {
     GroupBuilder::new().run(body)
+}
+
+/// Calls `body` with a [`group`] whose members fail alone, such as the connections of a server.
+///
+/// A member's error goes to `on_error`, which runs in that member. Its panic is printed, as that of
+/// a thread. Neither affects the others. The body's error or panic still ends the group. Errors
+/// after the group's cancellation are dropped.
+///
+/// ```
+/// use std::sync::Mutex;
+///
+/// let errors = Mutex::new(Vec::new());
+/// let on_error = |error: std::io::Error| errors.lock().unwrap().push(error.to_string());
+/// let values = squall_fiber::supervise(on_error, |group| {
+///     let members = group.join_set();
+///     members.spawn(|| Err(std::io::Error::other("no route")));
+///     members.spawn(|| panic!("a bug"));
+///     members.spawn(|| Ok(42));
+///     Ok(members.join_all()?)
+/// });
+/// assert_eq!(values.unwrap(), [42]);
+/// assert_eq!(errors.into_inner().unwrap(), ["no route"]);
+/// ```
+///
+/// # Errors
+/// The error of `body`.
+///
+/// # Panics
+/// With the panic of `body`, after all members have ended.
+///
+/// # Blocking
+/// As [`group`].
+pub fn supervise<'env, F, T, E>(on_error: impl Fn(E) + Sync, body: F) -> Result<T, E>
+where
+    F: for<'scope> FnOnce(&'scope Group<'scope, 'env, E>) -> Result<T, E> + Send,
+    T: Send,
+    E: Send + 'env,
+{
+    GroupBuilder::new().supervise(on_error, body)
 }
 
 /// Configures a [`group`].
@@ -158,8 +199,39 @@ impl GroupBuilder {
         T: Send,
         E: Send + 'env,
     {
-        run_main(|| {
-            let OpenGroup { shared, region } = self.open();
+        self.run_with(None, body)
+    }
+
+    /// As [`supervise`], with this builder's settings.
+    ///
+    /// # Errors
+    /// As [`supervise`].
+    ///
+    /// # Panics
+    /// As [`supervise`].
+    ///
+    /// # Blocking
+    /// As [`group`].
+    pub fn supervise<'env, F, T, E>(self, on_error: impl Fn(E) + Sync, body: F) -> Result<T, E>
+    where
+        F: for<'scope> FnOnce(&'scope Group<'scope, 'env, E>) -> Result<T, E> + Send,
+        T: Send,
+        E: Send + 'env,
+    {
+        let on_error: &(dyn Fn(E) + Sync + '_) = &on_error;
+        // SAFETY: only the lifetime changes. All members end before `run_with` returns or unwinds.
+        let on_error = unsafe { core::mem::transmute::<&_, NonNull<dyn Fn(E) + Sync>>(on_error) };
+        self.run_with(Some(ErrorHandler(on_error)), body)
+    }
+
+    fn run_with<'env, F, T, E>(self, on_error: Option<ErrorHandler<E>>, body: F) -> Result<T, E>
+    where
+        F: for<'scope> FnOnce(&'scope Group<'scope, 'env, E>) -> Result<T, E> + Send,
+        T: Send,
+        E: Send + 'env,
+    {
+        in_a_fiber(|| {
+            let OpenGroup { shared, region } = self.open_with(on_error);
             let group = Group::new(Arc::clone(&shared));
             let roster = &shared.roster;
             let outcome = roster.catch(|| {
@@ -175,13 +247,18 @@ impl GroupBuilder {
     /// Starts a group without a closure, for the C interface.
     #[doc(hidden)]
     pub fn open<E>(self) -> OpenGroup<E> {
+        self.open_with(None)
+    }
+
+    fn open_with<E>(self, on_error: Option<ErrorHandler<E>>) -> OpenGroup<E> {
         let region = Region::open(self.token.as_ref());
         let mut inheritance = region.inheritance();
         let timeout = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         inheritance.deadline = earliest(inheritance.deadline, earliest(timeout, self.deadline));
         let running_max = self.running_max.unwrap_or(usize::MAX);
         let roster = Roster::new(inheritance, running_max, self.for_threads);
-        OpenGroup { shared: Arc::new(Shared { roster, first_error: Lock::new(None) }), region }
+        let shared = Arc::new(Shared { roster, first_error: Lock::new(None), on_error });
+        OpenGroup { shared, region }
     }
 
     /// Replaces the default scheduler for members that plain threads spawn. `hook/c` has its own.
@@ -226,7 +303,17 @@ struct Shared<E> {
     roster: Arc<Roster>,
     /// The error of the member that has stopped the group.
     first_error: Lock<Option<E>>,
+    /// Set if the members fail alone.
+    on_error: Option<ErrorHandler<E>>,
 }
+
+/// The function of [`supervise`]. It is valid while a member runs.
+struct ErrorHandler<E>(NonNull<dyn Fn(E) + Sync>);
+
+// SAFETY: it stands for a shared reference to a function that is `Sync`.
+unsafe impl<E> Send for ErrorHandler<E> {}
+// SAFETY: as above.
+unsafe impl<E> Sync for ErrorHandler<E> {}
 
 impl<E: Send> Shared<E> {
     /// Wraps a member's code so that it reports its outcome.
@@ -239,15 +326,37 @@ impl<E: Send> Shared<E> {
         f: impl FnOnce() -> Result<T, E> + Send,
     ) -> Job {
         let (group, promise) = (Arc::clone(self), results.promise());
-        // A broken promise drops last: its waiter must not fail the group before the cause does.
-        let job: Box<dyn FnOnce() + Send + '_> =
-            Box::new(move || match group.roster.catch(|| run_member(f)) {
-                Some(Ok(value)) => promise.keep(value),
-                Some(Err(error)) if group.roster.stop() => *group.first_error.lock() = Some(error),
-                Some(Err(_)) | None => {}
-            });
+        let job: Box<dyn FnOnce() + Send + '_> = Box::new(move || match &group.on_error {
+            None => group.run_as_one(promise, f),
+            Some(on_error) => group.run_alone(on_error, promise, f),
+        });
         // SAFETY: only the lifetime changes. The roster drops each job before the group ends.
         unsafe { core::mem::transmute(job) }
+    }
+
+    /// A broken promise drops last: its waiter must not fail the group before the cause does.
+    fn run_as_one<T>(&self, promise: Promise<T>, f: impl FnOnce() -> Result<T, E>) {
+        match self.roster.catch(|| run_member(f)) {
+            Some(Ok(value)) => promise.keep(value),
+            Some(Err(error)) if self.roster.stop() => *self.first_error.lock() = Some(error),
+            Some(Err(_)) | None => {}
+        }
+    }
+
+    fn run_alone<T>(
+        &self,
+        on_error: &ErrorHandler<E>,
+        promise: Promise<T>,
+        f: impl FnOnce() -> Result<T, E>,
+    ) {
+        let is_cancelled = || self.roster.token().is_cancelled();
+        // SAFETY: the caller is a member.
+        let handle = |error| (!is_cancelled()).then(|| unsafe { on_error.0.as_ref() }(error));
+        match catch_unwind(AssertUnwindSafe(|| run_member(f).map_err(handle))) {
+            Ok(Ok(value)) => promise.keep(value),
+            _ if is_cancelled() => {}
+            _ => promise.withdraw(),
+        }
     }
 }
 
@@ -307,8 +416,8 @@ impl<E> Group<'_, '_, E> {
 }
 
 impl<'scope, E: Send + 'scope> Group<'scope, '_, E> {
-    /// Starts a member. If `f` fails or panics, the group fails. After that, and after
-    /// [`Group::cancel`], no member starts: `f` is dropped.
+    /// Starts a member. If `f` fails or panics, the group fails, except in [`supervise`]. After
+    /// that, and after [`Group::cancel`], no member starts: `f` is dropped.
     ///
     /// # Blocking
     /// At the [limit](GroupBuilder::limit), the body waits until a member ends. A member never

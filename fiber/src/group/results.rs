@@ -39,7 +39,7 @@ impl<T> Results<T> {
     #[inline(never)]
     pub(super) fn promise(self: &Arc<Self>) -> Promise<T> {
         self.state.lock().unfinished += 1;
-        Promise { results: Arc::clone(self), value: None }
+        Promise { results: Arc::clone(self), value: None, is_needed: true }
     }
 
     /// Returns `None` if the caller has to wait.
@@ -64,11 +64,18 @@ impl<T> Results<T> {
 pub(super) struct Promise<T> {
     results: Arc<Results<T>>,
     value: Option<Box<T>>,
+    /// Without the value, the results are incomplete.
+    is_needed: bool,
 }
 
 impl<T> Promise<T> {
     pub(super) fn keep(mut self, value: T) {
         self.value = Some(Box::new(value));
+    }
+
+    /// Ends a member that has failed alone.
+    pub(super) fn withdraw(mut self) {
+        self.is_needed = false;
     }
 }
 
@@ -79,7 +86,7 @@ impl<T> Drop for Promise<T> {
         state.unfinished -= 1;
         match self.value.take() {
             Some(value) => state.finished.push_back(value),
-            None => state.is_incomplete = true,
+            None => state.is_incomplete |= self.is_needed,
         }
         drop(state);
         self.results.changed.notify();
@@ -109,7 +116,7 @@ impl<T> Member<'_, T> {
     /// Suspends the fiber or blocks the thread.
     pub fn join(self) -> Result<T, Interrupt> {
         let next = self.results.next(WaitLimit::INTERRUPTIBLE);
-        Ok(next.map_err(WaitError::into_interrupt)?.expect("only `join` takes the value"))
+        next.map_err(WaitError::into_interrupt)?.ok_or(Interrupt::Cancelled)
     }
 
     /// As [`Member::join`], for at most `timeout`.
@@ -176,7 +183,7 @@ impl<'scope, T: Send + 'scope, E: Send + 'scope> JoinSet<'scope, T, E> {
     ///
     /// # Errors
     /// What interrupted the caller. `Cancelled` replaces `None` if a value is missing, because a
-    /// member has failed or has not started.
+    /// member has failed the group or has not started. A member that fails alone is left out.
     ///
     /// # Blocking
     /// Suspends the fiber or blocks the thread.

@@ -3,6 +3,7 @@
 //! Each running member has a [`Seat`]. A member that ends passes its seat to the first queued one,
 //! so the queue is empty unless all seats are taken.
 
+use crate::ambient::Heritage;
 use crate::fiber::WaitKind;
 use crate::handle::Builder;
 use crate::heap;
@@ -127,6 +128,8 @@ impl Roster {
                 return seat.start(builder, job);
             }
         }
+        // Another member may spawn it.
+        let builder = Builder { heritage: Heritage::Fixed(builder.heritage.resolve()), ..builder };
         let mut state = self.state.lock();
         match self.seat_in(&mut state) {
             Some(seat) => {

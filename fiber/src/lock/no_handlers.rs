@@ -74,7 +74,7 @@ pub(super) fn leave() {
 fn is_on_worker() -> bool {
     context::with_current(|current| match current {
         Some(current) => !current.inner().dedicated.is_active.get(),
-        None => context::with_worker(|worker| worker.is_some()),
+        None => context::with_last_worker(|worker| worker.is_some()),
     })
 }
 

@@ -25,6 +25,7 @@ use super::wait::{Reason, WaitLimit};
 use crate::fiber::WaitKind;
 use crate::heap;
 use crate::interrupt::Interrupt;
+use crate::worker::spend_in_long_turn;
 use std::sync::Arc;
 
 /// Creates a channel that keeps the last `capacity` values, until newer ones replace them.
@@ -170,6 +171,7 @@ impl<T: Clone> Receiver<T> {
     /// Suspends the fiber or blocks the thread.
     pub fn recv(&mut self) -> Result<T, RecvError> {
         let Self { channel, next } = self;
+        spend_in_long_turn();
         let reason = Reason::new(WaitKind::Receive, &**channel);
         let received =
             channel.changed.until(reason, WaitLimit::INTERRUPTIBLE, || channel.receive(next));

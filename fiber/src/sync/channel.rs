@@ -4,8 +4,9 @@
 //! waiting receiver, or from a waiting sender to the buffer, so a woken waiter never retries.
 //!
 //! Invariants while the lock is free, ignoring nodes of a `select` that has completed elsewhere:
-//! 1. While a receiver waits, the buffer is empty and no sender waits, except in the same `select`.
-//! 2. While a sender waits, the buffer is full.
+//! 1. While a receiver waits, the buffer is empty and no sender waits, except in the same `select`
+//!    or for the slot of a permit (`permit.rs`).
+//! 2. While a sender waits, values and permits fill the buffer.
 //! 3. After a disconnection, any remaining waiter is about to be woken.
 //!
 //! No destructor, allocator or other user code runs under the lock: it could suspend the fiber.
@@ -14,9 +15,11 @@ use super::buffer::{Block, Buffer};
 use super::error::{
     RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError,
 };
+use super::permit::Promises;
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock};
 use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake, wake_all};
 use crate::fiber::WaitKind;
+use crate::worker::spend_in_long_turn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,14 +57,19 @@ pub(super) struct Channel<T> {
     capacity: usize,
     senders: AtomicUsize,
     receivers: AtomicUsize,
+    /// Only with capacity 0.
+    promises: Option<Box<Promises<T>>>,
 }
 
 struct State<T> {
     buffer: Buffer<T>,
-    /// The values to send. A grant that leaves the value means that the receivers are gone.
+    /// The values to send. A grant that leaves the value means that the receivers are gone. A
+    /// sender without a value waits for a permit.
     senders: Queue<Option<T>>,
-    /// Empty slots. A grant that leaves the slot empty means that the senders are gone.
+    /// Empty slots. A grant that leaves the slot empty is a promise, or the senders are gone.
     receivers: Queue<Option<T>>,
+    /// The slots that permits hold. With capacity 0: the promises that no receiver waits for yet.
+    reserved: usize,
     /// All senders or all receivers are gone.
     is_disconnected: bool,
 }
@@ -77,7 +85,7 @@ impl<T> State<T> {
         let receiver = self.receivers.grant(|slot| *slot = value.take());
         match value {
             None => Ok(receiver),
-            Some(value) if self.buffer.len() < capacity && !self.buffer.wants_block() => {
+            Some(value) if self.has_slot(capacity) && !self.buffer.wants_block() => {
                 self.buffer.push(value);
                 Ok(None)
             }
@@ -85,25 +93,46 @@ impl<T> State<T> {
         }
     }
 
-    /// Also returns a waiter to wake after unlocking.
+    #[inline(always)]
+    fn has_slot(&self, capacity: usize) -> bool {
+        self.buffer.len() + self.reserved < capacity
+    }
+
+    /// Returns a value or, as `None`, a promise. Also returns a waiter to wake after unlocking.
     #[inline(always)]
     fn receive(
         &mut self,
+        capacity: usize,
         retired: &mut Option<Box<Block<T>>>,
-    ) -> Result<(T, Option<Waiter>), TryRecvError> {
+    ) -> Result<(Option<T>, Option<Waiter>), TryRecvError> {
         let mut value = self.buffer.pop(retired);
         let sender = match value {
             // The first waiting sender gets the free slot.
-            Some(_) => self
-                .senders
-                .grant(|slot| slot.take().into_iter().for_each(|next| self.buffer.push(next))),
-            None => self.senders.grant(|slot| value = slot.take()),
+            Some(_) => self.senders.grant(|slot| match slot.take() {
+                Some(next) => self.buffer.push(next),
+                None => self.reserved += 1,
+            }),
+            None if capacity == 0 && !self.is_disconnected => self.senders.grant(|slot| {
+                value = slot.take();
+                self.reserved += usize::from(value.is_none());
+            }),
+            None => None,
         };
-        match value {
-            Some(value) => Ok((value, sender)),
-            None if self.is_disconnected => Err(TryRecvError::Disconnected),
-            None => Err(TryRecvError::Empty),
+        match (&value, &sender) {
+            (None, None) if self.is_disconnected => Err(TryRecvError::Disconnected),
+            (None, None) => Err(TryRecvError::Empty),
+            _ => Ok((value, sender)),
         }
+    }
+
+    /// Gives a free slot to the first waiting sender. Returns it, and the receiver of its value.
+    fn fill_slot(&mut self, capacity: usize) -> Option<(Waiter, Option<Waiter>)> {
+        let mut value = None;
+        let is_free = self.has_slot(capacity) && !self.is_disconnected;
+        let sender = self.senders.grant_if(|_| is_free, |slot| value = slot.take())?;
+        self.reserved += usize::from(value.is_none());
+        let sent = value.map(|value| self.send(capacity, value).ok().expect("a slot is free"));
+        Some((sender, sent.flatten()))
     }
 }
 
@@ -116,6 +145,7 @@ impl<T> Channel<T> {
             buffer,
             senders: Queue::new(),
             receivers: Queue::new(),
+            reserved: 0,
             is_disconnected: false,
         };
         let channel = Arc::new(Self {
@@ -123,14 +153,14 @@ impl<T> Channel<T> {
             capacity,
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(1),
+            promises: (capacity == 0).then(|| Box::new(Promises::new())),
         });
         (Sender { channel: Arc::clone(&channel) }, Receiver { channel })
     }
 
     /// Sends the value if that needs no waiting.
     #[inline(always)]
-    fn lock_and_send(&self, value: T) -> Attempt<'_, T> {
-        let mut state = self.state.lock();
+    fn send_locked<'a>(&'a self, mut state: SpinGuard<'a, State<T>>, value: T) -> Attempt<'a, T> {
         match state.send(self.capacity, value) {
             Err(TrySendError::Full(value)) if state.buffer.wants_block() => {
                 self.send_with_new_block(state, value)
@@ -161,14 +191,18 @@ impl<T> Channel<T> {
 
     #[inline]
     pub(super) fn try_send(&self, value: T) -> Result<(), TrySendError<T>> {
-        let (state, result) = self.lock_and_send(value);
+        let (state, result) = self.send_locked(self.state.lock(), value);
         drop(state);
         result.map(wake)
     }
 
     #[inline]
     fn send(&self, value: T, limit: impl FnOnce() -> WaitLimit) -> Result<(), SendTimeoutError<T>> {
-        let (state, result) = self.lock_and_send(value);
+        // A caller may rely on an unbounded channel never to suspend it.
+        if self.capacity().is_some() {
+            spend_in_long_turn();
+        }
+        let (state, result) = self.send_locked(self.state.lock(), value);
         match result {
             Ok(receiver) => {
                 drop(state);
@@ -198,22 +232,100 @@ impl<T> Channel<T> {
         }
     }
 
+    /// Takes a permit if that needs no waiting. A disconnected channel gives any number.
+    pub(super) fn try_reserve(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.is_disconnected {
+            return true;
+        }
+        let receiver = state.receivers.grant_if(|_| self.capacity == 0, |_| ());
+        let is_reserved = receiver.is_some() || state.has_slot(self.capacity);
+        state.reserved += usize::from(is_reserved);
+        drop(state);
+        wake(receiver);
+        is_reserved
+    }
+
+    /// Sends a permit's value, or gives the permit back. Returns the value if it cannot be sent.
+    pub(super) fn end_permit(&self, value: Option<T>) -> Option<T> {
+        let mut state = self.state.lock();
+        if let Some(promises) = &self.promises {
+            drop(state);
+            // A receiver that has a promise is alive until it has the value.
+            if self.receivers.load(Ordering::Acquire) == 0 {
+                return value;
+            }
+            promises.end(value);
+            return None;
+        }
+        if state.is_disconnected {
+            return value;
+        }
+        state.reserved -= 1;
+        let (state, result) = match value {
+            Some(value) => self.send_locked(state, value),
+            None => (state, Ok(None)),
+        };
+        // A value that goes to a receiver leaves its slot free, too.
+        self.fill_slots(state);
+        result
+            .map(wake)
+            .err()
+            .map(|(TrySendError::Full(value) | TrySendError::Disconnected(value))| value)
+    }
+
+    fn fill_slots<'a>(&'a self, mut state: SpinGuard<'a, State<T>>) {
+        while let Some((sender, receiver)) = state.fill_slot(self.capacity) {
+            drop(state);
+            sender.wake();
+            wake(receiver);
+            state = self.state.lock();
+        }
+    }
+
+    /// Called by a receiver that has got no value. Waits for that of a promise, if any. `Empty`
+    /// means that its permit was dropped.
+    #[cold]
+    pub(super) fn redeem(&self) -> Result<T, TryRecvError> {
+        let mut state = self.state.lock();
+        let promises = self.promises.as_ref().filter(|_| state.reserved > 0);
+        let promises = promises.ok_or(TryRecvError::Disconnected)?;
+        state.reserved -= 1;
+        drop(state);
+        promises.take().ok_or(TryRecvError::Empty)
+    }
+
     #[inline]
     pub(super) fn try_recv(&self) -> Result<T, TryRecvError> {
         let mut retired = None;
         let mut state = self.state.lock();
-        let result = state.receive(&mut retired);
+        let result = state.receive(self.capacity, &mut retired);
         drop(state);
         let (value, sender) = result?;
         wake(sender);
-        Ok(value)
+        value.map_or_else(|| self.redeem(), Ok)
     }
 
     #[inline]
-    fn recv(&self, limit: impl FnOnce() -> WaitLimit) -> Result<T, RecvTimeoutError> {
+    fn recv(&self, limit: impl Fn() -> WaitLimit) -> Result<T, RecvTimeoutError> {
+        spend_in_long_turn();
+        loop {
+            match self.value_or_promise(&limit)?.map_or_else(|| self.redeem(), Ok) {
+                Ok(value) => return Ok(value),
+                Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) => {}
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn value_or_promise(
+        &self,
+        limit: impl Fn() -> WaitLimit,
+    ) -> Result<Option<T>, RecvTimeoutError> {
         let mut retired = None;
         let mut state = self.state.lock();
-        match state.receive(&mut retired) {
+        match state.receive(self.capacity, &mut retired) {
             Ok((value, sender)) => {
                 drop(state);
                 wake(sender);
@@ -224,8 +336,7 @@ impl<T> Channel<T> {
                 let reason = (Reason::new(WaitKind::Receive, self), limit());
                 let place = (End::Back, None);
                 wait(&self.state, state, |state| &mut state.receivers, place, reason, || ())
-                    .map_err(|withdrawn| withdrawn.error)?
-                    .ok_or(RecvTimeoutError::Disconnected)
+                    .map_err(|withdrawn| withdrawn.error.into())
             }
         }
     }
@@ -242,8 +353,28 @@ impl<T> Channel<T> {
     ) -> bool {
         let mut state = self.state.lock();
         let must_wait = !state.is_disconnected
-            && state.buffer.len() >= self.capacity
+            && !state.has_slot(self.capacity)
             && !state.receivers.has_waiter_besides(ticket);
+        if must_wait {
+            // SAFETY: by the contract.
+            unsafe { state.senders.push(End::Back, node, ticket, index) };
+        }
+        must_wait
+    }
+
+    /// As [`Channel::enqueue_send`], for a permit.
+    ///
+    /// # Safety
+    /// As [`Channel::enqueue_send`].
+    pub(super) unsafe fn enqueue_reserve(
+        &self,
+        node: &Node<Option<T>>,
+        ticket: &Ticket,
+        index: usize,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let has_receiver = self.capacity == 0 && state.receivers.has_waiter_besides(ticket);
+        let must_wait = !state.is_disconnected && !state.has_slot(self.capacity) && !has_receiver;
         if must_wait {
             // SAFETY: by the contract.
             unsafe { state.senders.push(End::Back, node, ticket, index) };
@@ -264,7 +395,7 @@ impl<T> Channel<T> {
         let mut state = self.state.lock();
         let must_wait = !state.is_disconnected
             && state.buffer.len() == 0
-            && !state.senders.has_waiter_besides(ticket);
+            && (self.capacity != 0 || !state.senders.has_waiter_besides(ticket));
         if must_wait {
             // SAFETY: by the contract.
             unsafe { state.receivers.push(End::Back, node, ticket, index) };
@@ -424,7 +555,7 @@ impl<T> Receiver<T> {
     /// If the channel is empty or disconnected.
     ///
     /// # Blocking
-    /// Never.
+    /// Only with capacity 0, while the `send` arm of a `select!` evaluates the value for this call.
     #[inline]
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
         self.channel.try_recv()

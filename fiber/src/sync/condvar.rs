@@ -200,7 +200,7 @@ impl Condvar {
             self.note_occupancy(&withdrawn.guard);
             withdrawn.error
         });
-        mutex.lock_uninterrupted();
+        mutex.relock();
         guard.check_poison();
         result
     }

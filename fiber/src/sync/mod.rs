@@ -38,15 +38,18 @@ mod buffer;
 mod channel;
 mod condvar;
 mod error;
+mod holder;
 #[cfg(all(test, loom))]
 mod models;
 mod mutex;
 mod once;
 mod oneshot;
+mod permit;
 mod poison;
 mod readiness;
 mod rwlock;
 mod select;
+mod select_macro;
 mod semaphore;
 mod shim;
 mod signal;
@@ -75,5 +78,6 @@ pub use semaphore::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 pub use ticker::Ticker;
 pub use wait_group::{Task, WaitGroup};
 
+pub(crate) use holder::Holder;
 pub(crate) use signal::Signal;
 pub(crate) use wait::{Reason, WaitLimit};

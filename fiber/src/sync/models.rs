@@ -424,6 +424,26 @@ fn loom_select_receives_from_both() {
     });
 }
 
+/// A permit that is given back, and then one that is used, beside a sender with a value.
+#[test]
+fn loom_permits_lose_no_slot_and_no_receiver() {
+    for capacity in [0, 1] {
+        check(2, move || {
+            let (sender, receiver) = bounded::<Box<Watched>>(capacity);
+            let theirs = sender.clone();
+            let plain = spawn(move || theirs.send(message(1)).unwrap());
+            let selecting = spawn(move || {
+                let mut reserving = sender.reserving();
+                select(&mut [&mut reserving]).unwrap();
+                drop(reserving.finish());
+                select! { send(sender, message(2)) -> result => result.unwrap() }.unwrap();
+            });
+            assert_eq!(receiver.iter().map(|message| message.get()).sum::<usize>(), 3);
+            [plain, selecting].into_iter().for_each(|other| other.join().unwrap());
+        });
+    }
+}
+
 #[test]
 fn loom_select_meets_select() {
     check(4, || {

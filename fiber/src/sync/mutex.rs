@@ -1,10 +1,11 @@
 //! A mutex: one state word and a wait queue.
 
 use super::error::WaitError;
+use super::holder::Holder;
 use super::poison::{Poison, PoisonGuard};
 use super::shim::{AtomicU32, Ordering, SpinLock, back_off, constructor};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake};
-use crate::context::with_worker;
+use crate::context::with_last_worker;
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -35,7 +36,9 @@ struct QueueEntry {
 
 /// Invariant: if the lock is free and the queue is not empty, a woken waiter is about to try it. If
 /// that fails, the new holder finds `QUEUED` when it unlocks.
+#[repr(C)]
 pub(super) struct RawMutex {
+    holder: Holder,
     state: AtomicU32,
     /// A hint: races only change who spins.
     spins_to_skip: AtomicU32,
@@ -46,6 +49,7 @@ impl RawMutex {
     constructor! {
         fn new() -> Self {
             Self {
+                holder: Holder::new(),
                 state: AtomicU32::new(0),
                 spins_to_skip: AtomicU32::new(0),
                 queue: SpinLock::new(Queue::new()),
@@ -67,8 +71,14 @@ impl RawMutex {
         }
     }
 
+    /// Takes the lock again for a guard that exists.
+    pub(super) fn relock(&self) {
+        self.lock_uninterrupted();
+        self.holder.set_to_caller();
+    }
+
     #[inline]
-    pub(super) fn lock_uninterrupted(&self) {
+    fn lock_uninterrupted(&self) {
         if self.lock(WaitLimit::ENDLESS).is_err() {
             unreachable!("nothing ends this wait but the lock");
         }
@@ -105,7 +115,8 @@ impl RawMutex {
 
     /// Tries to take the lock from a holder that runs, which is cheaper than a wait and a wake-up.
     fn spin(&self) -> bool {
-        let is_alone = with_worker(|here| here.is_some_and(|(own, _)| own.sleepers.awake() <= 1));
+        let is_alone =
+            with_last_worker(|here| here.is_some_and(|(own, _)| own.sleepers.awake() <= 1));
         // Do not overtake queued waiters.
         if cfg!(loom) || is_alone || self.state.load(Ordering::Relaxed) & QUEUED != 0 {
             return false;
@@ -286,6 +297,7 @@ impl<T: ?Sized> Mutex<T> {
     /// Called when the lock has been taken.
     #[inline]
     fn guard(&self) -> MutexGuard<'_, T> {
+        self.raw.holder.set_to_caller();
         MutexGuard { mutex: self, poison_guard: Poison::poison_guard(), _not_send: PhantomData }
     }
 

@@ -1,6 +1,7 @@
 //! A reader-writer lock: one state word and one FIFO queue for readers and writers.
 
 use super::error::WaitError;
+use super::holder::Holder;
 use super::mutex::PASSED_OVER_MAX;
 use super::poison::{Poison, PoisonGuard};
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
@@ -39,7 +40,9 @@ struct QueueEntry {
 ///
 /// While the lock is held and `QUEUED` is set, readers join only under the queue's lock. So a sole
 /// holder that also has the queue's lock is the word's only writer.
+#[repr(C)]
 struct RawRwLock {
+    holder: Holder,
     state: AtomicUsize,
     queue: SpinLock<Queue<QueueEntry>>,
 }
@@ -47,7 +50,8 @@ struct RawRwLock {
 impl RawRwLock {
     constructor! {
         fn new() -> Self {
-            Self { state: AtomicUsize::new(0), queue: SpinLock::new(Queue::new()) }
+            let queue = SpinLock::new(Queue::new());
+            Self { holder: Holder::new(), state: AtomicUsize::new(0), queue }
         }
     }
 
@@ -133,6 +137,7 @@ impl RawRwLock {
 
     #[inline]
     fn unlock_write(&self) {
+        self.holder.set_to_readers();
         if self.state.compare_exchange(WRITER, 0, Ordering::Release, Ordering::Relaxed).is_err() {
             self.pass_on(self.queue.lock());
         }
@@ -379,6 +384,7 @@ impl<T: ?Sized> RwLock<T> {
     #[inline]
     #[track_caller]
     fn writing(&self) -> RwLockWriteGuard<'_, T> {
+        self.raw.holder.set_to_caller();
         let guard = RwLockWriteGuard {
             lock: self,
             poison_guard: Poison::poison_guard(),

@@ -10,9 +10,10 @@ use super::channel::{Channel, Receiver, Sender};
 use super::error::{RecvError, SendError, TryRecvError, TrySendError, WaitError};
 use super::oneshot::{OneshotReceiver, OneshotSlot};
 use super::wait::{Node, Reason, Ticket, WaitLimit};
-use crate::context::with_worker;
+use crate::context::with_last_worker;
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
+use crate::worker::spend_in_long_turn;
 use core::cell::Cell;
 use core::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -34,6 +35,11 @@ pub(super) mod private {
 
         /// Whether a grant completes the operation. Otherwise it calls for another attempt.
         fn is_hand_over(&self) -> bool {
+            true
+        }
+
+        /// Called after a grant that completes the operation. False if it has come to nothing.
+        fn settle(&mut self) -> bool {
             true
         }
 
@@ -117,6 +123,7 @@ fn wait_for_one(
     operations: &mut [&mut dyn Operation],
     limit: impl FnOnce() -> WaitLimit,
 ) -> Result<usize, WaitError> {
+    spend_in_long_turn();
     let start = rotation(operations.len());
     if let Some(index) = attempt_one(operations, start) {
         return Ok(index);
@@ -143,7 +150,7 @@ fn wait_for_one(
         match (done, wake) {
             (Some(index), _) => {
                 ticket.await_release();
-                if operations[index].is_hand_over() {
+                if operations[index].is_hand_over() && operations[index].settle() {
                     return Ok(index);
                 }
             }
@@ -174,25 +181,56 @@ fn rotation(count: usize) -> usize {
         return 0;
     }
     // The counter starts at 0 in every fiber. Fiber ids would differ between two runs of a seed.
-    let offset = with_worker(|here| here.map_or(0, |(_, worker)| worker.switches.load(Relaxed)));
+    let offset =
+        with_last_worker(|here| here.map_or(0, |(_, worker)| worker.switches.load(Relaxed)));
     let turn = TURNS.with(|turns| turns.replace(turns.get() + 1)) + offset;
     // Fibonacci hashing avoids lockstep with a program that alternates too.
     (turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33) as usize % count
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
+pub(super) enum Progress {
     NotDone,
     Enqueued,
     Done,
 }
 
 impl Progress {
-    fn assert_not_done(self) {
+    pub(super) fn assert_not_done(self) {
         assert!(
             self != Progress::Done,
             "this operation has been done, and its result not been taken"
         );
+    }
+}
+
+/// `None` is an operation that is never ready.
+impl<O: Operation> Operation for Option<O> {}
+
+impl<O: Operation> private::Operation for Option<O> {
+    fn attempt(&mut self) -> bool {
+        self.as_mut().is_some_and(O::attempt)
+    }
+
+    fn prepare(&mut self) -> Option<Instant> {
+        self.as_mut()?.prepare()
+    }
+
+    fn is_hand_over(&self) -> bool {
+        self.as_ref().is_none_or(O::is_hand_over)
+    }
+
+    fn settle(&mut self) -> bool {
+        self.as_mut().is_some_and(O::settle)
+    }
+
+    unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
+        // SAFETY: by the contract.
+        self.as_ref().is_none_or(|operation| unsafe { operation.enqueue(ticket, index) })
+    }
+
+    fn withdraw(&self, is_done: bool) {
+        self.iter().for_each(|operation| operation.withdraw(is_done));
     }
 }
 
@@ -241,6 +279,19 @@ impl<T> private::Operation for Receiving<'_, T> {
         }
         self.progress.set(Progress::Done);
         true
+    }
+
+    fn settle(&mut self) -> bool {
+        let (Source::Channel(channel), slot @ None) = (&self.source, self.node.payload_mut())
+        else {
+            return true;
+        };
+        match channel.redeem() {
+            Ok(value) => *slot = Some(value),
+            Err(TryRecvError::Disconnected) => {}
+            Err(TryRecvError::Empty) => self.progress.set(Progress::NotDone),
+        }
+        self.progress.get() == Progress::Done
     }
 
     unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
@@ -367,176 +418,4 @@ impl<T> Sender<T> {
             progress: Cell::new(Progress::NotDone),
         }
     }
-}
-
-/// Waits for one of several operations and runs its arm. The other operations have no effect.
-///
-/// | arm | waits for | `result` matches |
-/// |---|---|---|
-/// | `recv(receiver) -> result => code` | any channel | what `recv` or `changed` returns |
-/// | `send(sender, value) -> result => code` | space in a channel | what `send` returns |
-/// | `join(handle) -> result => code` | a fiber or a member | what `join` returns |
-/// | `finished(handle) => code` | the same, but keeps the handle | |
-/// | `join_next(set) -> result => code` | [a set](crate::JoinSet) | what `join_next` returns |
-/// | `cancelled(token) => code` | a [`CancellationToken`](crate::CancellationToken) | |
-/// | `tick(ticker) -> result => code` | a [`Ticker`](crate::sync::Ticker) | the tick's time |
-/// | `readable(socket) -> result => code` | [input](crate::sync::readable) | `io::Result<()>` |
-/// | `writable(socket) -> result => code` | [space](crate::sync::writable) | `io::Result<()>` |
-///
-/// `join` takes a variable, and consumes it only if its arm runs. An interruption of the caller is
-/// the macro's error, never an arm's. The choice among ready operations varies fairly.
-///
-/// The last arm may be
-/// - `timeout(duration) => code`, run if none becomes ready in time;
-/// - `default => code`, run if none is possible now.
-///
-/// All arms have one type `R`. The macro yields `R` with `default`, else `Result<R, Interrupt>`.
-/// `break` and `?` in an arm act on the enclosing code.
-///
-/// ```
-/// use squall_fiber::sync::{bounded, oneshot, select};
-/// use std::time::Duration;
-///
-/// let (jobs, queue) = bounded(1);
-/// let (stop, stopped) = oneshot();
-/// let worker = squall_fiber::spawn(move || {
-///     let mut sum = 0;
-///     loop {
-///         select! {
-///             recv(queue) -> job => sum += job.unwrap_or(0),
-///             recv(stopped) -> _ => break sum,
-///             timeout(Duration::from_secs(3600)) => panic!("nothing to do"),
-///         }
-///         .unwrap();
-///     }
-/// });
-/// jobs.send(1).unwrap();
-/// jobs.send(2).unwrap();
-/// while !jobs.is_empty() {
-///     squall_fiber::yield_now();
-/// }
-/// stop.send(()).unwrap();
-/// assert_eq!(worker.join().unwrap(), 3);
-///
-/// // The receiver is gone, so the send fails immediately.
-/// let was_sent = select! {
-///     send(jobs, 3) -> result => result.is_ok(),
-///     default => false,
-/// };
-/// assert!(!was_sent);
-/// ```
-#[macro_export]
-macro_rules! select {
-    ($($arms:tt)+) => {
-        $crate::__select!(@parse [] $($arms)+)
-    };
-}
-
-/// Implements [`select!`].
-#[doc(hidden)]
-#[macro_export]
-macro_rules! __select {
-    // Parse the arms.
-    (@parse [$($arms:tt)*] $kind:ident $args:tt -> $result:pat => $code:block, $($rest:tt)*) => {
-        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($rest)*)
-    };
-    (@parse [$($arms:tt)*] $kind:ident $args:tt -> $result:pat => $code:block $($rest:tt)*) => {
-        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($rest)*)
-    };
-    (@parse [$($arms:tt)*]
-        $kind:ident $args:tt -> $result:pat => $code:expr $(, $($rest:tt)*)?) => {
-        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($($rest)*)?)
-    };
-    (@parse [$($arms:tt)*] timeout($timeout:expr) => $code:expr $(,)?) => {
-        $crate::__select!(@make { timeout ($timeout) $code } [0] [] $($arms)*)
-    };
-    (@parse [$($arms:tt)*] default => $code:expr $(,)?) => {
-        $crate::__select!(@make { default $code } [0] [] $($arms)*)
-    };
-    (@parse [$($arms:tt)*] cancelled $args:tt => $($rest:tt)+) => {
-        $crate::__select!(@parse [$($arms)*] cancelled $args -> () => $($rest)+)
-    };
-    (@parse [$($arms:tt)*] finished $args:tt => $($rest:tt)+) => {
-        $crate::__select!(@parse [$($arms)*] finished $args -> () => $($rest)+)
-    };
-    (@parse [$($arms:tt)*]) => {
-        $crate::__select!(@make { wait } [0] [] $($arms)*)
-    };
-
-    // A join waits with a borrow, so that the other arms keep the handle.
-    (@make $last:tt $number:tt $made:tt
-        { join ($handle:ident) ; $result:pat => $code:expr } $($rest:tt)*) => {
-        $crate::__select!(@make $last $number $made
-            { finished ($handle) ; () => match $handle.join() { $result => $code } } $($rest)*)
-    };
-
-    // Bind and number each operation. Hygiene keeps the names apart.
-    (@make $last:tt [$($number:tt)*] [$($made:tt)*]
-        { $kind:ident $args:tt ; $result:pat => $code:expr } $($rest:tt)*) => {{
-        let mut operation = $crate::__select!(@operation $kind $args);
-        $crate::__select!(@make $last [$($number)* + 1]
-            [$($made)* { operation ; ($($number)*) ; $result => $code }] $($rest)*)
-    }};
-    (@operation recv($receiver:expr)) => { ($receiver).receiving() };
-    (@operation send($sender:expr, $value:expr)) => { ($sender).sending($value) };
-    (@operation finished($handle:expr)) => { ($handle).finishing() };
-    (@operation join_next($set:expr)) => { ($set).joining_next() };
-    (@operation cancelled($token:expr)) => { ($token).waiting() };
-    (@operation tick($ticker:expr)) => { ($ticker).ticking() };
-    (@operation readable($descriptor:expr)) => { $crate::sync::readable(&$descriptor) };
-    (@operation writable($descriptor:expr)) => { $crate::sync::writable(&$descriptor) };
-
-    // Wait, then run the selected arm.
-    (@make { wait } $_count:tt [$($made:tt)*]) => {{
-        let selected = $crate::__select!(@call select [] $($made)*);
-        $crate::__select!(@take selected.ok() ; $($made)*);
-        // Every arm may diverge.
-        #[allow(unreachable_code)]
-        let outcome = match selected {
-            Ok(selected) => Ok($crate::__select!(@run selected ; $($made)*)),
-            Err(interrupt) => Err::<_, $crate::Interrupt>(interrupt),
-        };
-        outcome
-    }};
-    (@make { timeout ($timeout:expr) $late:expr } $_count:tt [$($made:tt)*]) => {{
-        let selected = $crate::__select!(@call select_timeout [$timeout] $($made)*);
-        $crate::__select!(@take selected.ok() ; $($made)*);
-        #[allow(unreachable_code)]
-        let outcome = match selected {
-            Ok(selected) => Ok($crate::__select!(@run selected ; $($made)*)),
-            Err($crate::sync::WaitError::TimedOut) => Ok($late),
-            Err($crate::sync::WaitError::Cancelled) => Err($crate::Interrupt::Cancelled),
-            Err($crate::sync::WaitError::DeadlineExceeded) => {
-                Err($crate::Interrupt::DeadlineExceeded)
-            }
-        };
-        outcome
-    }};
-    (@make { default $otherwise:expr } $_count:tt [$($made:tt)*]) => {{
-        let selected = $crate::__select!(@call try_select [] $($made)*);
-        $crate::__select!(@take selected ; $($made)*);
-        match selected {
-            Some(selected) => $crate::__select!(@run selected ; $($made)*),
-            None => $otherwise,
-        }
-    }};
-    (@call $function:ident [$($timeout:expr)?] $({ $operation:ident $($_rest:tt)* })*) => {
-        $crate::sync::$function(
-            &mut [$(&mut $operation as &mut dyn $crate::sync::Operation),*] $(, $timeout)?
-        )
-    };
-    // Ends the borrows of all channels before the code runs: it may drop them.
-    (@take $selected:expr ; $({ $operation:ident ; $number:expr ; $($_arm:tt)* })*) => {
-        $(let $operation = ($selected == Some($number)).then(move || $operation.finish());)*
-    };
-    (@run $selected:ident ;
-        $({ $operation:ident ; $number:expr ; $result:pat => $code:expr })*) => {
-        match $selected {
-            $(number if number == $number => match $operation {
-                Some($result) => $code,
-                None => unreachable!("the operation that was done has a result"),
-            },)*
-            _ => unreachable!("one of the operations was done"),
-        }
-    };
 }

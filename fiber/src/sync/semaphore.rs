@@ -5,6 +5,7 @@ use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
+use crate::worker::spend_in_long_turn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -181,6 +182,7 @@ impl Semaphore {
 
     #[inline]
     fn take(&self, permits: usize, limit: WaitLimit) -> Result<(), WaitError> {
+        spend_in_long_turn();
         if self.try_take(permits) { Ok(()) } else { self.take_contended(permits, limit) }
     }
 

@@ -17,6 +17,7 @@ use super::shim::SpinLock;
 use super::signal::Signal;
 use super::wait::{Reason, WaitLimit};
 use crate::fiber::WaitKind;
+use crate::worker::spend_in_long_turn;
 use std::sync::Arc;
 
 /// Creates a channel. The receiver counts `initial` as seen.
@@ -150,6 +151,7 @@ impl<T> Receiver<T> {
     /// Suspends the fiber or blocks the thread.
     pub fn changed(&mut self) -> Result<Arc<T>, RecvError> {
         let Self { channel, seen } = self;
+        spend_in_long_turn();
         let reason = Reason::new(WaitKind::Receive, &**channel);
         let received =
             channel.changed.until(reason, WaitLimit::INTERRUPTIBLE, || channel.receive(seen));

@@ -23,8 +23,14 @@ pub(crate) struct MallocCache {
 impl MallocCache {
     /// `None` with another allocator, and if fibers may change threads inside malloc.
     pub(crate) fn of_this_thread() -> Option<Self> {
-        let offset = mechanism().ok()?.malloc_cache.filter(|_| !crate::foreign::is_enabled())?;
+        Self::of_running_block()?;
         create_cache();
+        Self::of_running_block()
+    }
+
+    /// Returns the cache that the caller uses: its thread's, also if it is a fiber.
+    pub(super) fn of_running_block() -> Option<Self> {
+        let offset = mechanism().ok()?.malloc_cache.filter(|_| !crate::foreign::is_enabled())?;
         // SAFETY: the offset is in the caller's block.
         Some(Self { offset, address: unsafe { own::<usize>(offset).read_volatile() } })
     }
@@ -60,15 +66,6 @@ impl MallocCache {
     pub(crate) unsafe fn lend_to(self, block: &TlsBlock) {
         // SAFETY: all blocks have the same layout.
         unsafe { *block.at(self.offset) = self.address };
-    }
-
-    /// Replaces the calling thread's cache.
-    ///
-    /// # Safety
-    /// The previous owner allocates no more from this cache, and another thread gets the caller's.
-    pub(crate) unsafe fn give_to_this_thread(self) {
-        // SAFETY: the offset is in the caller's block.
-        unsafe { own::<usize>(self.offset).write_volatile(self.address) };
     }
 }
 

@@ -25,12 +25,14 @@ mod lifecycle;
 mod malloc_cache;
 mod owner;
 mod pool;
+mod pooled;
 mod thread_list;
 
 pub(crate) use lifecycle::{finish_thread, start_thread};
 pub(crate) use malloc_cache::MallocCache;
 pub(crate) use owner::{original_thread_pointer, register_robust_list, with_id_of};
 pub(crate) use pool::{release_all, release_unused};
+pub use pooled::with_pooled_thread_locals;
 
 use crate::arena::Arena;
 use crate::{arch, heap};
@@ -207,6 +209,12 @@ impl TlsBlock {
 
     pub(crate) fn thread_pointer(&self) -> usize {
         self.thread_pointer.get()
+    }
+
+    /// Returns the id that glibc records as the owner of a lock. Blocks are never unmapped.
+    pub(crate) fn thread_id(&self) -> Option<i32> {
+        // SAFETY: glibc has described the field. Volatile, because the block may get a new fiber.
+        Some(unsafe { self.at::<i32>(mechanism().ok()?.glibc.thread_id).read_volatile() })
     }
 
     fn at<T>(&self, offset: isize) -> *mut T {

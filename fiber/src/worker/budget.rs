@@ -1,9 +1,11 @@
-//! Ends the turn of a fiber whose calls always succeed immediately. The hooks spend the budget.
+//! Ends the turn of a fiber whose calls always succeed at once. Hooks and channels count.
 //!
 //! The budget is time, because a fiber may compute for any time between two calls. A clock read
-//! costs 20 ns, so a short turn makes none, and a fast caller makes one in 16 calls.
+//! costs 20 ns, so a short turn makes none, and a fast caller makes one in 16 calls. A channel's
+//! operation is too fast even for that, so it spends only in a turn that the watchdog has seen.
 
-use super::Worker;
+use super::WorkerThread;
+use crate::context::with_current;
 use crate::fiber::{Current, Suspend};
 use crate::tls;
 use core::cell::Cell;
@@ -16,7 +18,7 @@ const STRIDE_MAX: u16 = 16;
 /// The stride doubles while two clock reads are closer than this.
 const FAST: Duration = Duration::from_micros(50);
 
-/// The budget of the fiber that runs on one worker.
+/// The budget of the fiber that runs on one thread.
 pub(super) struct Budget {
     /// Calls until the next clock read.
     calls_left: Cell<u16>,
@@ -68,11 +70,8 @@ impl Current<'_> {
     /// May suspend the fiber.
     #[inline(always)]
     pub fn spend_budget(self) {
-        if self.inner().dedicated.is_active.get() {
-            return;
-        }
-        // SAFETY: `Current` exists only inside the fiber that it names.
-        let calls_left = &unsafe { Worker::of_running(self.inner()) }.budget.calls_left;
+        let Some(thread) = self.worker_thread() else { return };
+        let calls_left = &thread.budget.calls_left;
         match calls_left.get() {
             0 => self.check_budget(),
             left => calls_left.set(left - 1),
@@ -81,17 +80,40 @@ impl Current<'_> {
 
     #[cold]
     fn check_budget(self) {
-        if !self.may_suspend() {
-            return;
-        }
-        // SAFETY: as above.
-        let worker = || unsafe { Worker::of_running(self.inner()) };
-        // A driver that picks is a simulation, which must not depend on real time.
-        if !worker().driver_picks && worker().budget.check() >= TURN && !tls::holds_loader_lock() {
-            // SAFETY: as above.
+        if self.may_suspend() && self.worker_thread().is_some_and(WorkerThread::is_turn_over) {
+            // SAFETY: `Current` exists only inside the fiber that it names.
             unsafe { self.inner().suspend(Suspend::Preempt) };
             // This fiber gets no free calls.
-            worker().budget.check();
+            self.worker_thread().inspect(|thread| _ = thread.budget.check());
         }
     }
+}
+
+impl WorkerThread {
+    fn is_turn_over(&self) -> bool {
+        // A driver that picks is a simulation, which must not depend on real time.
+        if self.worker().driver_picks || self.budget.check() < TURN {
+            return false;
+        }
+        // A fiber that has lost its worker would stall it again, unless its calls are frequent.
+        let is_frequent = self.budget.stride.get() == STRIDE_MAX;
+        (is_frequent || self.hold().is_some()) && !tls::holds_loader_lock()
+    }
+}
+
+/// Counts an operation of `sync` that might wait. The caller has not begun a wait.
+#[inline(always)]
+pub(crate) fn spend_in_long_turn() {
+    #[cold]
+    fn spend(current: Current<'_>) {
+        current.spend_budget();
+    }
+    // Loom's threads are no fibers.
+    if cfg!(loom) {
+        return;
+    }
+    let is_long = |current: &Current<'_>| {
+        current.worker_thread().is_some_and(|thread| thread.worker().pace.is_nudged())
+    };
+    with_current(|current| current.filter(is_long).map(spend));
 }

@@ -16,6 +16,8 @@ pub(super) trait Carrier {
     fn enter(&self, fiber: &Self::Fiber);
     /// Runs the entered fiber until it suspends or ends.
     fn resume(&self, fiber: Self::Fiber) -> Self::Fiber;
+    /// Called after each turn. False if the worker has moved to another thread meanwhile.
+    fn regain_worker(&self) -> bool;
     /// Takes the fiber that follows `last`; `None` if the worker's loop must run first.
     fn pick_next(&self, last: &Self::Fiber) -> Option<Self::Fiber>;
     /// Sets the thread's own thread pointer.
@@ -24,15 +26,21 @@ pub(super) trait Carrier {
     fn release(&self, fiber: Self::Fiber);
 }
 
-/// Runs `fiber` and its successors until the worker's loop must run.
+/// Runs `fiber` and its successors until the worker's loop must run. Returns the last of them if
+/// the thread has lost the worker.
 #[inline(always)]
-pub(super) fn run<C: Carrier>(carrier: &C, mut fiber: C::Fiber) {
+pub(super) fn run<C: Carrier>(carrier: &C, mut fiber: C::Fiber) -> Option<C::Fiber> {
     carrier.enter(&fiber);
     loop {
         let last = carrier.resume(fiber);
+        if !carrier.regain_worker() {
+            carrier.restore_thread_pointer();
+            return Some(last);
+        }
         let Some(next) = carrier.pick_next(&last) else {
             carrier.restore_thread_pointer();
-            return carrier.release(last);
+            carrier.release(last);
+            return None;
         };
         carrier.enter(&next);
         carrier.release(last);
@@ -89,6 +97,10 @@ mod loom_tests {
                 fiber.state.begin();
             }
             fiber
+        }
+
+        fn regain_worker(&self) -> bool {
+            true
         }
 
         fn pick_next(&self, _: &&'a Fiber) -> Option<&'a Fiber> {

@@ -1,138 +1,142 @@
-//! Lets a worker's thread make a short blocking call itself, and gives the worker a new thread if
-//! the call does not return. Go's runtime treats all system calls so.
+//! Moves a worker to another thread when a fiber *stalls* it: the fiber computes, or waits in a
+//! call without a hook. Go's runtime does so for system calls.
 //!
-//! Another thread that made the call would have to be woken, and would have to wake the worker. On
-//! a host whose processors are all busy, each wake-up can take a tick of the kernel's scheduler.
+//! 1. The watchdog sees a long turn, and requests a successor from the scheduler's `spares.rs`.
+//! 2. A spare thread revokes the `lease.rs` of the worker's thread, and runs the worker's loop.
+//! 3. The fiber keeps its thread. It wakes and spawns fibers as any thread outside the workers.
+//! 4. When it suspends, the thread queues it at the worker, and becomes a spare.
 //!
-//! The fiber leaves its call with the worker and waits, and the loop makes the call between two
-//! turns. If the watchdog finds it still there, it starts a *successor*, which takes the worker for
-//! good. The blocked thread then only wakes the fiber. The lock of `blocked` decides whether the
-//! return or the successor came first, and orders the two threads' accesses to the worker.
-//!
-//! For the worker's loop, the watchdog and `squall-iomanager`. The interface is not stable.
+//! Nothing interrupts the fiber, and its thread-locals are its own, so it notices nothing. Two
+//! kinds of fibers prevent a handoff:
+//! - A fiber that shares values which are not `Send` holds the worker during its own turns.
+//! - A fiber that relies on the worker's thread [binds](Worker::bind_thread) it for life.
 
-use super::{Exit, Worker};
-use crate::blocking::Job;
-use crate::fiber::{Current, WaitKind, Wake};
+use super::{Worker, WorkerThread};
+use crate::fiber::{Current, Inner, Runnable, Suspend};
 use crate::lock::Lock;
-use crate::scheduler::Shared;
-use crate::tls::MallocCache;
-use crate::{context, foreign, sys, watchdog};
-use core::cell::Cell;
+use crate::{dedicated, heap, watchdog};
 use core::ptr::NonNull;
-use core::sync::atomic::{AtomicU32, Ordering};
-use std::sync::Arc;
-use std::{io, thread};
+use core::sync::atomic::{AtomicUsize, Ordering};
 
 /// How often the caller lets ready fibers run first. They may send what others should work on.
 const YIELDS_MAX: usize = 3;
 
 pub(super) struct Handoff {
-    /// The call for the loop. Only the worker's thread uses the cell.
-    call: Cell<Option<Job>>,
-    /// The thread that is in a call and still has the worker. The value lies on its stack.
-    blocked: Lock<Option<NonNull<Blocked>>>,
-    /// The calls that a successor has overtaken, and that have not returned.
-    overtaken_calls: AtomicU32,
-    /// A futex: 1 when a successor has run the worker to its end.
-    has_finished: AtomicU32,
+    threads: Lock<Threads>,
+    /// Live fibers that rely on the worker's thread. Only that thread writes it.
+    bound_fibers: AtomicUsize,
 }
 
-/// What a blocked thread and its successor exchange.
-struct Blocked {
-    signal_mask: u64,
-    is_replaced: bool,
-    /// The worker's fibers keep the blocked thread's cache, so that thread gets the successor's.
-    malloc_cache: Option<MallocCache>,
+struct Threads {
+    /// The thread that has the lease. It takes the lock before it frees the value.
+    holder: Option<NonNull<WorkerThread>>,
+    stalls: heap::Vec<Stall>,
+}
+
+/// A turn that continues on a thread which the worker has left.
+#[derive(Clone, Copy)]
+pub(crate) struct Stall {
+    /// The worker's count of switches during the turn.
+    pub(crate) turn: u64,
+    pub(crate) thread_id: i32,
+    /// The runtime itself has blocked the thread, in [`Current::block_worker`].
+    pub(crate) is_own_call: bool,
 }
 
 impl Handoff {
     pub(super) fn new() -> Self {
-        Self {
-            call: Cell::new(None),
-            blocked: Lock::new(None),
-            overtaken_calls: AtomicU32::new(0),
-            has_finished: AtomicU32::new(0),
-        }
+        let threads = Lock::new(Threads { holder: None, stalls: heap::vec() });
+        Self { threads, bound_fibers: AtomicUsize::new(0) }
     }
 
-    /// Keeps the worker's first thread until the worker ends, because the scheduler joins that one.
-    pub(super) fn await_successors(&self) {
-        while self.has_finished.swap(0, Ordering::Acquire) == 0 {
-            sys::futex_wait(&self.has_finished, 0, None);
-        }
+    /// Called by the worker's thread when it begins, and with `None` when the worker ends.
+    pub(super) fn set_holder(&self, thread: Option<&WorkerThread>) {
+        self.threads.lock().holder = thread.map(NonNull::from);
+    }
+
+    fn is_bound(&self) -> bool {
+        self.bound_fibers.load(Ordering::Relaxed) != 0
     }
 }
 
 impl Worker {
-    /// Makes the call that a fiber has left, if any. Returns whether this thread has lost the
-    /// worker meanwhile.
+    /// Keeps the worker on its thread until the fiber, which never leaves the worker, has ended.
+    ///
+    /// # Safety
+    /// Called on the worker's thread, with exclusive access to the fiber.
     #[inline]
-    pub(super) fn make_call(&self, shared: &Shared) -> bool {
-        self.handoff.call.take().is_some_and(|call| self.block_in(shared, call))
+    pub(crate) unsafe fn bind_thread(&self, fiber: &Inner) {
+        if !fiber.binds_thread.replace(true) {
+            let count = &self.handoff.bound_fibers;
+            count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        }
     }
 
-    #[inline(never)]
-    fn block_in(&self, shared: &Shared, call: Job) -> bool {
-        let signal_mask = sys::set_signal_mask(None);
-        let mut blocked = Blocked { signal_mask, is_replaced: false, malloc_cache: None };
-        let blocked = NonNull::from(&mut blocked);
-        context::set_worker(core::ptr::null(), core::ptr::null());
-        *self.handoff.blocked.lock() = Some(blocked);
-        // SAFETY: `block_worker` has made the job, and its fiber waits for the waker. A successor
-        // writes to `blocked` only under the lock, and only while the address is there.
-        let is_replaced = unsafe {
-            (call.run)(call.data);
-            self.handoff.blocked.lock().take_if(|own| *own == blocked);
-            blocked.as_ref().malloc_cache.inspect(|cache| cache.give_to_this_thread());
-            blocked.as_ref().is_replaced
+    /// Called on the worker's thread for each fiber that has ended.
+    #[inline(always)]
+    pub(crate) fn unbind_thread(&self, fiber: &Inner) {
+        if fiber.binds_thread.get() {
+            let count = &self.handoff.bound_fibers;
+            count.store(count.load(Ordering::Relaxed) - 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a successor could probably take the worker now.
+    pub(crate) fn can_change_thread(&self) -> bool {
+        let threads = self.handoff.threads.lock();
+        // SAFETY: see the field.
+        let is_free = |holder: NonNull<WorkerThread>| !unsafe { holder.as_ref() }.lease.is_in_use();
+        !self.handoff.is_bound() && threads.holder.is_some_and(is_free)
+    }
+
+    /// Makes the caller the worker's thread, if the worker is still in this turn and not in use.
+    pub(super) fn take_over(&self, turn: u64) -> bool {
+        let mut threads = self.handoff.threads.lock();
+        // SAFETY: see the field.
+        let Some(holder) = threads.holder.map(|holder| unsafe { holder.as_ref() }) else {
+            return false;
         };
-        if is_replaced {
-            self.handoff.overtaken_calls.fetch_sub(1, Ordering::Relaxed);
-        } else {
-            context::set_worker(shared, self);
+        let is_stalled = || self.switches.load(Ordering::Relaxed) == turn;
+        if !is_stalled() || !holder.lease.revoke_if(|| is_stalled() && !self.handoff.is_bound()) {
+            return false;
         }
-        call.waker.wake(Wake::Ready);
-        is_replaced
+        let is_own_call = holder.is_in_own_call.load(Ordering::Relaxed);
+        threads.stalls.push(Stall { turn, thread_id: holder.id, is_own_call });
+        threads.holder = None;
+        drop(threads);
+        self.stats.count_stall();
+        // SAFETY: this is now the worker's thread, and it runs no fiber.
+        unsafe { (*self.driver.get()).leave_thread() };
+        true
     }
 
-    /// Whether the worker's thread is in a call that a successor may overtake.
-    pub(crate) fn is_in_call(&self) -> bool {
-        self.handoff.blocked.lock().is_some()
+    /// Passes on the fiber of a thread that has lost the worker. The fiber has suspended.
+    #[cold]
+    pub(super) fn end_stall(&self, thread: &WorkerThread, fiber: Runnable) {
+        match fiber.switch.suspend.get() {
+            Suspend::Dedicate => dedicated::pass(fiber),
+            // The worker resumes the fiber, which suspends again if it is in a wait.
+            Suspend::Yield | Suspend::Preempt | Suspend::Wait { .. } => self.push_remote(fiber),
+            Suspend::End => unreachable!("a fiber holds a worker when it ends"),
+        }
+        self.handoff.threads.lock().stalls.retain(|stall| stall.thread_id != thread.id);
     }
 
-    /// Starts a thread that takes the worker, unless the call returns first.
-    pub(crate) fn start_successor(&self, shared: &Arc<Shared>) -> io::Result<()> {
-        let (shared, index) = (Arc::clone(shared), self.index);
-        let builder = thread::Builder::new().name(shared.thread_name(index));
-        builder.spawn(move || shared.workers[index].take_over(&shared)).map(drop)
+    /// Lists the turns that still run on the worker's previous threads.
+    pub(crate) fn stalls(&self) -> heap::Vec<Stall> {
+        heap::collect(self.handoff.threads.lock().stalls.iter().copied())
     }
 
-    fn take_over(&self, shared: &Arc<Shared>) {
-        let own_cache = MallocCache::of_this_thread();
-        let mut slot = self.handoff.blocked.lock();
-        let Some(mut blocked) = slot.take() else { return };
-        // SAFETY: the blocked thread needs the lock before it uses or frees the value.
-        let signal_mask = unsafe {
-            let blocked = blocked.as_mut();
-            (blocked.is_replaced, blocked.malloc_cache) = (true, own_cache);
-            blocked.signal_mask
-        };
-        self.handoff.overtaken_calls.fetch_add(1, Ordering::Relaxed);
-        drop(slot);
-        // SAFETY: this is now the worker's thread, and the previous one has another cache.
-        unsafe {
-            self.switch.malloc_cache().inspect(|cache| cache.give_to_this_thread());
-            (*self.driver.get()).leave_thread();
-        }
-        sys::set_signal_mask(Some(signal_mask));
-        if self.serve(shared) == Exit::Finished {
-            self.handoff.has_finished.store(1, Ordering::Release);
-            sys::futex_wake(&self.handoff.has_finished, 1);
-        }
+    /// Lists the threads that run the worker's fibers, the present one last.
+    pub(crate) fn thread_ids(&self) -> impl Iterator<Item = i32> {
+        let stalled = self.stalls().into_iter().map(|stall| stall.thread_id);
+        stalled.chain(Some(self.thread_id()).filter(|id| *id != 0))
     }
 }
 
+/// The worker's thread may make a short blocking call itself. Another thread would have to be
+/// woken, and would have to wake the worker. On a host whose processors are all busy, each wake-up
+/// can take a tick of the kernel's scheduler. For `squall-iomanager`; the interface is not stable.
 impl Current<'_> {
     /// Lets the ready fibers run, and returns whether [`Current::block_worker`] may follow.
     ///
@@ -140,46 +144,38 @@ impl Current<'_> {
     /// May suspend the fiber.
     #[doc(hidden)]
     pub fn prepare_to_block_worker(self) -> bool {
-        // SAFETY: `Current` exists only inside the fiber that it names, and that has a worker.
-        let worker = || unsafe { Worker::of_running(self.inner()) };
-        if !self.can_free_worker() || worker().driver_picks || foreign::is_enabled() {
+        let fiber = self.inner();
+        // SAFETY: the fiber has not ended.
+        let spares = &unsafe { fiber.scheduler() }.spares;
+        if !self.can_free_worker() || fiber.dedicated.is_forbidden.get() || !spares.has_idle() {
             return false;
         }
-        for _ in (0..YIELDS_MAX).take_while(|_| worker().ready_len() > 0) {
+        let worker = || self.worker_thread().map(WorkerThread::worker);
+        for _ in (0..YIELDS_MAX).take_while(|_| worker().is_some_and(|it| it.ready_len() > 0)) {
             self.yield_now();
         }
-        // SAFETY: the fiber has not ended.
-        let shared = unsafe { self.inner().scheduler() };
-        // While one call stalls, the next would probably stall too.
-        let is_stalled = worker().handoff.overtaken_calls.load(Ordering::Relaxed) > 0;
-        // Last: from here to the call, no fiber can bind itself to this worker's thread.
-        !is_stalled && watchdog::has_begun() && !shared.has_bound_fibers.load(Ordering::Relaxed)
+        // Last: from here to the call, no fiber can bind this worker's thread.
+        worker().is_some_and(|Worker { handoff, .. }| {
+            // While one call stalls, the next would probably stall too.
+            let is_stalled = handoff.threads.lock().stalls.iter().any(|stall| stall.is_own_call);
+            !is_stalled && !handoff.is_bound() && watchdog::has_begun()
+        })
     }
 
-    /// Makes a system call on the worker's thread. After about 20 ms the worker continues on
-    /// another thread.
-    ///
-    /// # Safety
-    /// [`Current::prepare_to_block_worker`] has returned true in this turn. `call` makes one system
-    /// call and neither allocates nor unwinds. The driver can change its thread at this point.
+    /// Makes a blocking call that the watchdog does not report.
+    /// [`Current::prepare_to_block_worker`] has returned true in this turn.
     ///
     /// # Blocking
-    /// Suspends the fiber until the call has returned, and delays the worker's other fibers.
+    /// Blocks the thread. After about 10 ms the worker continues on another.
     #[doc(hidden)]
-    pub unsafe fn block_worker(self, mut call: &mut dyn FnMut()) {
-        /// # Safety
-        /// `data` points to the reference from below, whose fiber waits.
-        unsafe fn run(data: *mut ()) {
-            // SAFETY: by the contract.
-            unsafe { (*data.cast::<&mut dyn FnMut()>())() };
-        }
-        // SAFETY: as above.
-        let worker = unsafe { Worker::of_running(self.inner()) };
-        let wait = self.begin_wait(WaitKind::Blocking, 0);
-        let job = Job { run, data: (&raw mut call).cast(), waker: wait.waker() };
-        worker.handoff.call.set(Some(job));
-        // The loop runs next.
-        worker.switch.runs_left.set(0);
-        wait.block(None);
+    pub fn block_worker<R>(self, call: impl FnOnce() -> R) -> R {
+        let mark = |is_in_call| {
+            let thread = self.worker_thread();
+            thread.inspect(|thread| thread.is_in_own_call.store(is_in_call, Ordering::Relaxed));
+        };
+        mark(true);
+        let result = call();
+        mark(false);
+        result
     }
 }

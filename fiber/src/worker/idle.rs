@@ -20,11 +20,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 impl Worker {
     /// Spins if that has paid off lately, then sleeps. Returns true if woken to search for work.
     pub(super) fn idle(&self, shared: &Shared, spin: &mut Spin) -> bool {
-        if spin.should_spin() && !self.driver_picks {
-            let begin = Instant::now();
+        let begin = Instant::now();
+        self.stats.busy.end(begin);
+        if spin.should_spin(begin) && !self.driver_picks {
             let (found, end) = self.spin(shared, begin);
             spin.record(found, begin, end);
             if found {
+                self.end_idle(end);
                 return false;
             }
         }
@@ -38,7 +40,13 @@ impl Worker {
             }
         });
         watchdog::worker_woke();
+        self.end_idle(Instant::now());
         searches
+    }
+
+    fn end_idle(&self, now: Instant) {
+        self.stats.busy.begin(now);
+        self.pace.restart(now);
     }
 
     /// Polls for up to [`SPIN`]. Returns whether there is work, and when the last poll began.
@@ -80,9 +88,9 @@ impl Spin {
         Self { sleeps_left: 0, backoff: 0, paused_until: None, has_other_cpus: processors > 1 }
     }
 
-    fn should_spin(&mut self) -> bool {
+    fn should_spin(&mut self, now: Instant) -> bool {
         if self.sleeps_left == 0 {
-            self.paused_until.take_if(|until| *until <= Instant::now());
+            self.paused_until.take_if(|until| *until <= now);
             return self.has_other_cpus && self.paused_until.is_none();
         }
         self.sleeps_left -= 1;
@@ -109,11 +117,10 @@ mod tests {
     fn work_that_is_found_after_a_time_slice_pauses_the_spins() {
         let (mut spin, future) = (Spin::new(2), Instant::now() + Duration::from_secs(3600));
         spin.record(true, future, future + SPIN);
-        assert!(spin.should_spin());
+        assert!(spin.should_spin(future));
         spin.record(true, future, future + Duration::from_millis(4));
         assert_eq!(spin.paused_until, Some(future + Duration::from_millis(404)));
-        assert!((0..1000).all(|_| !spin.should_spin()));
-        spin.paused_until = Some(Instant::now());
-        assert!(spin.should_spin());
+        assert!((0..1000).all(|_| !spin.should_spin(future)));
+        assert!(spin.should_spin(future + Duration::from_millis(404)));
     }
 }

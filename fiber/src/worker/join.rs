@@ -7,7 +7,7 @@
 //! Once in each [`STREAK_MAX`] a fiber stays in the queue, so that the others run. A single worker
 //! keeps the order of spawns, which its programs can observe.
 
-use super::Worker;
+use super::{Worker, WorkerThread};
 use crate::context::with_current;
 use crate::fiber::{Inner, Runnable, WaitKind};
 use crate::queue::QueuePosition;
@@ -61,11 +61,10 @@ impl Worker {
     fn before_join(joined: &Inner) {
         with_current(|current| {
             let Some(current) = current.filter(|current| current.can_free_worker()) else { return };
-            // SAFETY: the caller is that fiber. A promoted fiber is this thread's until it has run.
-            unsafe {
-                if Self::of_running(current.inner()).promote(|queued| ptr::eq(queued, joined)) {
-                    joined.is_promoted.set(true);
-                }
+            let Some(worker) = current.worker_thread().and_then(WorkerThread::hold) else { return };
+            // SAFETY: the caller holds the worker. A promoted fiber is this thread's until it runs.
+            if unsafe { worker.promote(|queued| ptr::eq(queued, joined)) } {
+                joined.is_promoted.set(true);
             }
         });
     }

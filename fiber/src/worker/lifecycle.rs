@@ -53,8 +53,8 @@ impl Worker {
     #[inline(never)]
     pub(super) fn start(&self, fiber: &Runnable) {
         if fiber.tls == Tls::Shared {
-            // SAFETY: the loop keeps the scheduler.
-            unsafe { fiber.scheduler() }.note_bound_fiber();
+            // SAFETY: on the worker's thread, with exclusive access.
+            unsafe { self.bind_thread(fiber) };
         }
         // SAFETY: on the worker's thread.
         let (stack, tls) = unsafe {
@@ -126,6 +126,7 @@ impl Worker {
             });
         }
         self.stats.absorb(&fiber.hooks);
+        self.unbind_thread(&fiber);
         let tail = fiber.is_promoted.get().then(|| self.queue.tail_position());
         // SAFETY: on the worker's thread, whose loop keeps the scheduler. The fiber has ended.
         unsafe {

@@ -1,8 +1,8 @@
-//! A worker: one thread that runs fibers. Start reading at [`Worker::run`].
+//! A worker runs fibers, on one thread at a time. Start reading at [`Worker::run`].
 //!
 //! The loop takes a ready fiber and gives it a *turn*, which lasts until the fiber yields, waits or
-//! ends. Every [`RUNS_BETWEEN_POLLS`] turns it *polls* its driver (epoll) and its timers. With no
-//! ready fiber it steals, then spins, then sleeps. A *searcher* is a worker woken to find work.
+//! ends. After some turns it *polls* its driver (epoll) and its timers. With no ready fiber it
+//! steals, then spins, then sleeps. A *searcher* is a worker woken to find work.
 //!
 //! | To change | Edit |
 //! |---|---|
@@ -11,9 +11,9 @@
 //! | the switch | `chain.rs` (order), `switch.rs` (steps), `../coroutine.rs` (stack) |
 //! | how a fiber starts, parks and ends | `lifecycle.rs` |
 //! | the order around a join | `join.rs` |
-//! | when a long turn ends | `budget.rs` |
+//! | when a long turn ends; when the worker polls | `budget.rs`; `pace.rs` |
 //! | spinning, sleeping and waking | `idle.rs`, `sleep.rs` |
-//! | a call that blocks the thread; a change of the thread | `handoff.rs` |
+//! | a fiber that stalls the worker | `handoff.rs`, `spares.rs`; lock-free: `lease.rs` |
 //!
 //! # A wait, step by step
 //! 1. The fiber calls `begin_wait`, publishes a waker and calls `Inner::suspend`.
@@ -22,8 +22,8 @@
 //! 4. A worker pops the fiber and resumes it, and `suspend` returns.
 //!
 //! # Rules
-//! - *The worker's thread* means its loop and the fiber that it runs. Other threads use only the
-//!   atomics, the locked fields and the stealing end of `queue`.
+//! - *The worker's thread* means its loop, and a fiber that has a [`Hold`](thread::Hold). Other
+//!   code uses only the atomics, the locked fields and the stealing end of `queue`.
 //! - Do not use a fiber after giving up its [`Runnable`]: it may already run elsewhere.
 //! - During a switch, use no thread-local and no hooked call, and allocate from [`crate::heap`].
 //!
@@ -34,18 +34,26 @@ mod chain;
 mod handoff;
 mod idle;
 mod join;
+mod lease;
 mod lifecycle;
+mod pace;
 mod queues;
 mod sleep;
+mod spares;
 mod switch;
+mod thread;
 
+pub(crate) use budget::spend_in_long_turn;
 pub(crate) use sleep::Sleepers;
+pub use spares::set_spare_threads;
+pub(crate) use spares::{Origin, Spares};
+pub(crate) use thread::{Tenure, WorkerThread};
 
 use crate::driver::{Driver, Unpark};
 use crate::fiber::{AbortOnUnwind, Inner, Runnable, Wake, Waker};
 use crate::heap::{self, Queue};
 use crate::lock::Lock;
-use crate::metrics::WorkerStats;
+use crate::metrics::{Sampler, WorkerStats};
 use crate::queue::{QueuePosition, StealQueue};
 use crate::reference::FreeFiber;
 use crate::scheduler::Shared;
@@ -54,19 +62,15 @@ use crate::stack_pool::StackCache;
 use crate::timer::Timers;
 use crate::tls::TlsCache;
 use crate::{arch, context, probe, sys, watchdog};
-use budget::Budget;
-use core::cell::UnsafeCell;
+use core::cell::{Cell, UnsafeCell};
 use core::ops::Range;
 use core::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use handoff::Handoff;
 use idle::Spin;
 use join::Promotions;
+use pace::Pace;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use switch::SwitchState;
-
-/// Turns between two polls, so that ready fibers cannot starve I/O, timers or the injection queue.
-const RUNS_BETWEEN_POLLS: u32 = 61;
 
 /// Why a thread leaves the worker's loop.
 #[derive(PartialEq, Eq)]
@@ -91,8 +95,9 @@ struct Owned {
 pub(crate) struct Worker {
     pub(crate) index: usize,
     owned: UnsafeCell<Owned>,
-    switch: SwitchState,
-    budget: Budget,
+    /// A fiber that a switch has popped and left for the loop to run.
+    deferred: Cell<Option<Runnable>>,
+    pace: Pace,
     promotions: Promotions,
     /// Ready fibers that any worker may run.
     queue: StealQueue<Inner>,
@@ -100,7 +105,7 @@ pub(crate) struct Worker {
     pub(crate) timers: Lock<Timers<Waker>>,
     driver: UnsafeCell<Box<dyn Driver>>,
     /// Caches [`Driver::picks`]: true in a simulation.
-    driver_picks: bool,
+    pub(crate) driver_picks: bool,
     /// The scheduler has other workers.
     has_others: bool,
     pub(crate) unparker: Arc<dyn Unpark>,
@@ -109,17 +114,20 @@ pub(crate) struct Worker {
     /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
     pushers: AtomicUsize,
     inbox_len: AtomicUsize,
+    remote_sampler: Sampler,
     pub(crate) switches: AtomicU64,
     pub(crate) parks: AtomicU64,
     pub(crate) steals: AtomicU64,
     pub(crate) stats: WorkerStats,
     /// Kernel id of the worker's thread; 0 outside `run`.
     thread_id: AtomicI32,
+    /// Of the worker's thread, while no fiber has set its own.
+    signal_mask: AtomicU64,
     handoff: Handoff,
 }
 
-// SAFETY: only the worker's thread uses `owned`, `switch`, `budget`, `promotions` and `driver`.
-// `Handoff` states the rules for its fields.
+// SAFETY: only the worker's thread uses `owned`, `deferred`, `promotions` and `driver`. `Pace` and
+// `Handoff` state the rules for their fields.
 unsafe impl Sync for Worker {}
 // SAFETY: no field is bound to the thread that built the worker.
 unsafe impl Send for Worker {}
@@ -135,8 +143,8 @@ impl Worker {
                 ids: 0..0,
                 free_fibers: heap::vec(),
             }),
-            switch: SwitchState::default(),
-            budget: Budget::new(),
+            deferred: Cell::new(None),
+            pace: Pace::new(driver.picks()),
             promotions: Promotions::new(),
             queue: StealQueue::new(has_others),
             timers: Lock::new(Timers::new()),
@@ -147,11 +155,13 @@ impl Worker {
             inbox: Lock::new(Queue::new()),
             pushers: AtomicUsize::new(0),
             inbox_len: AtomicUsize::new(0),
+            remote_sampler: Sampler::default(),
             switches: AtomicU64::new(0),
             parks: AtomicU64::new(0),
             steals: AtomicU64::new(0),
             stats: WorkerStats::default(),
             thread_id: AtomicI32::new(0),
+            signal_mask: AtomicU64::new(0),
             handoff: Handoff::new(),
         }
     }
@@ -165,7 +175,7 @@ impl Worker {
     }
 
     /// # Safety
-    /// Called by a fiber on this worker. The loop borrows the driver mutably only between fibers.
+    /// Called by a fiber that holds this worker. The loop borrows the driver only between fibers.
     pub(crate) unsafe fn driver(&self) -> &dyn Driver {
         // SAFETY: see above.
         unsafe { &**self.driver.get() }
@@ -178,41 +188,48 @@ impl Worker {
         }
     }
 
-    /// Runs fibers on the calling thread until none is left and the scheduler stops or rests.
-    pub(crate) fn run(&self, shared: &Arc<Shared>) {
-        if self.serve(shared) == Exit::Replaced {
-            self.handoff.await_successors();
-        }
-    }
-
-    /// The worker's loop.
-    fn serve(&self, shared: &Arc<Shared>) -> Exit {
+    /// Runs fibers on the calling thread, until none is left and the scheduler stops or rests, or
+    /// until another thread takes the worker.
+    fn run(&self, shared: &Arc<Shared>) -> Exit {
         // Without their worker, its fibers and their joiners would wait forever.
         let _guard = AbortOnUnwind("a worker panicked");
         let _alternate_stack = AlternateStack::install();
         probe::unblock_signal();
-        self.thread_id.store(sys::thread_id(), Ordering::SeqCst);
+        self.signal_mask.store(sys::set_signal_mask(None), Ordering::Relaxed);
         let float_state = arch::FloatState::DEFAULT.install();
+        let thread = WorkerThread::new(self);
+        self.thread_id.store(thread.id, Ordering::SeqCst);
+        self.handoff.set_holder(Some(&thread));
+        self.stats.busy.begin(Instant::now());
         watchdog::worker_woke();
-        context::set_worker(Arc::as_ptr(shared), self);
-        self.switch.begin();
-        let runs_left = &self.switch.runs_left;
+        context::set_worker(Arc::as_ptr(shared), &thread);
+        let stalled = self.serve(shared, &thread);
+        if stalled.is_none() {
+            self.leave(shared);
+        }
+        context::set_worker(core::ptr::null(), core::ptr::null());
+        float_state.install();
+        let Some(fiber) = stalled else { return Exit::Finished };
+        self.end_stall(&thread, fiber);
+        Exit::Replaced
+    }
+
+    /// The worker's loop. Returns the fiber during whose turn the thread has lost the worker.
+    fn serve(&self, shared: &Shared, thread: &WorkerThread) -> Option<Runnable> {
         let mut spin = Spin::new(shared.processors);
         // The worker was woken to search for work.
         let mut searching = false;
         loop {
-            if runs_left.get() == 0 {
-                if self.make_call(shared) {
-                    float_state.install();
-                    return Exit::Replaced;
-                }
-                self.collect_work(shared);
+            let deferred = self.deferred.take();
+            match self.pace.turns_left() {
+                // The switch has counted its turn.
+                _ if deferred.is_some() => {}
+                0 if self.pace.check(Instant::now) => self.collect_work(shared),
+                0 => {}
+                left => self.pace.count_turn(left),
             }
             self.drain_inbox();
-            let next = self.switch.deferred.take().or_else(|| {
-                runs_left.set(runs_left.get() - 1);
-                self.next(shared)
-            });
+            let next = deferred.or_else(|| self.next(shared));
             if searching {
                 searching = false;
                 shared.sleepers.end_search();
@@ -222,18 +239,25 @@ impl Worker {
                 }
             }
             match next {
-                Some(fiber) => self.run_fiber(fiber),
+                Some(fiber) => {
+                    if let Some(stalled) = thread.run_fiber(fiber) {
+                        return Some(stalled);
+                    }
+                }
                 None if shared.is_finished() => {
                     // The other workers may have checked before the last fiber ended.
                     shared.unpark_all();
-                    break;
+                    return None;
                 }
-                None => {
-                    searching = self.idle(shared, &mut spin);
-                    runs_left.set(RUNS_BETWEEN_POLLS - 1);
-                }
+                None => searching = self.idle(shared, &mut spin),
             }
         }
+    }
+
+    /// Releases what the worker needs only while it has a thread.
+    fn leave(&self, shared: &Shared) {
+        self.handoff.set_holder(None);
+        self.stats.busy.end(Instant::now());
         while self.pushers.load(Ordering::Acquire) != 0 {
             sys::yield_thread();
         }
@@ -249,15 +273,11 @@ impl Worker {
                 owned.blocks = TlsCache::new();
             });
         }
-        context::set_worker(core::ptr::null(), core::ptr::null());
-        float_state.install();
         self.thread_id.store(0, Ordering::SeqCst);
-        Exit::Finished
     }
 
     /// Queues the fibers that events, timers and other threads have made ready.
     fn collect_work(&self, shared: &Shared) {
-        self.switch.runs_left.set(RUNS_BETWEEN_POLLS);
         self.poll(Some(Duration::ZERO));
         // SAFETY: on the worker's thread.
         unsafe { shared.take_injected(self) };
@@ -269,6 +289,15 @@ impl Worker {
 
     pub(crate) fn thread_id(&self) -> i32 {
         self.thread_id.load(Ordering::SeqCst)
+    }
+
+    fn signal_mask(&self) -> u64 {
+        self.signal_mask.load(Ordering::Relaxed)
+    }
+
+    /// Makes the worker look at the clock after its present turn, and the channels during it.
+    pub(crate) fn nudge(&self) {
+        self.pace.nudge();
     }
 
     pub(crate) fn is_awake(&self, shared: &Shared) -> bool {

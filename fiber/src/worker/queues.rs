@@ -24,8 +24,20 @@ impl Worker {
         }
     }
 
+    /// Queues a fiber that the worker's thread has spawned or woken.
+    ///
+    /// # Safety
+    /// Called on the worker's thread.
+    #[inline(always)]
+    pub(crate) unsafe fn push_ready(&self, fiber: Runnable) {
+        self.stats.local_sampler.offer(&fiber);
+        // SAFETY: by the contract.
+        unsafe { self.push_local(fiber) };
+    }
+
     /// Queues a fiber from another thread.
     pub(crate) fn push_remote(&self, fiber: Runnable) {
+        self.remote_sampler.offer(&fiber);
         // Counted, because the fiber may run and end while this worker is still being woken.
         self.pushers.fetch_add(1, Ordering::Relaxed);
         // SAFETY: the fiber has not ended, and after that the count keeps the scheduler.

@@ -176,7 +176,9 @@ fn dump_shows_deadlines_and_new_fibers() {
     let info = find("long sleeper", |fiber| fiber.state == FiberState::Waiting);
     let left = info.deadline_in.expect("a deadline");
     assert!(left > Duration::from_secs(3000) && left <= Duration::from_secs(3600), "{left:?}");
-    let spinner = scheduler.spawn(Builder::new().name("first"), move || compute(&over));
+    // With shared thread-locals it keeps the worker.
+    let builder = Builder::new().name("first").tls(squall_fiber::Tls::Shared);
+    let spinner = scheduler.spawn(builder, move || compute(&over));
     find("first", |fiber| fiber.state == FiberState::Running);
     let late = scheduler.spawn(Builder::new().name("late"), || ());
     let info = find("late", |_| true);

@@ -8,6 +8,7 @@ mod gdb;
 mod memory;
 mod perf;
 mod profile;
+mod stalls;
 mod warnings;
 mod watchdog;
 

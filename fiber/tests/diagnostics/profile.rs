@@ -51,6 +51,7 @@ fn until_seen(mut profile: impl FnMut() -> String, parts: &[&str]) -> String {
 #[test]
 fn each_fiber_is_in_the_profile_that_it_belongs_to() {
     crate::isolated(|| {
+        squall_fiber::set_spare_threads(0);
         let scheduler = Scheduler::new(SchedulerConfig { threads: 1, ..Default::default() })
             .expect("a scheduler");
         let done = Arc::new(AtomicBool::new(false));

@@ -366,3 +366,21 @@ fn interrupt_converts_to_the_error_of_a_hooked_call() {
     assert_eq!(io::Error::from(Interrupt::Cancelled).raw_os_error(), Some(libc::ECANCELED));
     assert_eq!(io::Error::from(Interrupt::DeadlineExceeded).kind(), io::ErrorKind::TimedOut);
 }
+
+#[test]
+fn supervised_members_fail_alone_and_stop_together() {
+    everywhere(|| {
+        let errors = AtomicUsize::new(0);
+        let count = |_: io::Error| _ = errors.fetch_add(1, SeqCst);
+        let outcome = GroupBuilder::new().limit(2).supervise(count, |group| {
+            let survivor = group.spawn(|| Ok(forever()?));
+            assert_eq!(group.spawn(|| fail("alone")).join(), Err(Interrupt::Cancelled));
+            let panicked = group.spawn(|| -> io::Result<()> { panic!("on purpose") });
+            assert_eq!(panicked.join(), Err(Interrupt::Cancelled));
+            assert_eq!(group.spawn(|| Ok(7)).join(), Ok(7));
+            assert!(!survivor.is_finished());
+            fail("the body")
+        });
+        assert_eq!((outcome.unwrap_err().to_string(), errors.into_inner()), ("the body".into(), 1));
+    });
+}

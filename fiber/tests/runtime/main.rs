@@ -2,6 +2,7 @@
 
 mod abandon;
 mod cancellation;
+mod entry;
 mod fiber_locals;
 mod futures;
 mod groups;

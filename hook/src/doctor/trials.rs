@@ -61,6 +61,8 @@ fn attempt(family: &str, trial: Trial) -> io::Result<Finding> {
     let waiter = {
         let (is_over, end) = (is_over.clone(), end.clone());
         manager.spawn(move || {
+            // Otherwise the worker would leave a blocked thread, and run the other fiber.
+            squall_fiber::with_current(|current| current.map(|current| current.stay_on_worker()));
             let other_ran = Arc::new(AtomicBool::new(false));
             let runs = other_ran.clone();
             drop(squall_fiber::spawn(move || {

@@ -34,3 +34,5 @@ mod threads;
 mod transfers;
 mod udp;
 mod unix;
+
+squall_test_support::without_spare_threads!();

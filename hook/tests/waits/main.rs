@@ -2,10 +2,10 @@
 //! descriptor numbers or replaces the allocator needs a separate program.
 
 mod children;
-mod direct_writes;
 mod futures;
-mod handoff;
 mod listeners;
 mod many_fibers;
 mod os_seam;
 mod turns;
+
+squall_test_support::without_spare_threads!();

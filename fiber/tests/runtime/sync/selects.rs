@@ -228,3 +228,83 @@ fn selects_meet_each_other() {
         assert!(sent > 0);
     }
 }
+
+#[test]
+fn send_arm_that_is_not_chosen_keeps_its_value() {
+    for capacity in [0, 1] {
+        let (sender, receiver) = bounded(capacity);
+        (0..capacity).for_each(|_| sender.send(String::new()).unwrap());
+        let (job, mut attempts) = (String::from("job"), 0);
+        let mut taker = None;
+        loop {
+            select! {
+                send(sender, job) -> sent => break sent.unwrap(),
+                timeout(SHORT) => attempts += job.len(),
+            }
+            .unwrap();
+            let receiver = receiver.clone();
+            taker.get_or_insert_with(|| thread::spawn(move || receiver.iter().nth(capacity)));
+        }
+        assert!(attempts >= 3);
+        assert_eq!(taker.unwrap().join().unwrap().as_deref(), Some("job"));
+    }
+}
+
+#[test]
+fn guard_disables_its_arm_and_its_operands() {
+    let ((numbers, from_numbers), stop) = (unbounded(), squall_fiber::CancellationToken::new());
+    let absent: Option<squall_fiber::sync::Receiver<i32>> = None;
+    numbers.send(1).unwrap();
+    stop.cancel();
+    let choose = |reads: bool, stops: bool| {
+        select! {
+            recv(from_numbers) -> number, if reads => number.unwrap(),
+            recv(absent.as_ref().unwrap()) -> _, if absent.is_some() => { -2 }
+            cancelled(stop), if stops => -1,
+            timeout(SHORT) => 0,
+        }
+    };
+    assert_eq!(
+        [choose(false, false), choose(false, true), choose(true, false)],
+        [0, -1, 1].map(Ok)
+    );
+}
+
+/// Every third permit is given back, by an early return from the value.
+#[test]
+fn values_of_competing_send_arms_arrive_once() {
+    const VALUES: usize = 300;
+    for capacity in [0, 1, 3] {
+        let (sender, receiver) = bounded(capacity);
+        let received = mixture(2, 8, &KINDS, move |member| {
+            let mut backlog = Vec::from_iter(1..=VALUES);
+            let attempt = |backlog: &mut Vec<usize>, gives_up: bool| {
+                select! {
+                    send(sender, backlog.pop_if(|_| !gives_up)?) -> sent => sent.unwrap(),
+                    timeout(Duration::from_micros(50)) => {}
+                }
+                .ok()
+            };
+            let receive = || match member {
+                4 => receiver.recv().ok(),
+                5 => receiver.try_recv().inspect_err(|_| pause()).ok(),
+                6 => receiver.recv_timeout(Duration::from_micros(50)).ok(),
+                _ => select! { recv(receiver) -> value => value.ok() }.unwrap(),
+            };
+            match member {
+                0 => (1..=VALUES).for_each(|value| sender.send(value).unwrap()),
+                1..=3 => {
+                    for gives_up in [true, false, false].into_iter().cycle() {
+                        attempt(&mut backlog, gives_up);
+                        if backlog.is_empty() {
+                            break;
+                        }
+                    }
+                }
+                _ => return std::iter::repeat_with(receive).flatten().take(VALUES).sum(),
+            }
+            0
+        });
+        assert_eq!(received.iter().sum::<usize>(), 4 * (1..=VALUES).sum::<usize>());
+    }
+}

@@ -96,7 +96,9 @@ fn owner_of(symbol: &str) -> Owner {
         | ["squall_fiber", "task", "run"]
         | ["squall_fiber", "group", "run_member"] => Owner::Program,
         // Generic code that is correct between threads, and uses nothing of its worker.
-        ["squall_fiber", "sync" | "scope" | "interrupt" | "handle" | "future", _] => Owner::Library,
+        ["squall_fiber", "sync" | "scope" | "interrupt" | "handle" | "thread" | "future", _] => {
+            Owner::Library
+        }
         ["squall_fiber", "group", part] if !matches!(part, "results" | "roster") => Owner::Library,
         ["squall_fiber" | "squall_iomanager" | "squall_hook" | "squall_hook_world", ..]
         | ["squall_sim" | "corosensei" | "__rustc", ..] => Owner::Runtime,

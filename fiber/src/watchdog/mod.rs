@@ -1,9 +1,10 @@
 //! The watchdog thread, one per process.
 //!
-//! - It reports a fiber that blocks its worker: once with a backtrace, and again at the end.
-//! - It reports a deadlock of the whole process.
-//! - It wakes other workers to steal the fibers queued behind it.
-//! - It gives a worker a new thread if a call of `worker/handoff.rs` does not return.
+//! - It gives a worker that a fiber stalls to a spare thread (`turns.rs`), and wakes other workers
+//!   to steal the fibers queued there.
+//! - It reports a fiber that blocks a thread: once with a backtrace, and again at the end.
+//! - It makes busy workers look at the clock, so that long turns do not delay their polls.
+//! - It reports deadlocks: cycles of fibers, and a whole process that waits.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
 //! - It returns the memory of unused stacks and thread-locals to the kernel.
 //! - It prints dumps and overflow backtraces, and wakes fibers, for signal handlers. These cannot
@@ -12,22 +13,27 @@
 //! It runs every [`TICK`] while a worker is awake and sleeps otherwise. A worker pays one load per
 //! sleep for it.
 
-use crate::backtrace::Backtrace;
+mod report;
+mod turns;
+
+pub(crate) use report::incidents;
+
 use crate::lock::Lock;
-use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
-use crate::worker::Worker;
 use crate::{
-    blocking, deadlock, dump, foreign, metrics, overflow, profile, rest, stack_pool, sys, tls,
+    blocking, deadlock, dump, foreign, metrics, overflow, probe, profile, rest, stack_pool, sys,
+    tls,
 };
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
+use turns::WorkerWatch;
 
-const TICK: Duration = Duration::from_millis(10);
-/// Longer than a busy host usually keeps a thread waiting.
-const HANDOFF_TIME: Duration = Duration::from_millis(20);
+/// A fiber that computes stalls its worker for one to two ticks. A tick takes about 5 µs.
+const TICK: Duration = Duration::from_millis(2);
+/// For work that is not urgent. A worker that sleeps for less does not wake the watchdog each time.
+const SLOW_TICK: Duration = Duration::from_millis(10);
 const THRESHOLD_MS_DEFAULT: u64 = 100;
 const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 
@@ -41,7 +47,6 @@ static DUMP_WANTED: AtomicBool = AtomicBool::new(false);
 static THRESHOLD_MS: AtomicU64 = AtomicU64::new(THRESHOLD_MS_DEFAULT);
 /// The program has chosen the threshold, so the environment does not.
 static IS_THRESHOLD_SET: AtomicBool = AtomicBool::new(false);
-static INCIDENTS: AtomicU64 = AtomicU64::new(0);
 
 /// Sets how long a fiber may run without a switch before it is reported. Zero disables the reports.
 /// The default is `SQUALL_WATCHDOG_MS`, or 100 ms.
@@ -55,8 +60,8 @@ pub fn set_watchdog(threshold: Duration) {
     wake_watchdog();
 }
 
-pub(crate) fn incidents() -> u64 {
-    INCIDENTS.load(Ordering::Relaxed)
+fn threshold() -> Option<Duration> {
+    Some(Duration::from_millis(THRESHOLD_MS.load(Ordering::Relaxed))).filter(|it| !it.is_zero())
 }
 
 /// Starts the thread once, and makes it find new schedulers.
@@ -161,14 +166,13 @@ fn run_errand() {
 }
 
 fn run(epoch: u32) {
-    // Signals to the process are for the program's own threads.
-    // glibc's `setuid` waits until every thread has handled signal 33.
-    sys::set_signal_mask(Some(!(1 << (33 - 1))));
+    sys::block_program_signals();
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut deadlocks = deadlock::Detector::new();
+    let mut cycles = deadlock::CycleFinder::new();
     let mut last = Instant::now();
     // Otherwise a worker that sleeps between requests could have to wake this thread for each.
-    let mut was_woken_soon = false;
+    let mut ticks_until = last;
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
         run_errand();
@@ -181,21 +185,25 @@ fn run(epoch: u32) {
         }
         let now = Instant::now();
         // Do not blame a fiber if the process was stopped or this thread got no CPU.
-        let elapsed = now.duration_since(last).min(2 * TICK);
+        let elapsed = now.duration_since(last).min(2 * SLOW_TICK);
         last = now;
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
-        watches.retain_mut(|watch| watch.check(elapsed));
+        watches.retain_mut(|watch| watch.check(now));
         let sysmon_tick = foreign::SYSMON.get().map(|sysmon| sysmon());
-        let keeps_ticking = core::mem::take(&mut was_woken_soon) || blocking::has_backlog();
+        let next_look = threshold()
+            .filter(|_| sysmon_tick.is_none())
+            .and_then(|_| cycles.check(now, watches.iter().map(SchedulerWatch::switches).sum()));
+        let keeps_ticking = now < ticks_until || blocking::has_backlog();
         if keeps_ticking || watches.iter().any(SchedulerWatch::is_awake) {
             sleep(wakeups, sysmon_tick.or(Some(TICK)));
             continue;
         }
         let timeout = match sysmon_tick {
             Some(_) => Some(foreign::IDLE_TICK),
-            None if THRESHOLD_MS.load(Ordering::Relaxed) == 0 => None,
-            None => deadlocks.check(),
+            None if threshold().is_none() => None,
+            None if watches.iter().any(SchedulerWatch::expects_report) => Some(SLOW_TICK),
+            None => deadlocks.check().into_iter().chain(next_look).min(),
         };
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the store has missed it.
@@ -204,7 +212,9 @@ fn run(epoch: u32) {
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
-        was_woken_soon = last - now < TICK;
+        if last - now < SLOW_TICK {
+            ticks_until = last + SLOW_TICK;
+        }
     }
 }
 
@@ -231,103 +241,27 @@ struct SchedulerWatch {
 
 impl SchedulerWatch {
     /// False if the scheduler is gone.
-    fn check(&mut self, elapsed: Duration) -> bool {
+    fn check(&mut self, now: Instant) -> bool {
         let Some(shared) = self.shared.upgrade() else { return false };
         for (worker, watch) in shared.workers.iter().zip(&mut self.workers) {
-            watch.check(&shared, worker, elapsed);
+            watch.check(&shared, worker, now);
         }
         true
+    }
+
+    /// Sums the switches that the last check has seen.
+    fn switches(&self) -> u64 {
+        self.workers.iter().map(|watch| watch.switches).sum()
+    }
+
+    fn expects_report(&self) -> bool {
+        self.workers.iter().any(WorkerWatch::expects_report)
     }
 
     fn is_awake(&self) -> bool {
         self.shared
             .upgrade()
             .is_some_and(|shared| shared.workers.iter().any(|worker| worker.is_awake(&shared)))
-    }
-}
-
-#[derive(Default)]
-struct WorkerWatch {
-    switches: u64,
-    /// How long it has been awake without a switch.
-    stuck: Duration,
-    /// The CPU time of its thread when that began.
-    cpu_at_start: Duration,
-    incident: Option<Incident>,
-}
-
-struct Incident {
-    fiber: u64,
-    name: String,
-}
-
-impl WorkerWatch {
-    fn check(&mut self, shared: &Arc<Shared>, worker: &Worker, elapsed: Duration) {
-        let switches = worker.switches.load(Ordering::Relaxed);
-        if switches != self.switches || !worker.is_awake(shared) {
-            if let Some(incident) = self.incident.take() {
-                crate::warning!(
-                    "fiber {}{} released worker {} after {} ms",
-                    incident.fiber,
-                    incident.name,
-                    worker.index,
-                    self.stuck.as_millis()
-                );
-            }
-            *self = Self {
-                switches,
-                cpu_at_start: thread_cpu_time(worker.thread_id()),
-                ..Self::default()
-            };
-            return;
-        }
-        self.stuck += elapsed;
-        if self.stuck >= TICK && worker.ready_len() != 0 {
-            // An idle worker can steal the fibers that are queued here.
-            shared.wake_searcher();
-        }
-        if self.stuck >= HANDOFF_TIME && worker.is_in_call() {
-            self.stuck = Duration::ZERO;
-            if let Err(error) = worker.start_successor(shared)
-                && !shared.has_bound_fibers.swap(true, Ordering::Relaxed)
-            {
-                crate::warning!("no new thread for the blocked worker {}: {error}", worker.index);
-            }
-        }
-        let threshold = THRESHOLD_MS.load(Ordering::Relaxed);
-        if threshold == 0
-            || self.stuck < Duration::from_millis(threshold)
-            || self.incident.is_some()
-        {
-            return;
-        }
-        let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
-        // Do not blame the fiber if other processes have the CPUs.
-        if cpu < Duration::from_millis(threshold) / 2 && deadlock::is_runnable(worker.thread_id()) {
-            return;
-        }
-        match probe::sample(worker.thread_id()) {
-            SampleResult::Fiber(running)
-                if worker.switches.load(Ordering::Relaxed) == self.switches =>
-            {
-                let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
-                crate::warning!(
-                    "fiber {}{name} blocks worker {}: {} ms without a switch, \
-                     {} ms of CPU time\n{}",
-                    running.fiber,
-                    worker.index,
-                    self.stuck.as_millis(),
-                    cpu.min(self.stuck).as_millis(),
-                    Backtrace::new(&running.chain, true).to_string().trim_end()
-                );
-                INCIDENTS.fetch_add(1, Ordering::Relaxed);
-                worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
-                self.incident = Some(Incident { fiber: running.fiber, name });
-            }
-            SampleResult::Fiber(_) | SampleResult::NoResponse => {}
-            // The worker is between two fibers and gets no CPU.
-            SampleResult::NoFiber => self.stuck = Duration::ZERO,
-        }
     }
 }
 

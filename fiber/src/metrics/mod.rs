@@ -2,11 +2,22 @@
 //!
 //! Only a worker's thread writes its counters, so a switch needs no read-modify-write for them.
 
+mod busy;
+mod delay;
+mod prometheus;
+
+pub use delay::Histogram;
+pub(crate) use delay::Sampler;
+
+use crate::fiber::Inner;
 use crate::lock::Lock;
 use crate::scheduler::Shared;
 use crate::{blocking, context, heap, stack, watchdog};
+use busy::BusyTime;
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use delay::Delays;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkerStats {
@@ -15,6 +26,11 @@ pub(crate) struct WorkerStats {
     /// Ready pinned fibers at the last poll.
     pinned: AtomicUsize,
     hook_hits: AtomicU64,
+    /// For the fibers that the worker's thread spawns and wakes.
+    pub(crate) local_sampler: Sampler,
+    pub(crate) busy: BusyTime,
+    delays: Delays,
+    stalls: AtomicU64,
     /// Written by the watchdog.
     pub(crate) incidents: AtomicU64,
 }
@@ -38,6 +54,15 @@ impl WorkerStats {
     #[inline(always)]
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_stall(&self) {
+        add(&self.stalls, 1);
+    }
+
+    #[cold]
+    pub(crate) fn end_sample(&self, fiber: &Inner) {
+        self.delays.end_sample(fiber);
     }
 
     /// Collects the counts of a suspended fiber.
@@ -115,6 +140,14 @@ pub struct WorkerMetrics {
     pub hook_hits: u64,
     /// Long-running fibers that the watchdog has reported.
     pub watchdog_incidents: u64,
+    /// The time in which it had work, without its spins and sleeps.
+    pub busy_time: Duration,
+    /// Times it moved to another thread, because a fiber computed or blocked.
+    pub stalls: u64,
+    /// Fibers that still run on the threads which it has left.
+    pub fibers_stalling: usize,
+    /// The time from a spawn or a wake-up to the fiber's turn, for one in 61 of them.
+    pub scheduling_delay: Histogram,
 }
 
 /// A scheduler's counters since its start. Those named as in [`WorkerMetrics`] are sums.
@@ -139,6 +172,14 @@ pub struct SchedulerMetrics {
     pub hook_hits: u64,
     /// See [`WorkerMetrics::watchdog_incidents`].
     pub watchdog_incidents: u64,
+    /// See [`WorkerMetrics::busy_time`].
+    pub busy_time: Duration,
+    /// See [`WorkerMetrics::stalls`].
+    pub stalls: u64,
+    /// See [`WorkerMetrics::fibers_stalling`].
+    pub fibers_stalling: usize,
+    /// See [`WorkerMetrics::scheduling_delay`].
+    pub scheduling_delay: Histogram,
     /// By worker index.
     pub workers: Vec<WorkerMetrics>,
 }
@@ -182,6 +223,7 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
         run_queue: shared.injected_len(),
         ..Default::default()
     };
+    let now = Instant::now();
     for worker in &shared.workers {
         let stats = &worker.stats;
         let metrics = WorkerMetrics {
@@ -192,6 +234,10 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
             timers: worker.timers.lock().len(),
             hook_hits: stats.hook_hits.load(Ordering::Relaxed),
             watchdog_incidents: stats.incidents.load(Ordering::Relaxed),
+            busy_time: stats.busy.total(now),
+            stalls: stats.stalls.load(Ordering::Relaxed),
+            fibers_stalling: worker.stalls().len(),
+            scheduling_delay: stats.delays.snapshot(),
         };
         total.run_queue += metrics.run_queue;
         total.switches += metrics.switches;
@@ -200,6 +246,10 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
         total.timers += metrics.timers;
         total.hook_hits += metrics.hook_hits;
         total.watchdog_incidents += metrics.watchdog_incidents;
+        total.busy_time += metrics.busy_time;
+        total.stalls += metrics.stalls;
+        total.fibers_stalling += metrics.fibers_stalling;
+        total.scheduling_delay.add(&metrics.scheduling_delay);
         total.workers.push(metrics);
     }
     total

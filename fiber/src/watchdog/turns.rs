@@ -1,0 +1,147 @@
+//! Follows the turns of one worker. Requests a successor for a worker that a fiber stalls, and
+//! starts the report of a turn that lasts. For the watchdog's thread.
+
+use super::report::Report;
+use super::{TICK, thread_cpu_time, threshold};
+use crate::deadlock::is_runnable;
+use crate::scheduler::Shared;
+use crate::worker::Worker;
+use core::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The CPU time after which a turn that the watchdog has seen is a stall. By then a fiber that
+/// spends its budget has yielded.
+const COMPUTING_MAX: Duration = Duration::from_micros(1500);
+/// A turn without CPU time is checked at this interval. On a busy host its thread may only be
+/// waiting for a processor. Telling that from a blocking call takes a descriptor, which the program
+/// may expect from its next `open`.
+const BLOCKED_MAX: Duration = Duration::from_millis(8);
+
+#[derive(Default)]
+pub(super) struct WorkerWatch {
+    /// The worker's count at the last tick.
+    pub(super) switches: u64,
+    /// The worker's turn at the last tick, if it was awake.
+    present: Option<Turn>,
+    /// Turns on threads that the worker has left, and ended turns whose report is not complete.
+    earlier: Vec<Turn>,
+}
+
+/// A turn that the watchdog has seen. The times count from then.
+struct Turn {
+    /// The worker's count of switches.
+    number: u64,
+    thread_id: i32,
+    since: Instant,
+    cpu_at_start: Duration,
+    /// When to look again whether the thread is blocked.
+    next_look: Instant,
+    has_requested_successor: bool,
+    report: Option<Report>,
+}
+
+impl WorkerWatch {
+    pub(super) fn check(&mut self, shared: &Arc<Shared>, worker: &Worker, now: Instant) {
+        let is_awake = worker.is_awake(shared);
+        self.switches = worker.switches.load(Ordering::Relaxed);
+        let seen = (self.switches, worker.thread_id());
+        let ended = self.present.take_if(|turn| !is_awake || (turn.number, turn.thread_id) != seen);
+        self.earlier.extend(ended.filter(|it| it.has_requested_successor || it.report.is_some()));
+        match &mut self.present {
+            Some(turn) => turn.relieve(shared, worker, now),
+            None if is_awake => self.present = Some(Turn::new(seen.0, seen.1, now)),
+            None => {}
+        }
+        if is_awake {
+            worker.nudge();
+        }
+        if !self.earlier.is_empty() {
+            self.follow_earlier(shared, worker, now);
+        }
+    }
+
+    fn follow_earlier(&mut self, shared: &Arc<Shared>, worker: &Worker, now: Instant) {
+        let stalls = worker.stalls();
+        self.earlier.retain_mut(|turn| {
+            match stalls.iter().find(|it| (it.turn, it.thread_id) == (turn.number, turn.thread_id))
+            {
+                Some(stall) if stall.is_own_call => false,
+                Some(_) => {
+                    turn.report_if_due(shared, worker, now);
+                    true
+                }
+                None => turn.report.as_mut().is_some_and(|report| !report.end(now - turn.since)),
+            }
+        });
+    }
+
+    /// Whether a report may become due while the worker sleeps.
+    pub(super) fn expects_report(&self) -> bool {
+        let is_open = |turn: &Turn| turn.report.as_ref().is_none_or(|report| !report.is_written());
+        threshold().is_some() && self.earlier.iter().any(is_open)
+    }
+}
+
+impl Turn {
+    fn new(number: u64, thread_id: i32, now: Instant) -> Self {
+        Self {
+            number,
+            thread_id,
+            since: now,
+            cpu_at_start: thread_cpu_time(thread_id),
+            next_look: now + BLOCKED_MAX,
+            has_requested_successor: false,
+            report: None,
+        }
+    }
+
+    fn cpu_time(&self) -> Duration {
+        thread_cpu_time(self.thread_id).saturating_sub(self.cpu_at_start)
+    }
+
+    /// Helps the other fibers of a worker that is still in this turn.
+    fn relieve(&mut self, shared: &Arc<Shared>, worker: &Worker, now: Instant) {
+        if now - self.since >= TICK && worker.ready_len() != 0 {
+            // An idle worker can steal the fibers that are queued here.
+            shared.wake_searcher();
+        }
+        if shared.spares.has_idle() && worker.can_change_thread() && self.is_stall(now) {
+            self.has_requested_successor = true;
+            shared.spares.request(worker.index, self.number);
+        }
+        self.report_if_due(shared, worker, now);
+    }
+
+    fn is_stall(&mut self, now: Instant) -> bool {
+        if self.has_requested_successor || self.cpu_time() >= COMPUTING_MAX {
+            return true;
+        }
+        if now < self.next_look {
+            return false;
+        }
+        self.next_look = now + BLOCKED_MAX;
+        !is_runnable(self.thread_id)
+    }
+
+    fn report_if_due(&mut self, shared: &Arc<Shared>, worker: &Worker, now: Instant) {
+        self.report.take_if(Report::has_missed);
+        let Some(threshold) = threshold() else { return };
+        let time = now - self.since;
+        if time < threshold || self.report.is_some() || !Report::may_begin() {
+            return;
+        }
+        let cpu = self.cpu_time().min(time);
+        // Do not blame the fiber if other processes have the CPUs, or if the process was stopped.
+        if cpu >= threshold / 2 || !is_runnable(self.thread_id) {
+            let turn = super::report::LongTurn {
+                worker: worker.index,
+                number: self.number,
+                thread_id: self.thread_id,
+                time,
+                cpu,
+            };
+            self.report = Some(Report::begin(shared, turn));
+        }
+    }
+}
