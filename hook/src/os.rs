@@ -114,7 +114,7 @@ impl core::fmt::Debug for Buffer {
 }
 
 /// The output arguments for a socket address.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct AddressMut {
     pub(crate) address: *mut libc::sockaddr,
     pub(crate) length: *mut libc::socklen_t,

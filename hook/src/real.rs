@@ -140,6 +140,10 @@ real_functions! {
         environment: *const *mut c_char) -> c_int;
     fn wait4(pid: pid_t, status: *mut c_int, options: c_int, usage: *mut rusage) -> pid_t;
     fn waitid(kind: idtype_t, id: id_t, info: *mut siginfo_t, options: c_int) -> c_int;
+    fn pthread_sigmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int;
+    fn sigprocmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int;
+    fn raise(signal: c_int) -> c_int;
+    fn pthread_kill(thread: pthread_t, signal: c_int) -> c_int;
     fn sigsuspend(mask: *const sigset_t) -> c_int;
     fn mq_receive(queue: mqd_t, message: *mut c_char, size: size_t,
         priority: *mut c_uint) -> ssize_t;

@@ -154,6 +154,17 @@ pub trait World: Os {
     fn set_length(&self, current: Current<'_>, fd: RawFd, length: u64) -> Result<()>;
     /// `flock`.
     fn lock_file(&self, current: Current<'_>, fd: RawFd, operation: c_int) -> Result<()>;
+    /// `fcntl` with a command for record locks, such as `F_SETLK`. A query changes `lock`.
+    fn lock_record(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        command: c_int,
+        lock: &mut libc::flock,
+    ) -> Result<()> {
+        let _ = (fd, command, lock);
+        Err(self.refuse(current, "a record lock"))
+    }
     /// `rename`.
     fn rename(&self, current: Current<'_>, from: &CStr, to: &CStr) -> Result<()>;
     /// `unlink`.

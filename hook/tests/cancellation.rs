@@ -18,6 +18,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+squall_test_support::without_spare_threads!();
+
 const LONG: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(5);
 
@@ -237,16 +239,6 @@ fn multiplexers() {
                     check(libc::select(mine.as_raw_fd() + 1, &mut set, none, none, &mut timeout)
                         as isize)
                 }
-            }
-        });
-        is_interrupted_in_every_way(|| {
-            // SAFETY: no memory is involved; the descriptor is new.
-            let epoll = unsafe { OwnedFd::from_raw_fd(libc::epoll_create1(libc::EPOLL_CLOEXEC)) };
-            move || {
-                let mut event = libc::epoll_event { events: 0, u64: 0 };
-                // SAFETY: space for one event.
-                check(unsafe { libc::epoll_wait(epoll.as_raw_fd(), &mut event, 1, 3_600_000) }
-                    as isize)
             }
         });
     });
@@ -602,13 +594,13 @@ fn sleeps_return_early() {
 }
 
 #[test]
-fn calls_on_the_blocking_pool_are_refused_and_close_is_not() {
+fn lookups_are_refused_but_disk_calls_and_close_are_not() {
     in_fiber(|| {
         let file = tempfile::tempfile().unwrap();
         file.sync_all().unwrap();
         let fiber = squall_fiber::spawn(move || {
             with_deadline(Duration::ZERO, || {
-                assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::ETIMEDOUT));
+                file.sync_all().unwrap();
                 let name = c"localhost";
                 let mut list = core::ptr::null_mut();
                 // SAFETY: a C string, and space for the list, which is freed.
@@ -634,8 +626,7 @@ fn calls_on_the_blocking_pool_are_refused_and_close_is_not() {
                 }
             });
             cancel_myself();
-            assert_eq!(file.sync_data().unwrap_err().raw_os_error(), Some(libc::ECANCELED));
-            shield(|| file.sync_data()).unwrap();
+            file.sync_data().unwrap();
             // By its result: another test may get the same number immediately.
             // SAFETY: this fiber owns the descriptor.
             assert_eq!(unsafe { libc::close(std::os::fd::IntoRawFd::into_raw_fd(file)) }, 0);

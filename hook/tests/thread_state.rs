@@ -294,3 +294,57 @@ fn samples_leave_the_fibers_signal_stack_alone() {
     });
     assert!(fiber.join().unwrap());
 }
+
+/// Changes the mask for SIGUSR1. Returns whether it was blocked, and whether it is pending.
+fn change_mask(how: Option<i32>) -> (bool, bool) {
+    // SAFETY: all sets are live.
+    unsafe {
+        let [mut set, mut old, mut pending]: [libc::sigset_t; 3] = zeroed();
+        libc::sigaddset(&mut set, libc::SIGUSR1);
+        libc::pthread_sigmask(how.unwrap_or(0), how.map_or(null(), |_| &set), &mut old);
+        libc::sigpending(&mut pending);
+        let has = |set| libc::sigismember(set, libc::SIGUSR1) == 1;
+        (has(&old), has(&pending))
+    }
+}
+
+#[test]
+fn signal_mask_and_raised_signals_belong_to_the_fiber() {
+    static HANDLED: AtomicUsize = AtomicUsize::new(0);
+    extern "C" fn count(_: i32) {
+        HANDLED.fetch_add(1, Ordering::SeqCst);
+    }
+    fn block_and(raise: fn() -> i32) {
+        let before = HANDLED.load(Ordering::SeqCst);
+        change_mask(Some(libc::SIG_BLOCK));
+        assert_eq!(raise(), 0);
+        assert_eq!(spawn(|| change_mask(None)).join().unwrap(), (true, false), "the child");
+        thread::sleep(Duration::from_millis(1));
+        assert_eq!((change_mask(None), HANDLED.load(Ordering::SeqCst)), ((true, true), before));
+        change_mask(Some(libc::SIG_UNBLOCK));
+        assert_eq!(HANDLED.load(Ordering::SeqCst), before + 1);
+    }
+    fn raiser() {
+        // SAFETY: the handler only counts.
+        unsafe {
+            libc::signal(libc::SIGUSR1, count as *const () as usize);
+            block_and(|| libc::raise(libc::SIGUSR1));
+            block_and(|| libc::pthread_kill(libc::pthread_self(), libc::SIGUSR1));
+            block_and(|| libc::pthread_sigqueue(libc::pthread_self(), libc::SIGUSR1, zeroed()));
+            // It ends with a pending signal, which nobody gets.
+            change_mask(Some(libc::SIG_BLOCK));
+            libc::raise(libc::SIGUSR1);
+        }
+    }
+    fn neighbour() {
+        for _ in 0..20 {
+            assert_eq!(change_mask(None), (false, false));
+            thread::sleep(Duration::from_micros(500));
+        }
+    }
+    in_own_process(|| {
+        on_one_worker(Tls::Private, [raiser, neighbour]);
+        on_one_worker(Tls::Shared, [raiser, neighbour]);
+        assert_eq!(HANDLED.load(Ordering::SeqCst), 6);
+    });
+}

@@ -118,8 +118,10 @@ impl ProcessOs {
         mut attempt: impl FnMut(&mut State) -> Attempt<T>,
     ) -> (StateGuard<'a, State>, Result<T>) {
         let WaitMode { kind, fd, timeout, on_timeout } = mode;
-        // As on a real machine, an interrupted group gets no more input.
-        if let (WaitKind::Readable, Some(interrupt)) = (kind, current.region_interruption()) {
+        // As on a real machine, an interrupted group gets no more input. Its event loops do.
+        if let (WaitKind::Readable, Some(interrupt)) = (kind, current.region_interruption())
+            && state.object(self.id, fd).is_ok_and(|object| !object.nonblocking)
+        {
             drop(state);
             current.yield_now();
             return (self.gate(current), Err(Errno::of_interrupt(interrupt)));
@@ -826,9 +828,12 @@ impl Os for ProcessOs {
     ) -> Result<usize> {
         let state = self.enter(current, Call::Poll);
         let limit = events.len();
-        let (mut state, result) = self.wait_any(current, state, timeout, |state| {
-            let (ready, queues) = state.poll_epoll(self.id, epoll, limit)?;
-            Ok(if ready.is_empty() { Err(queues) } else { Ok(ready) })
+        // An event loop is not prepared for an error.
+        let (mut state, result) = squall_fiber::shield(|| {
+            self.wait_any(current, state, timeout, |state| {
+                let (ready, queues) = state.poll_epoll(self.id, epoll, limit)?;
+                Ok(if ready.is_empty() { Err(queues) } else { Ok(ready) })
+            })
         });
         let result = result.map(Option::unwrap_or_default);
         let ready =

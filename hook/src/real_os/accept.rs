@@ -35,7 +35,7 @@ pub(super) fn accept(
         let without_poll = if listener.has_end() { None } else { try_now(fd, &peer, flags) };
         without_poll.unwrap_or_else(|| poll_and_accept(current, fd, &peer, flags))
     })?;
-    super::forget(accepted);
+    note_accepted(accepted);
     // What the connection inherits saves five system calls in its first read.
     if let (Kind::Tcp | Kind::Socket, Some(connection)) = (kind, descriptor::slot(accepted)) {
         connection.set_note(kind as u8);
@@ -72,7 +72,12 @@ fn poll_and_accept(
 }
 
 pub(crate) fn accept_in_thread(fd: RawFd, peer: AddressMut, flags: c_int) -> Result<RawFd> {
-    call(fd, &peer, flags).inspect(|accepted| super::forget(*accepted))
+    call(fd, &peer, flags).inspect(|accepted| note_accepted(*accepted))
+}
+
+fn note_accepted(fd: RawFd) {
+    super::forget(fd);
+    super::exchange::note_accepted(fd);
 }
 
 fn call(fd: RawFd, peer: &AddressMut, flags: c_int) -> Result<RawFd> {

@@ -43,6 +43,7 @@ pub(crate) fn note_duplicate(fd: RawFd, copy: RawFd) -> RawFd {
         forget(copy);
         note_shared(fd);
         note_shared(copy);
+        super::exchange::note_duplicate(fd, copy);
     }
     copy
 }

@@ -13,6 +13,7 @@ mod connect;
 pub(crate) mod control;
 pub(crate) mod disk;
 mod file;
+pub(crate) mod interrupts;
 pub(crate) mod kind;
 pub(crate) mod linger;
 pub(crate) mod locks;
@@ -33,8 +34,8 @@ use crate::real;
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
-use squall_fiber::{Current, Interrupt, Lane, WaitKind, run_blocking};
-pub(crate) use squall_iomanager::descriptor::forget;
+use interrupts::{admit_input, exchange};
+use squall_fiber::{Current, Lane, WaitKind, run_blocking};
 use squall_iomanager::descriptor::{self, Slot};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
@@ -42,19 +43,6 @@ use std::time::{Duration, Instant};
 /// The operating system that the process runs on.
 #[derive(Debug, Clone, Copy)]
 pub struct RealOs;
-
-/// Refuses input in an interrupted group, also if the call would not wait.
-#[inline(always)]
-fn admit_input(current: Current<'_>, fd: RawFd) -> Result<()> {
-    current.region_interruption().map_or(Ok(()), |interrupt| Err(refuse(current, fd, interrupt)))
-}
-
-/// Fails as a wait does, which ends at once: it yields, so a retry loop starves no other fiber.
-#[cold]
-fn refuse(current: Current<'_>, fd: RawFd, interrupt: Interrupt) -> crate::Errno {
-    current.begin_wait(WaitKind::Readable, fd as u64).block_interruptible(None);
-    crate::Errno::of_interrupt(interrupt)
-}
 
 fn concatenate(buffers: &[Buffer]) -> Vec<u8> {
     buffers.iter().flat_map(Buffer::as_slice).copied().collect()
@@ -77,9 +65,7 @@ impl Os for RealOs {
         peer: AddressMut,
         flags: i32,
     ) -> Result<RawFd> {
-        current.spend_budget();
-        admit_input(current, fd)?;
-        accept::accept(current, fd, peer, flags)
+        interrupts::receive(current, fd, || accept::accept(current, fd, peer, flags))
     }
 
     // Inlined, like `send`: the processor mispredicts returns soon after a system call.
@@ -92,9 +78,12 @@ impl Os for RealOs {
         flags: i32,
         from: Option<AddressMut>,
     ) -> Result<usize> {
-        current.spend_budget();
-        admit_input(current, fd)?;
-        socket::receive(fd, buffer, flags, from)
+        interrupts::receive(
+            current,
+            fd,
+            #[inline(always)]
+            || socket::receive(fd, buffer, flags, from),
+        )
     }
 
     #[inline(always)]
@@ -106,8 +95,12 @@ impl Os for RealOs {
         flags: i32,
         to: Option<&[u8]>,
     ) -> Result<usize> {
-        current.spend_budget();
-        socket::send(fd, buffer, flags, to)
+        interrupts::send(
+            current,
+            fd,
+            #[inline(always)]
+            || socket::send(fd, buffer, flags, to),
+        )
     }
 
     fn receive_message(
@@ -117,9 +110,7 @@ impl Os for RealOs {
         message: &mut libc::msghdr,
         flags: i32,
     ) -> Result<usize> {
-        current.spend_budget();
-        admit_input(current, fd)?;
-        socket::receive_message(fd, message, flags)
+        interrupts::receive(current, fd, || socket::receive_message(fd, message, flags))
     }
 
     fn receive_messages(
@@ -130,9 +121,7 @@ impl Os for RealOs {
         flags: i32,
         timeout: Option<Duration>,
     ) -> Result<usize> {
-        current.spend_budget();
-        admit_input(current, fd)?;
-        socket::receive_messages(fd, messages, flags, timeout)
+        interrupts::receive(current, fd, || socket::receive_messages(fd, messages, flags, timeout))
     }
 
     fn send_message(
@@ -142,19 +131,11 @@ impl Os for RealOs {
         message: &libc::msghdr,
         flags: i32,
     ) -> Result<usize> {
-        current.spend_budget();
-        socket::send_message(fd, message, flags)
+        interrupts::send(current, fd, || socket::send_message(fd, message, flags))
     }
 
     fn read(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
-        current.spend_budget();
-        // A file ends by itself.
-        if let Some(interrupt) = current.region_interruption()
-            && kind::pollable(fd).is_some()
-        {
-            return Err(refuse(current, fd, interrupt));
-        }
-        file::read(current, fd, buffers)
+        interrupts::receive(current, fd, || file::read(current, fd, buffers))
     }
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
@@ -162,8 +143,7 @@ impl Os for RealOs {
             let captured = current.capture_output(fd, &mut || concatenate(buffers));
             return captured.map_or_else(|| standard::write(current, fd, buffers), Ok);
         }
-        current.spend_budget();
-        file::write(current, fd, buffers)
+        interrupts::send(current, fd, || file::write(current, fd, buffers))
     }
 
     fn poll(
@@ -172,8 +152,7 @@ impl Os for RealOs {
         entries: &mut [PollEntry],
         timeout: Option<Duration>,
     ) -> Result<usize> {
-        current.spend_budget();
-        poll::poll(current, entries, timeout)
+        interrupts::poll(current, || poll::poll(current, entries, timeout))
     }
 
     fn wait_events(
@@ -184,7 +163,7 @@ impl Os for RealOs {
         timeout: Option<Duration>,
     ) -> Result<usize> {
         current.spend_budget();
-        poll::wait_events(epoll, events, timeout)
+        interrupts::wait_events(current, epoll, events, timeout)
     }
 
     fn send_file(
@@ -195,9 +174,8 @@ impl Os for RealOs {
         offset: Option<&mut i64>,
         count: usize,
     ) -> Result<usize> {
-        current.spend_budget();
         admit_input(current, input)?;
-        file::send_file(current, out, input, offset, count)
+        interrupts::send(current, out, || file::send_file(current, out, input, offset, count))
     }
 
     fn control(
@@ -221,14 +199,21 @@ impl Os for RealOs {
         if linger::may_wait(fd) { run_blocking(|| close(fd)) } else { close(fd) }
     }
 
-    fn sync_file(&self, current: Current<'_>, fd: RawFd, data_only: bool) -> Result<()> {
+    fn sync_file(&self, _: Current<'_>, fd: RawFd, data_only: bool) -> Result<()> {
         // SAFETY: no memory is involved.
         unsafe {
-            pool::on_pool(current, Lane::Disk, || {
+            pool::on_pool(Lane::Disk, || {
                 check_int(if data_only { real::fdatasync(fd) } else { real::fsync(fd) }).map(drop)
             })
         }
     }
+}
+
+/// Clears what the hooks know about a descriptor's number, and wakes its waiters.
+#[inline]
+pub(crate) fn forget(fd: RawFd) {
+    exchange::forget(fd);
+    descriptor::forget(fd);
 }
 
 /// Closes from a fiber or a thread. Wakes the waiters before the number can be reused.

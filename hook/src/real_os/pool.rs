@@ -21,17 +21,12 @@ pub(crate) unsafe fn offload<R>(lane: Lane, call: impl FnOnce() -> R) -> R {
     result.0
 }
 
-/// Runs a call on the pool unless the fiber is interrupted. Retries on EINTR: a signal to the pool
-/// thread is not for the fiber.
+/// Runs a call on the pool. Ignores interrupts, and retries on EINTR: a signal to the pool thread
+/// is not for the fiber.
 ///
 /// # Safety
 /// As for [`offload`].
-pub(crate) unsafe fn on_pool<R: Send>(
-    current: Current<'_>,
-    lane: Lane,
-    call: impl Fn() -> Result<R>,
-) -> Result<R> {
-    refuse_if_interrupted(current)?;
+pub(crate) unsafe fn on_pool<R: Send>(lane: Lane, call: impl Fn() -> Result<R>) -> Result<R> {
     let retrying = || loop {
         match call() {
             Err(Errno::INTR) => {}

@@ -147,9 +147,22 @@ pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
 /// Variadic in C. The optional argument is passed in the same register as a fixed one.
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
-    in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || {
-        return_int(control(fd, command, argument))
-    })
+    in_fiber_or!(
+        |current, os| return_int(match os.world().filter(|_| is_for_record_lock(command)) {
+            // SAFETY: these commands take a pointer to a lock.
+            Some(world) => match unsafe { (argument as *mut libc::flock).as_mut() } {
+                Some(lock) => world.lock_record(current, fd, command, lock).map(|()| 0),
+                None => Err(Errno(libc::EFAULT)),
+            },
+            None => os.control(current, fd, command, argument),
+        }),
+        || return_int(control(fd, command, argument))
+    )
+}
+
+fn is_for_record_lock(command: c_int) -> bool {
+    use libc::{F_GETLK, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW, F_SETLK, F_SETLKW};
+    matches!(command, F_GETLK | F_SETLK | F_SETLKW | F_OFD_GETLK | F_OFD_SETLK | F_OFD_SETLKW)
 }
 
 /// # Safety

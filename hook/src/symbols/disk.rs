@@ -127,7 +127,7 @@ wrappers!(
             _ => in_fiber_or!(
                 |current, os| match os.world() {
                     Some(world) => return_size(Err(world.refuse(current, "pwritev2 with flags"))),
-                    None => return_size(on_pool(current, Lane::Disk, || check(call()))),
+                    None => return_size(on_pool(Lane::Disk, || check(call()))),
                 },
                 || call()
             ),
@@ -260,7 +260,7 @@ fiber_hooks!(
     fn lockf(fd: c_int, command: c_int, length: off_t) -> c_int {
         |current, os| {
             if let Some(world) = os.world() {
-                return return_int(Err(world.refuse(current, "lockf")));
+                return return_int(lockf_in_world(current, world, fd, command, length).map(|()| 0));
             }
             // SAFETY: no memory is involved.
             let attempt = |command| check_int(unsafe { real::lockf(fd, command, length) });
@@ -273,6 +273,28 @@ fiber_hooks!(
         }
     }
 );
+
+/// Implements `lockf` with a record lock, as glibc does.
+fn lockf_in_world(
+    current: squall_fiber::Current<'_>,
+    world: &dyn crate::World,
+    fd: c_int,
+    command: c_int,
+    length: off_t,
+) -> crate::Result<()> {
+    let (command, kind) = match command {
+        libc::F_LOCK => (libc::F_SETLKW, libc::F_WRLCK),
+        libc::F_TLOCK => (libc::F_SETLK, libc::F_WRLCK),
+        libc::F_ULOCK => (libc::F_SETLK, libc::F_UNLCK),
+        libc::F_TEST => (libc::F_GETLK, libc::F_RDLCK),
+        _ => return Err(crate::Errno::INVAL),
+    };
+    let (l_type, l_whence) = (kind as i16, libc::SEEK_CUR as i16);
+    let mut lock = libc::flock { l_type, l_whence, l_start: 0, l_len: length, l_pid: 0 };
+    world.lock_record(current, fd, command, &mut lock)?;
+    let is_held = command == libc::F_GETLK && c_int::from(lock.l_type) != libc::F_UNLCK;
+    if is_held { Err(crate::Errno(libc::EACCES)) } else { Ok(()) }
+}
 
 /// The pipe's access mode decides the direction.
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]

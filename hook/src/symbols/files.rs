@@ -5,6 +5,7 @@ use crate::errno::{Errno, return_int, return_size};
 use crate::os::{Buffer, BufferMut};
 use crate::real;
 use crate::real_os::disk::position;
+use crate::real_os::interrupts::exchange;
 use crate::real_os::sigmask::{self, Mask};
 use core::ffi::{c_int, c_void};
 use core::slice;
@@ -14,6 +15,12 @@ use std::time::Duration;
 /// Linux's `UIO_MAXIOV`.
 pub(super) const VECTORS_MAX: c_int = 1024;
 
+#[inline(always)]
+fn before_read_in_thread(fd: c_int) {
+    position::note_thread(fd);
+    exchange::before_receive(fd);
+}
+
 hot_hooks!(
     fn read(fd: c_int, buffer: *mut c_void, length: size_t) -> ssize_t {
         |current, os| {
@@ -21,7 +28,7 @@ hot_hooks!(
             let buffer = unsafe { BufferMut::new(buffer, length) };
             return_size(os.read(current, fd, &mut [buffer]))
         };
-        || position::note_thread(fd)
+        || before_read_in_thread(fd)
     }
 
     fn write(fd: c_int, buffer: *const c_void, length: size_t) -> ssize_t {
@@ -29,7 +36,8 @@ hot_hooks!(
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { Buffer::new(buffer, length) };
             return_size(os.write(current, fd, &[buffer]))
-        }
+        };
+        || exchange::before_send(fd)
     }
 
     fn readv(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t {
@@ -44,7 +52,7 @@ hot_hooks!(
                 unsafe { slice::from_raw_parts_mut(vectors.cast_mut().cast(), count as usize) };
             return_size(os.read(current, fd, buffers))
         };
-        || position::note_thread(fd)
+        || before_read_in_thread(fd)
     }
 
     fn writev(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t {
@@ -56,7 +64,8 @@ hot_hooks!(
             // SAFETY: the caller passes `count` vectors, and a Buffer has the layout of an iovec.
             let buffers = unsafe { slice::from_raw_parts(vectors.cast(), count as usize) };
             return_size(os.write(current, fd, buffers))
-        }
+        };
+        || exchange::before_send(fd)
     }
 );
 

@@ -54,7 +54,6 @@ macro_rules! on_carrier {
 on_carrier! {
     pthread_getaffinity_np = self::query(bytes: usize, set: *mut cpu_set_t);
     pthread_getschedparam = self::query(policy: *mut c_int, priority: *mut sched_param);
-    pthread_sigqueue = self::query(signal: c_int, value: libc::sigval);
     pthread_getcpuclockid = self::query_clock(clock: *mut clockid_t);
     pthread_setaffinity_np = per_thread::isolate(bytes: usize, set: *const cpu_set_t);
     pthread_setschedparam = per_thread::isolate(policy: c_int, to: *const sched_param);

@@ -3,12 +3,12 @@
 //! Invoke those that take `fn` items with parentheses, so that rustfmt formats the items.
 
 /// Defines hooks whose body is a closure. In a fiber it runs with the fiber and its `Os`. Elsewhere
-/// the hook calls the function of the same name in `real.rs`.
+/// the hook calls a second closure, if any, and then the function of the same name in `real.rs`.
 macro_rules! fiber_hooks {
     ($(
         $(#[$attribute:meta])*
         fn $name:ident($($argument:ident: $type:ty),* $(,)?) $(-> $result:ty)? {
-            |$current:tt, $os:tt| $fiber:expr
+            |$current:tt, $os:tt| $fiber:expr $(; || $thread:expr)?
         }
     )*) => {$(
         $(#[$attribute])*
@@ -16,8 +16,11 @@ macro_rules! fiber_hooks {
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) $(-> $result)? {
             crate::os::in_fiber_or!(
                 |$current, $os| $fiber,
-                // SAFETY: the caller's own arguments.
-                || unsafe { crate::real::$name($($argument),*) }
+                || {
+                    $($thread;)?
+                    // SAFETY: the caller's own arguments.
+                    unsafe { crate::real::$name($($argument),*) }
+                }
             )
         }
     )*};

@@ -52,7 +52,7 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
         identity: capset nice personality prctl pthread_detach pthread_getaffinity_np
             pthread_getattr_np pthread_getcpuclockid pthread_getname_np pthread_getschedparam
             pthread_setaffinity_np pthread_setname_np pthread_setschedparam pthread_setschedprio
-            pthread_sigqueue sched_setaffinity sched_setparam sched_setscheduler setfsgid setfsuid
+            sched_setaffinity sched_setparam sched_setscheduler setfsgid setfsuid
             setns setpriority thrd_detach unshare;
         multiplex: epoll_pwait epoll_pwait2 epoll_wait pselect select;
         numbers: endmntent epoll_create epoll_create1 eventfd inotify_init inotify_init1 login_tty
@@ -73,7 +73,8 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np sem_clockwait sem_post
             sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
         queues: mq_receive mq_send mq_timedreceive mq_timedsend msgrcv msgsnd semop semtimedop;
-        signals: sigsuspend sigtimedwait sigwait sigwaitinfo;
+        signals: pthread_kill pthread_sigmask pthread_sigqueue raise sigprocmask sigsuspend
+            sigtimedwait sigwait sigwaitinfo;
         threads: getaddrinfo ptrace syscall wait wait3 wait4 waitid waitpid;
         time: clock_nanosleep nanosleep sched_yield sleep usleep;
     };

@@ -29,6 +29,10 @@ unsafe fn epoll_in_fiber(
     // A simulation has no signals.
     let mask = mask.filter(|_| os.world().is_none()).and_then(Mask::unless_current);
     let wait = |events: &mut [MaybeUninit<epoll_event>]| match mask {
+        // An event loop is not prepared for an error. fiberize repeats the call instead.
+        Some(mask) if !cfg!(fiberize) => {
+            squall_fiber::shield(|| sigmask::wait_events(current, epoll, events, timeout, mask))
+        }
         Some(mask) => sigmask::wait_events(current, epoll, events, timeout, mask),
         None => os.wait_events(current, epoll, events, timeout),
     };

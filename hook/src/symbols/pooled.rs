@@ -25,15 +25,20 @@ macro_rules! pooled {
                 |current, os| $convert(match os.world() {
                     Some(world) => Err(world.refuse(current, stringify!($name))),
                     // SAFETY: the caller's own arguments, valid while it waits.
-                    None => unsafe {
-                        on_pool(current, Lane::$lane, || $check(real::$name($($argument),*)))
-                    },
+                    None => may_start(current, Lane::$lane).and_then(|()| unsafe {
+                        on_pool(Lane::$lane, || $check(real::$name($($argument),*)))
+                    }),
                 }),
                 // SAFETY: the caller's own arguments.
                 || unsafe { real::$name($($argument),*) }
             )
         }
     )*};
+}
+
+/// An interrupted fiber starts no process and no lookup. Its disk calls finish.
+fn may_start(current: Current<'_>, lane: Lane) -> Result<()> {
+    if lane == Lane::Disk { Ok(()) } else { refuse_if_interrupted(current) }
 }
 
 fn return_error_number(result: Result<c_int>) -> c_int {
@@ -165,7 +170,8 @@ unsafe fn look_up_into(
             refuse_if_interrupted(current).map(|()| call())
         }
         // SAFETY: by the contract.
-        None => unsafe { on_pool(current, Lane::Names, || Ok(call())) },
+        None => refuse_if_interrupted(current)
+            .and_then(|()| unsafe { on_pool(Lane::Names, || Ok(call())) }),
     })
 }
 

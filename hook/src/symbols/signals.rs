@@ -1,12 +1,16 @@
-//! Waiting for signals to the process, which all threads must block. See [`sigmask`].
+//! A fiber's signal mask, its signals to itself, and waiting for signals. All threads must block a
+//! signal to the process that a fiber waits for: see [`sigmask`].
 
+use super::identity::is_caller;
 use super::time;
 use crate::errno::{Errno, return_int};
+use crate::real;
 use crate::real_os::sigmask::{self, Mask};
+use crate::world::in_world_or;
 use core::ffi::c_int;
 use core::mem::MaybeUninit;
-use libc::{siginfo_t, sigset_t, timespec};
-use squall_fiber::Current;
+use libc::{pthread_t, siginfo_t, sigset_t, timespec};
+use squall_fiber::{Current, with_current};
 use std::time::Duration;
 
 /// # Safety
@@ -71,5 +75,60 @@ fiber_hooks!(
                 None => Err(Errno(libc::EFAULT)),
             })
         }
+    }
+);
+
+/// Calls `change` so that a fiber changes only its own mask. A world has no signals, and no mask.
+///
+/// # Safety
+/// `old` is null or has space for a set.
+unsafe fn change_mask(
+    new: *const sigset_t,
+    old: *mut sigset_t,
+    change: impl FnOnce() -> c_int,
+) -> c_int {
+    in_world_or(
+        // SAFETY: by the contract.
+        |_, _| unsafe { old.as_mut().map_or(0, |old| libc::sigemptyset(old)) },
+        || {
+            with_current(|current| {
+                current.filter(|_| !new.is_null()).map(Current::own_signal_mask)
+            });
+            change()
+        },
+    )
+}
+
+/// Returns the kernel thread that gets a signal for `thread`. A fiber keeps one that it blocks.
+fn receiver(thread: pthread_t, signal: c_int) -> pthread_t {
+    with_current(|current| match current.filter(|_| is_caller(thread)) {
+        Some(current) => {
+            current.own_signal(signal);
+            current.carrier()
+        }
+        None => thread,
+    })
+}
+
+wrappers!(
+    fn pthread_sigmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int {
+        change_mask(new, old, || real::pthread_sigmask(how, new, old))
+    }
+
+    fn sigprocmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int {
+        change_mask(new, old, || real::sigprocmask(how, new, old))
+    }
+
+    fn raise(signal: c_int) -> c_int {
+        with_current(|current| current.map(|current| current.own_signal(signal)));
+        real::raise(signal)
+    }
+
+    fn pthread_kill(thread: pthread_t, signal: c_int) -> c_int {
+        real::pthread_kill(receiver(thread, signal), signal)
+    }
+
+    fn pthread_sigqueue(thread: pthread_t, signal: c_int, value: libc::sigval) -> c_int {
+        real::pthread_sigqueue(receiver(thread, signal), signal, value)
     }
 );

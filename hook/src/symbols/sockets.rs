@@ -5,6 +5,7 @@ use crate::errno::{Errno, return_int, return_size};
 use crate::os::{AddressMut, Buffer, BufferMut, in_fiber_or};
 use crate::real;
 use crate::real_os::accept::accept_in_thread;
+use crate::real_os::interrupts::exchange;
 use crate::real_os::kind::{self, distrust_short_counts};
 use crate::real_os::wait::change_timeout;
 use crate::real_os::{forget, forget_both, linger, note_shared};
@@ -105,7 +106,8 @@ fiber_hooks!(
             let buffer = unsafe { BufferMut::new(buffer, length) };
             let from = AddressMut { address, length: address_length };
             return_size(os.receive(current, fd, buffer, flags, Some(from)))
-        }
+        };
+        || exchange::before_receive(fd)
     }
 
     fn sendto(
@@ -121,7 +123,8 @@ fiber_hooks!(
             let (buffer, to) =
                 unsafe { (Buffer::new(buffer, length), address_bytes(address, address_length)) };
             return_size(os.send(current, fd, buffer, flags, to))
-        }
+        };
+        || exchange::before_send(fd)
     }
 );
 
@@ -144,7 +147,8 @@ hot_hooks!(
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { BufferMut::new(buffer, length) };
             return_size(os.receive(current, fd, buffer, flags, None))
-        }
+        };
+        || exchange::before_receive(fd)
     }
 
     fn send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t {
@@ -152,7 +156,8 @@ hot_hooks!(
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { Buffer::new(buffer, length) };
             return_size(os.send(current, fd, buffer, flags, None))
-        }
+        };
+        || exchange::before_send(fd)
     }
 );
 
@@ -188,8 +193,11 @@ pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: 
             Some(message) => return_size(os.receive_message(current, fd, message, flags)),
             None => return_size(Err(Errno(libc::EFAULT))),
         },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::recvmsg(fd, message, flags) },
+        || {
+            exchange::before_receive(fd);
+            // SAFETY: the caller's own arguments.
+            unsafe { real::recvmsg(fd, message, flags) }
+        },
     );
     if result >= 0 {
         // SAFETY: not null, since it was received into.
@@ -221,8 +229,11 @@ pub(super) unsafe extern "C" fn sendmsg(
             Some(message) => return_size(os.send_message(current, fd, message, flags)),
             None => return_size(Err(Errno(libc::EFAULT))),
         },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::sendmsg(fd, message, flags) },
+        || {
+            exchange::before_send(fd);
+            // SAFETY: the caller's own arguments.
+            unsafe { real::sendmsg(fd, message, flags) }
+        },
     )
 }
 

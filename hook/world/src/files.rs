@@ -51,9 +51,17 @@ unsafe fn status_below(
     world.status(current, if is_base { FileName::Descriptor(base) } else { FileName::Path(&name) })
 }
 
+/// Each process sees another device. The processes share their statics, and a library such as
+/// SQLite keeps its locks there by device and inode. It must not find those of another or a killed
+/// process.
+fn device() -> u32 {
+    std::process::id()
+}
+
 fn to_stat(status: FileStatus) -> libc::stat {
     // SAFETY: a stat of zeroes is valid.
     let mut stat: libc::stat = unsafe { core::mem::zeroed() };
+    stat.st_dev = libc::makedev(0, device());
     stat.st_ino = status.inode;
     stat.st_mode = status.mode;
     stat.st_nlink = 1;
@@ -124,6 +132,7 @@ world_hooks!(
                 statx.stx_blksize = 4096;
                 statx.stx_nlink = 1;
                 statx.stx_mode = status.mode as u16;
+                statx.stx_dev_minor = device();
                 statx.stx_ino = status.inode;
                 statx.stx_size = status.size;
                 statx.stx_blocks = status.size.div_ceil(512);

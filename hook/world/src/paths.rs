@@ -11,8 +11,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 list! {
-    rename renameat renameat2 unlink unlinkat chmod fchmod fchmodat access faccessat readlink
-    readlinkat realpath getcwd chdir fchdir
+    rename renameat renameat2 unlink unlinkat chmod fchmod fchmodat fchown access faccessat
+    readlink readlinkat realpath getcwd chdir fchdir
 }
 
 world_hooks!(
@@ -78,6 +78,18 @@ world_hooks!(
             // SAFETY: the caller passes a C string.
             let name = unsafe { below(current, world, base, name) };
             return_zero(name.and_then(|name| world.set_mode(current, FileName::Path(&name), mode)))
+        }
+    }
+
+    /// All files belong to root. SQLite confirms that for its journal, if it runs as root.
+    fn fchown(fd: c_int, user: libc::uid_t, group: libc::gid_t) -> c_int {
+        |current, world| {
+            return_zero(match [user, group] {
+                [0 | u32::MAX, 0 | u32::MAX] => {
+                    world.status(current, FileName::Descriptor(fd)).map(drop)
+                }
+                _ => Err(world.refuse(current, "fchown")),
+            })
         }
     }
 

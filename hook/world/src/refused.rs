@@ -69,7 +69,6 @@ refused! {
     // Attributes of files.
     chown(path: Path, user: uid_t, group: gid_t) -> c_int;
     lchown(path: Path, user: uid_t, group: gid_t) -> c_int;
-    fchown(fd: c_int, user: uid_t, group: gid_t) -> c_int;
     fchownat(base: c_int, path: Path, user: uid_t, group: gid_t, flags: c_int) -> c_int;
     utime(path: Path, times: Pointer) -> c_int;
     utimes(path: Path, times: Pointer) -> c_int;

@@ -1,9 +1,9 @@
 //! Starts the threads of a simulated program as fibers. `squall-hook` joins and detaches them.
 
 use core::ffi::{c_int, c_void};
-use libc::{pthread_attr_t, pthread_t, sigset_t};
+use libc::{pthread_attr_t, pthread_t};
 
-list! { pthread_create pthread_sigmask sigprocmask }
+list! { pthread_create }
 
 /// glibc's default, with the usual `ulimit -s`.
 const STACK_BYTES_DEFAULT: usize = 8 << 20;
@@ -43,16 +43,5 @@ world_hooks!(
                 Err(errno) => errno.0,
             }
         }
-    }
-
-    /// Changes nothing: a world has no signals, and the mask is that of all its fibers.
-    fn pthread_sigmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int {
-        // SAFETY: the caller passes null or space for a set.
-        |_, _| unsafe { old.as_mut().map_or(0, |old| libc::sigemptyset(old)) }
-    }
-
-    fn sigprocmask(how: c_int, new: *const sigset_t, old: *mut sigset_t) -> c_int {
-        // SAFETY: the caller's own arguments.
-        |_, _| unsafe { pthread_sigmask(how, new, old) }
     }
 );

@@ -8,6 +8,7 @@ mod cache;
 pub(crate) mod datagrams;
 pub(crate) mod disk;
 pub(crate) mod epoll;
+mod locks;
 pub(crate) mod net;
 pub(crate) mod switches;
 
@@ -17,6 +18,7 @@ use address::{Address, Port};
 use datagrams::Datagrams;
 use disk::{Disk, Inode, Loss};
 use epoll::{Counter, Epoll};
+use locks::FileLocks;
 use net::{Connection, ConnectionId, Link, Listener, Segment};
 use slab::Slab;
 use squall_fiber::{JoinHandle, Wake, Waker};
@@ -56,6 +58,11 @@ impl From<Errno> for Stop {
 
 pub(crate) type Attempt<T> = core::result::Result<T, Stop>;
 
+/// Returns what `getpid` gives in a process.
+pub(crate) fn process_number(process: ProcessId) -> i32 {
+    1000 + process as i32
+}
+
 /// Identifies a wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Queue {
@@ -65,7 +72,7 @@ pub(crate) enum Queue {
     },
     /// A listener, datagram socket, epoll instance or eventfd.
     Object(ObjectId),
-    /// A file's `flock`.
+    /// A file's locks.
     File(HostId, Inode),
     /// A change of the process state.
     Process(ProcessId),
@@ -177,7 +184,7 @@ pub(crate) struct Host {
     pub(crate) clock_offset: i64,
     pub(crate) clock: Clock,
     next_port: u16,
-    file_locks: BTreeMap<Inode, FileLock>,
+    file_locks: BTreeMap<Inode, FileLocks>,
 }
 
 /// A monotonic clock with adjustable drift. Times are nanoseconds since the start.
@@ -210,13 +217,6 @@ impl Clock {
         let drift = i128::from(1_000_000 + self.drift_ppm);
         self.since + ((left * 1_000_000 + drift - 1) / drift) as u64
     }
-}
-
-#[derive(Debug, Default)]
-struct FileLock {
-    holders: Vec<ObjectId>,
-    exclusive: bool,
-    waiters: Waiters,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -680,6 +680,7 @@ impl State {
         self.processes[process].exit = Some(exit);
         self.set_state(process, ProcessState::Ended);
         for object in core::mem::take(&mut self.processes[process].fds).into_iter().flatten() {
+            self.unlock_for_process(process, object);
             self.release(object);
         }
     }
@@ -760,6 +761,7 @@ impl State {
     pub(crate) fn close(&mut self, process: ProcessId, fd: RawFd) -> Result<()> {
         let object = self.object_id(process, fd)?;
         self.processes[process].fds[(fd - FIRST_FD) as usize] = None;
+        self.unlock_for_process(process, object);
         self.release(object);
         Ok(())
     }
@@ -985,56 +987,6 @@ impl State {
             }
             fd
         })
-    }
-
-    // File locks.
-
-    pub(crate) fn lock_file(
-        &mut self,
-        process: ProcessId,
-        fd: RawFd,
-        operation: i32,
-    ) -> Attempt<()> {
-        let host = self.processes[process].host;
-        let id = self.object_id(process, fd)?;
-        let Some(inode) = self.objects[id].kind.inode() else {
-            return Err(self.refuse(process, "flock of a socket or device").into());
-        };
-        let exclusive = match operation & !libc::LOCK_NB {
-            libc::LOCK_UN => {
-                self.unlock(host, inode, id);
-                return Ok(());
-            }
-            libc::LOCK_EX => true,
-            libc::LOCK_SH => false,
-            _ => return Err(Errno::INVAL.into()),
-        };
-        let lock = self.hosts[host].file_locks.entry(inode).or_default();
-        let others = lock.holders.iter().any(|holder| *holder != id);
-        if others && (exclusive || lock.exclusive) {
-            return Err(match operation & libc::LOCK_NB {
-                0 => Stop::Wait(Queue::File(host, inode)),
-                _ => Errno::AGAIN.into(),
-            });
-        }
-        lock.exclusive = exclusive;
-        if !lock.holders.contains(&id) {
-            lock.holders.push(id);
-        }
-        Ok(())
-    }
-
-    fn unlock(&mut self, host: HostId, inode: Inode, object: ObjectId) {
-        let Some(lock) = self.hosts[host].file_locks.get_mut(&inode) else { return };
-        lock.holders.retain(|holder| *holder != object);
-        lock.waiters.wake();
-    }
-
-    /// Object ids are global, so this releases no lock of another host.
-    fn unlock_everywhere(&mut self, object: ObjectId, inode: Inode) {
-        for host in 0..self.hosts.len() {
-            self.unlock(host, inode, object);
-        }
     }
 
     /// Frees the world's memory after a run.

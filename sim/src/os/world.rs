@@ -58,7 +58,7 @@ impl World for ProcessOs {
     }
 
     fn process_id(&self, _: Current<'_>) -> i32 {
-        1000 + self.id as i32
+        crate::kernel::process_number(self.id)
     }
 
     fn resolve(&self, current: Current<'_>, name: &CStr) -> Option<IpAddr> {
@@ -442,6 +442,20 @@ impl World for ProcessOs {
         let (mut state, result) =
             self.wait(current, state, mode, |state| state.lock_file(self.id, fd, operation));
         self.record(&mut state, Call::Lock, operation as u64, result, |()| 0)
+    }
+
+    fn lock_record(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        command: c_int,
+        lock: &mut libc::flock,
+    ) -> Result<()> {
+        let state = self.enter(current, Call::Lock);
+        let mode = WaitMode { kind: WaitKind::Lock, fd, timeout: None, on_timeout: Errno::AGAIN };
+        let (mut state, result) =
+            self.wait(current, state, mode, |state| state.lock_record(self.id, fd, command, lock));
+        self.record(&mut state, Call::Lock, command as u64, result, |()| 0)
     }
 
     fn rename(&self, current: Current<'_>, from: &CStr, to: &CStr) -> Result<()> {

@@ -8,6 +8,7 @@ mod linearizability;
 mod old_names;
 mod page_cache;
 mod races;
+mod record_locks;
 mod stalls;
 mod system_calls;
 mod threads;

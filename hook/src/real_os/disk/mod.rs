@@ -1,5 +1,6 @@
 //! Regular files. They always poll ready, but a call may still wait for the disk.
 //!
+//! - No call fails because of a cancellation or a deadline: that would look like a broken disk.
 //! - Reads of cached pages run on the worker, others on the blocking pool: see [`mod@read`].
 //! - Buffered writes run on the worker, writes with O_SYNC or O_DSYNC on the pool.
 //! - Reads and writes with O_DIRECT and an offset use the worker's io_uring.
@@ -15,7 +16,6 @@ pub(crate) use read::read;
 
 use super::kind::{self, Kind};
 use super::pool::on_pool;
-use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use core::ffi::c_int;
@@ -56,19 +56,16 @@ pub(crate) unsafe fn write(
     match kind::file(fd).map(|(kind, _)| kind) {
         // A write through the ring does not advance the file position.
         Some(Kind::UncachedFile) if offset != CURRENT_POSITION => {
-            refuse_if_interrupted(current)?;
             // SAFETY: by the contract.
             match unsafe { ring::write(current, fd, vectors, count, offset) } {
                 Some(written @ 0..) => Ok(written as usize),
                 // SAFETY: by the contract.
-                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, direct) },
+                None | Some(NOT_DONE) => unsafe { on_pool(Lane::Disk, direct) },
                 Some(error) => Err(Errno(-error)),
             }
         }
         // SAFETY: by the contract.
-        Some(Kind::SyncedFile | Kind::UncachedFile) => unsafe {
-            on_pool(current, Lane::Disk, direct)
-        },
+        Some(Kind::SyncedFile | Kind::UncachedFile) => unsafe { on_pool(Lane::Disk, direct) },
         _ => direct(),
     }
 }

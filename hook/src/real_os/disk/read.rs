@@ -9,7 +9,6 @@ use crate::errno::{Errno, Result};
 use crate::kernel;
 use crate::real_os::kind::{self, Kind};
 use crate::real_os::pool::on_pool;
-use crate::real_os::wait::refuse_if_interrupted;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::{AtomicU32, Ordering};
 use libc::{iovec, off_t};
@@ -48,17 +47,16 @@ pub(crate) unsafe fn read(
         Some((Kind::File, slot)) => slot,
         // A read through the ring does not advance the file position.
         Some((Kind::UncachedFile, _)) if offset != CURRENT_POSITION => {
-            refuse_if_interrupted(current)?;
             // SAFETY: by the contract.
             return match unsafe { ring::read(current, fd, vectors, count, offset) } {
                 Some(read @ 0..) => Ok(read as usize),
                 // SAFETY: by the contract.
-                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, direct) },
+                None | Some(NOT_DONE) => unsafe { on_pool(Lane::Disk, direct) },
                 Some(error) => Err(Errno(-error)),
             };
         }
         // SAFETY: by the contract.
-        Some(_) => return unsafe { on_pool(current, Lane::Disk, direct) },
+        Some(_) => return unsafe { on_pool(Lane::Disk, direct) },
         None => return direct(),
     };
     let moves_position = offset == CURRENT_POSITION;
@@ -81,12 +79,12 @@ pub(crate) unsafe fn read(
             Ok(read)
         }
         // SAFETY: by the contract.
-        Ok(read) => Ok(unsafe { read_rest(current, fd, vectors, count, read, offset) }),
+        Ok(read) => Ok(unsafe { read_rest(fd, vectors, count, read, offset) }),
         Err(Errno::AGAIN | Errno::OPNOTSUPP) if moves_position && !kind::is_still_file(fd) => {
             Err(kind::STALE)
         }
         // SAFETY: by the contract.
-        Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, direct) },
+        Err(Errno::AGAIN) => unsafe { on_pool(Lane::Disk, direct) },
         // Most file systems without `RWF_NOWAIT`, such as /proc, have no disk.
         Err(Errno::OPNOTSUPP) => {
             drop(exclusive);
@@ -167,7 +165,6 @@ fn probe_cache(fd: RawFd, size: usize) -> Result<()> {
 /// As for [`read`].
 #[inline(never)]
 unsafe fn read_rest(
-    current: Current<'_>,
     fd: RawFd,
     vectors: *const iovec,
     count: c_int,
@@ -188,9 +185,9 @@ unsafe fn read_rest(
             let result = match unsafe { read_cached(fd, &rest, 1, here) } {
                 // The caller would take a short count for the end of the file.
                 // SAFETY: as above, and the fiber waits meanwhile.
-                Err(Errno::AGAIN) if kind::is_still_file(fd) => squall_fiber::shield(|| unsafe {
-                    on_pool(current, Lane::Disk, || kernel::preadv2(fd, &rest, 1, here, 0))
-                }),
+                Err(Errno::AGAIN) if kind::is_still_file(fd) => unsafe {
+                    on_pool(Lane::Disk, || kernel::preadv2(fd, &rest, 1, here, 0))
+                },
                 result => result,
             };
             match result {
