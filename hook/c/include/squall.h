@@ -99,6 +99,8 @@ int squall_select(squall_case *cases, size_t count, size_t *chosen, int64_t time
 #define SQUALL_USE_CALLER 1u
 
 int squall_set_workers(size_t workers);
+void squall_set_spare_threads(size_t threads_max);
+size_t squall_metrics(char *page, size_t capacity);
 int squall_scheduler_new(squall_scheduler **scheduler, size_t workers, unsigned flags);
 squall_scheduler *squall_scheduler_current(void);
 int squall_scheduler_cancel(squall_scheduler *scheduler);

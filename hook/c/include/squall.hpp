@@ -205,6 +205,20 @@ public:
         return true;
     }
 
+    // Starts a member that fails alone: its std::exception goes to `on_error`, and ends no other.
+    template <class F, class H>
+    bool spawn_alone(F function, H on_error, const squall_options &options = {}) {
+        static_assert(std::is_void_v<T>, "a member that fails alone has no result");
+        auto guarded = [function = std::move(function), on_error = std::move(on_error)]() mutable {
+            try {
+                function();
+            } catch (const std::exception &error) {
+                on_error(error);
+            }
+        };
+        return spawn(std::move(guarded), options);
+    }
+
     // Returns the results as they finish. Returns none at the end and after a cancellation, whose
     // cause `close` throws.
     auto next(Duration timeout = forever) {

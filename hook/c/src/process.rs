@@ -1,4 +1,4 @@
-//! What concerns the whole process: the version, the messages, and whether fibers can run in it.
+//! What concerns the whole process: version, messages, metrics, and whether fibers can run in it.
 
 use core::ffi::c_char;
 use squall_fiber::Advice;
@@ -8,6 +8,26 @@ use std::sync::LazyLock;
 #[unsafe(no_mangle)]
 extern "C" fn squall_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn squall_set_spare_threads(threads_max: usize) {
+    squall_fiber::set_spare_threads(threads_max);
+}
+
+/// Works as `snprintf` does.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn squall_metrics(page: *mut u8, capacity: usize) -> usize {
+    let text = squall_fiber::metrics().to_prometheus();
+    if let Some(space) = capacity.checked_sub(1).filter(|_| !page.is_null()) {
+        let length = text.len().min(space);
+        // SAFETY: the crate's contract.
+        unsafe {
+            page.copy_from_nonoverlapping(text.as_ptr(), length);
+            page.add(length).write(0);
+        }
+    }
+    text.len()
 }
 
 /// Fails in a process that cannot run fibers. Called before each use of a scheduler.

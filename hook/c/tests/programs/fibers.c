@@ -136,9 +136,42 @@ static void forked_child_cannot_spawn(void) {
     EQUAL(WEXITSTATUS(status), ENOTSUP);
 }
 
+static volatile bool has_slept;
+
+static void *compute_until_the_other_has_slept(void *unused) {
+    while (!has_slept) {}
+    return NULL;
+}
+
+static void *sleep_briefly(void *unused) {
+    OK(squall_sleep(SQUALL_MILLISECOND));
+    has_slept = true;
+    return NULL;
+}
+
+static void computation_stalls_nobody_and_is_counted(void) {
+    squall_scheduler *scheduler;
+    squall_fiber *fiber;
+    static char page[1 << 16], start[7];
+    squall_set_spare_threads(1);
+    OK(squall_scheduler_new(&scheduler, 1, 0));
+    squall_options options = {.scheduler = scheduler};
+    OK(squall_spawn(&fiber, &options, compute_until_the_other_has_slept, NULL));
+    OK(squall_spawn(NULL, &options, sleep_briefly, NULL));
+    join(fiber);
+    size_t length = squall_metrics(page, sizeof page);
+    EQUAL(length, strlen(page));
+    CHECK(strstr(page, "squall_worker_stalls_total{scheduler=\"1\",worker=\"0\"} 1\n"));
+    CHECK(squall_metrics(start, sizeof start) > sizeof start && squall_metrics(NULL, 0) > 0);
+    OK(strcmp(start, "# HELP"));
+    OK(squall_scheduler_free(scheduler));
+}
+
 int main(void) {
     OK(strcmp(squall_version(), SQUALL_VERSION));
     OK(squall_set_workers(1));
+    /* A wait that blocks the thread must hang these tests. */
+    squall_set_spare_threads(0);
     OK(pipe(ends));
     RUN(thread_locals_and_errno_are_private);
     RUN(options_set_name_and_stack);
@@ -149,6 +182,7 @@ int main(void) {
     RUN(deadlines_nest_and_end);
     RUN(misuse_returns_errors);
     RUN(forked_child_cannot_spawn);
+    RUN(computation_stalls_nobody_and_is_counted);
     /* A waiting fiber does not delay the exit. */
     OK(squall_spawn(NULL, NULL, sleep_forever, NULL));
 }

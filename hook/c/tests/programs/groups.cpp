@@ -52,7 +52,19 @@ static void first_result_wins() {
     CHECK(thrown_by([&] { squall::first_ok<std::string>({fails, fails}); }) == "refused");
 }
 
+static void member_fails_alone() {
+    std::string error;
+    bool has_survived = false;
+    squall::Group<> group(1);
+    auto note = [&](const std::exception &exception) { error = exception.what(); };
+    group.spawn_alone([] { throw std::runtime_error("refused"); }, note);
+    group.spawn_alone([&] { has_survived = squall_sleep(SQUALL_MILLISECOND) == 0; }, note);
+    group.close();
+    CHECK(has_survived && error == "refused");
+}
+
 static void run_all() {
+    RUN(member_fails_alone);
     RUN(close_throws_the_first_exception);
     RUN(exception_of_the_owner_ends_the_members);
     RUN(results_move_out);
