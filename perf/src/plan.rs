@@ -27,6 +27,9 @@ pub const FIBERIZE: Contender = contender("fiberize", "fiberize", "");
 pub const THREADS: Contender = contender("std threads", "bench_threads", "threads");
 const EPOLL: Contender = contender("raw epoll", "bench_epoll", "epoll");
 
+/// The servers of which one request computes.
+pub const STALL: [Contender; 4] = [PRIVATE, TOKIO_MULTI, GO, THREADS];
+
 /// One row of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Entry {

@@ -1,6 +1,7 @@
 //! Finds the benchmark programs and runs them, on one or all processors and with a time limit.
 
 use crate::load::echo::Echo;
+use crate::load::stall::{self, Latencies};
 use crate::load::store::StoreFigures;
 use crate::plan::Contender;
 use crate::process::Running;
@@ -129,6 +130,8 @@ impl Programs {
                 .env("LD_LIBRARY_PATH", path.with_file_name("deps"))
                 // callgrind aborts when the watchdog sends its signal to a worker.
                 .env("SQUALL_WATCHDOG_MS", "0")
+                // Under valgrind every turn is long.
+                .env("SQUALL_SPARE_THREADS", "0")
                 .output()
                 .context("starting valgrind")?;
             let text = String::from_utf8_lossy(&output.stderr);
@@ -172,6 +175,17 @@ impl Programs {
             let echoes = clients.into_iter().map(|client| client.join().expect("it only waits"));
             echoes.map(|echo| Ok(echo?.requests_per_s)).sum::<Result<f64>>().map(Some)
         })
+    }
+
+    /// Measures an echo server of which one request a second computes, on all processors.
+    pub fn stall(
+        &self,
+        server: Contender,
+        workers: usize,
+        seconds: u32,
+    ) -> Result<Option<Latencies>> {
+        let server = self.start_echo(server, workers, false)?;
+        server.as_ref().map(|(_, address)| stall::measure(*address, seconds)).transpose()
     }
 
     /// Returns the server and its address; `None` if its runtime has no sockets.

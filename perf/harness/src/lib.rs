@@ -29,6 +29,12 @@ pub const MESSAGE_BYTES: usize = 64;
 /// read shows that the socket is drained.
 pub const BUFFER_BYTES: usize = 1024;
 
+/// An echo server computes for [`COMPUTE_TIME`] before it echoes data that begin with this byte.
+pub const COMPUTE: u8 = b'c';
+
+/// Elapsed time, in which the task makes no call but for the clock.
+pub const COMPUTE_TIME: Duration = Duration::from_millis(50);
+
 /// Tasks that one batch of [`Test::SpawnJoin`] starts before it joins the first.
 pub const BATCH: u64 = 1000;
 
@@ -267,9 +273,19 @@ pub fn serve(mut connection: TcpStream) -> io::Result<()> {
     connection.set_nodelay(true)?;
     let mut buffer = [0; BUFFER_BYTES];
     while let bytes @ 1.. = connection.read(&mut buffer)? {
+        compute_if_requested(&buffer);
         connection.write_all(&buffer[..bytes])?;
     }
     Ok(())
+}
+
+/// Computes if the data begin with [`COMPUTE`].
+#[inline]
+pub fn compute_if_requested(data: &[u8]) {
+    if data.starts_with(&[COMPUTE]) {
+        let start = Instant::now();
+        while start.elapsed() < COMPUTE_TIME {}
+    }
 }
 
 /// Runs [`Test::Mutex`].

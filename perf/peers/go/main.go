@@ -18,6 +18,8 @@ import (
 
 const batch = 1000
 const bufferBytes = 1024
+const compute = 'c'
+const computeTime = 50 * time.Millisecond
 
 type measured struct {
 	Operations  uint64 `json:"operations"`
@@ -187,6 +189,10 @@ func serve(connection net.Conn) {
 		bytes, err := connection.Read(buffer)
 		if err != nil {
 			return
+		}
+		if buffer[0] == compute {
+			for start := time.Now(); time.Since(start) < computeTime; {
+			}
 		}
 		if _, err = connection.Write(buffer[:bytes]); err != nil {
 			return

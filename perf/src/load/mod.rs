@@ -5,6 +5,7 @@ pub mod echo;
 mod etcd;
 pub mod protocol;
 pub mod redis;
+pub mod stall;
 pub mod store;
 mod zipfian;
 

@@ -162,6 +162,7 @@ fn launcher(folder: &Path) -> Result<Vec<OsString>> {
         &format!("SLOW_CLOCK_SWITCH={folder}/switch"),
         // callgrind aborts when the watchdog sends its signal to a worker.
         "SQUALL_WATCHDOG_MS=0",
+        "SQUALL_SPARE_THREADS=0",
         "valgrind",
         "--tool=callgrind",
         "--sigill-diagnostics=no",

@@ -1,6 +1,7 @@
 //! Benchmarks the runtime against its peers. `make bench` runs it.
 
 mod cores;
+mod stall;
 
 use crate::compat;
 use crate::figures::{Rounds, Summary, alternate};
@@ -32,8 +33,8 @@ pub struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Only these experiments. On one core: yield, spawn, channel, hand-over, mutex, memory, sleep,
-    /// million, hooks, echo, echo-64 and so on. On all cores: cores, everyday, waits, or one of
-    /// their rows.
+    /// million, hooks, echo, echo-64 and so on. On all cores: stall, cores, everyday, waits, or
+    /// one of their rows.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Only runtimes whose name contains one of these, ignoring case. Baselines always run.
@@ -406,6 +407,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
         {
             experiments.push(session.echo(connections));
         }
+    }
+    if session.wants("stall") {
+        let workers = BTreeSet::from([1, program::cores()]);
+        experiments.extend(workers.into_iter().map(|workers| session.stall(workers)));
     }
     experiments.extend(session.on_all_cores());
     if let Some(folder) = &session.arguments.out {

@@ -149,6 +149,7 @@ async fn echo(listener: TcpListener) -> std::io::Result<()> {
         tokio::spawn(async move {
             let mut buffer = [0; BUFFER_BYTES];
             while let Ok(bytes @ 1..) = connection.read(&mut buffer).await {
+                squall_bench_harness::compute_if_requested(&buffer);
                 if connection.write_all(&buffer[..bytes]).await.is_err() {
                     break;
                 }
