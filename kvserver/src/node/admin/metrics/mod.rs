@@ -18,7 +18,7 @@ use prometheus_client::registry::{Registry, Unit};
 use squall_api::partitions::Crossings;
 use squall_api::status::{ArchiveState, ArchiveStatus};
 use squall_client::latency::Counted;
-use squall_fiber::{Metrics, SchedulerMetrics, WorkerMetrics};
+use squall_fiber::{Histogram, Metrics, SchedulerMetrics, WorkerMetrics};
 use squall_health::certificates::Certificate;
 use squall_kvserver_frontend::SharedState;
 use squall_raft::group::GroupStatus;
@@ -71,7 +71,8 @@ fn collect(admin: &Admin) -> Registry {
 
     let writes = totals::write_latencies(replicas);
     let requests = admin.shared.front_state.stats.latency();
-    registry.register_collector(Box::new(Histograms { writes, requests }));
+    let scheduling = fibers.scheduling_delay;
+    registry.register_collector(Box::new(Histograms { writes, requests, scheduling }));
     registry
 }
 
@@ -198,6 +199,8 @@ fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, p
     let mut gauge = gauges_of(registry);
     gauge("fibers", "Live fibers", fibers.fibers_live as u64);
     gauge("fibers_ready", "Fibers that are ready to run", fibers.run_queue as u64);
+    let stalling = fibers.fibers_stalling as u64;
+    gauge("fibers_stalling", "Fibers on threads that their workers have left", stalling);
     gauge("timers", "Timers that are set", fibers.timers as u64);
     gauge("stacks", "Stacks that exist, in use or free", process.stacks_mapped as u64);
     gauge("stack_address_bytes", "Address space of stacks", process.stack_bytes_mapped as u64);
@@ -362,7 +365,8 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
         }
         registry.register(name, help, family);
     }
-    let counters: [Metric; 5] = [
+    let counters: [Metric; 6] = [
+        ("worker_stalls", "Times the worker moved to another thread", |worker| worker.stalls),
         ("worker_switches", "Switches into a fiber", |worker| worker.switches),
         ("worker_parks", "Times the worker went to sleep", |worker| worker.parks),
         ("worker_steals", "Steals from other workers", |worker| worker.steals),
@@ -378,12 +382,19 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
         }
         registry.register(name, help, family);
     }
+    let busy = Family::<Labels, Counter<f64, AtomicU64>>::default();
+    for (index, worker) in workers.iter().enumerate() {
+        let labels = vec![("worker", index.to_string())];
+        busy.get_or_create(&labels).inc_by(worker.busy_time.as_secs_f64());
+    }
+    registry.register("worker_busy_seconds", "Time in which the worker had work", busy);
 }
 
 #[derive(Debug)]
 struct Histograms {
     writes: Vec<(&'static str, Counted)>,
     requests: Counted,
+    scheduling: Histogram,
 }
 
 impl Collector for Histograms {
@@ -397,8 +408,22 @@ impl Collector for Histograms {
         }
         let help = "Duration of the requests of this node's clients";
         let requests = encoder.encode_descriptor("request", help, unit, MetricType::Histogram)?;
-        encode_histogram(requests, &self.requests)
+        encode_histogram(requests, &self.requests)?;
+        let help = "Time from a fiber's spawn or wake-up to its turn, for a sample";
+        let name = "scheduling_delay";
+        let delay = encoder.encode_descriptor(name, help, unit, MetricType::Histogram)?;
+        encode_delay(delay, &self.scheduling)
     }
+}
+
+fn encode_delay(mut encoder: MetricEncoder<'_>, delay: &Histogram) -> fmt::Result {
+    let totals = delay.buckets().map(|(up_to, total)| (up_to.as_secs_f64(), total));
+    // The encoder adds the counts up, and writes the last bound as `+Inf`.
+    let buckets: Vec<(f64, u64)> = totals
+        .chain([(f64::MAX, delay.count())])
+        .scan(0, |below, (up_to, total)| Some((up_to, total - std::mem::replace(below, total))))
+        .collect();
+    encoder.encode_histogram::<NoLabelSet>(delay.sum().as_secs_f64(), delay.count(), &buckets, None)
 }
 
 fn encode_histogram(mut encoder: MetricEncoder<'_>, counted: &Counted) -> fmt::Result {
