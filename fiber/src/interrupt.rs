@@ -6,6 +6,7 @@
 
 use crate::context::with_current;
 use crate::fiber::{Current, Inner, Wake};
+use crate::grace::Grace;
 use crate::state::Causes;
 use core::panic::Location;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -42,12 +43,19 @@ pub(crate) struct Limits {
     pub(crate) sent_to: u32,
     /// It has sent something, was interrupted, and has then entered a shield.
     pub(crate) is_cleanup: bool,
+    pub(crate) grace: Grace,
 }
 
 impl Default for Limits {
     #[inline]
     fn default() -> Self {
-        Self { deadline: None, causes: Causes::ALL, sent_to: 0, is_cleanup: false }
+        Self {
+            deadline: None,
+            causes: Causes::ALL,
+            sent_to: 0,
+            is_cleanup: false,
+            grace: Grace::default(),
+        }
     }
 }
 
@@ -170,6 +178,7 @@ pub fn shield<T>(f: impl FnOnce() -> T) -> T {
         causes: Causes::NONE,
         sent_to: 0,
         is_cleanup: outer.is_cleanup || (outer.sent_to != 0 && check_interrupt().is_err()),
+        grace: Grace::default(),
     };
     with_limits(shielded, f)
 }

@@ -65,6 +65,7 @@ mod fiber;
 #[doc(hidden)]
 pub mod foreign;
 mod future;
+mod grace;
 mod group;
 mod handle;
 pub mod heap;

@@ -6,6 +6,7 @@
 
 use crate::context::with_current;
 use crate::fiber::{Current, Fiber};
+use crate::grace::Grace;
 use crate::interrupt::{Interrupt, Limits, with_deadline_if_any};
 use crate::lock::Lock;
 use crate::state::Causes;
@@ -99,7 +100,12 @@ impl Binding {
         fiber.state.unmark_region();
         let bound = token.map(|token| Box::new(Bound { _link: token.link_fiber(fiber), token }));
         fiber.regions.innermost.set(bound);
-        fiber.limits.set(Limits { causes, sent_to: 0, ..fiber.limits.get() });
+        fiber.limits.set(Limits {
+            causes,
+            sent_to: 0,
+            grace: Grace::default(),
+            ..fiber.limits.get()
+        });
     }
 }
 

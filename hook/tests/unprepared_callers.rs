@@ -210,3 +210,19 @@ fn connection_survives_when_no_request_is_out_of_step() {
         assert_eq!(request(&server, &server, 2).unwrap(), 1);
     });
 }
+
+#[test]
+fn pool_that_checks_its_connections_finds_a_good_one() {
+    interrupted(|| {
+        let check = || {
+            let (client, mut server) = tcp_pair();
+            squall_fiber::spawn(move || {
+                squall_fiber::sleep(10 * SHORT);
+                server.read_exact(&mut [0]).and_then(|()| server.write_all(&[1]))
+            });
+            request(&client, &client, 1)
+        };
+        let errors: Vec<_> = (0..200).map_while(|_| check().err()).collect();
+        assert!((2..200).contains(&errors.len()) && errors.iter().all(is_interrupt));
+    });
+}

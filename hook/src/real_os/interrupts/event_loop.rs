@@ -5,7 +5,7 @@
 //! ready, and the call that follows fails with the interruption instead of EAGAIN. A loop that uses
 //! none of them, because it waits for a timer or a pipe, continues to its end.
 
-use super::{address_bytes, exchange, is_network_socket, may_be_interrupt};
+use super::{address_bytes, exchange, is_network_socket, may_be_interrupt, within_grace};
 use crate::errno::Result;
 use crate::kernel;
 use crate::real_os::{kind, poll};
@@ -27,12 +27,15 @@ pub(in crate::real_os) fn wait_events(
     let end = timeout.filter(|it| !it.is_zero()).and_then(|it| Instant::now().checked_add(it));
     match poll::wait_events(epoll, events, timeout) {
         Err(errno) if may_be_interrupt(errno, false) && current.interruption().is_some() => {
-            shield(|| match announce(epoll, events) {
-                0 => {
-                    let left = end.map(|end| end.saturating_duration_since(Instant::now()));
-                    poll::wait_events(epoll, events, left)
-                }
-                count => Ok(count),
+            let wait = |events: &mut _| {
+                let left = end.map(|end| end.saturating_duration_since(Instant::now()));
+                poll::wait_events(epoll, events, left)
+            };
+            within_grace(current, || wait(events)).unwrap_or_else(|| {
+                shield(|| match announce(epoll, events) {
+                    0 => wait(events),
+                    count => Ok(count),
+                })
             })
         }
         result => result,

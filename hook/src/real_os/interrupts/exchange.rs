@@ -109,16 +109,17 @@ pub(super) fn announce(fd: RawFd) -> bool {
     Entry::of(fd).is_some_and(is_new)
 }
 
-/// Records that a call was interrupted, if it was part of a client's request.
-pub(super) fn abandon(current: Current<'_>, fd: RawFd, flag: u32) {
-    let is_client = || {
-        Entry::of(fd).is_some_and(|entry| !entry.has(Entry::IS_ACCEPTED))
-            && kind::option(fd, libc::SO_TYPE) == Ok(libc::SOCK_STREAM)
-            && address_bytes(fd, libc::SYS_getpeername) > Some(size_of::<libc::sa_family_t>())
-    };
-    if numbers(fd).any(|fd| current.may_have_sent(fd)) && is_client() {
-        change(fd, 0, flag);
-    }
+/// Whether the fiber has sent to this connection as a client, under its deadline or token.
+pub(super) fn is_request(current: Current<'_>, fd: RawFd) -> bool {
+    numbers(fd).any(|fd| current.may_have_sent(fd))
+        && Entry::of(fd).is_some_and(|entry| !entry.has(Entry::IS_ACCEPTED))
+        && kind::option(fd, libc::SO_TYPE) == Ok(libc::SOCK_STREAM)
+        && address_bytes(fd, libc::SYS_getpeername) > Some(size_of::<libc::sa_family_t>())
+}
+
+/// Records that a call of a request was interrupted.
+pub(super) fn abandon(fd: RawFd, flag: u32) {
+    change(fd, 0, flag);
 }
 
 /// Returns whether the descriptor was announced.

@@ -9,6 +9,7 @@
 //! | event loops | They abort if `epoll_wait` or their waker fails. | `event_loop.rs` |
 //! | std's `Command` | It unwraps its reads. | `command.rs` |
 //! | clients with a pool | The next request would get the late reply. | `exchange.rs` |
+//! | pools | They close each connection that fails its check. | `squall_fiber`'s `grace.rs` |
 //!
 //! fiberize interrupts a wait only to move the fiber, and then repeats the call. So nothing here
 //! applies to it.
@@ -54,7 +55,13 @@ fn receive_failed<T>(
     if !is_network_socket(fd) && command::is_caller() {
         return shield(call);
     }
-    exchange::abandon(current, fd, Entry::REPLY_IS_DUE);
+    if exchange::is_request(current, fd) {
+        if let Some(result) = within_grace(current, call) {
+            return result;
+        }
+        exchange::abandon(fd, Entry::REPLY_IS_DUE);
+        current.note_interrupted_request();
+    }
     Err(Errno::of_interrupt(interrupt))
 }
 
@@ -81,7 +88,9 @@ pub(super) fn send(
 #[cold]
 fn send_failed(current: Current<'_>, fd: RawFd, errno: Errno) -> Errno {
     let Some(interrupt) = current.interruption() else { return errno };
-    exchange::abandon(current, fd, Entry::REQUEST_IS_CUT);
+    if exchange::is_request(current, fd) {
+        exchange::abandon(fd, Entry::REQUEST_IS_CUT);
+    }
     Errno::of_interrupt(interrupt)
 }
 
@@ -91,8 +100,17 @@ pub(super) fn poll(current: Current<'_>, mut call: impl FnMut() -> Result<usize>
     current.spend_budget();
     match call() {
         Err(errno) if may_be_interrupt(errno, false) && command::is_caller() => shield(call),
+        Err(errno) if may_be_interrupt(errno, false) => {
+            within_grace(current, call).unwrap_or(Err(errno))
+        }
         result => result,
     }
+}
+
+/// Repeats an interrupted call. Returns `None` if the fiber has no grace, or the call outlasts it.
+#[cold]
+fn within_grace<T>(current: Current<'_>, call: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
+    current.with_grace(call).filter(|result| !matches!(result, Err(Errno::TIMEDOUT)))
 }
 
 /// `is_announced`: an interrupted event loop has reported the descriptor as ready.
