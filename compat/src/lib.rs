@@ -2,5 +2,6 @@
 //!
 //! The crates under test are unmodified, and no test may adapt them to fibers.
 
+pub mod interruptions;
 pub mod many_fibers;
 pub mod server;

@@ -52,6 +52,8 @@ pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'sta
     let act = Arc::new(act);
     let barrier = Arc::new(Barrier::new(fibers));
     let started = Instant::now();
+    // A spare thread would hide a crate that blocks its own.
+    squall::set_spare_threads(0);
     let manager = IoManager::new(WORKERS, false).expect("a manager");
     let over = Arc::new(AtomicBool::new(false));
     let heartbeats: Vec<_> =
