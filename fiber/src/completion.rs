@@ -6,6 +6,7 @@ use crate::future::wake_task;
 use crate::lock::Lock;
 use crate::sync::{Awaiting, Reason, Signal, WaitLimit};
 use crate::{heap, sys};
+use core::mem::ManuallyDrop;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::task;
 use std::time::Duration;
@@ -28,7 +29,19 @@ const DETACHED: u32 = 4;
 /// is clear: a later waiter sees `DONE`.
 pub(crate) struct Completion {
     state: AtomicU32,
-    waiters: Lock<Waiters>,
+    /// Dropped only if it owns something: the usual drop is then three comparisons.
+    waiters: ManuallyDrop<Lock<Waiters>>,
+}
+
+impl Drop for Completion {
+    #[inline(always)]
+    fn drop(&mut self) {
+        let Waiters { first, others, signal } = self.waiters.get_mut();
+        if first.is_some() || others.capacity() != 0 || signal.is_some() {
+            // SAFETY: this is the last use.
+            unsafe { ManuallyDrop::drop(&mut self.waiters) };
+        }
+    }
 }
 
 /// The usual one waiter takes no allocation.
@@ -54,10 +67,15 @@ impl Waiters {
 }
 
 impl Completion {
+    #[inline(always)]
     pub(crate) const fn new() -> Self {
         Self {
             state: AtomicU32::new(0),
-            waiters: Lock::new(Waiters { first: None, others: heap::vec(), signal: None }),
+            waiters: ManuallyDrop::new(Lock::new(Waiters {
+                first: None,
+                others: heap::vec(),
+                signal: None,
+            })),
         }
     }
 

@@ -113,16 +113,16 @@ pub(crate) fn run(fiber: &Inner) -> Afterwards {
     // SAFETY: this thread has exclusive access after each `await_turn`. It touches no thread-local
     // under the fiber's thread pointer.
     unsafe {
-        let memory = &*fiber.memory.get();
-        let (tls, coroutine) =
-            memory.tls.as_ref().zip(memory.coroutine).expect("it has started with private TLS");
+        // The fiber may exchange its block during a turn (`tls/pooled.rs`).
+        let tls = || (*fiber.memory.get()).tls.as_ref().expect("it has private TLS");
+        let coroutine = (*fiber.memory.get()).coroutine.expect("it has started");
         fiber.carrier.set(libc::pthread_self());
-        MallocCache::of_this_thread().inspect(|cache| cache.lend_to(tls));
+        MallocCache::of_this_thread().inspect(|cache| cache.lend_to(tls()));
         loop {
             fiber.trace.resumed();
             fiber.thread_state.install(&carrier);
             fiber.install_signal_stack();
-            arch::set_thread_pointer(tls.thread_pointer());
+            arch::set_thread_pointer(tls().thread_pointer());
             coroutine.resume();
             arch::set_thread_pointer(own_pointer);
             fiber.thread_state.remove(&carrier);

@@ -275,7 +275,7 @@ pub fn dump() -> Dump {
         let schedulers = metrics::schedulers();
         let mut fibers: Vec<FiberInfo> = Vec::new();
         for shared in &schedulers {
-            fibers.extend(list_with(shared, |fiber| FiberInfo::with_backtrace(fiber)));
+            fibers.extend(list_with(shared, FiberInfo::with_backtrace));
         }
         fibers.sort_by_key(|fiber| fiber.id);
         Dump { fibers, workers: schedulers.iter().map(|shared| shared.workers.len()).sum() }

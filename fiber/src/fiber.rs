@@ -38,7 +38,7 @@ use core::cell::{Cell, OnceCell, UnsafeCell};
 use core::ffi::{c_int, c_void};
 use core::fmt;
 use core::marker::PhantomData;
-use core::mem::{ManuallyDrop, offset_of};
+use core::mem::{ManuallyDrop, MaybeUninit, offset_of};
 use core::panic::AssertUnwindSafe;
 use core::ptr::NonNull;
 use core::sync::atomic::{
@@ -195,7 +195,7 @@ pub(crate) struct Inner {
     pub(crate) thread_id: AtomicI32,
     /// See [`crate::worker::Worker::bind_thread`]. Used with exclusive access.
     pub(crate) binds_thread: Cell<bool>,
-    /// `ready_since` is set. Used with exclusive access.
+    /// `ready_since_ns` is set. Used with exclusive access.
     pub(crate) is_sampled: Cell<bool>,
     // Used by a switch.
     pub(crate) trace: UnwindInfo,
@@ -210,8 +210,8 @@ pub(crate) struct Inner {
     // Cold fields.
     /// Its dedicated or borrowed thread, while it runs there.
     pub(crate) carrier: Cell<libc::pthread_t>,
-    /// See `metrics/delay.rs`.
-    pub(crate) ready_since: Cell<Option<Instant>>,
+    /// By [`Shared::age_ns`]; see `metrics/delay.rs`.
+    pub(crate) ready_since_ns: Cell<u64>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -221,12 +221,16 @@ pub(crate) struct Inner {
     /// The guard page of its stack, for the overflow report; 0..0 before the start.
     pub(crate) guard_start: AtomicUsize,
     pub(crate) guard_end: AtomicUsize,
+    /// The highest [`Limits::epoch`] so far. Belongs to the fiber itself.
+    pub(crate) epochs: Cell<u32>,
+    /// It has entered a shield while it was interrupted. Belongs to the fiber itself.
+    pub(crate) is_cleaning_up: Cell<bool>,
+    has_std_thread: AtomicBool,
     unpark_token: AtomicBool,
     /// The generation of the wait inside `park`, 0 when there is none.
     park_generation: AtomicU64,
     /// What `unpark` unparks too, while a fiber of [`crate::thread`] runs its code.
     std_thread: ManuallyDrop<Lock<Option<Thread>>>,
-    has_std_thread: AtomicBool,
     /// The fiber takes it when it starts.
     ambient: ManuallyDrop<Cell<Option<Arc<dyn Ambient>>>>,
     pub(crate) locals: OnceCell<heap::Box<Locals>>,
@@ -244,9 +248,7 @@ unsafe impl Send for Inner {}
 // SAFETY: as above.
 unsafe impl Sync for Inner {}
 
-pub(crate) struct NewFiber<'a> {
-    /// The caller, if that is a fiber.
-    pub(crate) parent: Option<&'a Inner>,
+pub(crate) struct NewFiber {
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -254,30 +256,31 @@ pub(crate) struct NewFiber<'a> {
     pub(crate) pinned: bool,
     pub(crate) home: usize,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
-    pub(crate) ambient: Option<Arc<dyn Ambient>>,
     pub(crate) slot: Slot,
     pub(crate) task: Task,
 }
 
-impl Inner {
-    /// Creates a fiber with two references: the registry's and the spawner's.
-    #[inline(always)]
-    pub(crate) fn new(scheduler: &Shared, new: NewFiber<'_>) -> Self {
-        Self {
-            id: new.id,
-            name: new.name,
-            stack_bytes: new.stack_bytes,
-            tls: new.tls,
-            pinned: Cell::new(new.pinned),
+/// What all new fibers have in common. It owns nothing, so its bytes may be copied. One copy is
+/// faster than the compiler's code for these fields, which passes their padding through the stack.
+pub(crate) struct BlankFiber(Box<Inner>);
+
+impl BlankFiber {
+    pub(crate) fn new() -> Self {
+        Self(Box::new(Inner {
+            id: 0,
+            name: None,
+            stack_bytes: 0,
+            tls: Tls::default(),
+            pinned: Cell::new(false),
             is_promoted: Cell::new(false),
             references: AtomicU32::new(2),
-            scheduler: NonNull::from(scheduler),
-            extension: new.extension,
-            slot: new.slot,
+            scheduler: NonNull::dangling(),
+            extension: None,
+            slot: Slot::dangling(),
             state: State::new(),
-            home: AtomicUsize::new(new.home),
+            home: AtomicUsize::new(0),
             memory: UnsafeCell::default(),
-            task: new.task,
+            task: Task::new(|| ()),
             switch: SwitchData::default(),
             timer: UnsafeCell::new(None),
             completion: Completion::new(),
@@ -287,8 +290,8 @@ impl Inner {
             thread_id: AtomicI32::new(0),
             binds_thread: Cell::new(false),
             is_sampled: Cell::new(false),
-            ready_since: Cell::new(None),
-            thread_state: ThreadState::inherit(new.parent.map(|parent| &parent.thread_state)),
+            ready_since_ns: Cell::new(0),
+            thread_state: ThreadState::new(),
             carrier: Cell::new(0),
             trace: UnwindInfo::default(),
             hooks: HookCounts::default(),
@@ -296,14 +299,46 @@ impl Inner {
             park_generation: AtomicU64::new(0),
             std_thread: ManuallyDrop::new(Lock::new(None)),
             has_std_thread: AtomicBool::new(false),
-            ambient: ManuallyDrop::new(Cell::new(new.ambient)),
+            ambient: ManuallyDrop::new(Cell::new(None)),
             wait_kind: AtomicU8::new(WaitKind::None as u8),
             wait_detail: AtomicU64::new(0),
             limits: Cell::default(),
             locals: OnceCell::new(),
             regions: Regions::new(),
+            epochs: Cell::new(0),
+            is_cleaning_up: Cell::new(false),
             retries: Retries::default(),
             polling_since_run: AtomicU64::new(0),
+        }))
+    }
+}
+
+impl Inner {
+    /// Creates a fiber with two references: the registry's and the spawner's.
+    #[inline(always)]
+    pub(crate) fn write(place: &mut MaybeUninit<Self>, scheduler: &Shared, new: NewFiber) {
+        // SAFETY: see `BlankFiber`, which nothing changes.
+        let fiber = unsafe {
+            place.as_mut_ptr().copy_from_nonoverlapping(&*scheduler.blank_fiber.0, 1);
+            place.assume_init_mut()
+        };
+        (fiber.id, fiber.stack_bytes, fiber.tls) = (new.id, new.stack_bytes, new.tls);
+        (fiber.pinned, fiber.home) = (Cell::new(new.pinned), AtomicUsize::new(new.home));
+        (fiber.scheduler, fiber.extension) = (NonNull::from(scheduler), new.extension);
+        (fiber.slot, fiber.task) = (new.slot, new.task);
+        core::mem::forget(core::mem::replace(&mut fiber.name, new.name));
+        fiber.thread_state.inherit_float_state();
+    }
+
+    /// Passes on what few fibers have, before the new one is queued. `parent` is the caller.
+    #[inline(always)]
+    pub(crate) fn inherit(&self, parent: Option<&Self>, ambient: Option<Arc<dyn Ambient>>) {
+        if let Some(parent) = parent.filter(|parent| parent.thread_state.signal_mask.is_own()) {
+            self.thread_state.signal_mask.inherit(&parent.thread_state.signal_mask);
+            self.thread_state.exchange_at_next_switch();
+        }
+        if ambient.is_some() {
+            self.ambient.set(ambient);
         }
     }
 
@@ -495,11 +530,8 @@ impl Inner {
         }
         // The task catches its function's panics. Only the drop of an unwanted result can unwind.
         // SAFETY: this is the fiber, and it starts once.
-        let run = || {
-            or_abort("a fiber's result panicked while it was dropped", || unsafe {
-                Task::run(self)
-            })
-        };
+        let task = || unsafe { Task::run(self) };
+        let run = || or_abort("a fiber's result panicked while it was dropped", task);
         match self.ambient.take() {
             None => run(),
             Some(ambient) => surround(ambient, &mut { run }),

@@ -5,7 +5,7 @@
 //! decisions. The interface is not stable.
 
 use crate::coroutine::Coroutine;
-use crate::fiber::{Current, Fiber, FiberMemory, Inner, NewFiber, Runnable, Suspend, Tls};
+use crate::fiber::{Current, Fiber, FiberMemory, NewFiber, Runnable, Suspend, Tls};
 use crate::lock::{Lock, NoHandlers};
 use crate::name::Name;
 use crate::reference::FiberRef;
@@ -113,8 +113,6 @@ pub fn spawn(
     let (stack, block) = memory.stack.as_ref().zip(memory.tls.as_ref())?;
     let slot = shared.registry.enter_from_outside().ok()?;
     let new = NewFiber {
-        parent: None,
-        ambient: None,
         id: take_ids(1).start,
         name: Some(Name::blank(NAME_BYTES)),
         stack_bytes,
@@ -125,7 +123,7 @@ pub fn spawn(
         slot,
         task: Task::new(body),
     };
-    let fiber = FiberRef::new_pair(None, || Inner::new(shared, new));
+    let fiber = FiberRef::new_pair(None, shared, new);
     fiber.detach();
     let distance = block.thread_pointer().wrapping_sub(arch::thread_pointer());
     // SAFETY: access to a new fiber is exclusive, and the slot and the memory are its own.

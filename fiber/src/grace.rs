@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 const MS_PER_REQUEST: u16 = 10;
 
-/// Part of a fiber's [`Limits`], so it ends with the deadline or region.
+/// Part of a fiber's [`Limits`], so it ends with the deadline or region. Packed into their padding.
 #[derive(Debug, Clone, Copy, Default)]
+#[repr(Rust, packed)]
 pub(crate) struct Grace {
     /// Wraps, so a single grace lasts at most 1.28 s.
     requests: u8,

@@ -10,7 +10,6 @@ use crate::grace::Grace;
 use crate::state::Causes;
 use core::panic::Location;
 use core::sync::atomic::{AtomicBool, Ordering};
-use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 /// Why a fiber's waits end early.
@@ -38,24 +37,23 @@ pub(crate) struct Limits {
     pub(crate) deadline: Option<Instant>,
     /// The cancellations that apply. A shield removes all, and a region inside it adds its own.
     pub(crate) causes: Causes,
-    /// The descriptors, modulo 32, that it has sent to since the innermost deadline or region
-    /// began.
-    pub(crate) sent_to: u32,
-    /// It has sent something, was interrupted, and has then entered a shield.
-    pub(crate) is_cleanup: bool,
+    /// Numbers the innermost deadline, region or shield. One that begins later has a higher number.
+    pub(crate) epoch: u32,
     pub(crate) grace: Grace,
 }
 
 impl Default for Limits {
     #[inline]
     fn default() -> Self {
-        Self {
-            deadline: None,
-            causes: Causes::ALL,
-            sent_to: 0,
-            is_cleanup: false,
-            grace: Grace::default(),
-        }
+        Self { deadline: None, causes: Causes::ALL, epoch: 0, grace: Grace::default() }
+    }
+}
+
+impl Inner {
+    /// Called by the fiber itself. After 2³² of them, one stamp may be misread.
+    pub(crate) fn next_epoch(&self) -> u32 {
+        self.epochs.set(self.epochs.get().wrapping_add(1));
+        self.epochs.get()
     }
 }
 
@@ -63,11 +61,13 @@ impl Default for Limits {
 struct Restore<'a> {
     inner: &'a Inner,
     limits: Limits,
+    was_cleaning_up: bool,
 }
 
 impl Drop for Restore<'_> {
     fn drop(&mut self) {
         self.inner.limits.set(self.limits);
+        self.inner.is_cleaning_up.set(self.was_cleaning_up);
     }
 }
 
@@ -112,10 +112,7 @@ pub fn with_deadline_at<T>(deadline: Instant, f: impl FnOnce() -> T) -> T {
 }
 
 pub(crate) fn with_deadline_if_any<T>(deadline: Option<Instant>, f: impl FnOnce() -> T) -> T {
-    with_limits(
-        |outer| Limits { deadline: earliest(outer.deadline, deadline), sent_to: 0, ..outer },
-        f,
-    )
+    with_limits(|_, outer| Limits { deadline: earliest(outer.deadline, deadline), ..outer }, f)
 }
 
 /// `None` is a deadline that never comes.
@@ -173,21 +170,19 @@ pub fn check_interrupt() -> Result<(), Interrupt> {
 /// # Blocking
 /// As `f` does.
 pub fn shield<T>(f: impl FnOnce() -> T) -> T {
-    let shielded = |outer: Limits| Limits {
-        deadline: None,
-        causes: Causes::NONE,
-        sent_to: 0,
-        is_cleanup: outer.is_cleanup || (outer.sent_to != 0 && check_interrupt().is_err()),
-        grace: Grace::default(),
+    let shielded = |inner: &Inner, _| {
+        inner.is_cleaning_up.set(inner.is_cleaning_up.get() || check_interrupt().is_err());
+        Limits { causes: Causes::NONE, ..Limits::default() }
     };
     with_limits(shielded, f)
 }
 
-fn with_limits<T>(change: impl FnOnce(Limits) -> Limits, f: impl FnOnce() -> T) -> T {
+fn with_limits<T>(change: impl FnOnce(&Inner, Limits) -> Limits, f: impl FnOnce() -> T) -> T {
     with_current(|current| {
-        let _restore = current.map(Current::inner).map(|inner| Restore {
-            inner,
-            limits: inner.limits.replace(change(inner.limits.get())),
+        let _restore = current.map(Current::inner).map(|inner| {
+            let (limits, was_cleaning_up) = (inner.limits.get(), inner.is_cleaning_up.get());
+            inner.limits.set(Limits { epoch: inner.next_epoch(), ..change(inner, limits) });
+            Restore { inner, limits, was_cleaning_up }
         });
         f()
     })
@@ -204,24 +199,27 @@ pub fn is_cancelled() -> bool {
 }
 
 impl Current<'_> {
-    /// Records a write to a descriptor, for [`Current::may_have_sent`].
+    /// Identifies the fiber, and its innermost deadline, region or shield.
     #[doc(hidden)]
     #[inline(always)]
-    pub fn note_sent(self, fd: RawFd) {
-        // SAFETY: the limits belong to the fiber itself, and the reference ends here.
-        unsafe { (*self.inner().limits.as_ptr()).sent_to |= 1u32.wrapping_shl(fd as u32) };
+    pub fn stamp(self) -> u64 {
+        (self.inner().id << 32) | u64::from(self.inner().limits.get().epoch)
     }
 
-    /// False if the fiber has not written to the descriptor under its innermost deadline or token.
+    /// Whether the fiber has taken the stamp since that deadline, region or shield began.
     #[doc(hidden)]
-    pub fn may_have_sent(self, fd: RawFd) -> bool {
-        (self.inner().limits.get().sent_to & 1u32.wrapping_shl(fd as u32)) != 0
+    pub fn is_recent(self, stamp: u64) -> bool {
+        self.has_taken(stamp) && stamp >= self.stamp()
     }
 
-    /// Whether the fiber runs in a shield, after its own request was interrupted.
+    /// Whether the fiber has taken the stamp, was interrupted, and has then entered a shield.
     #[doc(hidden)]
-    pub fn is_cleaning_up(self) -> bool {
-        self.inner().limits.get().is_cleanup
+    pub fn is_cleaning_up_after(self, stamp: u64) -> bool {
+        self.has_taken(stamp) && self.inner().is_cleaning_up.get()
+    }
+
+    fn has_taken(self, stamp: u64) -> bool {
+        (stamp >> 32) == (self.stamp() >> 32)
     }
 
     /// Returns what would end an interruptible wait now. For calls that cannot stop once started.

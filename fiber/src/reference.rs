@@ -3,8 +3,9 @@
 //! It saves atomic operations and a malloc over `Arc`: a fiber starts with two references, the last
 //! drop needs no read-modify-write, and the memory comes from the current worker's cache.
 
-use crate::fiber::Inner;
+use crate::fiber::{Inner, NewFiber};
 use crate::lock::Lock;
+use crate::scheduler::Shared;
 use crate::{arena, context, heap};
 use core::alloc::Layout;
 use core::mem::ManuallyDrop;
@@ -48,10 +49,10 @@ unsafe impl Sync for FiberRef {}
 impl FiberRef {
     /// Creates a fiber with two references. The caller takes the second by [`FiberRef::from_raw`].
     #[inline(always)]
-    pub(crate) fn new_pair(memory: Option<FreeFiber>, fiber: impl FnOnce() -> Inner) -> Self {
+    pub(crate) fn new_pair(memory: Option<FreeFiber>, scheduler: &Shared, new: NewFiber) -> Self {
         let memory = ManuallyDrop::new(memory.unwrap_or_else(FreeFiber::take)).0;
         // SAFETY: the memory is owned and has the layout of `Inner`.
-        unsafe { memory.write(fiber()) };
+        Inner::write(unsafe { memory.cast().as_mut() }, scheduler, new);
         Self(memory)
     }
 

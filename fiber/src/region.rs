@@ -6,7 +6,6 @@
 
 use crate::context::with_current;
 use crate::fiber::{Current, Fiber};
-use crate::grace::Grace;
 use crate::interrupt::{Interrupt, Limits, with_deadline_if_any};
 use crate::lock::Lock;
 use crate::state::Causes;
@@ -82,38 +81,35 @@ impl Current<'_> {
 struct Binding {
     fiber: Fiber,
     outer: Option<CancellationToken>,
-    outer_causes: Causes,
+    outer_limits: Limits,
     _not_send: PhantomData<*const ()>,
 }
 
 impl Binding {
     fn new(fiber: Fiber, token: &CancellationToken) -> Self {
-        let (outer, outer_causes) = (fiber.0.regions.token(), fiber.0.limits.get().causes);
-        let binding = Self { fiber, outer, outer_causes, _not_send: PhantomData };
-        binding.bind(Some(token.clone()), outer_causes.with(Causes::REGION));
+        let (outer, outer_limits) = (fiber.0.regions.token(), fiber.0.limits.get());
+        let (causes, epoch) = (outer_limits.causes.with(Causes::REGION), fiber.0.next_epoch());
+        let binding = Self { fiber, outer, outer_limits, _not_send: PhantomData };
+        binding.bind(Some(token.clone()), Limits { causes, epoch, ..outer_limits });
         binding
     }
 
-    fn bind(&self, token: Option<CancellationToken>, causes: Causes) {
+    /// Keeps the deadline: a region need not end inside the closure in which it began.
+    fn bind(&self, token: Option<CancellationToken>, limits: Limits) {
         let fiber = &self.fiber.0;
         drop(fiber.regions.innermost.take());
         fiber.state.unmark_region();
         let bound = token.map(|token| Box::new(Bound { _link: token.link_fiber(fiber), token }));
         fiber.regions.innermost.set(bound);
-        fiber.limits.set(Limits {
-            causes,
-            sent_to: 0,
-            grace: Grace::default(),
-            ..fiber.limits.get()
-        });
+        fiber.limits.set(Limits { deadline: fiber.limits.get().deadline, ..limits });
     }
 }
 
 impl Drop for Binding {
     fn drop(&mut self) {
         let outer = self.outer.take();
-        self.bind(outer, self.outer_causes);
-        if !self.fiber.0.state.is_cancelled(self.outer_causes) {
+        self.bind(outer, self.outer_limits);
+        if !self.fiber.0.state.is_cancelled(self.outer_limits.causes) {
             self.fiber.0.retries.forget();
         }
     }

@@ -5,7 +5,7 @@ use crate::completion::Completion;
 use crate::dedicated::{self, DedicatedThread};
 use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
-use crate::fiber::{Inner, NewFiber, Runnable, Tls, WaitKind};
+use crate::fiber::{BlankFiber, Inner, NewFiber, Runnable, Tls, WaitKind};
 use crate::handle::{Builder, JoinHandle};
 use crate::heap::{self, Queue};
 use crate::lock::Lock;
@@ -13,6 +13,7 @@ use crate::metrics::{self, Sampler, SchedulerMetrics};
 use crate::reference::FiberRef;
 use crate::registry::Registry;
 use crate::task::Task;
+use crate::timer::TimerId;
 use crate::worker::{Origin, Sleepers, Spares, Worker};
 use crate::{context, overflow, rest, tls, watchdog};
 use core::any::Any;
@@ -22,6 +23,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::io;
 use std::sync::{Arc, Once};
 use std::thread;
+use std::time::Instant;
 
 /// How a scheduler is built.
 pub struct SchedulerConfig {
@@ -72,6 +74,8 @@ pub(crate) struct Shared {
     pub(crate) sleepers: Sleepers,
     pub(crate) registry: Registry,
     pub(crate) spares: Spares,
+    pub(crate) blank_fiber: BlankFiber,
+    created: Instant,
     stopping: AtomicBool,
     stopped: Completion,
     /// Prefix of the threads' names.
@@ -120,9 +124,15 @@ impl Shared {
     /// The caller has exclusive access to the fiber.
     #[inline(always)]
     pub(crate) unsafe fn cancel_timer(&self, fiber: &Inner) {
+        // Not inlined: a wake-up without a timer would save its registers.
+        #[inline(never)]
+        fn cancel(shared: &Shared, timer: &mut Option<(usize, TimerId)>) {
+            timer.take().map(|(worker, id)| shared.workers[worker].timers.lock().cancel(id));
+        }
         // SAFETY: by the contract.
-        if let Some((worker, id)) = unsafe { (*fiber.timer.get()).take() } {
-            self.workers[worker].timers.lock().cancel(id);
+        let timer = unsafe { &mut *fiber.timer.get() };
+        if timer.is_some() {
+            cancel(self, timer);
         }
     }
 
@@ -192,6 +202,11 @@ impl Shared {
         self.workers[0].driver_picks
     }
 
+    /// A clock whose readings take half the memory of an `Instant`.
+    pub(crate) fn age_ns(&self) -> u64 {
+        self.created.elapsed().as_nanos() as u64
+    }
+
     pub(crate) fn thread_name(&self, role: impl core::fmt::Display) -> String {
         format!("{}-{role}", self.name)
     }
@@ -235,7 +250,7 @@ impl Shared {
     ///
     /// # Safety
     /// Called on the worker's thread. The fiber never runs again.
-    #[inline]
+    #[inline(always)]
     pub(crate) unsafe fn retire(&self, worker: usize, fiber: Runnable) {
         // SAFETY: it has been in the registry since its spawn.
         let fiber = unsafe { self.registry.retire(worker, fiber.as_ptr()) };
@@ -313,24 +328,11 @@ impl Shared {
         while here.is_none() && rest::end().is_err() {
             thread::yield_now();
         }
-        let fiber = FiberRef::new_pair(memory, || {
-            Inner::new(
-                self,
-                NewFiber {
-                    parent,
-                    ambient,
-                    id,
-                    name: builder.name,
-                    stack_bytes: builder.stack_bytes,
-                    tls,
-                    pinned: wanted.is_some(),
-                    home,
-                    extension: builder.extension.or_else(inherited).or(self.extension),
-                    slot,
-                    task,
-                },
-            )
-        });
+        let extension = builder.extension.or_else(inherited).or(self.extension);
+        let (name, stack_bytes, pinned) = (builder.name, builder.stack_bytes, wanted.is_some());
+        let new = NewFiber { id, name, stack_bytes, tls, pinned, home, extension, slot, task };
+        let fiber = FiberRef::new_pair(memory, self, new);
+        fiber.inherit(parent, ambient);
         if let Some(thread) = thread {
             fiber.dedicated.is_inherited.set(true);
             thread.assign(fiber.clone());
@@ -478,6 +480,8 @@ impl Scheduler {
             sleepers: Sleepers::new(config.threads),
             registry,
             spares: Spares::new(is_simulated),
+            blank_fiber: BlankFiber::new(),
+            created: Instant::now(),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
             name: config.name,
@@ -529,7 +533,8 @@ impl Scheduler {
     }
 
     /// Waits for all fibers and [`WorkGuard`]s, then ends the workers. With `use_caller` the
-    /// calling thread works meanwhile. Later calls wait for the first.
+    /// calling thread works meanwhile, until a fiber stalls it and a spare thread takes over. Later
+    /// calls wait for the first.
     ///
     /// # Panics
     /// When called from a fiber of this scheduler, which could never end.

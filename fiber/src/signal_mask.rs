@@ -41,13 +41,12 @@ impl SignalMask {
         unsafe { (*self.0.as_ptr()).is_some() }
     }
 
-    /// Returns the mask for a child of the running fiber, whose mask this is.
+    /// Gives a new fiber the mask of the running one.
     #[cold]
-    pub(crate) fn for_child(&self) -> Self {
-        let own = self.0.take();
-        let child = own.as_ref().map(|own| Own::new(sys::set_signal_mask(None), own.original));
-        self.0.set(own);
-        Self(Cell::new(child))
+    pub(crate) fn inherit(&self, parent: &Self) {
+        let own = parent.0.take();
+        self.0.set(own.as_ref().map(|own| Own::new(sys::set_signal_mask(None), own.original)));
+        parent.0.set(own);
     }
 
     /// Called before the fiber is resumed.

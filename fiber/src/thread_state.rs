@@ -48,20 +48,20 @@ pub(crate) struct ThreadState {
 }
 
 impl ThreadState {
-    /// As a new thread does, the fiber inherits the caller's mode and flags but no signal stack. It
-    /// has the signal mask of `parent`, which is the caller, or else that of its worker.
-    #[inline(always)]
-    pub(crate) fn inherit(parent: Option<&Self>) -> Self {
-        let parent = parent.map(|parent| &parent.signal_mask).filter(|mask| mask.is_own());
-        let state = Self {
-            signal_mask: parent.map_or_else(SignalMask::default, SignalMask::for_child),
+    pub(crate) fn new() -> Self {
+        Self {
+            signal_mask: SignalMask::default(),
             needs_no_exchange: Cell::new(FloatState::NONE),
             float: Cell::new(FloatState::NONE),
             handler: Cell::new(ptr::null()),
             signal_stack: SignalStack::none(),
-        };
-        state.save(FloatState::current());
-        state
+        }
+    }
+
+    /// As a new thread does, the fiber inherits the caller's mode and flags but no signal stack.
+    #[inline(always)]
+    pub(crate) fn inherit_float_state(&self) {
+        self.save(FloatState::current());
     }
 
     #[inline(always)]

@@ -18,7 +18,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 const LONG: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(5);

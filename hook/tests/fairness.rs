@@ -9,7 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 /// Repeats `call` on the only worker until another fiber has got a timer and a socket event.
 fn assert_shares_worker(mut call: impl FnMut() + Send + 'static) {

@@ -182,6 +182,25 @@ fn idle_pools_are_no_cycle() {
     assert_eq!(message, "");
 }
 
+/// The parent's stack has the lock's address, but one of its children holds the lock.
+#[test]
+fn lent_lock_is_no_cycle() {
+    let [message] = first_messages([|| {
+        let parent = spawn(|| {
+            let lock = Mutex::new(());
+            squall_fiber::scope(|scope| {
+                scope.spawn(|| under(lock.lock(), &|| thread::sleep(2 * LONG)));
+                while lock.try_lock().is_ok() {
+                    squall_fiber::yield_now();
+                }
+                scope.spawn(|| drop(lock.lock())).join().unwrap();
+            });
+        });
+        parent.join().unwrap();
+    }]);
+    assert_eq!(message, "");
+}
+
 /// Waits in a fiber until the closure that `start` receives is called.
 fn wait_for(start: impl FnOnce(Box<dyn FnOnce() + Send>)) {
     let (sender, receiver) = mpsc::channel();

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 unsafe extern "C" {
     fn pthread_cond_clockwait(

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 const PAGE_VARIABLE: &str = "SHARED_LOCKS_PAGE";
 const ROUNDS: u64 = 100;

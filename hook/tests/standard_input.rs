@@ -8,7 +8,8 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 const IS_CHILD: &str = "SQUALL_READS_STANDARD_INPUT";
 

@@ -331,7 +331,7 @@ fn signal_mask_and_raised_signals_belong_to_the_fiber() {
             block_and(|| libc::raise(libc::SIGUSR1));
             block_and(|| libc::pthread_kill(libc::pthread_self(), libc::SIGUSR1));
             block_and(|| libc::pthread_sigqueue(libc::pthread_self(), libc::SIGUSR1, zeroed()));
-            // It ends with a pending signal, which nobody gets.
+            // It ends with a pending signal, which no fiber gets.
             change_mask(Some(libc::SIG_BLOCK));
             libc::raise(libc::SIGUSR1);
         }

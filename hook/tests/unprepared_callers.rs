@@ -14,7 +14,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-squall_test_support::without_spare_threads!();
+#[path = "common/without_spare_threads.rs"]
+mod without_spare_threads;
 
 const SHORT: Duration = Duration::from_millis(5);
 
@@ -129,8 +130,12 @@ fn command_gets_its_output_but_a_read_of_the_program_is_interrupted() {
         let spawn = |script: &str, errors: Stdio| {
             let mut command = Command::new("sh");
             command.args(["-c", script]).stdout(Stdio::piped()).stderr(errors);
+            let sleep = || {
+                std::thread::sleep(SHORT);
+                Ok(())
+            };
             // SAFETY: the closure only sleeps. With it std forks, and waits for `exec` in a read.
-            unsafe { command.pre_exec(|| Ok(std::thread::sleep(SHORT))) };
+            unsafe { command.pre_exec(sleep) };
             command.spawn().unwrap()
         };
         for errors in [Stdio::piped(), Stdio::null()] {
@@ -181,6 +186,49 @@ fn next_request_does_not_get_the_reply_to_an_interrupted_one() {
 }
 
 #[test]
+fn probes_shields_and_polls_do_not_let_a_late_reply_through() {
+    fn assert_reset(client: &TcpStream) {
+        assert_eq!(request(client, client, 2).unwrap_err().kind(), ErrorKind::ConnectionReset);
+    }
+    fn probe(mut client: &TcpStream) {
+        client.set_nonblocking(true).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        client.set_nonblocking(false).unwrap();
+    }
+    in_fiber(|| {
+        let (client, mut server) = tcp_pair();
+        abandon_request(&client, &client, io::sink());
+        probe(&client);
+        std::thread::scope(|scope| scope.spawn(|| probe(&client)).join().unwrap());
+        server.write_all(&[1]).and_then(|()| client.peek(&mut [0])).unwrap();
+        assert_reset(&client);
+
+        // Cleanup through a crate that does not know of the late reply.
+        let (client, server) = tcp_pair();
+        with_deadline(SHORT, || {
+            abandon_request(&client, &client, &server);
+            shield(|| client.peek(&mut [0]).map(|_| assert_reset(&client))).unwrap();
+        });
+
+        // Cleanup on a connection that another fiber has returned to a pool.
+        let (client, _server) = tcp_pair();
+        squall_fiber::scope(|it| drop(it.spawn(|| abandon_request(&client, &client, io::sink()))));
+        with_deadline(Duration::ZERO, || shield(|| assert_reset(&client)));
+
+        let (mut client, mut server) = tcp_pair();
+        with_deadline(SHORT, || {
+            shield(|| client.write_all(&[1])).unwrap();
+            let mut entry =
+                libc::pollfd { fd: client.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+            // SAFETY: one live entry.
+            assert_eq!(unsafe { libc::poll(&raw mut entry, 1, -1) }, -1);
+        });
+        server.write_all(&[1]).unwrap();
+        assert_reset(&client);
+    });
+}
+
+#[test]
 fn next_request_does_not_continue_one_that_was_cut() {
     in_fiber(|| {
         let (mut client, _server) = tcp_pair();
@@ -196,11 +244,16 @@ fn connection_survives_when_no_request_is_out_of_step() {
         // The caller collects the late reply.
         let (mut client, mut server) = tcp_pair();
         abandon_request(&client, &client, &server);
-        client.read_exact(&mut [0]).and_then(|()| server.write_all(&[2])).unwrap();
+        shield(|| client.read_exact(&mut [0])).and_then(|()| server.write_all(&[2])).unwrap();
         assert_eq!(request(&client, &client, 2).unwrap(), 2);
 
-        // The deadline covers only a read, as before a heartbeat.
-        with_deadline(SHORT, || client.read(&mut [0])).unwrap_err();
+        // The deadline covers only a read, as before a heartbeat, and writes to other connections.
+        let others = Vec::from_iter((0..64).map(|_| tcp_pair()));
+        let read = with_deadline(SHORT, || {
+            others.iter().try_for_each(|(other, _)| (&*other).write_all(&[0])).unwrap();
+            client.read(&mut [0])
+        });
+        read.unwrap_err();
         server.write_all(&[3]).unwrap();
         assert_eq!(request(&client, &client, 3).unwrap(), 3);
 

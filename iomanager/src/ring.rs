@@ -197,7 +197,7 @@ pub unsafe fn read(
 ///
 /// # Blocking
 /// Suspends the fiber. Ignores interrupts, because the disk reads the caller's memory. On a busy
-/// host a small write may delay the worker's other fibers, for about 12 ms at most.
+/// host a small write may delay the worker's other fibers, until a spare thread takes it.
 pub unsafe fn write(
     current: Current<'_>,
     fd: RawFd,

@@ -7,11 +7,12 @@ use super::COST_FACTOR;
 use super::holders::{self, Awaited, Evidence, Waiter};
 use crate::backtrace::Backtrace;
 use crate::fiber::{Inner, WaitKind};
+use crate::lock::Lock;
 use crate::scheduler::Shared;
 use crate::{dump, heap, metrics, sys, watchdog};
 use core::fmt::Write;
 use core::sync::atomic::Ordering;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,8 @@ pub(crate) struct CycleFinder {
     has_short_waits: bool,
     /// The long waits for a lock or a fiber, that are in no report.
     suspects: HashMap<WaitId, Awaited>,
+    /// The fibers of new reports, from the threads that write those.
+    reported: Arc<Lock<heap::Vec<u64>>>,
 }
 
 /// The waiter with the index `holder` holds what another one waits for.
@@ -51,7 +54,15 @@ fn wait_id(fiber: &Inner) -> Option<WaitId> {
 impl CycleFinder {
     pub(crate) fn new() -> Self {
         let (looks, suspects) = (HashMap::new(), HashMap::new());
-        Self { due: Instant::now() + PERIOD, switches: 0, looks, has_short_waits: false, suspects }
+        let reported = Arc::new(Lock::new(heap::vec()));
+        Self {
+            due: Instant::now() + PERIOD,
+            switches: 0,
+            looks,
+            has_short_waits: false,
+            suspects,
+            reported,
+        }
     }
 
     /// Looks if that is due. Returns the time until the next look, if one is needed even while no
@@ -83,7 +94,8 @@ impl CycleFinder {
         let looks_at = |id: &WaitId| earlier.get(id).copied().unwrap_or(0);
         self.looks = waits.iter().map(|id| (*id, LOOKS_UNTIL_LONG.min(looks_at(id) + 1))).collect();
         self.has_short_waits = self.looks.values().any(|looks| *looks < LOOKS_UNTIL_LONG);
-        self.suspects.retain(|id, _| self.looks.contains_key(id));
+        let reported = core::mem::replace(&mut *self.reported.lock(), heap::vec());
+        self.suspects.retain(|id, _| self.looks.contains_key(id) && !reported.contains(&id.0));
         let is_new = |id: &WaitId| looks_at(id) == LOOKS_UNTIL_LONG - 1;
         if waits.iter().any(is_new) {
             self.examine(schedulers, is_new);
@@ -112,18 +124,25 @@ impl CycleFinder {
             return;
         }
         waiters.sort_by_key(|waiter| waiter.fiber.id);
-        let is_plausible = |waiter: &Waiter, edge: &Edge| {
+        let is_plausible = |(index, edge): &(usize, Edge)| {
+            // A parent that joins has the address of each lock that it has lent to its children.
+            let is_weak = edge.evidence == Evidence::Hint
+                || (edge.evidence == Evidence::Address
+                    && waiters[edge.holder].awaited.lock().is_none());
             let is_used = |lock| others.iter().any(|other| holders::uses_lock(other, lock));
-            edge.evidence != Evidence::Hint || !waiter.awaited.lock().is_some_and(is_used)
+            !is_weak || !waiters[*index].awaited.lock().is_some_and(is_used)
         };
-        for cycle in cycles(&edges(&waiters)) {
-            if cycle.iter().all(|(index, edge)| is_plausible(&waiters[*index], edge))
-                && report(&waiters, &cycle)
-            {
-                let ids: HashSet<u64> = cycle.iter().map(|(it, _)| waiters[*it].fiber.id).collect();
-                self.suspects.retain(|(id, _), _| !ids.contains(id));
-            }
+        let mut cycles = cycles(&edges(&waiters));
+        cycles.retain(|cycle| cycle.iter().all(is_plausible));
+        if cycles.is_empty() {
+            return;
         }
+        let (waiters, reported) = (Arc::new(waiters), Arc::clone(&self.reported));
+        watchdog::aside(move || {
+            for cycle in cycles.iter().filter(|cycle| report(&waiters, cycle)) {
+                reported.lock().extend(cycle.iter().map(|(index, _)| waiters[*index].fiber.id));
+            }
+        });
     }
 }
 

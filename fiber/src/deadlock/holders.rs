@@ -92,7 +92,7 @@ impl Awaited {
                 waiters.binary_search_by_key(&id, |it| it.fiber.id).into_iter().collect()
             }
             Self::Lock(address) => match read::<usize, 1>(address) {
-                Some([Holder::READERS]) => return self.guess(address, &find),
+                Some([Holder::READERS]) => return self.guess(address, find),
                 holder => find(&|waiter| Some([waiter.fiber.as_ptr().addr()]) == holder),
             },
             Self::Pthread(address) => {
@@ -100,7 +100,7 @@ impl Awaited {
                 let is_owner = |id| PTHREAD_OWNERS.iter().any(|index| words[*index] == id);
                 find(&|waiter| waiter.fiber.pseudo_thread_id().is_some_and(is_owner))
             }
-            Self::MaybeStd(address) => return self.guess(address, &find),
+            Self::MaybeStd(address) => return self.guess(address, find),
         };
         (recorded, Evidence::Record)
     }
@@ -108,7 +108,7 @@ impl Awaited {
     fn guess(
         self,
         lock: usize,
-        find: &dyn Fn(&dyn Fn(&Waiter) -> bool) -> Vec<usize>,
+        find: impl Fn(&dyn Fn(&Waiter) -> bool) -> Vec<usize>,
     ) -> (Vec<usize>, Evidence) {
         // Each waiter for the lock has its address, and only one for another lock can be guessed.
         let is_other = |waiter: &Waiter| waiter.awaited.lock() != Some(lock);
@@ -137,7 +137,8 @@ impl Waiter {
 
 /// Whether the fiber uses the lock or its value, as a holder that waits for input does.
 pub(super) fn uses_lock(fiber: &Inner, lock: usize) -> bool {
-    has_on_stack(fiber, lock..=lock + LOCK_BYTES_MAX)
+    Awaited::by(fiber).and_then(Awaited::lock) != Some(lock)
+        && has_on_stack(fiber, lock..=lock + LOCK_BYTES_MAX)
 }
 
 fn has_on_stack(fiber: &Inner, addresses: RangeInclusive<usize>) -> bool {
@@ -148,9 +149,12 @@ fn has_on_stack(fiber: &Inner, addresses: RangeInclusive<usize>) -> bool {
 }
 
 fn is_static(address: usize) -> bool {
-    let mut module = core::mem::MaybeUninit::uninit();
-    // SAFETY: only fills the structure.
-    unsafe { libc::dladdr(address as *const _, module.as_mut_ptr()) != 0 }
+    unsafe extern "C" {
+        /// Of glibc 2.35. Unlike `dladdr` it takes no lock, which a fiber could hold.
+        fn _dl_find_object(address: usize, module: *mut [usize; 16]) -> libc::c_int;
+    }
+    // SAFETY: only fills the structure, which has at most 14 words.
+    unsafe { _dl_find_object(address, &mut [0; 16]) == 0 }
 }
 
 fn read<T: Integer, const N: usize>(address: usize) -> Option<[T; N]> {

@@ -99,6 +99,11 @@ impl<T> Lock<T> {
             sys::futex_wait(&self.state, CONTENDED, None);
         }
     }
+
+    #[inline(always)]
+    pub(crate) fn get_mut(&mut self) -> &mut T {
+        self.value.get_mut()
+    }
 }
 
 /// Holds a [`Lock`] until dropped.

@@ -7,7 +7,7 @@ use crate::fiber::{Inner, Runnable};
 use crate::foreign;
 use crate::worker::Tenure;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A prime, so that the samples do not follow a pattern of the program.
 const PERIOD: u32 = 61;
@@ -36,10 +36,10 @@ impl Sampler {
     fn choose(&self, fiber: &Runnable) {
         self.until_next.store(PERIOD - 1, Ordering::Relaxed);
         // SAFETY: the fiber has not ended.
-        let is_simulated = unsafe { fiber.scheduler() }.is_simulated();
+        let scheduler = unsafe { fiber.scheduler() };
         // Both hook the clock.
-        if !is_simulated && !foreign::is_enabled() {
-            fiber.ready_since.set(Some(Instant::now()));
+        if !scheduler.is_simulated() && !foreign::is_enabled() {
+            fiber.ready_since_ns.set(scheduler.age_ns());
             fiber.is_sampled.set(true);
             fiber.switch.tenure.set(Tenure::NONE);
         }
@@ -57,7 +57,9 @@ impl Delays {
     /// Called with exclusive access, when a sample's turn begins.
     pub(super) fn end_sample(&self, fiber: &Inner) {
         fiber.is_sampled.set(false);
-        fiber.ready_since.take().inspect(|since| self.record(since.elapsed()));
+        // SAFETY: the fiber has not ended.
+        let now_ns = unsafe { fiber.scheduler() }.age_ns();
+        self.record(Duration::from_nanos(now_ns.saturating_sub(fiber.ready_since_ns.get())));
     }
 
     fn record(&self, delay: Duration) {

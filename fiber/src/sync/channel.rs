@@ -131,7 +131,7 @@ impl<T> State<T> {
         let is_free = self.has_slot(capacity) && !self.is_disconnected;
         let sender = self.senders.grant_if(|_| is_free, |slot| value = slot.take())?;
         self.reserved += usize::from(value.is_none());
-        let sent = value.map(|value| self.send(capacity, value).ok().expect("a slot is free"));
+        let sent = value.map(|value| self.send(capacity, value).expect("a slot is free"));
         Some((sender, sent.flatten()))
     }
 }
@@ -285,6 +285,9 @@ impl<T> Channel<T> {
 
     /// Called by a receiver that has got no value. Waits for that of a promise, if any. `Empty`
     /// means that its permit was dropped.
+    ///
+    /// The end of the senders wakes a receiver in the same way. It may then redeem another one's
+    /// promise, and that one reports the disconnection.
     #[cold]
     pub(super) fn redeem(&self) -> Result<T, TryRecvError> {
         let mut state = self.state.lock();
@@ -544,9 +547,10 @@ impl<T> Receiver<T> {
     /// On timeout, disconnection or interruption.
     ///
     /// # Blocking
-    /// As [`Receiver::recv`].
+    /// As [`Receiver::recv`]. The timeout does not end the wait of [`Receiver::try_recv`].
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        self.channel.recv(|| WaitLimit::at_most(timeout))
+        let limit = core::cell::LazyCell::new(|| WaitLimit::at_most(timeout));
+        self.channel.recv(|| *limit)
     }
 
     /// Receives a value without waiting.

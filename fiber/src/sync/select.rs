@@ -108,7 +108,7 @@ pub fn select_timeout(
 /// As [`select`](select()).
 ///
 /// # Blocking
-/// Never.
+/// Only as [`Receiver::try_recv`](super::Receiver::try_recv) does.
 pub fn try_select(operations: &mut [&mut dyn Operation]) -> Option<usize> {
     let start = rotation(operations.len());
     attempt_one(operations, start)

@@ -15,9 +15,9 @@
 /// | `writable(socket) -> result => code` | [space](crate::sync::writable) | `io::Result<()>` |
 ///
 /// `send` evaluates its value, and `join` consumes its variable, only if its arm runs. The value
-/// should be quick to compute: on a channel of capacity 0, a receiver already waits for it. An
-/// interruption of the caller is the macro's error, never an arm's. The choice among ready
-/// operations varies fairly.
+/// should be quick to compute: on a channel of capacity 0, a receiver already waits for it,
+/// whatever its timeout. An interruption of the caller is the macro's error, never an arm's. The
+/// choice among ready operations varies fairly.
 ///
 /// A guard, `, if condition` before the `=>`, disables an arm: its operands are not evaluated. With
 /// all arms disabled, only the last arm or an interruption ends the wait.
@@ -117,7 +117,11 @@ macro_rules! __select {
         { send ($sender:expr, $value:expr) $guard:tt ; $result:pat => $code:expr }
         $($rest:tt)*) => {
         $crate::__select!(@make $last $number $made
-            { reserve ($sender) $guard ; permit => match permit.send($value) { $result => $code } }
+            { reserve ($sender) $guard ; permit => {
+                // A statement of its own, so that the value's temporaries end before the code.
+                let sent = permit.send($value);
+                match sent { $result => $code }
+            } }
             $($rest)*)
     };
 

@@ -10,11 +10,13 @@
 //! - It prints dumps and overflow backtraces, and wakes fibers, for signal handlers. These cannot
 //!   lock or allocate.
 //!
-//! It runs every [`TICK`] while a worker is awake and sleeps otherwise. A worker pays one load per
-//! sleep for it.
+//! It runs every [`TICK`] or [`CALM_TICK`] while a worker is awake and sleeps otherwise. A worker
+//! pays one load per sleep for it.
 
 mod report;
 mod turns;
+
+pub(crate) use report::aside;
 
 pub(crate) use report::incidents;
 
@@ -30,8 +32,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 use turns::WorkerWatch;
 
-/// A fiber that computes stalls its worker for one to two ticks. A tick takes about 5 µs.
+/// A fiber that computes stalls its worker for one to two ticks.
 const TICK: Duration = Duration::from_millis(2);
+/// The tick after [`ALERT`] without a stall. Each takes up to 40 µs from a worker that shares its
+/// processor.
+const CALM_TICK: Duration = Duration::from_millis(6);
+const ALERT: Duration = Duration::from_secs(10);
 /// For work that is not urgent. A worker that sleeps for less does not wake the watchdog each time.
 const SLOW_TICK: Duration = Duration::from_millis(10);
 const THRESHOLD_MS_DEFAULT: u64 = 100;
@@ -173,6 +179,7 @@ fn run(epoch: u32) {
     let mut last = Instant::now();
     // Otherwise a worker that sleeps between requests could have to wake this thread for each.
     let mut ticks_until = last;
+    let mut alert_until = last;
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
         run_errand();
@@ -190,13 +197,16 @@ fn run(epoch: u32) {
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.check(now));
+        if watches.iter().flat_map(|watch| &watch.workers).any(WorkerWatch::sees_stall) {
+            alert_until = now + ALERT;
+        }
         let sysmon_tick = foreign::SYSMON.get().map(|sysmon| sysmon());
         let next_look = threshold()
             .filter(|_| sysmon_tick.is_none())
             .and_then(|_| cycles.check(now, watches.iter().map(SchedulerWatch::switches).sum()));
         let keeps_ticking = now < ticks_until || blocking::has_backlog();
         if keeps_ticking || watches.iter().any(SchedulerWatch::is_awake) {
-            sleep(wakeups, sysmon_tick.or(Some(TICK)));
+            sleep(wakeups, sysmon_tick.or(Some(if now < alert_until { TICK } else { CALM_TICK })));
             continue;
         }
         let timeout = match sysmon_tick {

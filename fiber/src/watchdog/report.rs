@@ -1,7 +1,7 @@
 //! Writes the warning about a long turn, with a backtrace, and another at its end.
 //!
-//! A sample and the names of its functions can take half a second. So a thread of its own writes
-//! the first warning, while the watchdog continues to relieve the workers.
+//! A sample and the names of its functions can take half a second, and a fiber may hold the
+//! logger's lock. So other threads write, while the watchdog continues to relieve the workers.
 
 use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
@@ -17,6 +17,13 @@ static IS_WRITING: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn incidents() -> u64 {
     INCIDENTS.load(Ordering::Relaxed)
+}
+
+/// Calls `write` on a new thread, if the system gives one.
+pub(crate) fn aside(write: impl Fn() + Clone + Send + 'static) {
+    if thread::Builder::new().name("squall-report".into()).spawn(write.clone()).is_err() {
+        write();
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -48,9 +55,7 @@ impl Report {
             result.get_or_init(|| turn.warn(&shared));
             IS_WRITING.store(false, Ordering::Relaxed);
         };
-        if thread::Builder::new().name("squall-report".into()).spawn(write.clone()).is_err() {
-            write();
-        }
+        aside(write);
         Self { worker: turn.worker, outcome }
     }
 
@@ -65,9 +70,11 @@ impl Report {
     /// Reports that the turn has ended. Returns false if that must wait for the first warning.
     pub(super) fn end(&self, time: Duration) -> bool {
         let Some(outcome) = self.outcome.get() else { return false };
-        if let Some(fiber) = outcome {
-            let (worker, milliseconds) = (self.worker, time.as_millis());
-            crate::warning!("{fiber} released worker {worker}'s thread after {milliseconds} ms");
+        if let Some(fiber) = outcome.clone() {
+            let (worker, ms) = (self.worker, time.as_millis());
+            aside(move || {
+                crate::warning!("{fiber} released worker {worker}'s thread after {ms} ms")
+            });
         }
         true
     }

@@ -76,6 +76,10 @@ impl WorkerWatch {
         });
     }
 
+    pub(super) fn sees_stall(&self) -> bool {
+        self.present.as_ref().is_some_and(|turn| turn.has_requested_successor)
+    }
+
     /// Whether a report may become due while the worker sleeps.
     pub(super) fn expects_report(&self) -> bool {
         let is_open = |turn: &Turn| turn.report.as_ref().is_none_or(|report| !report.is_written());

@@ -166,7 +166,7 @@ impl Current<'_> {
     /// [`Current::prepare_to_block_worker`] has returned true in this turn.
     ///
     /// # Blocking
-    /// Blocks the thread. After about 10 ms the worker continues on another.
+    /// Blocks the thread. After 8 to 18 ms the worker continues on another.
     #[doc(hidden)]
     pub fn block_worker<R>(self, call: impl FnOnce() -> R) -> R {
         let mark = |is_in_call| {

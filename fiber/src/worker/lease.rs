@@ -68,7 +68,7 @@ impl Lease {
     /// Revokes the lease if it is not in use and `may_revoke` agrees. That function and the caller
     /// see all that the holder has done to the worker.
     ///
-    /// The holder may free the lease as soon as it is revoked.
+    /// The caller keeps the holder from freeing the lease, by the lock in `handoff.rs`.
     pub(super) fn revoke_if(&self, may_revoke: impl FnOnce() -> bool) -> bool {
         self.state.store(CLAIMED, Ordering::Relaxed);
         let is_revoked = asymmetric_fence::try_heavy()

@@ -80,19 +80,35 @@ impl Worker {
     pub(super) fn park(&self, fiber: Runnable, deadline: Option<Instant>) {
         fiber.trace.waits(self.stats.now_ms());
         self.stats.absorb(&fiber.hooks);
-        if let Some(deadline) = deadline {
-            let waker = fiber.waker_of_current_wait();
-            let id = self.timers.lock().insert(deadline, waker);
-            // SAFETY: access is exclusive until the fiber is parked.
-            unsafe { *fiber.timer.get() = Some((self.index, id)) };
+        match deadline {
+            Some(deadline) => self.park_until(fiber, deadline),
+            None => self.publish_wait(fiber),
         }
+    }
+
+    /// Not inlined, like [`Worker::unpark_early`]: any other wait would save their registers.
+    #[inline(never)]
+    fn park_until(&self, fiber: Runnable, deadline: Instant) {
+        let id = self.timers.lock().insert(deadline, fiber.waker_of_current_wait());
+        // SAFETY: access is exclusive until the fiber is parked.
+        unsafe { *fiber.timer.get() = Some((self.index, id)) };
+        self.publish_wait(fiber);
+    }
+
+    #[inline(always)]
+    fn publish_wait(&self, fiber: Runnable) {
         if let Some(fiber) = fiber.park() {
-            // The wait ended before the fiber was parked.
-            // SAFETY: on the worker's thread, still with exclusive access.
-            unsafe {
-                fiber.scheduler().cancel_timer(&fiber);
-                self.push_local(fiber);
-            }
+            self.unpark_early(fiber);
+        }
+    }
+
+    /// Queues a fiber whose wait has ended before the fiber was parked.
+    #[inline(never)]
+    fn unpark_early(&self, fiber: Runnable) {
+        // SAFETY: on the worker's thread, still with exclusive access.
+        unsafe {
+            fiber.scheduler().cancel_timer(&fiber);
+            self.push_local(fiber);
         }
     }
 

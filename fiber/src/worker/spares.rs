@@ -133,7 +133,7 @@ impl Shared {
         }
         idle.fetch_add(1, Ordering::Relaxed);
         let stand_by = |shared: &Arc<Self>| {
-            let first = shared.await_worker();
+            let first = shared.await_worker(Origin::Scheduler);
             first.inspect(|first| shared.run_workers(*first, Origin::Scheduler));
         };
         self.start_thread(self.thread_name("spare"), stand_by).inspect_err(|_| {
@@ -144,48 +144,59 @@ impl Shared {
 
     /// Runs the worker `first`, which is the caller's. After each stall the caller is a spare.
     pub(crate) fn run_workers(self: &Arc<Self>, first: usize, origin: Origin) {
-        let rename = |role: &dyn core::fmt::Display| {
-            if origin == Origin::Scheduler {
-                sys::name_thread(&self.thread_name(role));
-            }
-        };
-        let mut next = Some(first);
-        while let Some(index) = next {
-            rename(&index);
-            if self.workers[index].run(self) == Exit::Finished {
-                return;
-            }
-            rename(&"spare");
+        let (own_mask, mut next) = (sys::set_signal_mask(None), Some(first));
+        while next.is_some_and(|index| self.workers[index].run(self) != Exit::Finished) {
             self.spares.idle.fetch_add(1, Ordering::Relaxed);
-            next = self.await_worker();
+            next = self.await_worker(origin);
+        }
+        if origin == Origin::Program {
+            sys::set_signal_mask(Some(own_mask));
         }
     }
 
     /// Waits as an idle spare. Returns the worker that it has taken, or `None` at the end.
-    fn await_worker(self: &Arc<Self>) -> Option<usize> {
+    fn await_worker(self: &Arc<Self>, origin: Origin) -> Option<usize> {
         let spares = &self.spares;
-        let own_mask = sys::block_program_signals();
-        let taken = loop {
+        sys::block_program_signals();
+        self.rename_thread(origin, "spare");
+        loop {
             let wakeups = spares.wakeups.load(Ordering::SeqCst);
             let request = spares.requests.lock().pop_front();
             match request {
-                Some(it) if self.workers[it.worker].take_over(it.turn) => break Some(it.worker),
+                Some(request) if self.serve(&request, origin) => return Some(request.worker),
                 Some(_) => {}
-                None if self.is_finished() => break None,
+                None if self.is_finished() => break,
                 None => sys::futex_wait(&spares.wakeups, wakeups, None),
             }
-        };
-        let was_last = spares.idle.fetch_sub(1, Ordering::Relaxed) == 1;
-        let Some(index) = taken else {
-            sys::set_signal_mask(Some(own_mask));
-            return None;
-        };
-        if was_last && let Err(error) = self.start_spare() {
+        }
+        spares.idle.fetch_sub(1, Ordering::Relaxed);
+        None
+    }
+
+    /// Tries to take the worker. All that allocates comes first: one of the worker's fibers may
+    /// hold the allocator's lock.
+    fn serve(self: &Arc<Self>, request: &Request, origin: Origin) -> bool {
+        let (worker, idle) = (&self.workers[request.worker], &self.spares.idle);
+        if idle.fetch_sub(1, Ordering::Relaxed) == 1
+            && let Err(error) = self.start_spare()
+        {
             crate::warning!(
                 "no spare thread: {error}. A fiber that computes may now hold up its worker"
             );
         }
-        sys::set_signal_mask(Some(self.workers[index].signal_mask()));
-        Some(index)
+        self.rename_thread(origin, request.worker);
+        if !worker.take_over(request.turn) {
+            self.rename_thread(origin, "spare");
+            idle.fetch_add(1, Ordering::Relaxed);
+            return false;
+        }
+        sys::set_signal_mask(Some(worker.signal_mask()));
+        true
+    }
+
+    fn rename_thread(&self, origin: Origin, role: impl core::fmt::Display) {
+        if origin == Origin::Scheduler {
+            sys::name_thread(&self.thread_name(role));
+        }
     }
 }

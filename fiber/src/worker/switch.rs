@@ -27,7 +27,7 @@ impl Carrier for WorkerThread {
     #[inline(always)]
     fn enter(&self, fiber: &Runnable) {
         let worker = self.worker();
-        if worker.has_many_ready() {
+        if self.prefetches.get() {
             worker.prefetch_next();
         }
         if fiber.switch.tenure.get() != self.tenure {
@@ -111,6 +111,7 @@ impl WorkerThread {
             self.worker().start(&fiber);
         }
         self.carrier.refresh();
+        self.prefetches.set(self.worker().has_many_ready());
         chain::run(self, fiber)
     }
 

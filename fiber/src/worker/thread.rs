@@ -10,6 +10,7 @@ use crate::fiber::{Current, Inner, Suspend};
 use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
 use crate::{arch, context, loan, sys};
+use core::cell::Cell;
 use core::ffi::c_int;
 use core::ops::Deref;
 use core::ptr::NonNull;
@@ -36,6 +37,8 @@ pub(crate) struct WorkerThread {
     pub(super) tenure: Tenure,
     pub(super) lease: Lease,
     pub(super) budget: Budget,
+    /// Many fibers were ready when the loop last ran.
+    pub(super) prefetches: Cell<bool>,
     pub(super) carrier: CarrierState,
     pub(super) locals: Locals,
     pub(super) malloc_cache: Option<MallocCache>,
@@ -61,6 +64,7 @@ impl WorkerThread {
             tenure: Tenure::next(),
             lease: Lease::new(),
             budget: Budget::new(),
+            prefetches: Cell::new(false),
             carrier: CarrierState::default(),
             locals: Locals {
                 pointer: arch::thread_pointer(),

@@ -124,8 +124,10 @@ fn a_fiber_that_yields_is_ready_and_has_a_backtrace() {
             }
         });
     });
-    // Blocks the worker, so that the other fiber stays queued.
-    let spinner = scheduler.spawn(Builder::new().name("spinner"), move || compute(&spinner_over));
+    // Keeps the worker, so that the other fiber stays queued.
+    let spinner = Builder::new().name("spinner").tls(squall_fiber::Tls::Shared);
+    let spinner = scheduler.spawn(spinner, move || compute(&spinner_over));
+    find("spinner", |fiber| fiber.state == FiberState::Running);
     let info = find("yielder", |fiber| fiber.state == FiberState::Ready);
     assert_reaches_the_spawned_function(&functions(&info), "yield_now");
     done.store(true, Ordering::Relaxed);

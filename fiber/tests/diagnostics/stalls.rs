@@ -36,7 +36,9 @@ fn beyond_the_limit_a_fiber_keeps_its_worker_and_all_threads_end_with_the_schedu
         for _ in 0..10 {
             scheduler.spawn(Builder::new(), || {
                 STARTED.fetch_add(1, SeqCst);
-                while !IS_DONE.load(SeqCst) {}
+                while !IS_DONE.load(SeqCst) {
+                    std::hint::spin_loop();
+                }
             });
         }
         eventually(|| STARTED.load(SeqCst) == 4);

@@ -77,3 +77,9 @@ fn handle_has_the_fibers_thread_and_both_ways_unpark_it() {
 fn other_handles_have_no_thread() {
     squall_fiber::spawn(|| ()).thread();
 }
+
+#[test]
+#[should_panic = "it compiles"]
+fn main_takes_a_body_that_never_returns() {
+    squall_fiber::main(|| panic!("it compiles"))
+}

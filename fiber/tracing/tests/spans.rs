@@ -79,7 +79,12 @@ fn children_run_in_the_span_of_their_spawn_and_keep_it_open() {
     // The member that ends starts the queued one.
     let queue = GroupBuilder::new().limit(1).run(|group| {
         group.spawn(|| {
-            info_span!("inner").in_scope(|| group.spawn(|| Ok(info!("queued"))));
+            info_span!("inner").in_scope(|| {
+                group.spawn(|| {
+                    info!("queued");
+                    Ok(())
+                })
+            });
             Ok::<_, ()>(())
         });
         Ok(())

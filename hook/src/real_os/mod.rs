@@ -65,7 +65,7 @@ impl Os for RealOs {
         peer: AddressMut,
         flags: i32,
     ) -> Result<RawFd> {
-        interrupts::receive(current, fd, || accept::accept(current, fd, peer, flags))
+        interrupts::receive(current, (fd, 0), || accept::accept(current, fd, peer, flags))
     }
 
     // Inlined, like `send`: the processor mispredicts returns soon after a system call.
@@ -80,7 +80,7 @@ impl Os for RealOs {
     ) -> Result<usize> {
         interrupts::receive(
             current,
-            fd,
+            (fd, flags),
             #[inline(always)]
             || socket::receive(fd, buffer, flags, from),
         )
@@ -110,7 +110,7 @@ impl Os for RealOs {
         message: &mut libc::msghdr,
         flags: i32,
     ) -> Result<usize> {
-        interrupts::receive(current, fd, || socket::receive_message(fd, message, flags))
+        interrupts::receive(current, (fd, flags), || socket::receive_message(fd, message, flags))
     }
 
     fn receive_messages(
@@ -121,7 +121,9 @@ impl Os for RealOs {
         flags: i32,
         timeout: Option<Duration>,
     ) -> Result<usize> {
-        interrupts::receive(current, fd, || socket::receive_messages(fd, messages, flags, timeout))
+        interrupts::receive(current, (fd, flags), || {
+            socket::receive_messages(fd, messages, flags, timeout)
+        })
     }
 
     fn send_message(
@@ -135,7 +137,7 @@ impl Os for RealOs {
     }
 
     fn read(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
-        interrupts::receive(current, fd, || file::read(current, fd, buffers))
+        interrupts::receive(current, (fd, 0), || file::read(current, fd, buffers))
     }
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
@@ -152,7 +154,7 @@ impl Os for RealOs {
         entries: &mut [PollEntry],
         timeout: Option<Duration>,
     ) -> Result<usize> {
-        interrupts::poll(current, || poll::poll(current, entries, timeout))
+        interrupts::poll(current, entries, timeout)
     }
 
     fn wait_events(

@@ -18,7 +18,7 @@ pub(super) const VECTORS_MAX: c_int = 1024;
 #[inline(always)]
 fn before_read_in_thread(fd: c_int) {
     position::note_thread(fd);
-    exchange::before_receive(fd);
+    exchange::before_receive_in_thread(fd, 0);
 }
 
 hot_hooks!(

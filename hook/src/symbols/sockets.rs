@@ -107,7 +107,7 @@ fiber_hooks!(
             let from = AddressMut { address, length: address_length };
             return_size(os.receive(current, fd, buffer, flags, Some(from)))
         };
-        || exchange::before_receive(fd)
+        || exchange::before_receive_in_thread(fd, flags)
     }
 
     fn sendto(
@@ -148,7 +148,7 @@ hot_hooks!(
             let buffer = unsafe { BufferMut::new(buffer, length) };
             return_size(os.receive(current, fd, buffer, flags, None))
         };
-        || exchange::before_receive(fd)
+        || exchange::before_receive_in_thread(fd, flags)
     }
 
     fn send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t {
@@ -194,7 +194,7 @@ pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: 
             None => return_size(Err(Errno(libc::EFAULT))),
         },
         || {
-            exchange::before_receive(fd);
+            exchange::before_receive_in_thread(fd, flags);
             // SAFETY: the caller's own arguments.
             unsafe { real::recvmsg(fd, message, flags) }
         },

@@ -35,4 +35,5 @@ mod transfers;
 mod udp;
 mod unix;
 
-squall_test_support::without_spare_threads!();
+#[path = "../common/without_spare_threads.rs"]
+mod without_spare_threads;

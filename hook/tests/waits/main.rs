@@ -8,4 +8,5 @@ mod many_fibers;
 mod os_seam;
 mod turns;
 
-squall_test_support::without_spare_threads!();
+#[path = "../common/without_spare_threads.rs"]
+mod without_spare_threads;

@@ -60,5 +60,5 @@ fn records_exclude_other_processes_until_a_close_or_a_kill() {
         holder.kill();
         other.wait()
     });
-    assert_eq!(outcome.value, Exit::Returned);
+    assert_eq!((outcome.result, outcome.failures), (Ok(Exit::Returned), vec![]));
 }

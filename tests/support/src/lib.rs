@@ -50,19 +50,3 @@ pub fn in_own_process(body: impl FnOnce()) -> String {
     assert_eq!(output.status.code(), Some(PASSED), "{}: {errors}", output.status);
     errors
 }
-
-/// Keeps the workers of this test program on their threads. A test that waits in one fiber for
-/// another would otherwise pass even if the wait blocked the thread. Needs `squall_fiber`.
-#[macro_export]
-macro_rules! without_spare_threads {
-    () => {
-        #[used]
-        #[unsafe(link_section = ".init_array")]
-        static WITHOUT_SPARE_THREADS: extern "C" fn() = {
-            extern "C" fn disable() {
-                squall_fiber::set_spare_threads(0);
-            }
-            disable
-        };
-    };
-}

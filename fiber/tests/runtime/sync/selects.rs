@@ -308,3 +308,12 @@ fn values_of_competing_send_arms_arrive_once() {
         assert_eq!(received.iter().sum::<usize>(), 4 * (1..=VALUES).sum::<usize>());
     }
 }
+
+#[test]
+fn temporaries_of_a_sent_value_end_before_the_arm() {
+    let ((sender, receiver), backlog) = (bounded(1), std::cell::RefCell::new(vec![1, 2]));
+    let next = select! {
+        send(sender, backlog.borrow_mut().pop()) -> _ => backlog.borrow_mut().pop(),
+    };
+    assert_eq!((receiver.recv(), next), (Ok(Some(2)), Ok(Some(1))));
+}

@@ -4,24 +4,27 @@
 //! hooks know no protocol, but they see this sequence on a stream that the process has connected:
 //!
 //! 1. A fiber sends, and under the same deadline or token a receive is interrupted.
-//! 2. Something is sent before any other receive. That may be a farewell, so it passes.
+//! 2. Something is sent before a receive has taken any data. That may be a farewell, so it passes.
 //! 3. A receive would now take the first request's reply. It fails with ECONNRESET instead.
 //!
 //! After an interrupted send, the next send would continue the first request, and fails likewise.
 //! A caller that repeats its receive is not affected, nor one whose deadline covers only a receive.
-//! The interrupted fiber may also continue the dialogue in a shield: it knows what has happened.
+//! The interrupted fiber may also continue the dialogue in a shield, unless a reply has arrived.
 //! Plain threads take part too, because a pool may give them the connection.
 
 use super::address_bytes;
 use crate::kernel;
 use crate::real_os::kind;
-use core::sync::atomic::{AtomicU32, Ordering};
+use crate::real_os::wait::is_nonblocking;
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use squall_fiber::Current;
 use std::os::fd::RawFd;
 
 /// By descriptor. Only the pages of descriptors with an entry take memory. The program orders its
 /// uses of one connection, so accesses are relaxed.
 static TABLE: [AtomicU32; 1 << 20] = [const { AtomicU32::new(0) }; 1 << 20];
+/// By descriptor: the [stamp](Current::stamp) of a client's last send, or 0.
+static SENDS: [AtomicU64; 1 << 20] = [const { AtomicU64::new(0) }; 1 << 20];
 
 /// Flags, and above them the number of the descriptor's latest duplicate plus 1.
 #[derive(Clone, Copy)]
@@ -38,7 +41,9 @@ impl Entry {
     const NEEDS_ATTENTION: u32 = (1 << 4) - 1;
     /// A server's connection, where input precedes output.
     const IS_ACCEPTED: u32 = 1 << 4;
-    const DUPLICATE_SHIFT: u32 = 5;
+    /// [`SENDS`] has a stamp.
+    const HAS_SENT: u32 = 1 << 5;
+    const DUPLICATE_SHIFT: u32 = 6;
 
     #[inline(always)]
     fn of(fd: RawFd) -> Option<Self> {
@@ -93,7 +98,8 @@ pub(crate) fn note_duplicate(fd: RawFd, duplicate: RawFd) {
     let Some((old, new)) = Entry::of(fd).zip(Entry::of(duplicate)) else { return };
     if !squall_fiber::child::is_cloned_child() {
         let flags = old.0.load(Ordering::Relaxed) & ((1 << Entry::DUPLICATE_SHIFT) - 1);
-        for (entry, other) in [(old, duplicate), (new, fd)] {
+        let pairs = [(old, flags, duplicate), (new, flags & !Entry::HAS_SENT, fd)];
+        for (entry, flags, other) in pairs {
             entry
                 .0
                 .store(flags | ((other as u32 + 1) << Entry::DUPLICATE_SHIFT), Ordering::Relaxed);
@@ -109,10 +115,42 @@ pub(super) fn announce(fd: RawFd) -> bool {
     Entry::of(fd).is_some_and(is_new)
 }
 
+/// Call after a fiber's send. Stores only what changes, because other workers use the cache line.
+#[inline(always)]
+pub(super) fn note_sent(current: Current<'_>, fd: RawFd) {
+    // A stale connection keeps the stamp of the interrupted request.
+    let is_noted = |entry: &Entry| !entry.has(Entry::IS_ACCEPTED | Entry::REPLY_IS_STALE);
+    let Some(entry) = Entry::of(fd).filter(is_noted) else { return };
+    let last = &SENDS[fd as usize];
+    if last.load(Ordering::Relaxed) != current.stamp() {
+        last.store(current.stamp(), Ordering::Relaxed);
+    }
+    if !entry.has(Entry::HAS_SENT) {
+        entry.0.fetch_or(Entry::HAS_SENT, Ordering::Relaxed);
+    }
+}
+
+fn stamps(fd: RawFd) -> impl Iterator<Item = u64> {
+    let has_sent = |fd: &RawFd| Entry::of(*fd).is_some_and(|entry| entry.has(Entry::HAS_SENT));
+    numbers(fd).filter(has_sent).map(|fd| SENDS[fd as usize].load(Ordering::Relaxed))
+}
+
+/// Whether the caller cleans up after its own request on this connection.
+fn is_cleaning_up(fd: RawFd) -> bool {
+    let is_own = |current: Current<'_>| stamps(fd).any(|it| current.is_cleaning_up_after(it));
+    squall_fiber::with_current(|current| current.is_some_and(is_own))
+}
+
+fn has_input(fd: RawFd) -> bool {
+    let mut bytes: libc::c_int = 0;
+    let request = [fd.into(), libc::FIONREAD as _, &raw mut bytes as _, 0, 0, 0];
+    // SAFETY: writes the integer, or nothing.
+    unsafe { kernel::call(libc::SYS_ioctl, request) }.is_ok() && bytes > 0
+}
+
 /// Whether the fiber has sent to this connection as a client, under its deadline or token.
 pub(super) fn is_request(current: Current<'_>, fd: RawFd) -> bool {
-    numbers(fd).any(|fd| current.may_have_sent(fd))
-        && Entry::of(fd).is_some_and(|entry| !entry.has(Entry::IS_ACCEPTED))
+    stamps(fd).any(|stamp| current.is_recent(stamp))
         && kind::option(fd, libc::SO_TYPE) == Ok(libc::SOCK_STREAM)
         && address_bytes(fd, libc::SYS_getpeername) > Some(size_of::<libc::sa_family_t>())
 }
@@ -122,20 +160,42 @@ pub(super) fn abandon(fd: RawFd, flag: u32) {
     change(fd, 0, flag);
 }
 
-/// Returns whether the descriptor was announced.
 #[inline(always)]
-pub(crate) fn before_receive(fd: RawFd) -> bool {
-    #[cold]
-    fn attend(fd: RawFd, entry: Entry) -> bool {
-        if !is_cleaning_up() {
-            if entry.has(Entry::REPLY_IS_STALE) {
-                reset(fd);
-            }
-            change(fd, Entry::REPLY_IS_DUE, 0);
+pub(super) fn needs_attention(fd: RawFd) -> bool {
+    Entry::of(fd).is_some_and(|entry| entry.has(Entry::NEEDS_ATTENTION))
+}
+
+/// Returns whether the descriptor was announced.
+pub(super) fn before_receive(fd: RawFd) -> bool {
+    Entry::of(fd).is_some_and(|entry| {
+        let is_announced = entry.take(Entry::IS_ANNOUNCED);
+        if entry.has(Entry::REPLY_IS_STALE) && !is_cleaning_up(fd) {
+            reset(fd);
         }
-        entry.take(Entry::IS_ANNOUNCED)
+        is_announced
+    })
+}
+
+/// Call after a receive has succeeded. A pool's probe for input does not count.
+pub(super) fn note_received(fd: RawFd, flags: i32) {
+    if flags & libc::MSG_PEEK == 0 {
+        change(fd, Entry::REPLY_IS_DUE, 0);
     }
-    Entry::of(fd).is_some_and(|entry| entry.has(Entry::NEEDS_ATTENTION) && attend(fd, entry))
+}
+
+/// For a call that goes to libc, whose result the hook does not see.
+#[inline(always)]
+pub(crate) fn before_receive_in_thread(fd: RawFd, flags: i32) {
+    #[cold]
+    fn attend(fd: RawFd, flags: i32) {
+        before_receive(fd);
+        if has_input(fd) || (flags & libc::MSG_DONTWAIT == 0 && is_nonblocking(fd) == Ok(false)) {
+            note_received(fd, flags);
+        }
+    }
+    if needs_attention(fd) {
+        attend(fd, flags);
+    }
 }
 
 /// Returns whether the descriptor was announced.
@@ -143,18 +203,16 @@ pub(crate) fn before_receive(fd: RawFd) -> bool {
 pub(crate) fn before_send(fd: RawFd) -> bool {
     #[cold]
     fn attend(fd: RawFd, entry: Entry) -> bool {
-        if entry.has(Entry::REQUEST_IS_CUT) && !is_cleaning_up() {
+        if entry.has(Entry::REQUEST_IS_CUT) && !is_cleaning_up(fd) {
             reset(fd);
         } else if entry.has(Entry::REPLY_IS_DUE) {
-            change(fd, Entry::REPLY_IS_DUE, Entry::REPLY_IS_STALE);
+            // Without its stamp, not even the interrupted fiber gets the reply that has arrived.
+            let stamp = if has_input(fd) { Entry::HAS_SENT } else { 0 };
+            change(fd, Entry::REPLY_IS_DUE | stamp, Entry::REPLY_IS_STALE);
         }
         entry.take(Entry::IS_ANNOUNCED)
     }
     Entry::of(fd).is_some_and(|entry| entry.has(Entry::NEEDS_ATTENTION) && attend(fd, entry))
-}
-
-fn is_cleaning_up() -> bool {
-    squall_fiber::with_current(|current| current.is_some_and(Current::is_cleaning_up))
 }
 
 /// Ends the connection and discards its input, as a reset by the peer does.

@@ -23,25 +23,32 @@ pub(super) use event_loop::wait_events;
 use super::kind::{self, Kind};
 use super::wait::is_nonblocking;
 use crate::errno::{Errno, Result};
+use crate::os::PollEntry;
 use exchange::Entry;
 use squall_fiber::{Current, WaitKind, shield};
 use std::os::fd::RawFd;
+use std::time::Duration;
 
-/// Makes a call that takes input.
+/// Makes a call that takes input. `flags` are those of `recv`.
 #[inline(always)]
 pub(super) fn receive<T>(
     current: Current<'_>,
-    fd: RawFd,
+    (fd, flags): (RawFd, i32),
     mut call: impl FnMut() -> Result<T>,
 ) -> Result<T> {
     current.spend_budget();
-    let is_announced = exchange::before_receive(fd);
-    match admit_input(current, fd).and_then(|()| call()) {
+    let needs_attention = exchange::needs_attention(fd);
+    let is_announced = needs_attention && exchange::before_receive(fd);
+    let result = match admit_input(current, fd).and_then(|()| call()) {
         Err(errno) if may_be_interrupt(errno, is_announced) => {
             receive_failed(current, fd, errno, &mut call)
         }
         result => result,
+    };
+    if needs_attention && result.is_ok() {
+        exchange::note_received(fd, flags);
     }
+    result
 }
 
 #[cold]
@@ -76,7 +83,7 @@ pub(super) fn send(
     let is_announced = exchange::before_send(fd);
     let result = call();
     match result {
-        Ok(_) => current.note_sent(fd),
+        Ok(_) => exchange::note_sent(current, fd),
         Err(errno) if may_be_interrupt(errno, is_announced) => {
             return Err(send_failed(current, fd, errno));
         }
@@ -96,15 +103,39 @@ fn send_failed(current: Current<'_>, fd: RawFd, errno: Errno) -> Errno {
 
 /// Makes a call of the `poll` family.
 #[inline(always)]
-pub(super) fn poll(current: Current<'_>, mut call: impl FnMut() -> Result<usize>) -> Result<usize> {
+pub(super) fn poll(
+    current: Current<'_>,
+    entries: &mut [PollEntry],
+    timeout: Option<Duration>,
+) -> Result<usize> {
     current.spend_budget();
-    match call() {
-        Err(errno) if may_be_interrupt(errno, false) && command::is_caller() => shield(call),
+    match super::poll::poll(current, entries, timeout) {
         Err(errno) if may_be_interrupt(errno, false) => {
-            within_grace(current, call).unwrap_or(Err(errno))
+            poll_failed(current, entries, timeout, errno)
         }
         result => result,
     }
+}
+
+#[cold]
+fn poll_failed(
+    current: Current<'_>,
+    entries: &mut [PollEntry],
+    timeout: Option<Duration>,
+    errno: Errno,
+) -> Result<usize> {
+    if command::is_caller() {
+        return shield(|| super::poll::poll(current, entries, timeout));
+    }
+    if let Some(result) = within_grace(current, || super::poll::poll(current, entries, timeout)) {
+        return result;
+    }
+    let replies = entries.iter().filter(|it| it.events & libc::POLLIN != 0).map(|it| it.fd);
+    let requests = replies.filter(|fd| exchange::is_request(current, *fd));
+    if requests.map(|fd| exchange::abandon(fd, Entry::REPLY_IS_DUE)).count() > 0 {
+        current.note_interrupted_request();
+    }
+    Err(errno)
 }
 
 /// Repeats an interrupted call. Returns `None` if the fiber has no grace, or the call outlasts it.
