@@ -88,8 +88,9 @@
 //! # Limits
 //! - The crate needs x86_64 or aarch64 Linux with a dynamically linked glibc; see [`features`].
 //! - [`doctor()`] or `SQUALL_DOCTOR=1` reports which hooks are active in this process.
-//! - A fiber that computes keeps its thread, and its worker continues on another after 2 to 4 ms.
-//!   That excludes [`Tls::Shared`] and [`spawn_local`]; see also [`set_spare_threads`].
+//! - A fiber that computes keeps its thread, and its worker continues on another within
+//!   milliseconds. That excludes [`Tls::Shared`], [`spawn_local`], and a worker with a fiber that
+//!   has forked. See also [`set_spare_threads`].
 //! - Calls that libc makes inside itself (stdio on `FILE *`, for one) are not hooked.
 
 #![forbid(unsafe_code)]
@@ -97,7 +98,7 @@
 pub mod thread;
 
 /// Compiles the tutorial's programs.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "tracing"))]
 #[doc = include_str!("../docs/tutorial.md")]
 struct Tutorial;
 
@@ -108,6 +109,10 @@ struct Groups;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/cancellation.md")]
 struct Cancellation;
+
+#[cfg(all(doctest, feature = "tracing"))]
+#[doc = include_str!("../docs/observability.md")]
+struct Observability;
 
 pub use squall_fiber::{
     AllFailed, Backtrace, BlockingMetrics, Builder, CancellationToken, Dump, Fiber, FiberInfo,

@@ -32,18 +32,14 @@ fn serve(client: &TcpStream, upstream: &str) -> io::Result<()> {
 
 /// Returns when `stop` has been cancelled and all connections are closed.
 fn proxy(listener: &TcpListener, upstream: &str, stop: &CancellationToken) -> io::Result<()> {
-    GroupBuilder::new().token(stop).limit(CONNECTIONS_MAX).run(|connections| {
+    // An error or a panic ends only its connection.
+    let report = |error| eprintln!("{error}");
+    GroupBuilder::new().token(stop).limit(CONNECTIONS_MAX).supervise(report, |connections| {
         loop {
             match listener.accept() {
                 Ok((client, peer)) => {
-                    connections.spawn(move || {
-                        // The error of one connection must not reach the group: it would end all.
-                        match serve(&client, upstream) {
-                            Err(error) if !stop.is_cancelled() => eprintln!("{peer}: {error}"),
-                            _ => {}
-                        }
-                        Ok(())
-                    });
+                    let name = move |error| io::Error::other(format!("{peer}: {error}"));
+                    connections.spawn(move || serve(&client, upstream).map_err(name));
                 }
                 Err(_) if squall::is_cancelled() => return Ok(()),
                 Err(error) => {
