@@ -182,10 +182,26 @@ fn idle_pools_are_no_cycle() {
     assert_eq!(message, "");
 }
 
-/// The parent's stack has the lock's address, but one of its children holds the lock.
 #[test]
-fn lent_lock_is_no_cycle() {
-    let [message] = first_messages([|| {
+fn fibers_that_only_know_a_lock_are_no_cycle() {
+    // Each waits for the lock that the other has had, while a third fiber holds both.
+    let crossed = || {
+        let (locks, barrier) = (&[Mutex::new(()), Mutex::new(())], &std::sync::Barrier::new(3));
+        squall_fiber::scope(|scope| {
+            for [first, second] in [[&locks[0], &locks[1]], [&locks[1], &locks[0]]] {
+                scope.spawn(move || {
+                    drop(first.lock());
+                    let _ = (barrier.wait(), barrier.wait(), second.lock());
+                });
+            }
+            scope.spawn(move || {
+                let _held = (barrier.wait(), locks[0].lock(), locks[1].lock(), barrier.wait());
+                thread::sleep(2 * LONG);
+            });
+        });
+    };
+    // The parent's stack has the lock's address, but one of its children holds the lock.
+    let lent = || {
         let parent = spawn(|| {
             let lock = Mutex::new(());
             squall_fiber::scope(|scope| {
@@ -197,8 +213,8 @@ fn lent_lock_is_no_cycle() {
             });
         });
         parent.join().unwrap();
-    }]);
-    assert_eq!(message, "");
+    };
+    assert_eq!(first_messages([crossed, lent]), ["", ""]);
 }
 
 /// Waits in a fiber until the closure that `start` receives is called.

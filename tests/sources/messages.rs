@@ -7,9 +7,10 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 21] = [
+const FOLDERS: [&str; 22] = [
     "doctor/src",
     "fiber/src",
+    "fiber/tracing/src",
     "hook/c/src",
     "hook/fiberize/src",
     "hook/src",

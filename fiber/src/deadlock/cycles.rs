@@ -125,12 +125,10 @@ impl CycleFinder {
         }
         waiters.sort_by_key(|waiter| waiter.fiber.id);
         let is_plausible = |(index, edge): &(usize, Edge)| {
-            // A parent that joins has the address of each lock that it has lent to its children.
-            let is_weak = edge.evidence == Evidence::Hint
-                || (edge.evidence == Evidence::Address
-                    && waiters[edge.holder].awaited.lock().is_none());
+            // A fiber outside the long waits may be the real holder.
             let is_used = |lock| others.iter().any(|other| holders::uses_lock(other, lock));
-            !is_weak || !waiters[*index].awaited.lock().is_some_and(is_used)
+            edge.evidence == Evidence::Record
+                || !waiters[*index].awaited.lock().is_some_and(is_used)
         };
         let mut cycles = cycles(&edges(&waiters));
         cycles.retain(|cycle| cycle.iter().all(is_plausible));

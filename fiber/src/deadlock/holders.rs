@@ -135,9 +135,11 @@ impl Waiter {
     }
 }
 
-/// Whether the fiber uses the lock or its value, as a holder that waits for input does.
+/// Whether the fiber uses the lock or its value, as a holder that waits for input does. A parent
+/// at the end of its scope has only lent the lock.
 pub(super) fn uses_lock(fiber: &Inner, lock: usize) -> bool {
-    Awaited::by(fiber).and_then(Awaited::lock) != Some(lock)
+    fiber.waits_for().0 != WaitKind::Join
+        && Awaited::by(fiber).and_then(Awaited::lock) != Some(lock)
         && has_on_stack(fiber, lock..=lock + LOCK_BYTES_MAX)
 }
 

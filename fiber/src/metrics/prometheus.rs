@@ -11,7 +11,9 @@ const OF_PROCESS: [Metric<Metrics>; 7] = [
     ("blocking_threads", "Threads of the blocking pool", |it| it.blocking.threads as f64),
     ("blocking_calls_total", "Calls handed to the blocking pool", |it| it.blocking.calls as f64),
     ("stacks", "Stacks that exist, in use or free", |it| it.stacks_mapped as f64),
-    ("stack_high_water_bytes", "The deepest use of a stack", |it| it.stack_high_water_bytes as f64),
+    ("stack_high_water_bytes", "The deepest use among sampled stacks", |it| {
+        it.stack_high_water_bytes as f64
+    }),
     ("watchdog_incidents_total", "Reported long turns", |it| it.watchdog_incidents as f64),
     ("hook_bypasses_total", "Calls in fibers that went to libc", |it| it.hook_bypasses as f64),
 ];
@@ -26,10 +28,12 @@ const OF_SCHEDULER: [Metric<SchedulerMetrics>; 6] = [
 ];
 
 const OF_WORKER: [Metric<WorkerMetrics>; 5] = [
-    ("worker_busy_seconds_total", "Time in which it had work", |it| it.busy_time.as_secs_f64()),
-    ("worker_stalls_total", "Times it moved to another thread", |it| it.stalls as f64),
+    ("worker_busy_seconds_total", "Time in which the worker had work", |it| {
+        it.busy_time.as_secs_f64()
+    }),
+    ("worker_stalls_total", "The worker's moves to another thread", |it| it.stalls as f64),
     ("worker_switches_total", "Switches into a fiber", |it| it.switches as f64),
-    ("worker_parks_total", "Times it went to sleep", |it| it.parks as f64),
+    ("worker_parks_total", "The worker's sleeps", |it| it.parks as f64),
     ("worker_steals_total", "Steals from other workers", |it| it.steals as f64),
 ];
 

@@ -30,7 +30,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
-use turns::WorkerWatch;
+use turns::{HURRIED_TICK, WorkerWatch};
 
 /// A fiber that computes stalls its worker for one to two ticks.
 const TICK: Duration = Duration::from_millis(2);
@@ -197,16 +197,22 @@ fn run(epoch: u32) {
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.check(now));
-        if watches.iter().flat_map(|watch| &watch.workers).any(WorkerWatch::sees_stall) {
+        let workers = || watches.iter().flat_map(|watch| &watch.workers);
+        if workers().any(WorkerWatch::sees_stall) {
             alert_until = now + ALERT;
         }
+        let tick = match workers().any(WorkerWatch::is_in_hurry) {
+            true => HURRIED_TICK,
+            false if now < alert_until => TICK,
+            false => CALM_TICK,
+        };
         let sysmon_tick = foreign::SYSMON.get().map(|sysmon| sysmon());
         let next_look = threshold()
             .filter(|_| sysmon_tick.is_none())
             .and_then(|_| cycles.check(now, watches.iter().map(SchedulerWatch::switches).sum()));
         let keeps_ticking = now < ticks_until || blocking::has_backlog();
         if keeps_ticking || watches.iter().any(SchedulerWatch::is_awake) {
-            sleep(wakeups, sysmon_tick.or(Some(if now < alert_until { TICK } else { CALM_TICK })));
+            sleep(wakeups, sysmon_tick.or(Some(tick)));
             continue;
         }
         let timeout = match sysmon_tick {

@@ -6,6 +6,7 @@
 use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
+use crate::worker::Worker;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -17,6 +18,11 @@ static IS_WRITING: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn incidents() -> u64 {
     INCIDENTS.load(Ordering::Relaxed)
+}
+
+pub(super) fn count_incident(worker: &Worker) {
+    INCIDENTS.fetch_add(1, Ordering::Relaxed);
+    worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Calls `write` on a new thread, if the system gives one.
@@ -34,6 +40,7 @@ pub(super) struct LongTurn {
     pub(super) thread_id: i32,
     pub(super) time: Duration,
     pub(super) cpu: Duration,
+    pub(super) is_counted: bool,
 }
 
 pub(super) struct Report {
@@ -93,8 +100,9 @@ impl LongTurn {
         };
         let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
         let fiber = format!("fiber {}{name}", running.fiber);
-        INCIDENTS.fetch_add(1, Ordering::Relaxed);
-        worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
+        if !self.is_counted {
+            count_incident(worker);
+        }
         crate::warning!(
             "{fiber} blocks worker {}'s thread: {} ms without a switch, {} ms of CPU time; \
              {consequence}\n{}",

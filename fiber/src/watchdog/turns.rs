@@ -1,7 +1,10 @@
 //! Follows the turns of one worker. Requests a successor for a worker that a fiber stalls, and
 //! starts the report of a turn that lasts. For the watchdog's thread.
+//!
+//! Stalls come in bursts, and their delays add up for the fibers at the end of the queue. So the
+//! fibers that are ready at a stall get far less time: the watch *hurries* until they have run.
 
-use super::report::Report;
+use super::report::{LongTurn, Report, count_incident};
 use super::{TICK, thread_cpu_time, threshold};
 use crate::deadlock::is_runnable;
 use crate::scheduler::Shared;
@@ -17,6 +20,9 @@ const COMPUTING_MAX: Duration = Duration::from_micros(1500);
 /// waiting for a processor. Telling that from a blocking call takes a descriptor, which the program
 /// may expect from its next `open`.
 const BLOCKED_MAX: Duration = Duration::from_millis(8);
+/// In a hurry: the tick, which then is also the limit for any call, and the limit of CPU time.
+pub(super) const HURRIED_TICK: Duration = Duration::from_micros(200);
+const HURRIED_COMPUTING_MAX: Duration = Duration::from_micros(150);
 
 #[derive(Default)]
 pub(super) struct WorkerWatch {
@@ -26,6 +32,8 @@ pub(super) struct WorkerWatch {
     present: Option<Turn>,
     /// Turns on threads that the worker has left, and ended turns whose report is not complete.
     earlier: Vec<Turn>,
+    /// The number of the last turn to hurry for; `None` without a hurry.
+    hurries_until: Option<u64>,
 }
 
 /// A turn that the watchdog has seen. The times count from then.
@@ -37,7 +45,12 @@ struct Turn {
     cpu_at_start: Duration,
     /// When to look again whether the thread is blocked.
     next_look: Instant,
+    is_hurried: bool,
     has_requested_successor: bool,
+    /// When the watchdog saw the turn last.
+    seen: Instant,
+    /// It is over the threshold, and counts as an incident although another report is under way.
+    is_counted: bool,
     report: Option<Report>,
 }
 
@@ -48,10 +61,19 @@ impl WorkerWatch {
         let seen = (self.switches, worker.thread_id());
         let ended = self.present.take_if(|turn| !is_awake || (turn.number, turn.thread_id) != seen);
         self.earlier.extend(ended.filter(|it| it.has_requested_successor || it.report.is_some()));
+        self.hurries_until.take_if(|last| !is_awake || *last < self.switches);
+        let is_hurried = self.is_in_hurry();
         match &mut self.present {
             Some(turn) => turn.relieve(shared, worker, now),
-            None if is_awake => self.present = Some(Turn::new(seen.0, seen.1, now)),
+            None if is_awake => self.present = Some(Turn::new(seen.0, seen.1, now, is_hurried)),
             None => {}
+        }
+        // A fiber that cannot be left ends the hurry, which would otherwise last as long as it.
+        if self.present.as_ref().is_some_and(|turn| now - turn.since > 2 * BLOCKED_MAX) {
+            self.hurries_until = None;
+        } else if self.sees_stall() && !is_hurried {
+            let ready = (worker.ready_len() + shared.injected_len()) as u64;
+            self.hurries_until = Some(self.switches + ready).filter(|_| ready > 0);
         }
         if is_awake {
             worker.nudge();
@@ -71,9 +93,15 @@ impl WorkerWatch {
                     turn.report_if_due(shared, worker, now);
                     true
                 }
-                None => turn.report.as_mut().is_some_and(|report| !report.end(now - turn.since)),
+                None => {
+                    turn.report.as_mut().is_some_and(|report| !report.end(turn.seen - turn.since))
+                }
             }
         });
+    }
+
+    pub(super) fn is_in_hurry(&self) -> bool {
+        self.hurries_until.is_some()
     }
 
     pub(super) fn sees_stall(&self) -> bool {
@@ -88,13 +116,16 @@ impl WorkerWatch {
 }
 
 impl Turn {
-    fn new(number: u64, thread_id: i32, now: Instant) -> Self {
+    fn new(number: u64, thread_id: i32, now: Instant, is_hurried: bool) -> Self {
         Self {
             number,
             thread_id,
             since: now,
             cpu_at_start: thread_cpu_time(thread_id),
-            next_look: now + BLOCKED_MAX,
+            next_look: if is_hurried { now } else { now + BLOCKED_MAX },
+            is_hurried,
+            seen: now,
+            is_counted: false,
             has_requested_successor: false,
             report: None,
         }
@@ -118,34 +149,36 @@ impl Turn {
     }
 
     fn is_stall(&mut self, now: Instant) -> bool {
-        if self.has_requested_successor || self.cpu_time() >= COMPUTING_MAX {
+        let computing_max = if self.is_hurried { HURRIED_COMPUTING_MAX } else { COMPUTING_MAX };
+        if self.has_requested_successor || self.cpu_time() >= computing_max {
             return true;
         }
         if now < self.next_look {
             return false;
         }
-        self.next_look = now + BLOCKED_MAX;
+        self.next_look = if self.is_hurried { now } else { now + BLOCKED_MAX };
         !is_runnable(self.thread_id)
     }
 
     fn report_if_due(&mut self, shared: &Arc<Shared>, worker: &Worker, now: Instant) {
+        self.seen = now;
         self.report.take_if(Report::has_missed);
         let Some(threshold) = threshold() else { return };
         let time = now - self.since;
-        if time < threshold || self.report.is_some() || !Report::may_begin() {
+        if time < threshold || self.report.is_some() || (self.is_counted && !Report::may_begin()) {
             return;
         }
         let cpu = self.cpu_time().min(time);
         // Do not blame the fiber if other processes have the CPUs, or if the process was stopped.
-        if cpu >= threshold / 2 || !is_runnable(self.thread_id) {
-            let turn = super::report::LongTurn {
-                worker: worker.index,
-                number: self.number,
-                thread_id: self.thread_id,
-                time,
-                cpu,
-            };
-            self.report = Some(Report::begin(shared, turn));
+        if cpu < threshold / 2 && is_runnable(self.thread_id) {
+            return;
         }
+        if !Report::may_begin() {
+            self.is_counted = true;
+            return count_incident(worker);
+        }
+        let Self { number, thread_id, is_counted, .. } = *self;
+        let turn = LongTurn { worker: worker.index, number, thread_id, time, cpu, is_counted };
+        self.report = Some(Report::begin(shared, turn));
     }
 }

@@ -112,3 +112,22 @@ fn metrics_show_the_delay_behind_a_long_turn_and_the_busy_time() {
         assert!(page.contains(&last) && page.contains("le=\"0.00001\""), "{page}");
     });
 }
+
+#[test]
+fn each_long_turn_of_a_burst_is_an_incident() {
+    static IS_DONE: AtomicBool = AtomicBool::new(false);
+    isolated(|| {
+        let scheduler = workers(1);
+        for _ in 0..20 {
+            // This program has no hooks, so the sleeps block their threads.
+            scheduler.spawn(Builder::new(), || {
+                while !IS_DONE.load(SeqCst) {
+                    thread::sleep(Duration::from_millis(50));
+                }
+            });
+        }
+        eventually(|| scheduler.metrics().watchdog_incidents == 20);
+        eventually(|| scheduler.metrics().fibers_stalling == 20);
+        IS_DONE.store(true, SeqCst);
+    });
+}

@@ -54,6 +54,18 @@ pub(crate) unsafe fn wait_for(
     options: c_int,
     call: impl Fn(c_int) -> Result<pid_t>,
 ) -> Result<pid_t> {
+    // SAFETY: by the contract.
+    super::interrupts::reap(|| unsafe { wait_interruptibly(current, pid, options, &call) })
+}
+
+/// # Safety
+/// As [`wait_for`].
+unsafe fn wait_interruptibly(
+    current: Current<'_>,
+    pid: Option<pid_t>,
+    options: c_int,
+    call: impl Fn(c_int) -> Result<pid_t>,
+) -> Result<pid_t> {
     current.spend_budget();
     // The fiber's child may be that of the pool thread that has run `posix_spawn`.
     let ignored = if pid.is_some() && !cfg!(fiberize) { libc::__WNOTHREAD } else { 0 };

@@ -3,11 +3,17 @@
 //! A program that reads a child's pipe itself makes the same calls, and does expect its deadline.
 //! Only the callers differ, so this file looks at the stack. It runs after an interruption.
 
+use super::may_be_interrupt;
+use crate::errno::Result;
 use core::ffi::{c_int, c_void};
+use squall_fiber::{shield, with_deadline};
 use std::process::{Child, Command};
+use std::time::Duration;
 
 /// Enough for the frames of the hooks and of std in a debug build.
 const FRAMES_MAX: usize = 48;
+/// For a child that has closed its pipes, or whose `exec` has failed.
+const EXIT_TIME: Duration = Duration::from_millis(50);
 const CONTINUE: c_int = 0;
 const STOP: c_int = 5;
 
@@ -22,6 +28,17 @@ unsafe extern "C" {
 struct Search {
     frames_left: usize,
     is_found: bool,
+}
+
+/// Waits for a child. After an interruption std drops the child unreaped, or panics if its `exec`
+/// has failed. So there a child that is about to end gets the time for that.
+pub(crate) fn reap<T>(wait: impl Fn() -> Result<T>) -> Result<T> {
+    match wait() {
+        Err(errno) if may_be_interrupt(errno, false) && is_caller() => {
+            shield(|| with_deadline(EXIT_TIME, wait)).map_err(|_| errno)
+        }
+        result => result,
+    }
 }
 
 /// Whether a method of `Command` or `Child` is among the callers.

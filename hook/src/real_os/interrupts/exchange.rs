@@ -16,9 +16,11 @@ use super::address_bytes;
 use crate::kernel;
 use crate::real_os::kind;
 use crate::real_os::wait::is_nonblocking;
+use core::mem::ManuallyDrop;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use squall_fiber::Current;
-use std::os::fd::RawFd;
+use std::net::TcpStream;
+use std::os::fd::{FromRawFd, RawFd};
 
 /// By descriptor. Only the pages of descriptors with an entry take memory. The program orders its
 /// uses of one connection, so accesses are relaxed.
@@ -218,6 +220,9 @@ pub(crate) fn before_send(fd: RawFd) -> bool {
 /// Ends the connection and discards its input, as a reset by the peer does.
 fn reset(fd: RawFd) {
     change(fd, Entry::NEEDS_ATTENTION, 0);
+    // SAFETY: the caller's descriptor is open, and this does not close it.
+    let peer = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(fd) }).peer_addr();
+    let peer = peer.map_or_else(|_| "a Unix socket".into(), |address| address.to_string());
     let (nowhere, mut discarded) = (libc::AF_UNSPEC as libc::sa_family_t, [0u8; 512]);
     let call = |number, [a, b, c]: [libc::c_long; 3]| {
         // SAFETY: each call below passes live memory with its size, or none.
@@ -231,8 +236,8 @@ fn reset(fd: RawFd) {
     }
     squall_iomanager::descriptor::nudge(fd);
     squall_fiber::warning!(
-        "reset the connection on descriptor {fd}: a deadline or cancellation has interrupted a \
-         request on it, and the next request would get that one's reply. Close a connection after \
-         such an error"
+        "reset the connection to {peer} on descriptor {fd}: a deadline or cancellation has \
+         interrupted a request on it, and the next request would get that one's reply. Close a \
+         connection after such an error"
     );
 }

@@ -18,6 +18,7 @@ mod command;
 mod event_loop;
 pub(crate) mod exchange;
 
+pub(super) use command::reap;
 pub(super) use event_loop::wait_events;
 
 use super::kind::{self, Kind};
