@@ -73,7 +73,7 @@ fn unsupported_calls_are_named() {
     let calls: [(&str, Call); 8] = [
         ("link", Box::new(|| fs::hard_link("/file", "/other"))),
         ("symlink", Box::new(|| std::os::unix::fs::symlink("/file", "/other"))),
-        ("fchown", Box::new(|| std::os::unix::fs::fchown(File::open("/file")?, None, None))),
+        ("fchown", Box::new(|| std::os::unix::fs::fchown(File::open("/file")?, Some(1), None))),
         ("futimens", Box::new(|| File::open("/file")?.set_modified(std::time::UNIX_EPOCH))),
         ("posix_spawnp", Box::new(|| Command::new("true").status().map(drop))),
         ("pipe", Box::new(|| Command::new("true").output().map(drop))),

@@ -33,6 +33,8 @@ pub(crate) fn start(arguments: Arguments) -> anyhow::Result<()> {
 
     let id = std::process::id();
     say(json, &format!("[TASK] tid = {id},test_fiber_sleep begin"));
+    // A spare thread would hide a sleep that blocks the worker.
+    squall::set_spare_threads(0);
     let manager = milestones::start(1)?;
     let sleepers =
         [("task 1 sleep for 6s", 6), ("task2 sleep for 2s", 2)].map(|(line, seconds)| {

@@ -35,6 +35,13 @@ fn package_depends_on_nothing_of_the_store() {
     let mut own: Vec<&str> = names.filter(|name| name.starts_with("squall")).collect();
     own.sort_unstable();
     own.dedup();
-    let runtime = ["squall", "squall-fiber", "squall-hook", "squall-iomanager", "squall-test-bins"];
+    let runtime = [
+        "squall",
+        "squall-fiber",
+        "squall-hook",
+        "squall-iomanager",
+        "squall-test-bins",
+        "squall-tracing",
+    ];
     assert_eq!(own, runtime);
 }
