@@ -114,13 +114,19 @@ impl core::fmt::Debug for Buffer {
 }
 
 /// The output arguments for a socket address.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub struct AddressMut {
     pub(crate) address: *mut libc::sockaddr,
     pub(crate) length: *mut libc::socklen_t,
 }
 
 impl AddressMut {
+    /// Returns the same arguments, for another attempt at the call.
+    #[inline(always)]
+    pub(crate) fn again(&self) -> Self {
+        Self { address: self.address, length: self.length }
+    }
+
     /// Wraps the C arguments. Either pointer may be null.
     ///
     /// # Safety

@@ -49,7 +49,7 @@ struct Turn {
     has_requested_successor: bool,
     /// When the watchdog saw the turn last.
     seen: Instant,
-    /// It is over the threshold, and counts as an incident although another report is under way.
+    /// It is over the threshold, and counts as an incident while another report is in progress.
     is_counted: bool,
     report: Option<Report>,
 }

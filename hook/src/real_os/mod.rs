@@ -65,7 +65,7 @@ impl Os for RealOs {
         peer: AddressMut,
         flags: i32,
     ) -> Result<RawFd> {
-        interrupts::receive(current, (fd, 0), || accept::accept(current, fd, peer, flags))
+        interrupts::receive(current, (fd, 0), || accept::accept(current, fd, peer.again(), flags))
     }
 
     // Inlined, like `send`: the processor mispredicts returns soon after a system call.
@@ -82,7 +82,7 @@ impl Os for RealOs {
             current,
             (fd, flags),
             #[inline(always)]
-            || socket::receive(fd, buffer, flags, from),
+            || socket::receive(fd, buffer, flags, from.as_ref().map(AddressMut::again)),
         )
     }
 
