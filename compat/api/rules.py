@@ -4,6 +4,9 @@ from collections.abc import Iterator
 
 from rustdoc import Api, Json, field_ids, kind_of
 
+# These accept all that a release has accepted, and more. fiber/tests/runtime/entry.rs checks that.
+GENERALIZED = {"squall::main", "squall::test"}
+
 
 def declared_type(item: Json) -> Json:
     """Returns the type of a field or constant, or a function's argument and result types."""
@@ -66,6 +69,8 @@ def changed_types(old: Api, new: Api) -> Iterator[str]:
     for name, old_item in old.items.items():
         new_item = new.items.get(name)
         if new_item is None or old_item["id"] in reported:
+            continue
+        if GENERALIZED & old.paths_by_id.get(old_item["id"], set()):
             continue
         if not comparison.is_same(declared_type(old_item), declared_type(new_item)):
             reported.add(old_item["id"])

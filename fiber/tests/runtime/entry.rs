@@ -83,3 +83,12 @@ fn other_handles_have_no_thread() {
 fn main_takes_a_body_that_never_returns() {
     squall_fiber::main(|| panic!("it compiles"))
 }
+
+#[test]
+fn main_and_test_take_the_released_forms() {
+    fn generic<T: Send>(f: impl FnOnce() -> T + Send) -> T {
+        squall_fiber::test(|| squall_fiber::main(f))
+    }
+    assert_eq!((generic(|| 1), squall_fiber::main::<u8>(|| 2)), (1, 2));
+    assert_eq!(squall_fiber::test::<Result<u8, String>>(|| Ok(3)), Ok(3));
+}
