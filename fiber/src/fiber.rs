@@ -12,6 +12,7 @@
 
 use crate::ambient::Ambient;
 use crate::backtrace::UnwindInfo;
+use crate::clock::Moment;
 use crate::completion::Completion;
 use crate::coroutine::{Coroutine, Yielder};
 use crate::dedicated::Dedicated;
@@ -195,7 +196,7 @@ pub(crate) struct Inner {
     pub(crate) thread_id: AtomicI32,
     /// See [`crate::worker::Worker::bind_thread`]. Used with exclusive access.
     pub(crate) binds_thread: Cell<bool>,
-    /// `ready_since_ns` is set. Used with exclusive access.
+    /// `ready_since` is set. Used with exclusive access.
     pub(crate) is_sampled: Cell<bool>,
     // Used by a switch.
     pub(crate) trace: UnwindInfo,
@@ -210,8 +211,8 @@ pub(crate) struct Inner {
     // Cold fields.
     /// Its dedicated or borrowed thread, while it runs there.
     pub(crate) carrier: Cell<libc::pthread_t>,
-    /// By [`Shared::age_ns`]; see `metrics/delay.rs`.
-    pub(crate) ready_since_ns: Cell<u64>,
+    /// See `metrics/delay.rs`.
+    pub(crate) ready_since: Cell<Moment>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -290,7 +291,7 @@ impl BlankFiber {
             thread_id: AtomicI32::new(0),
             binds_thread: Cell::new(false),
             is_sampled: Cell::new(false),
-            ready_since_ns: Cell::new(0),
+            ready_since: Cell::default(),
             thread_state: ThreadState::new(),
             carrier: Cell::new(0),
             trace: UnwindInfo::default(),

@@ -50,6 +50,7 @@ mod backtrace;
 mod blocking;
 #[doc(hidden)]
 pub mod child;
+mod clock;
 mod compat;
 mod completion;
 mod context;

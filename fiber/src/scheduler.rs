@@ -23,7 +23,6 @@ use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::io;
 use std::sync::{Arc, Once};
 use std::thread;
-use std::time::Instant;
 
 /// How a scheduler is built.
 pub struct SchedulerConfig {
@@ -75,7 +74,6 @@ pub(crate) struct Shared {
     pub(crate) registry: Registry,
     pub(crate) spares: Spares,
     pub(crate) blank_fiber: BlankFiber,
-    created: Instant,
     stopping: AtomicBool,
     stopped: Completion,
     /// Prefix of the threads' names.
@@ -200,11 +198,6 @@ impl Shared {
 
     pub(crate) fn is_simulated(&self) -> bool {
         self.workers[0].driver_picks
-    }
-
-    /// A clock whose readings take half the memory of an `Instant`.
-    pub(crate) fn age_ns(&self) -> u64 {
-        self.created.elapsed().as_nanos() as u64
     }
 
     pub(crate) fn thread_name(&self, role: impl core::fmt::Display) -> String {
@@ -481,7 +474,6 @@ impl Scheduler {
             registry,
             spares: Spares::new(is_simulated),
             blank_fiber: BlankFiber::new(),
-            created: Instant::now(),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
             name: config.name,

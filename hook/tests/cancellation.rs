@@ -4,6 +4,7 @@
 //! and interrupted in four ways: while it waits, before it begins, by a deadline that passes, and
 //! by one that has passed already.
 
+use in_fiber::in_fiber;
 use squall_fiber::{Builder, JoinHandle, Tls, WaitKind, shield, with_current, with_deadline};
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -18,19 +19,13 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+#[path = "common/in_fiber.rs"]
+mod in_fiber;
 #[path = "common/without_spare_threads.rs"]
 mod without_spare_threads;
 
 const LONG: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(5);
-
-/// Runs the test's body in a fiber, on a manager with two workers.
-fn in_fiber(body: impl FnOnce() + Send + 'static) {
-    let manager = IoManager::new(2, false).unwrap();
-    let fiber = manager.spawn(body);
-    fiber.join().unwrap();
-    manager.stop();
-}
 
 fn waits_for(id: u64) -> WaitKind {
     squall_fiber::fibers()

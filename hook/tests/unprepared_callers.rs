@@ -1,6 +1,7 @@
 //! An interruption fails no call whose caller could not handle that, and leaves no connection that
 //! would give a reply to the wrong request.
 
+use in_fiber::in_fiber;
 use squall_fiber::{CancellationToken, shield, with_deadline};
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -14,17 +15,12 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+#[path = "common/in_fiber.rs"]
+mod in_fiber;
 #[path = "common/without_spare_threads.rs"]
 mod without_spare_threads;
 
 const SHORT: Duration = Duration::from_millis(5);
-
-fn in_fiber(body: impl FnOnce() + Send + 'static) {
-    let manager = IoManager::new(2, false).unwrap();
-    let fiber = manager.spawn(body);
-    fiber.join().unwrap();
-    manager.stop();
-}
 
 /// Calls `f` after a deadline has passed, and under a cancelled token.
 fn interrupted(f: impl Fn() + Send + 'static) {

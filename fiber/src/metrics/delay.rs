@@ -3,6 +3,7 @@
 //! Two clock reads would double the cost of a wake-up, so one fiber in 61 is a sample. A sample
 //! looks like a fiber from another thread, so the switch to any other fiber checks nothing.
 
+use crate::clock::Moment;
 use crate::fiber::{Inner, Runnable};
 use crate::foreign;
 use crate::worker::Tenure;
@@ -39,7 +40,7 @@ impl Sampler {
         let scheduler = unsafe { fiber.scheduler() };
         // Both hook the clock.
         if !scheduler.is_simulated() && !foreign::is_enabled() {
-            fiber.ready_since_ns.set(scheduler.age_ns());
+            fiber.ready_since.set(Moment::now());
             fiber.is_sampled.set(true);
             fiber.switch.tenure.set(Tenure::NONE);
         }
@@ -57,15 +58,14 @@ impl Delays {
     /// Called with exclusive access, when a sample's turn begins.
     pub(super) fn end_sample(&self, fiber: &Inner) {
         fiber.is_sampled.set(false);
-        // SAFETY: the fiber has not ended.
-        let now_ns = unsafe { fiber.scheduler() }.age_ns();
-        self.record(Duration::from_nanos(now_ns.saturating_sub(fiber.ready_since_ns.get())));
+        self.record(Moment::now().since(fiber.ready_since.get()));
     }
 
     fn record(&self, delay: Duration) {
-        let is_below = |bound: &u64| Duration::from_micros(*bound) < delay;
+        let nanoseconds = delay.as_nanos() as u64;
+        let is_below = |bound: &u64| bound * 1000 < nanoseconds;
         super::add(&self.counts[BOUNDS_MICROSECONDS.partition_point(is_below)], 1);
-        super::add(&self.sum_ns, delay.as_nanos() as u64);
+        super::add(&self.sum_ns, nanoseconds);
     }
 
     pub(super) fn snapshot(&self) -> Histogram {

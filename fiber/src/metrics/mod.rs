@@ -9,6 +9,7 @@ mod prometheus;
 pub use delay::Histogram;
 pub(crate) use delay::Sampler;
 
+use crate::clock::Moment;
 use crate::fiber::Inner;
 use crate::lock::Lock;
 use crate::scheduler::Shared;
@@ -17,7 +18,7 @@ use busy::BusyTime;
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use delay::Delays;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkerStats {
@@ -97,12 +98,8 @@ pub(crate) fn count_hook_bypass() {
     HOOK_BYPASSES.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Reads the coarse clock: it costs a few nanoseconds and is exact to a few milliseconds.
 pub(crate) fn coarse_now_ms() -> u64 {
-    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: fills the struct that it is given.
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &mut now) };
-    now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
+    Moment::coarse_now().as_nanos() / 1_000_000
 }
 
 static SCHEDULERS: Lock<heap::Vec<Weak<Shared>>> = Lock::new(heap::vec());
@@ -223,7 +220,7 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
         run_queue: shared.injected_len(),
         ..Default::default()
     };
-    let now = Instant::now();
+    let now = Moment::now();
     for worker in &shared.workers {
         let stats = &worker.stats;
         let metrics = WorkerMetrics {

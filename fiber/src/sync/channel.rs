@@ -136,6 +136,13 @@ impl<T> State<T> {
     }
 }
 
+/// What a sender in a `select` waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wish {
+    Send,
+    Permit,
+}
+
 /// The lock, still held, and the result of a send.
 type Attempt<'a, T> = (SpinGuard<'a, State<T>>, Result<Option<Waiter>, TrySendError<T>>);
 
@@ -344,39 +351,21 @@ impl<T> Channel<T> {
         }
     }
 
-    /// Queues a `select`'s node. Returns false instead if a send would not wait.
+    /// Queues a `select`'s node. Returns false instead if the sender would not wait.
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`Channel::withdraw_send`].
     pub(super) unsafe fn enqueue_send(
         &self,
+        wish: Wish,
         node: &Node<Option<T>>,
         ticket: &Ticket,
         index: usize,
     ) -> bool {
         let mut state = self.state.lock();
-        let must_wait = !state.is_disconnected
-            && !state.has_slot(self.capacity)
-            && !state.receivers.has_waiter_besides(ticket);
-        if must_wait {
-            // SAFETY: by the contract.
-            unsafe { state.senders.push(End::Back, node, ticket, index) };
-        }
-        must_wait
-    }
-
-    /// As [`Channel::enqueue_send`], for a permit.
-    ///
-    /// # Safety
-    /// As [`Channel::enqueue_send`].
-    pub(super) unsafe fn enqueue_reserve(
-        &self,
-        node: &Node<Option<T>>,
-        ticket: &Ticket,
-        index: usize,
-    ) -> bool {
-        let mut state = self.state.lock();
-        let has_receiver = self.capacity == 0 && state.receivers.has_waiter_besides(ticket);
+        // With a buffer, a permit needs a slot even if a receiver waits.
+        let goes_directly = self.capacity == 0 || wish == Wish::Send;
+        let has_receiver = goes_directly && state.receivers.has_waiter_besides(ticket);
         let must_wait = !state.is_disconnected && !state.has_slot(self.capacity) && !has_receiver;
         if must_wait {
             // SAFETY: by the contract.

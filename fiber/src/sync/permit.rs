@@ -4,7 +4,7 @@
 //! In a channel with a buffer, a permit holds a slot. In a rendezvous channel it holds a receiver,
 //! which has left its wait with a *promise*, and takes the value from [`Promises`].
 
-use super::channel::{Channel, Sender};
+use super::channel::{Channel, Sender, Wish};
 use super::error::SendError;
 use super::select::{Operation, Progress, private};
 use super::shim::SpinLock;
@@ -76,7 +76,8 @@ impl<T> private::Operation for Reserving<'_, T> {
 
     unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
         // SAFETY: by the contract, and `withdraw` takes the node out of the same queue.
-        let is_enqueued = unsafe { self.channel.enqueue_reserve(&self.node, ticket, index) };
+        let is_enqueued =
+            unsafe { self.channel.enqueue_send(Wish::Permit, &self.node, ticket, index) };
         is_enqueued.then(|| self.progress.set(Progress::Enqueued)).is_some()
     }
 

@@ -6,7 +6,7 @@
 //! If an operation becomes ready during queueing, the ticket may already be claimed. So `select`
 //! withdraws all nodes and restarts. A claimer is never queued, so two cannot claim each other.
 
-use super::channel::{Channel, Receiver, Sender};
+use super::channel::{Channel, Receiver, Sender, Wish};
 use super::error::{RecvError, SendError, TryRecvError, TrySendError, WaitError};
 use super::oneshot::{OneshotReceiver, OneshotSlot};
 use super::wait::{Node, Reason, Ticket, WaitLimit};
@@ -375,7 +375,8 @@ impl<T> private::Operation for Sending<'_, T> {
 
     unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
         // SAFETY: by the contract, and `withdraw` takes the node out of the same queue.
-        let is_enqueued = unsafe { self.channel.enqueue_send(&self.node, ticket, index) };
+        let is_enqueued =
+            unsafe { self.channel.enqueue_send(Wish::Send, &self.node, ticket, index) };
         if is_enqueued {
             self.progress.set(Progress::Enqueued);
         }

@@ -16,9 +16,7 @@
 mod report;
 mod turns;
 
-pub(crate) use report::aside;
-
-pub(crate) use report::incidents;
+pub(crate) use report::{aside, incidents};
 
 use crate::lock::Lock;
 use crate::scheduler::Shared;

@@ -32,8 +32,33 @@ pub(super) struct WorkerWatch {
     present: Option<Turn>,
     /// Turns on threads that the worker has left, and ended turns whose report is not complete.
     earlier: Vec<Turn>,
+    hurry: Hurry,
+}
+
+#[derive(Default)]
+struct Hurry {
     /// The number of the last turn to hurry for; `None` without a hurry.
-    hurries_until: Option<u64>,
+    last_turn: Option<u64>,
+}
+
+impl Hurry {
+    fn includes(&self, turn: u64) -> bool {
+        self.last_turn.is_some_and(|last| turn <= last)
+    }
+
+    /// Called at each tick with the worker's turn, if it is awake, and the count of ready fibers.
+    fn update(&mut self, turn: Option<&Turn>, now: Instant, ready: impl FnOnce() -> usize) {
+        self.last_turn = match turn {
+            None => None,
+            // A fiber that cannot be left would otherwise keep the watchdog busy until its end.
+            Some(turn) if now - turn.since > 2 * BLOCKED_MAX => None,
+            Some(turn) if self.includes(turn.number) => self.last_turn,
+            Some(turn) if turn.has_requested_successor => {
+                Some(turn.number + ready() as u64).filter(|last| *last > turn.number)
+            }
+            Some(_) => None,
+        };
+    }
 }
 
 /// A turn that the watchdog has seen. The times count from then.
@@ -61,20 +86,14 @@ impl WorkerWatch {
         let seen = (self.switches, worker.thread_id());
         let ended = self.present.take_if(|turn| !is_awake || (turn.number, turn.thread_id) != seen);
         self.earlier.extend(ended.filter(|it| it.has_requested_successor || it.report.is_some()));
-        self.hurries_until.take_if(|last| !is_awake || *last < self.switches);
-        let is_hurried = self.is_in_hurry();
+        let is_hurried = self.hurry.includes(self.switches);
         match &mut self.present {
             Some(turn) => turn.relieve(shared, worker, now),
             None if is_awake => self.present = Some(Turn::new(seen.0, seen.1, now, is_hurried)),
             None => {}
         }
-        // A fiber that cannot be left ends the hurry, which would otherwise last as long as it.
-        if self.present.as_ref().is_some_and(|turn| now - turn.since > 2 * BLOCKED_MAX) {
-            self.hurries_until = None;
-        } else if self.sees_stall() && !is_hurried {
-            let ready = (worker.ready_len() + shared.injected_len()) as u64;
-            self.hurries_until = Some(self.switches + ready).filter(|_| ready > 0);
-        }
+        let ready = || worker.ready_len() + shared.injected_len();
+        self.hurry.update(self.present.as_ref(), now, ready);
         if is_awake {
             worker.nudge();
         }
@@ -101,7 +120,7 @@ impl WorkerWatch {
     }
 
     pub(super) fn is_in_hurry(&self) -> bool {
-        self.hurries_until.is_some()
+        self.hurry.last_turn.is_some()
     }
 
     pub(super) fn sees_stall(&self) -> bool {
@@ -180,5 +199,58 @@ impl Turn {
         let Self { number, thread_id, is_counted, .. } = *self;
         let turn = LongTurn { worker: worker.index, number, thread_id, time, cpu, is_counted };
         self.report = Some(Report::begin(shared, turn));
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::sys;
+    use std::sync::mpsc;
+
+    fn stall(number: u64, now: Instant) -> Turn {
+        Turn { has_requested_successor: true, ..Turn::new(number, 0, now, false) }
+    }
+
+    #[test]
+    fn hurry_covers_the_fibers_that_were_ready_at_the_first_stall() {
+        let (mut hurry, now) = (Hurry::default(), Instant::now());
+        hurry.update(Some(&Turn::new(9, 0, now, false)), now, || 3);
+        hurry.update(Some(&stall(10, now)), now, || 0);
+        assert_eq!(hurry.last_turn, None, "no stall, or no fiber that it delays");
+        hurry.update(Some(&stall(10, now)), now, || 3);
+        hurry.update(Some(&stall(11, now)), now, || 50);
+        assert!(hurry.includes(13) && !hurry.includes(14));
+        hurry.update(Some(&Turn::new(14, 0, now, false)), now, || 50);
+        assert_eq!(hurry.last_turn, None);
+    }
+
+    #[test]
+    fn sleep_or_a_turn_that_keeps_its_worker_ends_the_hurry() {
+        let now = Instant::now();
+        for turn in [None, Some(&stall(11, now))] {
+            let mut hurry = Hurry { last_turn: Some(13) };
+            hurry.update(turn, now + 3 * BLOCKED_MAX, || 2);
+            assert_eq!(hurry.last_turn, None);
+        }
+    }
+
+    #[test]
+    fn blocked_thread_is_a_stall_at_once_only_in_a_hurry() {
+        let ((send_id, id), (end, wait_for_end)) = (mpsc::channel(), mpsc::channel::<()>());
+        let thread = std::thread::spawn(move || {
+            send_id.send(sys::thread_id()).unwrap();
+            wait_for_end.recv().unwrap_err();
+        });
+        let (id, now) = (id.recv().unwrap(), Instant::now());
+        while is_runnable(id) {
+            sys::yield_thread();
+        }
+        assert!(Turn::new(1, id, now, true).is_stall(now + HURRIED_TICK));
+        let mut calm = Turn::new(1, id, now, false);
+        assert!(!calm.is_stall(now + TICK));
+        assert!(calm.is_stall(now + BLOCKED_MAX));
+        drop(end);
+        thread.join().unwrap();
     }
 }

@@ -5,11 +5,12 @@
 //! operation is too fast even for that, so it spends only in a turn that the watchdog has seen.
 
 use super::WorkerThread;
+use crate::clock::Moment;
 use crate::context::with_current;
 use crate::fiber::{Current, Suspend};
 use crate::tls;
 use core::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TURN: Duration = Duration::from_micros(500);
 /// Calls before the clock starts: a request and its reply fit.
@@ -24,13 +25,13 @@ pub(super) struct Budget {
     calls_left: Cell<u16>,
     /// Calls between two clock reads; 0 before the first.
     stride: Cell<u16>,
-    started: Cell<Instant>,
-    checked: Cell<Instant>,
+    started: Cell<Moment>,
+    checked: Cell<Moment>,
 }
 
 impl Budget {
     pub(super) fn new() -> Self {
-        let now = Cell::new(Instant::now());
+        let now = Cell::new(Moment::now());
         Self {
             calls_left: Cell::new(FREE_CALLS),
             stride: Cell::new(0),
@@ -45,16 +46,16 @@ impl Budget {
         self.stride.set(0);
     }
 
-    /// Reads the clock, and returns how long the turn has taken.
-    fn check(&self) -> Duration {
-        let now = Instant::now();
+    /// Reads the clock, and returns whether the turn has time left.
+    fn check(&self) -> bool {
+        let now = Moment::now();
         if self.stride.get() == 0 {
             self.started.set(now);
         }
-        let is_fast = now - self.checked.replace(now) < FAST;
+        let is_fast = now < self.checked.replace(now) + FAST;
         self.stride.set(if is_fast { (2 * self.stride.get()).clamp(1, STRIDE_MAX) } else { 1 });
         self.calls_left.set(self.stride.get() - 1);
-        now - self.started.get()
+        now < self.started.get() + TURN
     }
 }
 
@@ -92,7 +93,7 @@ impl Current<'_> {
 impl WorkerThread {
     fn is_turn_over(&self) -> bool {
         // A driver that picks is a simulation, which must not depend on real time.
-        if self.worker().driver_picks || self.budget.check() < TURN {
+        if self.worker().driver_picks || self.budget.check() {
             return false;
         }
         // A fiber that has lost its worker would stall it again, unless its calls are frequent.

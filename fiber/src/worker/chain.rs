@@ -12,18 +12,20 @@
 pub(super) trait Carrier {
     /// The exclusive right to run a fiber.
     type Fiber;
+    /// The state that the thread may lose during a turn.
+    type Worker;
     /// Sets the thread pointer of `fiber`.
     fn enter(&self, fiber: &Self::Fiber);
     /// Runs the entered fiber until it suspends or ends.
     fn resume(&self, fiber: Self::Fiber) -> Self::Fiber;
-    /// Called after each turn. False if the worker has moved to another thread meanwhile.
-    fn regain_worker(&self) -> bool;
+    /// Called after each turn. `None` if the worker has moved to another thread meanwhile.
+    fn regain_worker(&self) -> Option<&Self::Worker>;
     /// Takes the fiber that follows `last`; `None` if the worker's loop must run first.
-    fn pick_next(&self, last: &Self::Fiber) -> Option<Self::Fiber>;
+    fn pick_next(worker: &Self::Worker, last: &Self::Fiber) -> Option<Self::Fiber>;
     /// Sets the thread's own thread pointer.
     fn restore_thread_pointer(&self);
     /// Queues, parks or retires a fiber. From then on another worker may run it.
-    fn release(&self, fiber: Self::Fiber);
+    fn release(worker: &Self::Worker, fiber: Self::Fiber);
 }
 
 /// Runs `fiber` and its successors until the worker's loop must run. Returns the last of them if
@@ -33,17 +35,17 @@ pub(super) fn run<C: Carrier>(carrier: &C, mut fiber: C::Fiber) -> Option<C::Fib
     carrier.enter(&fiber);
     loop {
         let last = carrier.resume(fiber);
-        if !carrier.regain_worker() {
+        let Some(worker) = carrier.regain_worker() else {
             carrier.restore_thread_pointer();
             return Some(last);
-        }
-        let Some(next) = carrier.pick_next(&last) else {
+        };
+        let Some(next) = C::pick_next(worker, &last) else {
             carrier.restore_thread_pointer();
-            carrier.release(last);
+            C::release(worker, last);
             return None;
         };
         carrier.enter(&next);
-        carrier.release(last);
+        C::release(worker, last);
         fiber = next;
     }
 }
@@ -86,6 +88,7 @@ mod loom_tests {
 
     impl<'a> Carrier for Worker<'a> {
         type Fiber = &'a Fiber;
+        type Worker = StealQueue<Fiber>;
 
         fn enter(&self, fiber: &&'a Fiber) {
             self.restore_thread_pointer();
@@ -99,13 +102,13 @@ mod loom_tests {
             fiber
         }
 
-        fn regain_worker(&self) -> bool {
-            true
+        fn regain_worker(&self) -> Option<&Self::Worker> {
+            Some(self.queue)
         }
 
-        fn pick_next(&self, _: &&'a Fiber) -> Option<&'a Fiber> {
+        fn pick_next(queue: &Self::Worker, _: &&'a Fiber) -> Option<&'a Fiber> {
             // SAFETY: this worker owns the queue, which holds live fibers.
-            unsafe { self.queue.pop().map(|fiber| &*fiber) }
+            unsafe { queue.pop().map(|fiber| &*fiber) }
         }
 
         fn restore_thread_pointer(&self) {
@@ -113,10 +116,10 @@ mod loom_tests {
             self.entered.take().map(|fiber| fiber.add_turns(0));
         }
 
-        fn release(&self, fiber: &'a Fiber) {
+        fn release(queue: &Self::Worker, fiber: &'a Fiber) {
             if fiber.add_turns(0) < 2 && !(fiber.waits && fiber.state.park()) {
                 // SAFETY: this worker owns the queue.
-                unsafe { self.queue.push(core::ptr::from_ref(fiber).cast_mut()) };
+                unsafe { queue.push(core::ptr::from_ref(fiber).cast_mut()) };
             }
         }
     }
@@ -124,7 +127,7 @@ mod loom_tests {
     fn run_all(queue: &StealQueue<Fiber>, first: &Fiber) {
         let worker = Worker { queue, entered: Cell::new(None) };
         run(&worker, first);
-        while let Some(fiber) = worker.pick_next(&first) {
+        while let Some(fiber) = Worker::pick_next(queue, &first) {
             run(&worker, fiber);
         }
     }

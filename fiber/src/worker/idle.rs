@@ -1,10 +1,11 @@
 //! What the loop does without a ready fiber: it spins, then sleeps in its driver.
 
 use super::Worker;
+use crate::clock::Moment;
 use crate::scheduler::Shared;
 use crate::{sys, watchdog};
 use core::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Spin time before a sleep: less than the 50 to 100 µs that a virtual CPU needs to wake.
 const SPIN: Duration = Duration::from_micros(30);
@@ -20,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 impl Worker {
     /// Spins if that has paid off lately, then sleeps. Returns true if woken to search for work.
     pub(super) fn idle(&self, shared: &Shared, spin: &mut Spin) -> bool {
-        let begin = Instant::now();
+        let begin = Moment::now();
         self.stats.busy.end(begin);
         if spin.should_spin(begin) && !self.driver_picks {
             let (found, end) = self.spin(shared, begin);
@@ -40,29 +41,29 @@ impl Worker {
             }
         });
         watchdog::worker_woke();
-        self.end_idle(Instant::now());
+        self.end_idle(Moment::now());
         searches
     }
 
-    fn end_idle(&self, now: Instant) {
+    fn end_idle(&self, now: Moment) {
         self.stats.busy.begin(now);
         self.pace.restart(now);
     }
 
     /// Polls for up to [`SPIN`]. Returns whether there is work, and when the last poll began.
-    fn spin(&self, shared: &Shared, begin: Instant) -> (bool, Instant) {
+    fn spin(&self, shared: &Shared, begin: Moment) -> (bool, Moment) {
         let mut now = begin;
         loop {
             self.poll(Some(Duration::ZERO));
             // SAFETY: on the worker's thread.
             let has_pinned = unsafe { self.owned(|owned| !owned.pinned.is_empty()) };
             let found = has_pinned || self.has_work(shared);
-            if found || now - begin >= SPIN {
+            if found || now >= begin + SPIN {
                 return (found, now);
             }
             // The thread that produces the next work may need this CPU.
             sys::yield_thread();
-            now = Instant::now();
+            now = Moment::now();
         }
     }
 
@@ -78,7 +79,7 @@ pub(super) struct Spin {
     sleeps_left: u32,
     backoff: u32,
     /// Set while other threads compete for the CPU.
-    paused_until: Option<Instant>,
+    paused_until: Option<Moment>,
     /// On a single CPU no thread can produce work during a spin.
     has_other_cpus: bool,
 }
@@ -88,7 +89,7 @@ impl Spin {
         Self { sleeps_left: 0, backoff: 0, paused_until: None, has_other_cpus: processors > 1 }
     }
 
-    fn should_spin(&mut self, now: Instant) -> bool {
+    fn should_spin(&mut self, now: Moment) -> bool {
         if self.sleeps_left == 0 {
             self.paused_until.take_if(|until| *until <= now);
             return self.has_other_cpus && self.paused_until.is_none();
@@ -97,9 +98,9 @@ impl Spin {
         false
     }
 
-    fn record(&mut self, found: bool, begin: Instant, end: Instant) {
-        if end - begin >= DISPLACED {
-            self.paused_until = Some(end + PAUSE_MAX.min(PAUSE_FACTOR * (end - begin)));
+    fn record(&mut self, found: bool, begin: Moment, end: Moment) {
+        if end >= begin + DISPLACED {
+            self.paused_until = Some(end + PAUSE_MAX.min(PAUSE_FACTOR * end.since(begin)));
         } else if found {
             self.backoff /= 2;
         } else {
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn work_that_is_found_after_a_time_slice_pauses_the_spins() {
-        let (mut spin, future) = (Spin::new(2), Instant::now() + Duration::from_secs(3600));
+        let (mut spin, future) = (Spin::new(2), Moment::now() + Duration::from_secs(3600));
         spin.record(true, future, future + SPIN);
         assert!(spin.should_spin(future));
         spin.record(true, future, future + Duration::from_millis(4));

@@ -49,6 +49,7 @@ pub use spares::set_spare_threads;
 pub(crate) use spares::{Origin, Spares};
 pub(crate) use thread::{Tenure, WorkerThread};
 
+use crate::clock::Moment;
 use crate::driver::{Driver, Unpark};
 use crate::fiber::{AbortOnUnwind, Inner, Runnable, Wake, Waker};
 use crate::heap::{self, Queue};
@@ -200,7 +201,7 @@ impl Worker {
         let thread = WorkerThread::new(self);
         self.thread_id.store(thread.id, Ordering::SeqCst);
         self.handoff.set_holder(Some(&thread));
-        self.stats.busy.begin(Instant::now());
+        self.stats.busy.begin(Moment::now());
         watchdog::worker_woke();
         context::set_worker(Arc::as_ptr(shared), &thread);
         let stalled = self.serve(shared, &thread);
@@ -224,7 +225,7 @@ impl Worker {
             match self.pace.turns_left() {
                 // The switch has counted its turn.
                 _ if deferred.is_some() => {}
-                0 if self.pace.check(Instant::now) => self.collect_work(shared),
+                0 if self.pace.check(Moment::now) => self.collect_work(shared),
                 0 => {}
                 left => self.pace.count_turn(left),
             }
@@ -257,7 +258,7 @@ impl Worker {
     /// Releases what the worker needs only while it has a thread.
     fn leave(&self, shared: &Shared) {
         self.handoff.set_holder(None);
-        self.stats.busy.end(Instant::now());
+        self.stats.busy.end(Moment::now());
         while self.pushers.load(Ordering::Acquire) != 0 {
             sys::yield_thread();
         }

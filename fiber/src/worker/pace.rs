@@ -4,13 +4,16 @@
 //! while its turns are short, and not at all once a stride reaches from one poll to the next. The
 //! watchdog's *nudge* begins the short strides again. For the worker's loop and the watchdog.
 
+use crate::clock::Moment;
 use core::cell::Cell;
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Turns between two polls, so that ready fibers cannot starve I/O, timers or the injection queue.
 const TURNS_MAX: u32 = 61;
 const INTERVAL: Duration = Duration::from_millis(1);
+/// A stride that takes less is doubled.
+const SHORT_STRIDE: Duration = Duration::from_micros(500);
 /// A request and the fiber that it wakes need no clock read.
 const STRIDE_FIRST: u32 = 2;
 
@@ -24,13 +27,13 @@ pub(super) struct Pace {
     stride: Cell<u32>,
     /// Turns from the next check to the next poll, at most.
     turns_after_check: Cell<u32>,
-    checked: Cell<Instant>,
-    polled: Cell<Instant>,
+    checked: Cell<Moment>,
+    polled: Cell<Moment>,
 }
 
 impl Pace {
     pub(super) fn new(counts_only: bool) -> Self {
-        let now = Cell::new(Instant::now());
+        let now = Cell::new(Moment::now());
         Self {
             turns_left: AtomicU32::new(0),
             is_nudged: AtomicBool::new(false),
@@ -69,7 +72,7 @@ impl Pace {
 
     /// Called when no turn is left. Counts the next one, and returns whether to poll before it.
     #[inline]
-    pub(super) fn check(&self, now: impl FnOnce() -> Instant) -> bool {
+    pub(super) fn check(&self, now: impl FnOnce() -> Moment) -> bool {
         let is_nudged = self.is_nudged();
         if self.stride.get() == TURNS_MAX && self.turns_after_check.get() == 0 && !is_nudged {
             self.count_turn(TURNS_MAX);
@@ -77,9 +80,9 @@ impl Pace {
         }
         self.is_nudged.store(false, Ordering::Relaxed);
         let now = now();
-        let is_fast = now - self.checked.replace(now) < INTERVAL / 2 && !is_nudged;
+        let is_fast = now < self.checked.replace(now) + SHORT_STRIDE && !is_nudged;
         self.stride.set(if is_fast { TURNS_MAX.min(2 * self.stride.get()) } else { 1 });
-        let is_due = self.turns_after_check.get() == 0 || now - self.polled.get() >= INTERVAL;
+        let is_due = self.turns_after_check.get() == 0 || now >= self.polled.get() + INTERVAL;
         if is_due {
             self.polled.set(now);
             self.turns_after_check.set(TURNS_MAX);
@@ -89,7 +92,7 @@ impl Pace {
     }
 
     /// Called after a wait for events.
-    pub(super) fn restart(&self, now: Instant) {
+    pub(super) fn restart(&self, now: Moment) {
         self.is_nudged.store(false, Ordering::Relaxed);
         self.stride.set(if self.counts_only { TURNS_MAX } else { STRIDE_FIRST });
         self.checked.set(now);
@@ -110,7 +113,7 @@ mod tests {
     use super::*;
 
     /// Runs turns of the given length. Returns the numbers of polls and of clock reads.
-    fn run(pace: &Pace, now: &mut Instant, turns: u32, length: Duration) -> (u32, u32) {
+    fn run(pace: &Pace, now: &mut Moment, turns: u32, length: Duration) -> (u32, u32) {
         let (mut polls, mut reads) = (0, 0);
         for _ in 0..turns {
             match pace.turns_left() {
@@ -123,7 +126,7 @@ mod tests {
                 }
                 left => pace.count_turn(left),
             }
-            *now += length;
+            *now = *now + length;
         }
         (polls, reads)
     }
@@ -133,7 +136,7 @@ mod tests {
 
     #[test]
     fn short_turns_poll_by_count_and_soon_read_no_clock() {
-        let (pace, mut now) = (Pace::new(false), Instant::now());
+        let (pace, mut now) = (Pace::new(false), Moment::now());
         pace.restart(now);
         assert_eq!(run(&pace, &mut now, 2 * TURNS_MAX, SHORT), (2, 5));
         assert_eq!(run(&pace, &mut now, 100 * TURNS_MAX, SHORT), (100, 0));
@@ -141,18 +144,18 @@ mod tests {
 
     #[test]
     fn long_turns_poll_each_time_after_a_wait_or_a_nudge() {
-        let (pace, mut now) = (Pace::new(false), Instant::now());
+        let (pace, mut now) = (Pace::new(false), Moment::now());
         pace.restart(now);
         assert_eq!(run(&pace, &mut now, 10, LONG).0, 10 - STRIDE_FIRST);
         run(&pace, &mut now, 1000, SHORT);
-        now += LONG;
+        now = now + LONG;
         pace.nudge();
         assert_eq!(run(&pace, &mut now, 10, LONG).0, 10);
     }
 
     #[test]
     fn simulation_only_counts() {
-        let (pace, mut now) = (Pace::new(true), Instant::now());
+        let (pace, mut now) = (Pace::new(true), Moment::now());
         pace.restart(now);
         pace.nudge();
         assert_eq!(run(&pace, &mut now, 3 * TURNS_MAX, LONG), (3, 0));

@@ -23,6 +23,7 @@ unsafe fn use_thread_pointer(value: usize) {
 
 impl Carrier for WorkerThread {
     type Fiber = Runnable;
+    type Worker = Worker;
 
     #[inline(always)]
     fn enter(&self, fiber: &Runnable) {
@@ -64,15 +65,15 @@ impl Carrier for WorkerThread {
     }
 
     #[inline(always)]
-    fn regain_worker(&self) -> bool {
-        self.lease.begin_use()
+    fn regain_worker(&self) -> Option<&Worker> {
+        self.lease.begin_use().then(|| self.worker())
     }
 
     #[inline(always)]
-    fn pick_next(&self, last: &Runnable) -> Option<Runnable> {
+    fn pick_next(worker: &Worker, last: &Runnable) -> Option<Runnable> {
         match last.switch.suspend.get() {
             Suspend::Yield | Suspend::Wait { .. } => {
-                self.worker().next_if(|_, memory| memory.coroutine.is_some())
+                worker.next_if(|_, memory| memory.coroutine.is_some())
             }
             _ => None,
         }
@@ -88,8 +89,7 @@ impl Carrier for WorkerThread {
     }
 
     #[inline(always)]
-    fn release(&self, fiber: Runnable) {
-        let worker = self.worker();
+    fn release(worker: &Worker, fiber: Runnable) {
         match fiber.switch.suspend.get() {
             // SAFETY: on the worker's thread.
             Suspend::Yield => unsafe { worker.push_local(fiber) },

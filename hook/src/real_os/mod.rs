@@ -82,7 +82,7 @@ impl Os for RealOs {
             current,
             (fd, flags),
             #[inline(always)]
-            || socket::receive(fd, buffer, flags, from.as_ref().map(AddressMut::again)),
+            move || socket::receive(fd, buffer, flags, from.as_ref().map(AddressMut::again)),
         )
     }
 

@@ -42,7 +42,8 @@ pub(super) fn receive<T>(
     let is_announced = needs_attention && exchange::before_receive(fd);
     let result = match admit_input(current, fd).and_then(|()| call()) {
         Err(errno) if may_be_interrupt(errno, is_announced) => {
-            receive_failed(current, fd, errno, &mut call)
+            // A copy, so that the usual path keeps the arguments in registers.
+            receive_failed(current, fd, errno, &mut { call })
         }
         result => result,
     };
