@@ -4,7 +4,6 @@
 use in_fiber::in_fiber;
 use squall_fiber::{CancellationToken, shield, with_deadline};
 use squall_hook as _;
-use squall_iomanager::IoManager;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
