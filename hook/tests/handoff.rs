@@ -158,14 +158,18 @@ fn dump_shows_where_a_fiber_without_a_worker_computes() {
 fn local_fibers_never_run_in_parallel_but_others_leave_them_the_worker() {
     on_workers(1, || {
         let is_busy = Rc::new(Cell::new(false));
-        let turn = |is_busy: Rc<Cell<bool>>| {
+        // The first turn keeps the worker in another way than the later ones.
+        let turns = |is_busy: Rc<Cell<bool>>| {
             move || {
-                assert!(!is_busy.replace(true));
-                compute_for(LONG);
-                is_busy.set(false);
+                for _ in 0..2 {
+                    assert!(!is_busy.replace(true));
+                    compute_for(LONG);
+                    is_busy.set(false);
+                    squall_fiber::yield_now();
+                }
             }
         };
-        let fibers = [(); 2].map(|()| spawn_local(turn(Rc::clone(&is_busy))));
+        let fibers = [(); 2].map(|()| spawn_local(turns(Rc::clone(&is_busy))));
         fibers.into_iter().for_each(|fiber| fiber.join().unwrap());
         spawn(lose_worker).join().unwrap();
     });
