@@ -457,6 +457,11 @@ impl<M: StateMachine> RaftLoop<M> {
             log::info!("{} installs the snapshot at {}", self.shared.name, snapshot.index);
             self.schedule.installed();
             self.shared.disk_space.set_snapshots(false);
+            // This node never applies their entries, so they get no result.
+            let replaced = self.pending.partition_point(|p| p.index <= snapshot.index);
+            for proposal in self.pending.drain(..replaced) {
+                proposal.reply.answer(Err(ProposeError::Indefinite));
+            }
             self.apply(ApplyJob::Restore(snapshot))?;
         }
         if let Some(last) = committed.last() {

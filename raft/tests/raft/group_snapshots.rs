@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc;
 
 use bytes::Bytes;
 
@@ -10,7 +11,9 @@ use crate::cluster::{Cluster, numbered, wait_for};
 use squall_raft::RaftError;
 use squall_raft::core::types::{HardState, SnapshotMeta};
 use squall_raft::core::{MemberChange, Membership};
-use squall_raft::group::{GroupConfig, IncomingError, SnapshotHeader, Storage};
+use squall_raft::group::{
+    GroupConfig, GroupStatus, IncomingError, ProposeError, SnapshotHeader, Storage,
+};
 
 fn often(config: &mut GroupConfig) {
     config.snapshot_log_entries = 20;
@@ -222,18 +225,43 @@ fn a_log_without_its_snapshot_is_refused() {
     assert!(matches!(refused, RaftError::SnapshotMissing { first_index: 10 }), "{refused}");
 }
 
+/// Returns a snapshot as another node would send it.
+fn snapshot_file(cluster: &Cluster, snapshot: SnapshotMeta) -> Vec<u8> {
+    put_snapshot(&cluster.storage(9).unwrap(), snapshot, &numbered(snapshot.index as usize));
+    let mut files = fs::read_dir(cluster.dir(9).join("snapshots")).unwrap().flatten();
+    let file = files.find(|file| file.path().extension().is_some_and(|it| it == "snap"));
+    fs::read(file.unwrap().path()).unwrap()
+}
+
+#[test]
+fn snapshot_ends_the_committed_proposals_that_it_replaces() {
+    let cluster = Cluster::steady(3);
+    cluster.propose("first");
+    let (id, (reply, result)) = (cluster.leader(), mpsc::channel());
+    let node = cluster.node(id);
+    cluster.disks[&id].hold();
+    node.propose_with(Bytes::from("second"), move |result| _ = reply.send(result));
+    let is_committed = |status: &GroupStatus| status.raft.committed > status.raft.persisted;
+    let term = wait_for("the followers' commit", || node.status().filter(is_committed)).raft.term;
+    cluster.isolate(id);
+
+    let snapshot = SnapshotMeta { index: 30, term: term + 1 };
+    let file = snapshot_file(&cluster, snapshot);
+    let total_bytes = file.len() as u64;
+    let header = SnapshotHeader { from: id % 3 + 1, to: id, term: term + 1, snapshot, total_bytes };
+    node.begin_snapshot(header).unwrap();
+    node.snapshot_chunk(&header, 0, &file, crc32c::crc32c(&file)).unwrap();
+    node.finish_snapshot(&header).unwrap();
+    let result = wait_for("the proposal's end", || result.try_recv().ok());
+    assert_eq!(result.unwrap_err(), ProposeError::Indefinite);
+}
+
 #[test]
 fn a_transfer_resumes_survives_repeats_and_refuses_damage() {
     let cluster = Cluster::tuned(3, |config| config.raft.election_ticks = 100_000);
     let snapshot = SnapshotMeta { index: 30, term: 2 };
-    let sender = cluster.storage(9).unwrap();
-    put_snapshot(&sender, snapshot, &numbered(30));
-    let (_, total_bytes) = sender.snapshots.raw_reader(snapshot).unwrap();
-    let file = fs::read_dir(cluster.dir(9).join("snapshots")).unwrap().map(|f| f.unwrap().path());
-    let file =
-        fs::read(file.into_iter().find(|p| p.extension().is_some_and(|e| e == "snap")).unwrap())
-            .unwrap();
-    let node = cluster.node(1);
+    let file = snapshot_file(&cluster, snapshot);
+    let (node, total_bytes) = (cluster.node(1), file.len() as u64);
     let header = SnapshotHeader { from: 2, to: 1, term: 3, snapshot, total_bytes };
     let half = file.len() / 2;
 
