@@ -154,6 +154,13 @@ impl Server {
     /// # Blocking
     /// Suspends the fiber until all handlers and tasks have ended.
     pub fn shutdown(&self) {
+        self.shutdown_with(|| ());
+    }
+
+    /// As [`Self::shutdown`]. Once the connections are closed, it calls `interrupt`, which must
+    /// end the waits of the remaining handlers.
+    #[doc(hidden)]
+    pub fn shutdown_with(&self, interrupt: impl FnOnce()) {
         let connections = self.shared.stop();
         for connection in &connections {
             connection.notify_goaway();
@@ -164,6 +171,7 @@ impl Server {
         for connection in &connections {
             connection.write_half.close(CloseReason::Local);
         }
+        interrupt();
         self.shared.wait_ended(None);
     }
 }

@@ -135,12 +135,11 @@ impl Node {
         partitions.hand_over();
         partitions.replicas.all().for_each(|replica| replica.shared.change_feed.close());
         front_state.set_stopping();
-        // A request to a leader that is cut off would hold the stop for its whole timeout.
-        RedisServer::stop_all(redis_servers, || partitions.close_peers());
+        // Only the groups' stop ends the wait for a leader that is cut off, or for a full disk.
+        RedisServer::stop_all(redis_servers, || partitions.stop());
         admin.stop();
         history.save();
-        rpc.shutdown();
-        partitions.stop();
+        rpc.shutdown_with(|| partitions.stop());
         log::info!("node {id} has stopped");
     }
 

@@ -200,6 +200,22 @@ fn shutdown_ends_connections_whose_requests_take_too_long() {
 }
 
 #[test]
+fn shutdown_interrupts_the_handlers_that_outlast_their_connections() {
+    let config =
+        ServerConfig { drain_timeout: Duration::from_millis(50), ..ServerConfig::default() };
+    let (server, handler) = serve(config);
+    let client = connect(&server);
+    thread::scope(|scope| {
+        let call = scope.spawn(|| client.call(WAIT, Bytes::new(), TIMEOUT, 0));
+        eventually("the call is being served", || handler.waited.load(Ordering::SeqCst) == 1);
+        server.shutdown_with(|| handler.open());
+        let error = call.join().expect("no panic").expect_err("cut off");
+        assert_eq!(error, RpcError::OutcomeUnknown(CloseReason::PeerClosed));
+    });
+    assert_eq!(server.connections(), 0);
+}
+
+#[test]
 fn a_dropped_server_gives_its_port_back() {
     let (server, _) = serve(ServerConfig::default());
     let addr = server.local_addr();

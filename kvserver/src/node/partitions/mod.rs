@@ -274,15 +274,10 @@ impl Partitions {
         });
     }
 
-    /// Closes the connections to the peers, which fails the calls in progress.
-    pub fn close_peers(&self) {
-        self.replicas.all().for_each(|replica| replica.shared.peers.close());
-    }
-
-    /// Stops all groups, and starts no more.
+    /// Stops all groups, and starts no more. The calls to the peers fail.
     pub fn stop(&self) {
         *self.is_stopped.lock() = true;
         self.replicas.all().for_each(|replica| stop_group(&replica.shared.group));
-        self.close_peers();
+        self.replicas.all().for_each(|replica| replica.shared.peers.close());
     }
 }
