@@ -54,10 +54,12 @@ fn notify_one_wakes_the_first_and_notify_all_the_rest() {
             fiber
         })
         .collect();
-    shared.1.notify_one();
-    shared.1.notify_one();
-    while shared.0.lock().len() < 2 {
-        thread::yield_now();
+    // One at a time: a fiber that finds the mutex held by this thread could be overtaken.
+    for woken in 1..=2 {
+        shared.1.notify_one();
+        while shared.0.lock().len() < woken {
+            thread::yield_now();
+        }
     }
     assert_eq!(*shared.0.lock(), [0, 1]);
     shared.1.notify_all();
