@@ -118,7 +118,7 @@ transcripts:
 
 # Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
 .PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
-.PHONY: redis-failover redis-growth redis-table
+.PHONY: redis-failover redis-discovery redis-growth redis-table
 redis-suite: all
 	compat/redis/tcl_suite.py $(REDIS)
 
@@ -136,6 +136,9 @@ redis-applications: all
 
 redis-failover: all
 	compat/redis/failover.py $(REDIS)
+
+redis-discovery: all
+	compat/redis/discovery.py $(REDIS)
 
 redis-growth: all
 	compat/redis/growth.py $(REDIS)

@@ -65,6 +65,22 @@ def node_modules(*packages: str) -> Path:
     return cached(f"node-{digest(*packages)}", fill) / "node_modules"
 
 
+def java_libraries(artifact: str) -> Path:
+    """Returns a folder with the jars of GROUP:NAME:VERSION and of its dependencies."""
+
+    def fill(folder: Path) -> None:
+        form = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>"
+        (folder / "pom.xml").write_text(
+            f"<project><modelVersion>4.0.0</modelVersion>{form.format('squall', 'client', 1)}"
+            f"<dependencies><dependency>{form.format(*artifact.split(':'))}</dependency>"
+            "</dependencies></project>"
+        )
+        options = "--batch-mode", "-Dmaven.repo.local=repository", "-DoutputDirectory=jars"
+        execute(folder, "mvn", *options, "dependency:copy-dependencies")
+
+    return cached(f"java-{digest(artifact)}", fill) / "jars"
+
+
 def conda_programs(package: str, version: str) -> Path:
     """Returns the folder with the programs of a package from conda-forge."""
 

@@ -16,7 +16,6 @@ Needs node and npm.
 import contextlib
 import json
 import re
-import subprocess
 import tempfile
 import time
 from pathlib import Path
@@ -51,16 +50,6 @@ class GrowingCluster(Cluster):
 
     def command(self, node: int) -> list[object]:
         return [*super().command(node), *(["--join"] if node in NEWCOMERS else [])]
-
-    def kvctl(self, line: str) -> str:
-        program = self.program.with_name("kvctl")
-        words = f"-f {self.file.name} --timeout {TIMEOUT_SECONDS} {line}".split()
-        ended = subprocess.run(
-            [program, *words], cwd=self.folder, capture_output=True, text=True, check=False
-        )
-        if ended.returncode:
-            raise CheckError(f"kvctl {line}:\n{ended.stdout}{ended.stderr}")
-        return ended.stdout
 
     def choose_victim(self, leads_celery: bool) -> int:
         """Returns another node than Celery's. After the growth, each node leads a partition."""

@@ -8,6 +8,7 @@ import os
 import secrets
 import socket
 import ssl
+import subprocess
 import sys
 import tempfile
 from abc import ABC, abstractmethod
@@ -230,6 +231,16 @@ class Cluster(Server):
         files = "-f", "cluster.conf", "--data", "data"
         options = self.setup.node_options
         return [self.program, "node", "--supervised", "--id", node, *files, *options]
+
+    def kvctl(self, line: str) -> str:
+        program = self.program.with_name("kvctl")
+        words = f"-f cluster.conf --timeout 120 {line}".split()
+        ended = subprocess.run(
+            [program, *words], cwd=self.folder, capture_output=True, text=True, check=False
+        )
+        if ended.returncode:
+            raise CheckError(f"kvctl {line}:\n{ended.stdout}{ended.stderr}")
+        return ended.stdout
 
     def port(self) -> int:
         """Of several nodes each would redirect some keys, so their Redis port stays in use."""
