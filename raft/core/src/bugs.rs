@@ -229,6 +229,16 @@ bugs! {
     ChangedValueCooled = "changed-value-cooled",
     /// A replica continues after a write has failed to read its value from disk.
     UnreadableValueSkipped = "unreadable-value-skipped",
+    /// A request for the topology makes the followers of idle groups campaign.
+    TopologyDeposes = "topology-deposes",
+    /// The wall clocks of one partition's members set the log clock of the node.
+    PartitionSetsClock = "partition-sets-clock",
+    /// An element does not return although its node has died before it confirmed the delivery.
+    UnconfirmedElementDropped = "unconfirmed-element-dropped",
+    /// Each partition evicts keys, however much they are used compared with those of the others.
+    EvictionInEachPartition = "eviction-in-each-partition",
+    /// A node counts as cut off while any one partition has no leader.
+    LostPartitionFailsNode = "lost-partition-fails-node",
 }
 
 /// Returns whether the bug is active.

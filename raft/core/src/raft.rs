@@ -639,12 +639,15 @@ impl Raft {
     }
 
     /// Ends quiescence, because a client cannot reach the leader or uses its lease. A follower
-    /// sends a pre-vote, to which a live leader reacts with heartbeats.
+    /// keeps its leader, and campaigns only if no heartbeat arrives within the election timeout.
     pub fn unquiesce(&mut self) {
         if self.role == Role::Leader {
             self.idle_rounds = 0;
         } else if self.quiesce_grace > 0 && self.promotable() {
-            self.pre_campaign();
+            match self.campaigns_to_unquiesce() {
+                true => self.pre_campaign(),
+                false => self.wake_group(),
+            }
         }
         self.check_invariants();
     }
@@ -783,8 +786,8 @@ impl Raft {
                 {
                     // End quiescence, so that a later request succeeds if the leader is dead.
                     self.heartbeat_due |= self.is_quiesced();
-                    if mem::take(&mut self.quiesce_grace) > 0 {
-                        self.reset_election_timer();
+                    if self.quiesce_grace > 0 {
+                        self.expect_heartbeat();
                     }
                     return false;
                 }
@@ -936,6 +939,26 @@ impl Raft {
         self.leader_elapsed = 0;
         self.quiesce_grace = 0;
         Ok(())
+    }
+
+    /// Ends a follower's quiescence. The leader has been silent by agreement, so it gets a whole
+    /// election timeout from now on.
+    fn expect_heartbeat(&mut self) {
+        self.quiesce_grace = 0;
+        self.leader_elapsed = 0;
+        self.reset_election_timer();
+    }
+
+    /// Ends the quiescence of all voters with a pre-vote, whose replies a follower ignores. A live
+    /// leader reacts to it with heartbeats.
+    fn wake_group(&mut self) {
+        self.expect_heartbeat();
+        let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
+        for peer in self.peer_ids() {
+            if self.quorum.contains(peer) && self.term + 1 < POSITION_MAX {
+                self.send_in_term(peer, self.term + 1, Body::PreVote { last_index, last_term });
+            }
+        }
     }
 
     fn pre_campaign(&mut self) {

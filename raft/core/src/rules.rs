@@ -64,6 +64,12 @@ impl Raft {
         self.role == Role::Leader || self.leader_elapsed < lease_ticks
     }
 
+    /// The silence of a quiesced leader shows nothing, so a client's request must not depose it.
+    pub(crate) fn campaigns_to_unquiesce(&self) -> bool {
+        plant!(TopologyDeposes => true);
+        false
+    }
+
     /// One vote per term. Another message may have raised the term during the old leader's lease.
     pub(crate) fn can_vote(&self, candidate: NodeId, transfer: bool) -> bool {
         plant!(VoteTwice => true);
