@@ -81,6 +81,8 @@ impl Ring {
             .setup_coop_taskrun()
             .build(CALLS_MAX)
             .or_else(|_| IoUring::new(CALLS_MAX))?;
+        // A seccomp filter may allow the setup, and deny each submission.
+        ring.submit()?;
         register(ring.as_raw_fd())?;
         Ok(Ring::Ready {
             ring: heap::boxed(ring),
