@@ -69,8 +69,14 @@ pub(crate) struct Comparisons {
 }
 
 impl Comparisons {
-    /// Runs the task that compares.
+    /// Runs the task that compares, until the group has stopped.
     pub fn run(&self, shared: &Shared, leader: &Leader, settings: &ServerSettings) {
+        self.compare(shared, leader, settings);
+        // The gauges outlast the replica, and a waiting check holds its whole state.
+        shared.gauges.checks.skip_periodic();
+    }
+
+    fn compare(&self, shared: &Shared, leader: &Leader, settings: &ServerSettings) {
         let checks = &shared.gauges.checks;
         let mut task = Task::new(self, shared, Duration::from_millis(settings.compare_interval_ms));
         loop {
