@@ -7,6 +7,7 @@ The same programs run against both, and stay connected through all phases. The l
                    at the start, after a primary is killed, and after slots have moved
   sentinel         the Sentinel port: at the start, with a frozen master, with a killed one,
                    and after a planned failover. GLIDE has the Redis ports instead.
+  replicas         the same, with follower_role=replica
 
 The client `resp` sends each command that has a request policy, and reads Sentinel's events.
 A difference fails the run, unless `INTENDED` in this file lists it.
@@ -46,9 +47,21 @@ from tool import CheckError
 from trials import Seen, Trial
 
 # Patterns for `LAYOUT/CLIENT/OBSERVATION/PHASE`, with the reason why Squall differs.
-INTENDED: dict[str, str] = {}
+INTENDED = {
+    "*/resp/PUBLISH at another node/*": "the reply counts the subscribers of all nodes",
+    "divided/lettuce/PUBSUB */*": (
+        "a primary is also listed as a replica, for ReadFrom.REPLICA, so a loop visits it twice"
+    ),
+    "whole/lettuce/messages after SUNSUBSCRIBE/move": (
+        "the former primary stays in the shard and keeps its subscribers, as after a failover"
+    ),
+    "sentinel/glide/*": "it needs follower_role=replica; see the layout `replicas`",
+    "sentinel/resp/role of the replicas*": "as for GLIDE",
+    "*/resp/*events/move": "the former leader still takes writes, so no client needs to move",
+}
 CLIENTS = *programs.NAMES, "resp"
-LAYOUTS = "divided", "whole", "sentinel"
+LAYOUTS = "divided", "whole", "sentinel", "replicas"
+SENTINEL_LAYOUTS = "sentinel", "replicas"
 # The longer timeout avoids elections on a busy machine.
 SETTINGS = ("election_timeout_ms=1000",)
 
@@ -77,13 +90,15 @@ class Comparison:
         trial, is_redis = Trial(self.installed, "resp" in self.names), setup.server == "redis"
         if layout == "divided":
             setup = dataclasses.replace(setup, settings=("partitions=6", *setup.settings))
+        if layout == "replicas":
+            setup = dataclasses.replace(setup, settings=("follower_role=replica", *setup.settings))
         if not is_redis:
             with deploy(Squall, setup) as squall:
-                if layout == "sentinel":
+                if layout in SENTINEL_LAYOUTS:
                     trial.run_sentinel(squall)
                 else:
                     trial.run_cluster(squall, self.tips)
-        elif layout == "sentinel":
+        elif layout in SENTINEL_LAYOUTS:
             with deploy(RedisSentinels, setup) as server:
                 trial.run_sentinel(server)
         else:
@@ -95,7 +110,7 @@ class Comparison:
         """Runs Redis, unless the cache has results of the same sources from `since` or later."""
         files = sorted([*tool.HERE.glob("*.py"), *programs.FOLDER.glob("*.*")])
         sources = [file.read_text() for file in files if file.name != Path(__file__).name]
-        mode = "sentinel" if layout == "sentinel" else "cluster"
+        mode = "sentinel" if layout in SENTINEL_LAYOUTS else "cluster"
         digest = downloads.digest(str(self.redis.redis_program), *sources)
         paths = {n: downloads.CACHE / f"discovery-{digest}/{mode}-{n}.json" for n in self.names}
         if not all(path.exists() and path.stat().st_mtime >= since for path in paths.values()):
