@@ -8,9 +8,9 @@
 
 /// The highest level that this version supports.
 ///
-/// Level 6 is released (commit 9930d50), so it is closed. The next replicated feature raises this
-/// to 7, which further features may join until the next release.
-pub const LEVEL: u32 = 6;
+/// Level 6 is released (commit 9930d50), so it is closed. No release has level 7, which further
+/// features may join.
+pub const LEVEL: u32 = 7;
 
 /// The level of releases without levels, and of a new cluster until its leader raises it.
 pub const LEVEL_FIRST: u32 = 1;
@@ -53,6 +53,11 @@ pub const PARTITIONS: u32 = 6;
 /// From this level on the root may have a layout, so that nodes have only some partitions. Its
 /// state then has format 9.
 pub const LAYOUT: u32 = 6;
+
+/// From this level on the cluster keeps what a blocked client has taken until its node confirms the
+/// delivery, and checks the client's user again when it wakes. Replicas check the limit on memory
+/// again. The state has format 10.
+pub const DELIVERIES: u32 = 7;
 
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.

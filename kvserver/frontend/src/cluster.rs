@@ -12,6 +12,7 @@ use squall_client::execute::ExecuteFailure;
 use squall_client::latency::StageTimes;
 use squall_kvserver_core::command::{Batch, Call, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::store::DatabaseStats;
 use squall_kvserver_core::store::export::ExportView;
 use squall_resp::{Frame, error};
 
@@ -283,7 +284,7 @@ pub trait Cluster: Send + Sync {
     }
 
     /// Has the partitions that this node lacks report their reads and changes to its tracking.
-    /// Returns whether it has received all from before the call.
+    /// Returns whether it has received all from before the call, except from the lost groups.
     fn follow_keys(&self) -> bool {
         true
     }
@@ -299,8 +300,8 @@ pub trait Cluster: Send + Sync {
     /// Returns the last committed index, or `None` without a leader.
     fn committed_index(&self) -> Option<u64>;
 
-    /// Returns the last committed index of each partition, or `None` if one has no leader.
-    fn committed_indexes(&self) -> Option<Vec<EntryId>> {
+    /// Returns the last committed index of each of `groups`, or `None` if one has no leader.
+    fn committed_indexes(&self, _groups: &[GroupId]) -> Option<Vec<EntryId>> {
         self.committed_index().map(|index| vec![EntryId { group: GroupId::ROOT, index }])
     }
 
@@ -313,7 +314,7 @@ pub trait Cluster: Send + Sync {
         report: &(dyn Fn(EntryId) + Sync),
     ) -> bool {
         loop {
-            if let Some(entries) = self.committed_indexes() {
+            if let Some(entries) = self.committed_indexes(&self.groups()) {
                 entries.into_iter().for_each(report);
                 return true;
             }
@@ -363,11 +364,35 @@ pub trait Cluster: Send + Sync {
     fn users_after(&self, version: u64, is_wanted: IsWanted)
     -> Result<Option<Bytes>, BackendError>;
 
+    /// Whether any partition has a leader.
     fn has_leader(&self) -> bool;
 
-    /// Returns `None` with a leader, and for as long as an ordinary election takes.
+    /// Returns `None` unless this node is cut off, and for as long as an ordinary election takes. A
+    /// partition that is down for all nodes does not count, while others serve.
     fn leader_loss(&self) -> Option<LeaderLoss> {
         None
+    }
+
+    /// As [`Self::leader_loss`], for the partition that runs `batch`.
+    fn leader_loss_for(&self, _batch: &Batch) -> Option<LeaderLoss> {
+        self.leader_loss()
+    }
+
+    /// Returns those of [`Self::groups`] that have had no leader for longer than an election.
+    fn lost_groups(&self) -> Vec<GroupId> {
+        Vec::new()
+    }
+
+    /// As [`Self::slot_ranges`], without the [lost groups](Self::lost_groups).
+    fn served_ranges(&self, database: u8) -> Vec<(SlotRange, GroupId)> {
+        let (mut ranges, lost) = (self.slot_ranges(database), self.lost_groups());
+        ranges.retain(|(_, group)| !lost.contains(group));
+        ranges
+    }
+
+    /// Counts the keys of database 0 in these slots, which are those of whole partitions.
+    fn keyspace_of(&self, _slots: &[SlotRange]) -> DatabaseStats {
+        self.store_stats().databases[0]
     }
 
     /// Whether this node leads the partition that has a key of database 0, as far as it knows. A

@@ -67,7 +67,7 @@ impl FrontEnd {
         self.shared.stats.commands_total()
     }
 
-    /// Whether the node can serve clients, or soon will: it has a leader, and is not stopping.
+    /// Whether the node can serve clients, or soon will: it is neither cut off nor stopping.
     pub(super) fn is_available(&self) -> bool {
         !self.shared.is_stopping() && self.cluster.leader_loss().is_none()
     }
@@ -104,7 +104,7 @@ impl FrontEnd {
         self.broadcast_with(|broadcast| self.cluster.broadcast_in_order(broadcast), requests)
     }
 
-    fn broadcast_with<'a>(
+    pub(super) fn broadcast_with<'a>(
         &self,
         send_to_others: impl FnOnce(&Frame) -> Vec<Frame>,
         requests: impl IntoIterator<Item = BroadcastRequest<'a>>,

@@ -66,7 +66,9 @@ pub use self::shared::{
     ApplyObserver, Backlog, BroadcastRequest, Completed, KeyPage, KeyRequest, KeyStep, Notice,
     NoticePage, Outcomes, SharedState, VACANCY_RELIED_ON,
 };
-pub use self::topology::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
+pub use self::topology::{
+    Claim, ClientAddresses, Leaders, LedSlots, Member, OwnSlots, Port, Topology,
+};
 pub use self::trace_parent::TraceParent;
 pub use self::unix_socket::UnixSocket;
 

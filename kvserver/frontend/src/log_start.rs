@@ -55,6 +55,12 @@ impl LogStart {
         self.0.lock().is_confirmed
     }
 
+    /// Whether it has the indexes of all `groups`.
+    pub fn has_all(&self, groups: &[GroupId]) -> bool {
+        let entries = &self.0.lock().entries;
+        groups.iter().all(|group| entries.iter().any(|entry| entry.group == *group))
+    }
+
     /// Whether it is complete and confirmed.
     pub fn is_settled(&self) -> bool {
         let known = self.0.lock();

@@ -9,12 +9,12 @@ use std::io::{self, Read};
 use std::slice;
 
 use bytes::Bytes;
-use squall_kvserver_core::command::prelude::{ensure, is};
+use squall_kvserver_core::command::prelude::{Outcome, ensure, is};
 use squall_kvserver_core::command::{self, Call, Local, Spec, flag};
 use squall_resp::{Frame, error};
 
 use super::local::{
-    self, changes, cluster, multi, pause, replication, scripts, sentinel, shard_reads,
+    self, changes, cluster, multi, pause, repeated, replication, scripts, sentinel, shard_reads,
 };
 use super::shared::NO_AUTH;
 use super::{Connection, Port, Request};
@@ -121,7 +121,10 @@ fn admit(
 fn dispatch_to_store(connection: &mut Connection, call: Call) {
     let checked = call.check().and_then(|()| changes::check_revision(connection, &call));
     if checked.is_ok() && shard_reads::is_limited(connection, &call) {
-        return shard_reads::run(connection, &call);
+        return dispatch_for_cluster_client(connection, &call, shard_reads::read);
+    }
+    if checked.is_ok() && repeated::is_sent_to_each_primary(connection, &call) {
+        return dispatch_for_cluster_client(connection, &call, repeated::execute);
     }
     if checked.is_ok() && !call.may_block() {
         return connection.add_to_pipeline(call);
@@ -137,6 +140,22 @@ fn dispatch_to_store(connection: &mut Connection, call: Call) {
             connection.send(error);
         }
     }
+}
+
+/// Runs a checked call that cluster clients send to every primary.
+#[inline(never)] // Its frame would deepen the stack of every connection.
+fn dispatch_for_cluster_client(
+    connection: &mut Connection,
+    call: &Call,
+    execute: fn(&mut Connection, &Call) -> Outcome,
+) {
+    connection.drain_pipeline();
+    if connection.has_left() {
+        return;
+    }
+    let reply = execute(connection, call).unwrap_or_else(|error| error);
+    let reply = connection.recorded(call, reply);
+    connection.send_reply_to(call, reply);
 }
 
 fn dispatch_local(connection: &mut Connection, command: Local, call: &Call) {

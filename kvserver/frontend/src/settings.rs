@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use squall_api::limits::Limits;
-use squall_client::config::{LogFormat, Password, Settings};
+use squall_client::config::{FollowerRole, LogFormat, Password, Settings};
 use squall_rpc::tls::Tls;
 
 use super::shared::{LFU_DECAY_MINUTES_DEFAULT, LFU_LOG_FACTOR_DEFAULT};
@@ -73,6 +73,8 @@ pub struct NodeLimits {
     pub memory_bytes_max: u64,
     /// The node has `hot_bytes_max`.
     pub has_tier: bool,
+    pub has_sentinel_port: bool,
+    pub follower_role: FollowerRole,
     pub log_format: LogFormat,
     pub unix_socket: Option<PathBuf>,
     pub unix_socket_permissions: Option<u32>,

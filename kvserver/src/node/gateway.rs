@@ -10,8 +10,9 @@ use squall_api::partitions::GroupId;
 use squall_api::status::TierStatus;
 use squall_client::config::MemberAddress;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Internal, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::store::DatabaseStats;
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::hash::key_slot;
 use squall_kvserver_frontend::change_feed::{
@@ -312,7 +313,8 @@ impl Cluster for Gateway {
     }
 
     fn follow_keys(&self) -> bool {
-        let remotes = self.replicas.serving().filter_map(Router::remote).collect();
+        let remotes = self.replicas.serving().filter_map(Router::remote);
+        let remotes = remotes.filter(|remote| remote.leader_loss().is_none()).collect();
         !in_parallel(remotes, &|| true, |remote, _| remote.follow_keys()).contains(&false)
     }
 
@@ -329,8 +331,8 @@ impl Cluster for Gateway {
         self.replicas.root_router().committed_index()
     }
 
-    fn committed_indexes(&self) -> Option<Vec<EntryId>> {
-        let routers = self.replicas.serving().collect();
+    fn committed_indexes(&self, groups: &[GroupId]) -> Option<Vec<EntryId>> {
+        let routers = groups.iter().map(|group| self.replicas.of(*group)).collect();
         let entries = in_parallel(routers, &|| true, |router, _| Self::committed_entry(router));
         entries.into_iter().collect()
     }
@@ -450,11 +452,31 @@ impl Cluster for Gateway {
     }
 
     fn has_leader(&self) -> bool {
-        self.replicas.serving().all(|router| router.leader().is_some())
+        self.replicas.nearest().leader().is_some()
     }
 
     fn leader_loss(&self) -> Option<LeaderLoss> {
-        self.replicas.leader_loss()
+        self.directory.leader_loss()
+    }
+
+    fn leader_loss_for(&self, batch: &Batch) -> Option<LeaderLoss> {
+        let footprint = Footprint::of(&batch.calls, batch.database);
+        let home = self.replicas.routes().home(&footprint, batch.database);
+        self.replicas.of(home.group).leader_loss()
+    }
+
+    fn lost_groups(&self) -> Vec<GroupId> {
+        self.replicas.lost().map(Router::group_id).collect()
+    }
+
+    fn keyspace_of(&self, slots: &[SlotRange]) -> DatabaseStats {
+        let mut sum = DatabaseStats::default();
+        for (range, group) in self.replicas.routes().slot_ranges(0) {
+            if slots.iter().any(|slots| slots.contains(range.start())) {
+                sum.add(&self.replicas.of(group).gauges().current().store_stats().databases[0]);
+            }
+        }
+        sum
     }
 
     fn leads_key(&self, key: &[u8]) -> bool {

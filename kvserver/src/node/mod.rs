@@ -8,7 +8,7 @@
 //   service     the RPC port
 //   admin       the admin port: console, status, metrics, history and the export of traces
 //   gateway     what the Redis front end calls
-//   directory   where clients reach the members
+//   directory   where clients reach the members, and whether this node is cut off
 //   partitions  starts, splits, moves and deletes the replicas
 //   options     the configuration of each layer
 //   routing     takes a request to the groups that have its keys

@@ -176,6 +176,8 @@ pub(super) fn node_limits(
         keepalive_seconds: settings.tcp_keepalive_seconds,
         memory_bytes_max: settings.memory_bytes_max,
         has_tier: server.hot_bytes_max_of(id).is_some(),
+        has_sentinel_port: server.nodes.get(&id).is_some_and(|node| node.sentinel_port.is_some()),
+        follower_role: server.follower_role,
         log_format: server.log_format,
         unix_socket: server.nodes.get(&id).and_then(|node| node.unix_socket.clone()),
         unix_socket_permissions: server.unix_socket_permissions,

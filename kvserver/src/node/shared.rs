@@ -17,10 +17,13 @@ use squall_raft::group::{GroupStatus, ReadError, Timeline};
 use squall_rpc::Method;
 
 use super::cluster::{
-    Broadcast, Clock, DiskAdmission, FeatureLevels, MemberChanges, MemberChecks, Members, Origins,
-    Peers, RaftTransport, Sites, reported_peer_role,
+    Broadcast, Clock, DiskAdmission, FeatureLevels, Hosts, MemberChanges, MemberChecks, Members,
+    Origins, Peers, Purpose, RaftTransport, Sites, reported_peer_role,
 };
 use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Tier, Traces};
+
+/// How often a leader without a log clock checks for the clocks of the other nodes.
+const CLOCK_POLL: Duration = Duration::from_millis(10);
 
 pub(super) struct Shared {
     pub id: NodeId,
@@ -134,21 +137,36 @@ impl Shared {
     /// Returns the time that a leader gives to entries and reads.
     ///
     /// # Blocking
-    /// If the log clock is not set, until this node as the leader has applied all earlier entries.
-    pub fn log_time_ms(&self) -> Result<u64, ReadError> {
+    /// If the log clock is not set, until this node as the leader has applied all earlier entries,
+    /// and for up to 2 s for the clocks of the other nodes.
+    pub fn log_time_ms(&self, purpose: Purpose) -> Result<u64, ReadError> {
         if planted(Bug::ExpiryByWallClock) {
             return Ok(self.clock.readings().wall_ms);
         }
         match self.clock.now_ms() {
             Some(now_ms) => Ok(now_ms),
-            None => self.start_clock(),
+            None => self.start_clock(purpose),
         }
     }
 
     #[cold]
-    fn start_clock(&self) -> Result<u64, ReadError> {
+    fn start_clock(&self, purpose: Purpose) -> Result<u64, ReadError> {
         self.group.read(Query::barrier())?;
-        Ok(self.clock.start(&self.members.get(), self.latest_log_time_ms(), self.gauges.skew_ms()))
+        loop {
+            let (applied_ms, skew_ms) = (self.latest_log_time_ms(), self.gauges.skew_ms());
+            match self.clock.start(&self.clock_hosts(), applied_ms, skew_ms, purpose) {
+                Some(now_ms) => return Ok(now_ms),
+                None => std::thread::sleep(CLOCK_POLL),
+            }
+        }
+    }
+
+    /// Returns all nodes, whether or not they vote or have this group.
+    pub fn clock_hosts(&self) -> Hosts {
+        let members =
+            if planted(Bug::PartitionSetsClock) { &self.members } else { &self.node_members };
+        let (standby, active) = members.get().ids().partition(|id| self.sites.is_standby(*id));
+        Hosts { active, standby }
     }
 
     /// Returns the cluster's Unix time, which one wrong clock does not move.

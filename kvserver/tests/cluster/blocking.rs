@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::thread;
 
+use nix::sys::signal::Signal;
+
 use crate::harness::{Cluster, Redis, eventually};
 
 /// Sends a blocking command, and returns when it waits.
@@ -91,4 +93,45 @@ fn a_failover_under_load_loses_and_repeats_no_element() {
         BTreeSet::from_iter(taken),
         (0..300).map(|element| format!("[queue {element}]")).collect()
     );
+}
+
+#[test]
+fn jobs_for_a_frozen_node_return_and_go_to_one_worker_each() {
+    for mode in ["at-most-once", "at-least-once"] {
+        let cluster = Cluster::start_with_all_features();
+        let leader = cluster.wait_for_leader();
+        let (follower, mut producer) = (leader % 3 + 1, cluster.redis(leader));
+        assert_eq!(producer.run(&format!("CONFIG SET blocking-delivery {mode}")), "OK");
+        let mut workers = [(); 2].map(|()| block(&cluster, follower, "BLPOP jobs 0"));
+        cluster.signal(follower, Signal::SIGSTOP);
+        assert_eq!(producer.run("RPUSH jobs a b c"), "3");
+        eventually("the jobs return", || {
+            (producer.run("LRANGE jobs 0 -1") == "[a b c]").then_some(())
+        });
+
+        cluster.signal(follower, Signal::SIGCONT);
+        let jobs = BTreeSet::from_iter(workers.each_mut().map(Redis::next));
+        assert_eq!(jobs, ["[jobs a]".to_owned(), "[jobs b]".to_owned()].into());
+        // The node had the replies, and in the second mode it sends them before it settles.
+        let left = producer.run("LRANGE jobs 0 -1");
+        assert!(left == "[c]" || (mode == "at-least-once" && left.ends_with("c]")), "{left}");
+    }
+}
+
+#[test]
+fn worker_whose_user_has_lost_the_key_takes_nothing() {
+    let cluster = Cluster::start_with_all_features();
+    let mut admin = cluster.redis(1);
+    assert_eq!(admin.run("ACL SETUSER worker on >word ~* +@all"), "OK");
+    let mut worker = cluster.redis(2);
+    let list =
+        format!("CLIENT LIST ID {}", worker.run("AUTH worker word;CLIENT ID").replace("OK, ", ""));
+    worker.send(b"BLMOVE jobs taken LEFT LEFT 0\r\n").unwrap();
+    eventually("the worker waits", || {
+        cluster.redis(2).run(&list).contains("flags=b").then_some(())
+    });
+    assert_eq!(admin.run("ACL SETUSER worker resetkeys ~jobs;RPUSH jobs a"), "OK, 1");
+    assert!(worker.next().starts_with("NOPERM"));
+    assert_eq!(admin.run("LLEN jobs;EXISTS taken"), "1, 0");
+    assert!(cluster.redis(2).run("ACL LOG").contains("object taken"));
 }

@@ -73,13 +73,25 @@ fn sentinel_never_names_a_leader_that_was_dead_before_the_request() {
     nodes.cluster.kill_node(1);
     let named = sentinel.run(GET_MASTER);
     let successor = [2, 3].map(|id| nodes.master(id)).into_iter().find(|to| named.contains(to));
-    let event = format!("mymaster {} {}", nodes.master(1), successor.expect(&named));
-    assert_eq!(subscriber.next(), format!("[pmessage * +switch-master {event}]"));
+    let (old, new) = (nodes.master(1), successor.expect(&named));
+    let old_replica = format!("slave {} {old} @ mymaster {new}", old.replace(' ', ":"));
+    let mut events = std::iter::repeat_with(|| subscriber.next());
+    for expected in [
+        format!("+sdown master mymaster {old}"),
+        format!("+odown master mymaster {old} #quorum 2/2"),
+        format!("+switch-master mymaster {old} {new}"),
+        format!("+slave {old_replica}"),
+        format!("+sdown {old_replica}"),
+    ] {
+        assert!(events.any(|event| event == format!("[pmessage * {expected}]")));
+    }
+    assert!(sentinel.run("SENTINEL replicas mymaster").contains("flags s_down,slave"));
     expect(&mut sentinel, "SENTINEL sentinels mymaster", |all| all.contains("s_down"));
 
     nodes.cluster.kill_node(3);
     expect(&mut sentinel, GET_MASTER, |reply| reply == "nil");
     assert!(sentinel.run("SENTINEL masters").contains("flags s_down,o_down"));
+    assert!(sentinel.run("HELLO 2").starts_with("CLUSTERDOWN"));
     assert!(sentinel.run("SENTINEL ckquorum mymaster").starts_with("NOQUORUM"));
     assert!(nodes.in_cluster_mode(2).run("CLUSTER INFO").starts_with("cluster_state:fail"));
 }
@@ -100,6 +112,27 @@ fn switch_is_announced_when_the_former_leader_freezes_and_not_at_the_transfer() 
 }
 
 #[test]
+fn follower_calls_itself_a_replica_by_the_setting_and_to_ioredis() {
+    let role = |redis: &mut Redis| {
+        let info = redis.run("INFO replication");
+        info.lines().find_map(|line| Some(line.strip_prefix("role:")?.to_owned())).unwrap()
+    };
+    let nodes = Nodes::start(&[PATIENT]);
+    assert_eq!([1, 2].map(|id| role(&mut nodes.cluster.redis(id))), ["master"; 2]);
+    for (id, first) in [(1, "master"), (2, "slave")] {
+        let mut ioredis = nodes.cluster.redis(id);
+        ioredis.run("CLIENT SETINFO LIB-NAME ioredis");
+        assert_eq!([role(&mut ioredis), role(&mut ioredis)], [first, "master"]);
+    }
+
+    let nodes = Nodes::start(&[PATIENT, "follower_role=replica"]);
+    expect(&mut nodes.cluster.redis(1), "INFO replication", |info| info.contains("slave1:ip="));
+    let roles = [1, 2, 3].map(|id| role(&mut nodes.cluster.redis(id)));
+    assert_eq!(roles, ["master", "slave", "slave"]);
+    assert_eq!(nodes.cluster.redis(2).run("SET k v"), "OK");
+}
+
+#[test]
 fn each_port_has_only_its_commands_and_needs_the_password() {
     let nodes = Nodes::start(&[PATIENT, "password=secret", "sentinel_name=jobs"]);
     let mut sentinel = nodes.sentinel(2);
@@ -112,7 +145,7 @@ fn each_port_has_only_its_commands_and_needs_the_password() {
     assert!(sentinel.run("SENTINEL master jobs").contains("flags master "));
     assert_eq!(sentinel.run(GET_MASTER), "nil");
     assert_eq!(sentinel.run("SENTINEL master other"), "ERR No such master with that name");
-    assert_eq!(sentinel.run("SENTINEL replicas jobs"), "[]");
+    expect(&mut sentinel, "SENTINEL replicas jobs", |all| all.matches("flags slave ").count() == 2);
 
     assert_eq!(sentinel.run("AUTH secret"), "OK");
     for command in ["GET k", "MULTI", "EVAL 1 0", "PUBLISH a b", "MONITOR", "CONFIG GET *"] {

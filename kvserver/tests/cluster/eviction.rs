@@ -101,3 +101,49 @@ fn new_leader_evicts_without_a_write_when_the_limit_falls() {
         ((45..=50).contains(&left) && is_counted).then_some(())
     });
 }
+
+/// Each policy has a reason to keep the keys of database 1, except that by chance.
+#[test]
+#[ignore = "long: `make test-long`"]
+fn small_partition_keeps_what_one_group_would_keep() {
+    let cluster = Cluster::start(&["partitions=4"]);
+    let (pages, sessions) = (&mut cluster.redis(1), &mut cluster.redis(2));
+    sessions.run("SELECT 1");
+    let touch = String::from_iter((0..20).map(|number| format!(" hot:{number}"))).repeat(30);
+    for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-lrm", "volatile-ttl", "allkeys-random"] {
+        reset(pages, policy);
+        write(pages, "old", 200, "EX 1000");
+        std::thread::sleep(Duration::from_millis(600));
+        write(sessions, "hot", 20, "EX 2000");
+        for round in 0..10 {
+            sessions.run(&format!("TOUCH{touch}"));
+            assert!(!write(pages, &format!("new{round}"), 6, "EX 1000").contains("OOM"));
+            std::thread::sleep(Duration::from_millis(130));
+        }
+        let (old, hot) = (count(pages, "old"), count(sessions, "hot"));
+        let hot_min = if policy == "allkeys-random" { 6 } else { 19 };
+        assert!(old < 170 && hot >= hot_min, "{policy}: {old} old keys, {hot} hot ones");
+    }
+}
+
+#[test]
+fn writers_that_come_together_stay_near_the_limit() {
+    const LIMIT: usize = 2_000_000;
+    const SIZE: usize = 100_000;
+    let whole = format!("SET KEY {}", "x".repeat(50_000));
+    let short = format!("SETRANGE KEY {SIZE} x");
+    for (partitions, command, size) in [(1, &whole, 50_000), (4, &whole, 50_000), (1, &short, SIZE)]
+    {
+        let cluster = Cluster::start(&[&format!("partitions={partitions}")]);
+        cluster.wait_for_all_features();
+        assert_eq!(cluster.redis(1).run(&format!("CONFIG SET maxmemory {LIMIT}")), "OK");
+        let mut clients = Vec::from_iter((0..120).map(|number| cluster.redis(number % 3 + 1)));
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send(command.replace("KEY", &number.to_string()).as_bytes()).unwrap();
+        }
+        clients.iter_mut().for_each(|client| client.send(b"\r\n").unwrap());
+        let stored =
+            clients.iter_mut().map(Redis::next).filter(|it| !it.starts_with("OOM")).count();
+        assert!((LIMIT / 2..LIMIT * 3 / 2).contains(&(stored * size)), "{partitions}: {stored}");
+    }
+}

@@ -129,3 +129,14 @@ fn cluster_does_not_start_unless_the_name_of_its_data_directory_is_synced() {
     assert!(message.contains(&format!("cannot create {}", data.display())), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
 }
+
+#[test]
+fn node_writes_without_io_uring_if_only_its_submissions_are_denied() {
+    if !can_trace() {
+        return squall_test_support::skip!("strace is missing, or may not trace");
+    }
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
+    let deny = ["--trace=io_uring_enter", "--inject=io_uring_enter:error=EPERM"];
+    cluster.start_node_under(1, &[&["strace", "-Dfqq", "-o/dev/null"][..], &deny].concat());
+    assert_eq!(cluster.redis(1).run("SET k v"), "OK");
+}

@@ -47,6 +47,7 @@ mod limits;
 mod linearizable;
 mod logs;
 mod long_commands;
+mod lost_partition;
 mod members;
 mod memory;
 mod metrics_page;

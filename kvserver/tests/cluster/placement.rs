@@ -260,6 +260,13 @@ fn interrupted_move_is_undone_or_finished() {
         })
     };
 
+    let cancel = ["partition", "cancel", &place.group.to_string()];
+    cluster.kvctl_fails(&cancel, 2, "no node is receiving");
+    place.begin_move(&cluster, leader, spare);
+    wait_for_copy(&cluster);
+    cluster.kvctl_ok(&cancel);
+    assert_eq!(place.finish_move(&cluster), before);
+
     place.begin_move(&cluster, leader, spare);
     wait_for_copy(&cluster);
     cluster.kill_node(spare);
@@ -276,6 +283,20 @@ fn interrupted_move_is_undone_or_finished() {
     let after = place.finish_move(&cluster);
     assert!(after.len() == 3 && after.contains(&spare) && !after.contains(&leader), "{after:?}");
     assert_eq!(cluster.redis(leader).run("DBSIZE"), "100");
+}
+
+#[test]
+fn move_is_undone_if_its_target_cannot_create_the_files() {
+    let cluster = start_with_a_node_to_spare(&[]);
+    let place = Place::find(&cluster);
+    let before = place.finish_move(&cluster);
+    let group = u8::from(place.group);
+    eventually("the node has no replica", || {
+        (!cluster.groups_on_disk(place.spare).contains(&group)).then_some(())
+    });
+    std::fs::write(cluster.node_dir(place.spare).join(format!("group-{group}")), "").unwrap();
+    place.begin_move(&cluster, place.leader, place.spare);
+    assert_eq!(place.finish_move(&cluster), before);
 }
 
 #[test]

@@ -241,3 +241,107 @@ fn watchers_continue_through_splits() {
     assert!(resumed.contains("w-first"), "{resumed}");
     assert_eq!(cluster.kvctl_ok(&["list", "w-"]).lines().count(), 3 * KEYS);
 }
+
+/// Counts the keyspace events that subscribers get for a write of every key.
+fn count_events(cluster: &Cluster, subscribers: &mut [Redis]) -> usize {
+    write_keys(&mut cluster.redis(1), "k");
+    // A plain message at each node follows the events that the node has applied.
+    eventually("all nodes have the writes", || {
+        (cluster.redis(1).run("WAIT 2 1000") == "2").then_some(())
+    });
+    cluster.redis(1).run("PUBLISH end now");
+    let count = |subscriber: &mut Redis| {
+        std::iter::repeat_with(|| subscriber.next())
+            .take_while(|it| it != "[message end now]")
+            .count()
+    };
+    subscribers.iter_mut().map(count).sum()
+}
+
+#[test]
+fn primaries_of_an_old_map_have_each_key_and_event_once_after_a_node_returns() {
+    let mut nodes = Nodes::start();
+    let ports = nodes.cluster_ports.clone();
+    assert_eq!(nodes.cluster.redis(1).run("CONFIG SET notify-keyspace-events E$"), "OK");
+    nodes.cluster.stop_node(3);
+    expect_keys_once(ports[0], 2);
+    let mut subscribers = [0, 1].map(|at| connect(ports[at]));
+    for subscriber in &mut subscribers {
+        subscriber.run("SUBSCRIBE __keyevent@0__:set;SUBSCRIBE end");
+    }
+    nodes.cluster.start_node(3);
+    nodes.cluster.wait_for_balance();
+    expect_keys_once(ports[0], 3);
+
+    let (mut scanned, mut size, mut in_info) = (BTreeSet::new(), 0, 0);
+    for mut primary in [0, 1].map(|at| connect(ports[at])) {
+        let keys = scan(&mut primary, "SCAN");
+        assert!(keys.iter().all(|key| primary.run(&format!("EXISTS {key}")) == "1"));
+        scanned.extend(keys);
+        size += primary.call(&["DBSIZE"]).integer() as usize;
+        let info = primary.run("INFO keyspace");
+        in_info += info.split(['=', ',']).nth(1).map_or(0, |keys| keys.parse().unwrap());
+    }
+    assert_eq!([scanned.len(), size, in_info], [KEYS; 3]);
+    assert_eq!(count_events(&nodes.cluster, &mut subscribers), KEYS);
+    let counts = ports.iter().map(|port| connect(*port).run("PUBSUB NUMSUB end"));
+    assert_eq!(Vec::from_iter(counts), ["[end 1]", "[end 1]", "[end 0]"]);
+}
+
+#[test]
+fn change_that_is_sent_to_every_primary_succeeds_at_each_once() {
+    let nodes = Nodes::start();
+    let at_each = |command: &[&str]| {
+        let call = |port: &u16| format!("{:?}", connect(*port).call(command));
+        std::thread::scope(|scope| {
+            let calls = nodes.cluster_ports.iter().map(|port| scope.spawn(move || call(port)));
+            BTreeSet::from_iter(Vec::from_iter(calls).into_iter().map(|it| it.join().unwrap()))
+        })
+    };
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(nodes.cluster.redis(1).run("ACL SETUSER visitor"), "OK");
+    for (command, first, again) in [
+        (&["FUNCTION", "LOAD", library], Reply::bulk("shop"), "already exists"),
+        (&["FUNCTION", "DELETE", "shop"], Reply::ok(), "not found"),
+        (&["ACL", "DELUSER", "visitor"], Reply::Integer(1), "Integer(0)"),
+    ] {
+        assert_eq!(at_each(command), [format!("{first:?}")].into());
+        assert!(at_each(command).iter().all(|reply| reply.contains(again)), "{command:?}");
+    }
+}
+
+#[test]
+fn shard_channel_ends_when_its_slot_moves() {
+    let mut nodes = Nodes::start();
+    let ports = nodes.cluster_ports.clone();
+    nodes.cluster.stop_node(3);
+    expect_keys_once(ports[0], 2);
+    nodes.cluster.kvctl_ok(&["balance", "pause"]);
+    // One is in each quarter of the slots. The node that is not its primary redirects.
+    let mut subscribers = ["b", "c", "d", "a"].map(|channel| {
+        eventually("one node accepts the subscription", || {
+            let mut clients = Vec::from([0, 1].map(|at| connect(ports[at])));
+            clients.retain_mut(|it| !it.run(&format!("SSUBSCRIBE {channel}")).starts_with("MOVED"));
+            (clients.len() == 1).then(|| (channel, clients.remove(0)))
+        })
+    });
+    nodes.cluster.start_node(3);
+    nodes.cluster.kvctl_ok(&["balance", "resume"]);
+    let ranges = expect_keys_once(ports[0], 3);
+    let quarter = ranges.iter().find(|range| range.2 == ports[2]).unwrap().0 as usize / 4096;
+    let (channel, subscriber) = &mut subscribers[quarter];
+    assert_eq!(subscriber.next(), format!("[sunsubscribe {channel} 0]"));
+    assert_eq!(subscriber.run("PING"), "PONG");
+}
+
+#[test]
+fn lettuce_finds_a_replica_for_each_shard() {
+    let nodes = Nodes::start();
+    let mut client = connect(nodes.cluster_ports[0]);
+    eventually("only Lettuce sees further names", || {
+        let roles = |text: String| ["master", "slave"].map(|role| text.matches(role).count());
+        let plain = roles(client.run("CLIENT SETNAME app;CLUSTER NODES"));
+        let of_lettuce = client.run("CLIENT SETNAME lettuce#ClusterTopologyRefresh;CLUSTER NODES");
+        ([plain, roles(of_lettuce)] == [[3, 0], [3, 3]]).then_some(())
+    });
+}

@@ -102,3 +102,23 @@ fn check_config_warns_of_partitions_without_effect() {
     cluster.write_config_of(1, &SETTINGS);
     assert!(warnings().contains("kvctl database split 0 --into 2"), "{}", warnings());
 }
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn split_during_a_comparison_keeps_no_deleted_snapshot_open() {
+    let settings = ["partitions=2", "hot_bytes_max=16mb", "compare_interval_ms=1000"];
+    let cluster = Cluster::start(&settings);
+    let write_and_save = |step: usize| {
+        let set = |key| format!("SET {key} {}", "v".repeat(4000));
+        cluster.redis(1).run(&Vec::from_iter((0..300).step_by(step).map(set)).join(";"));
+        cluster.kvctl_ok(&["compact"]);
+    };
+    write_and_save(1);
+    ["4", "8"].into_iter().for_each(|count| cluster.split("0", count));
+    [7, 11].into_iter().for_each(write_and_save);
+    eventually("the node closes the deleted snapshots", || {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).unwrap();
+        let mut files = descriptors.filter_map(|link| std::fs::read_link(link.ok()?.path()).ok());
+        files.all(|file| !file.to_string_lossy().ends_with(".snap (deleted)")).then_some(())
+    });
+}

@@ -14,6 +14,10 @@ pub enum Operation {
         from: u64,
         to: u64,
     },
+    /// Undoes the move that is in progress. Refused once the new replica votes.
+    Cancel {
+        group: GroupId,
+    },
     /// Lets the balancer move all replicas of a partition again.
     Unpin {
         group: GroupId,

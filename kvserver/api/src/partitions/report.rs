@@ -47,6 +47,8 @@ pub struct NodeReport {
     pub incarnation: u64,
     pub workers: usize,
     pub is_stopping: bool,
+    /// Its disk is full, or it has lately failed to create the files of a replica.
+    pub lacks_disk: bool,
     /// As this node's replica of the root has it.
     pub map: PartitionMap,
     /// As `map`.

@@ -4,6 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::FollowerRole;
 use super::address::is_host_name;
 use super::credentials;
 use super::logging::{LOG_LEVEL_DEFAULT, set_log_format, set_log_level};
@@ -32,6 +33,7 @@ const TEXT_KEYS: &[(&str, Setter)] = &[
 
 const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("sentinel_name", set_sentinel_name),
+    ("follower_role", set_follower_role),
     ("standby_site", set_standby_site),
     ("log_format", set_log_format),
     ("log_level", set_log_level),
@@ -42,6 +44,7 @@ const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
 const TEXT_DEFAULTS: &[(&str, &str)] = &[
     ("cluster_id", "derived"),
     ("listen", "the node's address"),
+    ("follower_role", "master"),
     ("log_format", "text"),
     ("log_level", LOG_LEVEL_DEFAULT),
     ("password_mode", "require"),
@@ -217,6 +220,15 @@ pub(super) fn parse_name(value: &str) -> Result<String, String> {
 
 fn set_sentinel_name(server: &mut ServerSettings, value: &str) -> Result<(), String> {
     server.sentinel_name = parse_name(value)?;
+    Ok(())
+}
+
+fn set_follower_role(server: &mut ServerSettings, value: &str) -> Result<(), String> {
+    server.follower_role = match value {
+        "master" => FollowerRole::Master,
+        "replica" => FollowerRole::Replica,
+        _ => return Err(format!("`{value}` is neither `master` nor `replica`")),
+    };
     Ok(())
 }
 

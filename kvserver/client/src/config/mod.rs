@@ -42,6 +42,7 @@ pub use credentials::Transition;
 pub use logging::LogFormat;
 #[doc(hidden)]
 pub use logging::parse_log_filter;
+pub use nodes::FollowerRole;
 pub use password::Password;
 #[doc(hidden)]
 pub use problem::Problem;

@@ -13,6 +13,18 @@ use super::{
     ADMIN_PORT_OFFSET, MemberAddress, NODES_MAX, NodeConfig, NodeSettings, REDIS_PORT_OFFSET,
 };
 
+/// What a follower calls itself in `INFO`, `ROLE` and `HELLO` at the Redis port. It takes writes
+/// either way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FollowerRole {
+    /// A client that looks for a master accepts any node.
+    #[default]
+    Master,
+    /// A client that has all addresses finds exactly one master.
+    Replica,
+}
+
 /// The settings of the nodes, as the file has them.
 pub(super) struct RawNodes<'a> {
     format: Format,

@@ -15,7 +15,7 @@ use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
 use super::logging::LOG_LEVEL_DEFAULT;
-use super::{LogFormat, NodeSettings, Password, Transition};
+use super::{FollowerRole, LogFormat, NodeSettings, Password, Transition};
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
 
@@ -98,6 +98,8 @@ macro_rules! settings {
         pub struct ServerSettings {
             /// The name by which Sentinel clients request the cluster.
             pub sentinel_name: String,
+            /// What a follower calls itself at the Redis port.
+            pub follower_role: FollowerRole,
             /// The site whose nodes are learners in a new or restored cluster.
             pub standby_site: Option<String>,
             /// The form of the log's lines.
@@ -118,6 +120,7 @@ macro_rules! settings {
             fn default() -> Self {
                 Self {
                     sentinel_name: SENTINEL_NAME_DEFAULT.to_owned(),
+                    follower_role: FollowerRole::default(),
                     standby_site: None,
                     log_format: LogFormat::default(),
                     log_level: LOG_LEVEL_DEFAULT.to_owned(),

@@ -34,6 +34,10 @@ cluster_id = "{id}"
 # The name by which Sentinel clients request this cluster.
 # sentinel_name = "mymaster"
 
+# What a follower calls itself in INFO. `replica` is for clients that have the addresses of all
+# nodes and expect one master, such as GLIDE. Every node takes writes either way.
+# follower_role = "master"
+
 # How a leader confirms its leadership for a read. `quorum` takes one round of heartbeats for all
 # waiting reads. `lease` skips the round and is faster, but relies on clocks that keep running: do
 # not use it on virtual machines that are paused or migrated.

@@ -25,6 +25,13 @@ impl Random {
         ((u128::from(self.next_u64()) * end as u128) >> u64::BITS) as usize
     }
 
+    /// Returns `count` times `part` / `whole`, rounded up or down at random so that the mean is
+    /// exact. Always rounding up would favour small parts.
+    pub fn share_of(&mut self, count: u64, part: u64, whole: u64) -> u64 {
+        let scaled = u128::from(count) * u128::from(part) + self.below(whole as usize) as u128;
+        (scaled / u128::from(whole.max(1))) as u64
+    }
+
     /// Starts another sequence from the next number.
     #[inline]
     pub(crate) fn split(&mut self) -> Self {

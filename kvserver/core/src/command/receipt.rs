@@ -7,11 +7,18 @@
 //! ```text
 //! push [reply, number of the command that puts back, its arguments without the elements ...]
 //! ```
+//!
+//! A reply whose delivery the node must settle is wrapped once more:
+//!
+//! ```text
+//! push [reply with a receipt, index of the delivery mode]
+//! ```
 
 use squall_resp::format_double;
 
 use super::prelude::*;
 use super::{Call, Internal, Spec};
+use crate::store::DeliveryMode;
 
 /// Wraps a reply with its receipt.
 #[inline]
@@ -28,6 +35,22 @@ pub fn detach_receipt(wrapped: Frame) -> (Frame, Option<Call>) {
     let Some((reply, receipt)) = parts.split_first() else { return (Frame::NilArray, None) };
     let undo = undo_call(receipt, reply);
     (parts.swap_remove(0), undo)
+}
+
+/// Wraps a reply with a receipt, whose delivery the cluster has recorded.
+pub(crate) fn attach_delivery_mode(wrapped: Frame, mode: DeliveryMode) -> Frame {
+    Frame::Push(vec![wrapped, Frame::Integer(mode as i64)])
+}
+
+/// Precedes [`detach_receipt`]. Returns a mode if the node must settle the delivery.
+pub fn detach_delivery_mode(mut wrapped: Frame) -> (Frame, Option<DeliveryMode>) {
+    if let Frame::Push(parts) = &mut wrapped
+        && let [Frame::Push(_), Frame::Integer(index)] = parts[..]
+    {
+        let mode = DeliveryMode::ALL.get(index as usize).map(|(mode, _)| *mode);
+        return (parts.swap_remove(0), mode);
+    }
+    (wrapped, None)
 }
 
 fn undo_call(receipt: &[Frame], reply: &Frame) -> Option<Call> {

@@ -1398,6 +1398,7 @@ pub enum Internal {
     Shared,
     Share,
     Relayout,
+    Settle,
 }
 
 impl Internal {
@@ -1421,4 +1422,5 @@ pub(super) static INTERNAL: &[Spec] = table! {
     546 @6 "shared" 1 "server" [AT_LEADER] [] reach(Group) read(partition::shared) => "" "";
     547 @6 "share" 3 "server" [] [] reach(Cluster(Merge::Same)) write(partition::share) => "" "";
     548 @6 "relayout" 3 "server" [] [] reach(Group) write(partition::relayout) => "" "";
+    549 @7 "settle" 3 "server" [] [one(1, EDIT)] write(put_back::settle) => "" "";
 };

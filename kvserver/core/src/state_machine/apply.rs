@@ -13,12 +13,13 @@ use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::{Index, Term};
 
 use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
-use super::waiters::{RequestId, Waiters};
+use super::waiters::{RequestId, Waited, Waiters};
 use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
 use crate::command::budget::Budget;
 use crate::command::prelude::*;
 use crate::command::{
-    Batch, Blocking, Call, Context, Reach, ScriptObserver, Waiting, attach_receipt, flag,
+    Batch, Blocking, Call, Context, Owner, Reach, ScriptObserver, Settlement, Waiting,
+    attach_receipt, flag,
 };
 use crate::host::planted_wall_clock;
 use crate::store::Mark;
@@ -97,7 +98,10 @@ impl KvStateMachine {
         let context =
             Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
-        let budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
+        let mut budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
+        if let Some(budget) = budget.as_mut().filter(|_| !entry.memory.is_full) {
+            budget.recheck_admission(&self.store);
+        }
         let seed = position.index ^ (u64::from(entry.position) << SEED_POSITION_SHIFT);
         let mut db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
         db.begin_batch(batch, user.as_deref(), observer);
@@ -182,9 +186,13 @@ impl Execution<'_> {
     fn update_waiters(&mut self) {
         let now_ms = self.db.now_ms;
         self.waiters.expire(self.sessions, now_ms);
+        self.waiters.return_overdue(&mut self.db);
         let ticket = self.proposal.session.and_then(|request| self.waiters.ticket(request));
         match (&self.proposal.commands.waiting, ticket) {
-            (Waiting::Absent(owners), _) => self.waiters.suspend_absent(owners, now_ms, self.term),
+            (Waiting::Absent(owners), _) => {
+                self.waiters.suspend_absent(owners, now_ms, self.term);
+                self.waiters.return_from(owners, &mut self.db);
+            }
             (Waiting::Cancel, Some(ticket)) => {
                 self.waiters.finish(ticket, Frame::NilArray, self.sessions, now_ms);
             }
@@ -243,23 +251,25 @@ impl Execution<'_> {
                     return Continue(self.db.report_quota_error(error));
                 }
             }
-            Waiting::Allowed { .. } | Waiting::Absent(_) => {}
+            Waiting::Allowed { owner, token } => {
+                if let Some(settlement) = Settlement::of(call) {
+                    return Continue(self.settle(owner, token, settlement));
+                }
+            }
+            Waiting::Absent(_) => {}
         }
 
         let call_start = self.db.store.changes.end();
         let reply = self.db.run_counted(call);
-        let reply = attach_receipt(reply, self.db.receipt.take());
+        let mut reply = attach_receipt(reply, self.db.receipt.take());
         if let Some(wait) = self.db.take_wait()
             && let Some(request) = self.proposal.session
         {
-            self.waiters.add(request, batch, wait, self.db.now_ms, self.term);
+            self.waiters.add(request, batch, wait, &self.db, self.term);
             return Break(Stop::Blocked);
         }
-        // If the leader's response is lost, the client's node has no other copy of the elements.
-        if let Waiting::Allowed { owner, token } = batch.waiting
-            && !is_always_kept(&reply)
-        {
-            self.waiters.send_reply(owner, token, reply.clone());
+        if let Waiting::Allowed { owner, token } = batch.waiting {
+            reply = self.deliver_at_once(owner, token, reply);
         }
         self.serve_waiters(call_start);
         if self.db.has_failed_trial {
@@ -267,5 +277,25 @@ impl Execution<'_> {
         }
         self.is_pipeline_full = batch.may_postpone && self.db.has_filled_pipeline();
         Continue(reply)
+    }
+
+    /// Returns the reply to a blocking command that has not waited, as its node gets it.
+    #[inline(never)]
+    fn deliver_at_once(&mut self, owner: Owner, token: u64, reply: Frame) -> Frame {
+        let reply =
+            self.waiters.record_delivery((owner, token), reply, &self.db, Waited::No, self.term);
+        // If the leader's response is lost, the client's node has no other copy of the elements.
+        if !is_always_kept(&reply) {
+            self.waiters.send_reply(owner, token, reply.clone());
+        }
+        reply
+    }
+
+    #[inline(never)]
+    fn settle(&mut self, owner: Owner, token: u64, settlement: Settlement) -> Frame {
+        let call_start = self.db.store.changes.end();
+        let reply = self.waiters.settle((owner, token), settlement, &mut self.db);
+        self.serve_waiters(call_start);
+        reply
     }
 }

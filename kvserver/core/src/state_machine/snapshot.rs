@@ -3,13 +3,14 @@
 //! ```text
 //! magic      "SQUALLKV"
 //! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement;
-//!            9 with a layout
+//!            9 with a layout; 10 from feature level 7 on
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
-//! placement  from version 8 on: see store/placement.rs
+//! placement  from version 8 on: see store/placement.rs. In version 10 its layout may be empty
 //! records    see store/snapshot/
 //! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
+//! deliveries from version 10 on: varint length, then see waiters/deliveries.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```
 //!
@@ -19,7 +20,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use squall_api::features::{LAYOUT, LEVEL_FIRST, PARTITIONS, TYPES};
+use squall_api::features::{DELIVERIES, LAYOUT, LEVEL_FIRST, PARTITIONS, TYPES};
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::checksum::{ChecksumReader, ChecksumWriter};
@@ -37,7 +38,8 @@ const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST: u32 = 2;
 const VERSION_UNSPLIT: u32 = 7;
 const VERSION_SPLIT: u32 = 8;
-const VERSION: u32 = 9;
+const VERSION_LAYOUT: u32 = 9;
+const VERSION: u32 = 10;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].
@@ -48,6 +50,7 @@ pub struct MachineView {
     sessions: SessionsView,
     /// Encoded at once: there are few, and they share no memory with the state machine.
     waiters: Vec<u8>,
+    deliveries: Vec<u8>,
 }
 
 impl MachineView {
@@ -75,9 +78,11 @@ impl MachineView {
         out.write_all(&header)?;
         self.store.write_listed(&mut out, header.len() as u64, manifest)?;
         self.sessions.write(&mut out)?;
-        if self.header.level >= TYPES {
-            out.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
-            out.write_all(&self.waiters)?;
+        for (level, section) in [(TYPES, &self.waiters), (DELIVERIES, &self.deliveries)] {
+            if self.header.level >= level {
+                out.write_all(&codec::Varint::new(section.len() as u64))?;
+                out.write_all(section)?;
+            }
         }
         out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
     }
@@ -99,6 +104,7 @@ impl KvStateMachine {
             store: self.store.view(),
             sessions: self.sessions.view(),
             waiters: self.waiters.encode(),
+            deliveries: self.waiters.encode_deliveries(),
         }
     }
 
@@ -154,7 +160,7 @@ impl KvStateMachine {
         if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
-        let waiters = if level >= TYPES { read_waiters(&mut input)? } else { Waiters::default() };
+        let waiters = read_waiters(level, &mut input)?;
         store.placement = placement;
         read_end(&mut input)?;
         // The next snapshot of such a state could not be read.
@@ -165,9 +171,17 @@ impl KvStateMachine {
     }
 }
 
-fn read_waiters(input: &mut impl Read) -> Result<Waiters, SnapshotError> {
-    let encoded = codec::read_bytes(input, u64::MAX)?.into();
-    Waiters::decode(&encoded).ok_or(SnapshotError::Damaged("a blocked client cannot be understood"))
+fn read_waiters(level: u32, input: &mut impl Read) -> Result<Waiters, SnapshotError> {
+    const DAMAGED: SnapshotError = SnapshotError::Damaged("a blocked client cannot be understood");
+    if level < TYPES {
+        return Ok(Waiters::default());
+    }
+    let mut waiters =
+        Waiters::decode(&codec::read_bytes(input, u64::MAX)?.into()).ok_or(DAMAGED)?;
+    if level >= DELIVERIES {
+        waiters.decode_deliveries(&codec::read_bytes(input, u64::MAX)?.into()).ok_or(DAMAGED)?;
+    }
+    Ok(waiters)
 }
 
 /// Verifies the checksum, and that nothing follows it.
@@ -195,9 +209,10 @@ impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         let version = match &self.placement {
+            _ if self.level >= DELIVERIES => VERSION,
             placement if placement.is_default() => version_at(self.level),
             placement if placement.layout_version == 0 => VERSION_SPLIT,
-            _ => VERSION,
+            _ => VERSION_LAYOUT,
         };
         out.extend(version.to_le_bytes());
         if self.level != LEVEL_FIRST {
@@ -206,6 +221,9 @@ impl Header {
         codec::put_varint(&mut out, self.log_time_ms);
         if version >= VERSION_SPLIT {
             out.extend(self.placement.encode());
+        }
+        if version >= VERSION_LAYOUT {
+            self.placement.encode_layout(&mut out);
         }
         out
     }
@@ -222,16 +240,17 @@ impl Header {
             LEVEL_FIRST
         } else {
             match u32::try_from(codec::read_varint(input)?) {
-                Ok(level) if version_at(level) == found => level,
-                Ok(level @ PARTITIONS..) if found == VERSION_SPLIT => level,
-                Ok(level @ LAYOUT..) if found == VERSION => level,
+                Ok(level @ ..DELIVERIES) if version_at(level) == found => level,
+                Ok(level @ PARTITIONS..DELIVERIES) if found == VERSION_SPLIT => level,
+                Ok(level @ LAYOUT..DELIVERIES) if found == VERSION_LAYOUT => level,
+                Ok(level @ DELIVERIES..) if found == VERSION => level,
                 _ => return Err(SnapshotError::Damaged("a level out of range")),
             }
         };
         let log_time_ms = codec::read_varint(input)?;
         let mut placement =
             if found >= VERSION_SPLIT { Placement::read(input)? } else { Placement::default() };
-        if found == VERSION {
+        if found >= VERSION_LAYOUT {
             placement.read_layout(input)?;
         }
         Ok(Self { level, log_time_ms, placement })

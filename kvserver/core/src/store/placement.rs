@@ -21,7 +21,7 @@ use super::{Settings, SnapshotError, Store};
 use crate::codec;
 use crate::host::io::Read;
 
-/// Replicated state. A snapshot has it unless it is the default.
+/// Replicated state. Below feature level 7, a snapshot omits the default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Placement {
@@ -96,10 +96,12 @@ impl Placement {
         codec::put_varint(&mut out, self.shared_version);
         codec::put_bytes(&mut out, &self.map.encode());
         codec::put_bytes(&mut out, &SealPoint::encode_all(&self.seals));
-        if self.layout_version > 0 {
-            codec::put_bytes(&mut out, &self.encoded_layout);
-        }
         out
+    }
+
+    /// Appends what [`Self::read_layout`] reads.
+    pub(crate) fn encode_layout(&self, out: &mut Vec<u8>) {
+        codec::put_bytes(out, &self.encoded_layout);
     }
 
     pub(crate) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
@@ -112,9 +114,13 @@ impl Placement {
         Ok(Self { partition, shared_version, map, seals, ..Self::default() })
     }
 
-    /// Reads what follows [`Self::read`] in a placement with a layout.
+    /// Reads what follows [`Self::read`] in the formats with a layout, which may be empty.
     pub(crate) fn read_layout(&mut self, input: &mut impl Read) -> Result<(), SnapshotError> {
-        self.set_layout(&codec::read_bytes(input, u64::MAX)?)
+        let encoded = codec::read_bytes(input, u64::MAX)?;
+        if encoded.is_empty() {
+            return Ok(());
+        }
+        self.set_layout(&encoded)
             .filter(|()| self.layout_version > 0)
             .ok_or(SnapshotError::Damaged("the layout cannot be understood"))
     }

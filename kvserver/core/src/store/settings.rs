@@ -4,7 +4,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use squall_api::features::{LEVEL_FIRST, SAFEGUARDS, USERS};
+use squall_api::features::{DELIVERIES, LEVEL_FIRST, SAFEGUARDS, USERS};
 
 use super::{SnapshotError, event_classes};
 use crate::codec;
@@ -53,6 +53,23 @@ settings! {
     /// As `HashEntries` and `HashValueBytes`, from feature level 6 on.
     SetEntries = 128, "set-max-listpack-entries";
     SetValueBytes = 64, "set-max-listpack-value";
+    /// An index of [`DeliveryMode::ALL`]. From feature level 7 on.
+    BlockingDelivery = 0, "blocking-delivery";
+}
+
+/// What happens to the element of a blocking command if its node dies while it sends the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryMode {
+    /// The node confirms the delivery first, so the element may be lost.
+    AtMostOnce,
+    /// The node confirms the delivery afterwards, so another client may get the element, too.
+    AtLeastOnce,
+}
+
+impl DeliveryMode {
+    /// Snapshots and replies store an index of this list.
+    pub(crate) const ALL: [(Self, &str); 2] =
+        [(Self::AtMostOnce, "at-most-once"), (Self::AtLeastOnce, "at-least-once")];
 }
 
 /// Which keys are evicted first.
@@ -121,6 +138,7 @@ impl Setting {
             Setting::KeyspaceEvents if event_classes::names_later_class(value) => SAFEGUARDS,
             Setting::EvictionPolicy if value.to_ascii_lowercase().ends_with(b"-lrm") => SAFEGUARDS,
             Setting::EvictionPolicy => USERS,
+            Setting::BlockingDelivery => DELIVERIES,
             _ if self as usize > Setting::EvictionPolicy as usize => SAFEGUARDS,
             _ => LEVEL_FIRST,
         }
@@ -147,6 +165,11 @@ impl Setting {
                 b"yes" => Ok(1),
                 _ => Err("argument must be 'yes' or 'no'"),
             },
+            Setting::BlockingDelivery => {
+                let is_named = |(_, name): &(_, &str)| text.eq_ignore_ascii_case(name.as_bytes());
+                let index = DeliveryMode::ALL.iter().position(is_named).map(|index| index as u64);
+                index.ok_or("argument(s) must be one of the following: at-most-once, at-least-once")
+            }
             _ => parse_amount(text).ok_or("argument must be a memory value"),
         }
     }
@@ -200,12 +223,21 @@ impl Settings {
         self.get(Setting::ReadOnly) != 0
     }
 
+    fn named_delivery_mode(&self) -> (DeliveryMode, &'static str) {
+        DeliveryMode::ALL[self.get(Setting::BlockingDelivery) as usize % DeliveryMode::ALL.len()]
+    }
+
+    pub(crate) fn delivery_mode(&self) -> DeliveryMode {
+        self.named_delivery_mode().0
+    }
+
     /// Returns the value as `CONFIG GET` shows it.
     pub fn format(&self, setting: Setting) -> String {
         match setting {
             Setting::KeyspaceEvents => event_classes::format_classes(self.get(setting)),
             Setting::EvictionPolicy => self.policy().name.into(),
             Setting::ReadOnly => if self.is_read_only() { "yes" } else { "no" }.into(),
+            Setting::BlockingDelivery => self.named_delivery_mode().1.into(),
             _ => self.get(setting).to_string(),
         }
     }
@@ -213,7 +245,10 @@ impl Settings {
     /// Appends their number, then the values, as varints.
     pub(super) fn encode(&self, level: u32, out: &mut Vec<u8>) {
         let count = match level {
-            SAFEGUARDS.. => self.0.len(),
+            DELIVERIES.. => self.0.len(),
+            // A partition may get the root's settings before it has raised its own level.
+            SAFEGUARDS if self.get(Setting::BlockingDelivery) != 0 => self.0.len(),
+            SAFEGUARDS => Setting::BlockingDelivery as usize,
             USERS => Setting::ReadOnly as usize,
             _ => Setting::EvictionPolicy as usize,
         };

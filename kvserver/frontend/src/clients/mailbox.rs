@@ -5,9 +5,11 @@
 //! posts the bytes here. So the connection waits in one place, and notices a client that leaves.
 //! Only the connection writes to the socket.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use squall_resp::Frame;
 
 use crate::sync::{Condvar, StdMutex, StdMutexGuard};
@@ -29,6 +31,8 @@ pub struct Mail {
     messages: Vec<Arc<Frame>>,
     /// Invariant: the size of `messages`, with their overhead.
     message_bytes: usize,
+    /// Shard channels whose subscriptions the connection must end.
+    pub moved_channels: BTreeSet<Bytes>,
     pub blocked: BlockedMail,
     /// The connection must end. Never reset.
     pub is_closed: bool,
@@ -75,7 +79,10 @@ impl Mail {
 
     /// Whether every waiting connection must wake up, whatever it waits for.
     fn needs_attention(&self) -> bool {
-        !self.messages.is_empty() || self.input.is_some() || self.is_closed
+        !self.messages.is_empty()
+            || !self.moved_channels.is_empty()
+            || self.input.is_some()
+            || self.is_closed
     }
 }
 
@@ -127,10 +134,11 @@ impl Mailbox {
         })
     }
 
-    pub fn take_messages(&self) -> Vec<Arc<Frame>> {
+    /// Takes the messages, and the channels that have moved.
+    pub fn take_messages(&self) -> (Vec<Arc<Frame>>, BTreeSet<Bytes>) {
         let mut mail = self.lock();
         mail.message_bytes = 0;
-        std::mem::take(&mut mail.messages)
+        (std::mem::take(&mut mail.messages), std::mem::take(&mut mail.moved_channels))
     }
 
     /// Waits for messages, input or the close, or until `is_done`.

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::command::{Batch, Call, Waiting, detach_receipt};
+use squall_kvserver_core::command::{Batch, Call, Waiting, detach_delivery_mode, detach_receipt};
 use squall_kvserver_core::state_machine::sessions::NOT_KEPT;
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_resp::Frame;
 
 use super::Connection;
-use super::hand_over::{RETRY_PAUSE, Served};
+use super::hand_over::{HandOver, RETRY_PAUSE, Served, Taken};
 use super::replies::Replies;
 use crate::clients::BlockedMail;
-use crate::{BackendError, BatchKind, LeaderLoss};
+use crate::{BackendError, BatchKind};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -24,37 +24,50 @@ impl Connection<'_> {
     /// Executes a command that may wait for an element, and writes its reply.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub fn run_blocking(&mut self, call: Call) {
+        let timeout = call.timeout_ms().map(Duration::from_millis);
+        let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
+        while self.block_once(&call, deadline) == HandOver::Returned && !self.is_closing {}
+    }
+
+    fn block_once(&mut self, call: &Call, deadline: Option<Instant>) -> HandOver {
         let shared = &self.front.shared;
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
-        let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
+        let batch = Arc::new(Batch { waiting, ..self.batch(vec![call.clone()]) });
         let (reply, served) = match self.send_to_cluster(Arc::clone(&batch), BatchKind::Write) {
             Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {
-                (self.wait_for_reply(&batch, REPEAT_INTERVAL), Served::AfterWait)
+                (self.wait_for_reply(&batch, deadline, REPEAT_INTERVAL), Served::AfterWait)
             }
             Ok(outcome) => (self.final_reply(outcome), Served::AtOnce),
             // It may be blocked. Only a repetition can tell.
             Err(BackendError::Uncertain(_)) => {
-                (self.wait_for_reply(&batch, RETRY_PAUSE), Served::AfterWait)
+                (self.wait_for_reply(&batch, deadline, RETRY_PAUSE), Served::AfterWait)
             }
             Err(error) => (error.into(), Served::AtOnce),
         };
         shared.blocked.remove(token);
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
+        let (reply, mode) = detach_delivery_mode(reply);
         let (reply, undo) = detach_receipt(reply);
-        let reply = self.recorded(&batch.calls[0], reply);
-        match undo {
-            Some(undo) => self.hand_over(reply, undo, served),
-            None => self.send_reply_to(&batch.calls[0], reply),
+        if let Some(undo) = undo {
+            return self.hand_over(Taken { request: &batch, reply, undo, mode, served });
         }
+        // The cluster checks the user when the client wakes. This adds a denial to `ACL LOG`.
+        let denial = reply.is_error().then(|| self.recheck(&batch.calls).err()).flatten();
+        let reply = self.recorded(call, denial.unwrap_or(reply));
+        self.send_reply_to(call, reply);
+        HandOver::Done
     }
 
     /// Waits for the reply to a blocked request, and repeats the request if none arrives. Returns
     /// only when the cluster has decided: giving up earlier could lose an element.
-    fn wait_for_reply(&mut self, batch: &Arc<Batch>, mut repeat_after: Duration) -> Frame {
-        let timeout = batch.calls[0].timeout_ms().map(Duration::from_millis);
-        let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
+    fn wait_for_reply(
+        &mut self,
+        batch: &Arc<Batch>,
+        deadline: Option<Instant>,
+        mut repeat_after: Duration,
+    ) -> Frame {
         let session = (self.session.client_id, self.session.seq);
         let cluster = &self.front.cluster;
         let reply = loop {
@@ -86,10 +99,7 @@ impl Connection<'_> {
                     return self.final_reply(outcome);
                 }
                 Err(error) if self.may_retry(&error) => {
-                    if cluster.leader_loss() == Some(LeaderLoss::Lasting) {
-                        self.front.clients().disconnect(&self.client);
-                        self.is_closing = true;
-                    }
+                    self.disconnect_if_stranded(batch);
                     repeat_after = RETRY_PAUSE;
                     std::thread::sleep(RETRY_PAUSE);
                 }

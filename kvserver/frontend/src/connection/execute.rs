@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use squall_kvserver_core::command::{Batch, Call, Caller, Merge, flag};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use squall_kvserver_core::store::users::Limit;
+use squall_kvserver_core::store::users::{DEFAULT_USER, Limit};
 use squall_resp::Frame;
 
 use super::Connection;
@@ -76,13 +76,15 @@ impl Connection<'_> {
         }
     }
 
-    /// Only the state machine knows a user's memory, and the commands that a script runs.
+    /// Only the state machine knows a user's memory, the commands that a script runs, and when a
+    /// blocked client wakes. Without a caller, that one has the default user.
     fn needs_check_by_replicas(&self, calls: &[Call]) -> bool {
         let user = &self.identity.user;
         let writes = || !calls.iter().all(Call::is_query);
         let has_scripts = || calls.iter().any(|call| call.has(flag::LUA));
         (user.limit(Limit::Memory).is_some() && writes())
             || (!user.is_unrestricted() && has_scripts())
+            || (user.name != DEFAULT_USER && matches!(calls, [call] if call.may_block()))
     }
 
     /// Executes a batch of a pipeline. Its failure becomes the reply to each call, except to those
@@ -191,7 +193,12 @@ impl Connection<'_> {
         outcome: BatchOutcome,
     ) -> Result<BatchOutcome, BatchError> {
         match kind {
-            BatchKind::Write => self.wait_for_pushes_of(batch),
+            BatchKind::Write => {
+                if self.front.cluster.is_split() {
+                    self.note_partition_of(batch);
+                }
+                self.wait_for_pushes_of(batch);
+            }
             BatchKind::Read if self.has_lost_login() => return Err(BatchError::LoginLost),
             BatchKind::Read => {}
         }
@@ -217,7 +224,7 @@ impl Connection<'_> {
     /// Runs a request that stops waiting for a leader when the client leaves. The connection then
     /// ends: its commands must not run after the election, when the client may have repeated them.
     ///
-    /// It also ends after a wait in vain at a node without a leader, so that the client moves on.
+    /// It also ends after a wait in vain at a node that is cut off, so that the client moves on.
     #[inline]
     pub(super) fn while_connected<R>(
         &mut self,
@@ -244,7 +251,7 @@ impl Connection<'_> {
         result
     }
 
-    /// Fails if the node has no leader or is stopping, for a command that does not need one.
+    /// Fails if the node is cut off or is stopping, for a command that does not need one.
     pub fn check_availability(&mut self) -> Result<(), BackendError> {
         if self.front.shared.is_stopping() {
             return Err(BackendError::Stopping);

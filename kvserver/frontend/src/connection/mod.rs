@@ -39,6 +39,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{Call, Spec};
 use squall_resp::{Frame, Protocol};
 
@@ -80,6 +81,10 @@ pub(crate) struct Connection<'a> {
     pub touches_keys: bool,
     /// `READONLY` is on.
     pub is_read_only: bool,
+    /// When it last listed the keys of the node's share; see `local/shard_reads.rs`.
+    pub listed_keys_at: Option<Instant>,
+    /// It has sent `INFO`; see `local/role.rs`.
+    pub has_sent_info: bool,
     /// Applies to the next batch.
     pub trace_parent: Option<TraceParent>,
     pub transaction: Transaction,
@@ -106,6 +111,8 @@ pub(crate) struct Connection<'a> {
     pipeline: Pipeline,
     /// An entry of this client may have published messages; see `own_writes.rs`.
     has_logged_messages: bool,
+    /// The partitions that this client has written to; see `own_writes.rs`.
+    written_groups: Vec<GroupId>,
     /// A limit of the user has refused a call of this burst.
     is_throttled: bool,
     ended_commands: u64,
@@ -145,6 +152,8 @@ impl<'a> Connection<'a> {
             replies: Replies::On,
             touches_keys: true,
             is_read_only: false,
+            listed_keys_at: None,
+            has_sent_info: false,
             trace_parent: None,
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
@@ -158,6 +167,7 @@ impl<'a> Connection<'a> {
             traffic: Traffic::default(),
             pipeline: Pipeline::default(),
             has_logged_messages: false,
+            written_groups: Vec::new(),
             is_throttled: false,
             ended_commands: 0,
             out: ReplyWriter::new(writer),

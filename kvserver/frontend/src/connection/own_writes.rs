@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{Batch, Call, Local, flag};
 
 use super::Connection;
@@ -37,6 +38,38 @@ impl Connection<'_> {
                 self.wait_for_nodes([BroadcastRequest::CountMonitors]);
             }
         }
+    }
+
+    /// Follows a write in a store with partitions.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    pub(super) fn note_partition_of(&mut self, write: &Batch) {
+        let cluster = &self.front.cluster;
+        let own = write.calls.first().and_then(|call| cluster.partitioner()(write.database, call));
+        let mut note = |group| {
+            if !self.written_groups.contains(&group) {
+                self.written_groups.push(group);
+            }
+        };
+        match own {
+            Some(group) => note(group),
+            None => cluster.served_ranges(write.database).into_iter().for_each(|(_, it)| note(it)),
+        }
+    }
+
+    /// Returns the partitions whose replicas `WAIT` counts: those of this client's writes. After a
+    /// split, or without writes, those of its database count, too.
+    pub fn groups_to_wait_for(&self) -> Vec<GroupId> {
+        let cluster = &self.front.cluster;
+        let mut groups = cluster.groups();
+        let has_split = self.written_groups.iter().any(|group| !groups.contains(group));
+        let of_database = match has_split || self.written_groups.is_empty() {
+            true => cluster.served_ranges(self.database),
+            false => Vec::new(),
+        };
+        groups.retain(|group| {
+            self.written_groups.contains(group) || of_database.iter().any(|(_, it)| it == group)
+        });
+        groups
     }
 
     /// Precedes a plain `PUBLISH`, which must not overtake the messages of this client's scripts

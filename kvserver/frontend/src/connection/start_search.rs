@@ -72,6 +72,13 @@ impl StartSearch {
         self.ended.try_recv() == Err(TryRecvError::Empty)
     }
 
+    /// Whether a confirmation would wait in vain. The search continues after it.
+    fn lacks_only_lost_groups(&self, cluster: &dyn Cluster) -> bool {
+        let (mut groups, lost) = (cluster.groups(), cluster.lost_groups());
+        groups.retain(|group| !lost.contains(group));
+        !lost.is_empty() && self.starts.iter().all(|start| start.has_all(&groups))
+    }
+
     fn ends_within(&self, timeout: Duration) -> bool {
         self.ended.recv_timeout(timeout) != Err(RecvTimeoutError::Timeout)
     }
@@ -103,6 +110,7 @@ impl Connection<'_> {
             && search.starts.iter().any(|start| !start.is_confirmed())
             && Instant::now() < search.deadline
             && !search.ends_within(pause)
+            && !search.lacks_only_lost_groups(&*self.front.cluster)
         {
             if self.can_hold_replies() && self.peek_request().is_some_and(is_change) {
                 return;

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -66,6 +67,13 @@ impl Connection<'_> {
             self.front.broadcast([BroadcastRequest::RenewMonitorLease { duration_ms }]);
         }
         Some(RENEWAL_INTERVAL)
+    }
+
+    /// Ends a subscription whose slot has moved, and returns the push that says so.
+    pub(super) fn leave_shard_channel(&mut self, name: &Bytes) -> Option<Arc<Frame>> {
+        self.subscriptions.names[Topic::Shard as usize].take(name)?;
+        self.front.shared.subscribers.lock().remove(Topic::Shard, name, self.client.id);
+        Some(Arc::new(self.subscriptions.confirmation(Topic::Shard, "unsubscribe", Some(name))))
     }
 
     /// Ends all subscriptions and `MONITOR`, without confirmations.

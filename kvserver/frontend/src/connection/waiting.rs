@@ -106,9 +106,11 @@ impl Connection<'_> {
 
     /// Writes the messages and invalidations that have arrived.
     pub(super) fn deliver_messages(&mut self) {
-        let messages = self.client.mailbox.take_messages();
+        let (mut messages, moved_channels) = self.client.mailbox.take_messages();
         // In RESP2 a late message would pass for a reply.
         if self.protocol == Protocol::Resp3 || self.subscriptions.is_listening() {
+            messages
+                .extend(moved_channels.iter().filter_map(|name| self.leave_shard_channel(name)));
             let written = self.write_messages(messages);
             self.close_on_error(written);
         }

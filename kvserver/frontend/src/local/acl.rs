@@ -9,7 +9,7 @@ use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, Users, hash_passwo
 use squall_resp::{Frame, error};
 
 use crate::settings::Tunable;
-use crate::{BroadcastRequest, Connection};
+use crate::{BroadcastRequest, Connection, Port};
 
 const LOG_COUNT_DEFAULT: i64 = 10;
 const PASSWORD_BITS_DEFAULT: i64 = 256;
@@ -107,7 +107,12 @@ fn hash_rule(sign: u8, hash: &[u8]) -> Bytes {
 
 /// `ACL DELUSER name...`
 pub fn deluser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    change_users(connection, Call::of("acl|deluser", &args[2..]))
+    let delete =
+        |connection: &mut Connection| change_users(connection, Call::of("acl|deluser", &args[2..]));
+    match connection.client.port == Port::Cluster && !connection.transaction.is_running {
+        true => super::repeated::change(connection, args, delete),
+        false => delete(connection),
+    }
 }
 
 /// Returns the cluster's users or, if it does not respond, this node's copy.

@@ -4,17 +4,21 @@
 //! accepted takes the usual path, so it is also correct after the node has lost its leadership.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is, parse_integer, text};
-use squall_kvserver_core::command::{Call, ClusterCommand, Group, Spec, flag};
+use squall_kvserver_core::command::{Call, ClusterCommand, Group, Local, Spec, flag};
 use squall_kvserver_core::store::hash::{SLOTS, key_slot};
 use squall_resp::{Frame, error};
 
 use super::shards::{Shard, Shards};
 use crate::topology::Listener;
-use crate::{BackendError, Connection, Leaders, Port, Topology};
+use crate::{BackendError, Connection, Leaders, OwnSlots, Port, Topology};
 
+/// A program that scans a node expects it to serve the keys that it has listed. After this long the
+/// connection gets `MOVED` again, which corrects its client's map.
+const LISTED_KEYS_SERVED: Duration = Duration::from_secs(60);
 const NO_CLUSTER: Frame = Frame::error("ERR This instance has cluster support disabled");
 
 /// Keeps the subcommands that the store executes from the Redis port, which shows no cluster.
@@ -28,23 +32,40 @@ pub fn refuse_slot_reads(spec: &Spec) -> Parsed<()> {
 pub fn admit(connection: &Connection, call: &Call) -> Parsed<()> {
     refuse_other_databases(call)?;
     let Some(key) = call.keys().next() else { return Ok(()) };
-    // Every node delivers the messages of shard channels.
-    let is_served_by_replicas =
-        call.spec.has(flag::PUBSUB) || (connection.is_read_only && call.spec.has(flag::READONLY));
     let cluster = &connection.front.cluster;
-    if is_served_by_replicas || cluster.leads_key(key) {
+    if cluster.leads_key(key) {
         return Ok(());
     }
     let slot = key_slot(key) as u16;
+    if is_served_without_leading(connection, call, slot) {
+        return Ok(());
+    }
     let topology = cluster.confirmed_topology(Leaders::OfSlot(slot), connection.session.received);
     let partition = topology.partitions.iter().find(|partition| partition.slots.contains(&slot));
     match partition.and_then(|partition| topology.primary_of(partition)) {
-        Some(Listener { member, host, port }) if member.id != topology.own_id => {
-            Err(error!("MOVED {slot} {host}:{port}"))
-        }
+        Some(primary) if primary.member.id != topology.own_id => Err(moved(slot, primary)),
         Some(_) => Ok(()),
         None => Err(BackendError::NoLeader.into()),
     }
+}
+
+fn is_served_without_leading(connection: &Connection, call: &Call, slot: u16) -> bool {
+    let cluster = &connection.front.cluster;
+    let own_slots = || OwnSlots::of(&cluster.topology());
+    if call.spec.has(flag::PUBSUB) {
+        // The replicas of a shard serve its channels, too; see `shared/own_slots.rs`.
+        return !cluster.is_divided(0)
+            || matches!(call.spec.action.local, Some(Local::Unsubscribe(_)))
+            || own_slots().is_some_and(|own| own.routes(slot));
+    }
+    let has_listed_keys =
+        connection.listed_keys_at.is_some_and(|at| at.elapsed() < LISTED_KEYS_SERVED);
+    (connection.is_read_only && call.spec.has(flag::READONLY))
+        || (has_listed_keys && own_slots().is_some_and(|own| own.shares(slot)))
+}
+
+pub fn moved(slot: u16, Listener { host, port, .. }: Listener) -> Frame {
+    error!("MOVED {slot} {host}:{port}")
 }
 
 fn refuse_other_databases(call: &Call) -> Parsed<()> {
@@ -89,6 +110,9 @@ pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes])
             let topology = cluster.topology();
             Ok(topology.shard_name(Shards::of(&topology).own().map_or(0, Shard::first_slot)).into())
         }
+        ClusterCommand::Nodes if is_lettuce(connection) => {
+            Ok(Shards::complete(&confirmed())?.nodes_with_a_replica_for_each_shard())
+        }
         ClusterCommand::Nodes => Ok(Shards::complete(&confirmed())?.nodes()),
         ClusterCommand::ReadOnly | ClusterCommand::ReadWrite => {
             connection.is_read_only = command == ClusterCommand::ReadOnly;
@@ -103,10 +127,17 @@ pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes])
     }
 }
 
+/// Lettuce gives this name to the connections over which it reads the topology.
+fn is_lettuce(connection: &Connection) -> bool {
+    connection.client.state().name == "lettuce#ClusterTopologyRefresh"
+}
+
 fn info(topology: &Topology) -> Frame {
     let shards = Shards::of(topology);
-    let slots_ok = shards.served_slots();
-    let state = if slots_ok == SLOTS { "ok" } else { "fail" };
+    // As with `cluster-require-full-coverage no`: clients do not connect to a cluster that fails.
+    let state = if shards.served_slots() == SLOTS { "ok" } else { "fail" };
+    let lost = topology.partitions.iter().filter(|partition| partition.is_lost);
+    let slots_ok = shards.served_slots().saturating_sub(lost.map(|it| it.slots.len()).sum());
     let epoch = topology.partitions.iter().map(|partition| partition.term).max().unwrap_or(0);
     let mut text = format!("cluster_state:{state}\r\n");
     for (name, value) in [

@@ -7,7 +7,7 @@ use squall_resp::Frame;
 
 use super::{
     acl, changes, client, cluster, command_log, config, debug, describe, export, fixed, hot_keys,
-    info, latency, memory, migrate, monitor, multi, pause, persistence, pubsub, replication,
+    info, latency, memory, migrate, monitor, multi, pause, persistence, pubsub, replication, role,
     scripts, sentinel, session, stats, sync, tracking,
 };
 use crate::Connection;
@@ -117,7 +117,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::Replconf => sync::replconf(connection, args),
         Local::Replicaof => replication::replicaof(args),
         Local::Reset => session::reset(connection),
-        Local::Role => replication::role(connection),
+        Local::Role => role::role(connection),
         Local::Save => persistence::save(connection),
         Local::ScriptDebug => fixed::script_debug(args),
         Local::ScriptKill => scripts::kill(connection, args),

@@ -14,13 +14,13 @@ use squall_resp::Frame;
 
 use super::config::{LATENCY_PERCENTILES, LATENCY_TRACKING};
 use super::memory::{ResidentMemory, allocated_bytes, store_stats, system_bytes};
-use super::replication::{Role, replication_offset};
+use super::role::{Replica, Role, replication_offset};
 use super::sentinel::master_summary;
 use crate::clients::{ClientState, Dismissal};
 use crate::server_info::{PartitionInfo, ServerInfo, StoreStats};
 use crate::settings::Tunable;
 use crate::shared::CommandCounters;
-use crate::{Connection, FrontEnd, Port, unix_time};
+use crate::{Connection, FrontEnd, OwnSlots, Port, unix_time};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 const LRU_CLOCK_BITS: u32 = 24;
@@ -34,6 +34,7 @@ const TIERS: &str = "Tiers";
 struct Report<'a> {
     front: &'a FrontEnd,
     port: Port,
+    role: Role,
     info: &'a ServerInfo,
     store: &'a StoreStats,
     text: String,
@@ -100,6 +101,7 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut report = Report {
         front,
         port,
+        role: Role::for_info(connection),
         info: &front.cluster.info(),
         store: &store_stats(connection),
         text: String::new(),
@@ -376,9 +378,9 @@ fn refusals(report: &mut Report) {
 }
 
 fn replication(report: &mut Report) {
-    let (host, port, link) = match Role::of(report.front, report.port) {
+    let (host, port, link) = match &report.role {
         Role::Master => return add_role(report, "master"),
-        Role::Replica { host, port } => (host, port, "up"),
+        Role::Replica { host, port } => (host.clone(), *port, "up"),
         Role::CutOff => ("?".to_owned(), 0, "down"),
     };
     add_role(report, "slave");
@@ -387,7 +389,13 @@ fn replication(report: &mut Report) {
 
 fn add_role(report: &mut Report, role: &str) {
     let offset = replication_offset(report.front, report.info);
-    report.add(&[("role", &role), ("connected_slaves", &0), ("master_repl_offset", &offset)]);
+    let replicas = report.role.replicas(report.front, report.port);
+    report.add(&[("role", &role), ("connected_slaves", &replicas.len())]);
+    for (number, Replica { host, port, offset }) in replicas.iter().enumerate() {
+        let state = format!("ip={host},port={port},state=online,offset={offset},lag=0");
+        report.add(&[(&format!("slave{number}"), &state)]);
+    }
+    report.add(&[("master_repl_offset", &offset)]);
     report.add(&[
         ("master_failover_state", &"no-failover"),
         // All nodes have one history.
@@ -527,8 +535,16 @@ fn tiers(report: &mut Report) {
 }
 
 fn keyspace(report: &mut Report) {
-    let store = report.store;
-    report.text += &DatabaseStats::describe_all(store.databases.into_iter(), store.log_time_ms());
+    let (cluster, mut databases) = (&report.front.cluster, report.store.databases);
+    // Cluster clients add up the counts of the primaries.
+    if report.port == Port::Cluster
+        && cluster.is_divided(0)
+        && let Some(own) = OwnSlots::of(&cluster.topology())
+    {
+        databases = Default::default();
+        databases[0] = cluster.keyspace_of(&own.share);
+    }
+    report.text += &DatabaseStats::describe_all(databases.into_iter(), report.store.log_time_ms());
 }
 
 #[cfg(test)]

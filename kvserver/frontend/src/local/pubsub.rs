@@ -15,7 +15,7 @@ use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::{Frame, glob};
 
 use crate::shared::sums;
-use crate::{BroadcastRequest, Connection, FrontEnd, LogStart, Port};
+use crate::{BroadcastRequest, Connection, LogStart, Port};
 
 /// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...` and `SSUBSCRIBE channel...`
 ///
@@ -80,10 +80,21 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
     Ok(reply)
 }
 
-/// Returns the names that have a subscriber on any node.
-fn subscribed_names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
+/// Has all nodes report their subscribers. A cluster client asks each node itself, and adds up.
+fn ask_nodes<'a>(
+    connection: &Connection,
+    requests: impl IntoIterator<Item = BroadcastRequest<'a>>,
+) -> Vec<Vec<Frame>> {
+    match connection.client.port {
+        Port::Cluster => connection.front.broadcast_with(|_| Vec::new(), requests),
+        Port::Redis | Port::Sentinel => connection.front.broadcast(requests),
+    }
+}
+
+/// Returns the names that have a subscriber.
+fn subscribed_names(connection: &Connection, topic: Topic) -> BTreeSet<Bytes> {
     let mut listed = Vec::new();
-    for result in front.broadcast([BroadcastRequest::ListSubscribed(topic)]).remove(0) {
+    for result in ask_nodes(connection, [BroadcastRequest::ListSubscribed(topic)]).remove(0) {
         if let Frame::Array(names) = result {
             listed.extend(names);
         }
@@ -96,7 +107,7 @@ fn subscribed_names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
 /// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
 pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     ensure!(args.len() <= 3, super::too_many_arguments(args));
-    let names = subscribed_names(connection.front, topic);
+    let names = subscribed_names(connection, topic);
     let pattern = args.get(2).map_or(&b"*"[..], |pattern| pattern);
     Ok(offload_if(names.len() * pattern.len() >= LONG_COST, || {
         Frame::bulks(names.iter().filter(|name| glob::matches(pattern, name)))
@@ -105,13 +116,13 @@ pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Ou
 
 /// `PUBSUB NUMPAT`
 pub fn numpat(connection: &mut Connection) -> Outcome {
-    Ok(subscribed_names(connection.front, Topic::Pattern).len().into())
+    Ok(subscribed_names(connection, Topic::Pattern).len().into())
 }
 
 /// `PUBSUB NUMSUB [channel...]` and `PUBSUB SHARDNUMSUB [channel...]`
 pub fn numsub(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     let names = &args[2..];
     let requests = names.iter().map(|name| BroadcastRequest::CountSubscribers { topic, name });
-    let counts = sums(&connection.front.broadcast(requests));
+    let counts = sums(&ask_nodes(connection, requests));
     Ok(Frame::array(names.iter().zip(counts).flat_map(|(name, count)| [name.into(), count])))
 }

@@ -1,8 +1,4 @@
 //! Redis's commands about replication, as far as they have a meaning in a Raft cluster.
-//!
-//! Every node takes writes, so each presents itself as a master, and the others as its replicas.
-//! One without a leader presents itself as a replica that has lost its master, and a standby
-//! node as a replica of the leader.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +10,10 @@ use squall_kvserver_core::command::prelude::{
 use squall_kvserver_core::command::{Call, flag};
 use squall_resp::{Frame, array};
 
-use super::shards::Shards;
 use crate::connection::{Goal, has_groups};
 use crate::front_end::ReplicaCount;
 use crate::settings::Tunable;
-use crate::topology::Listener;
-use crate::{Connection, EntryId, FrontEnd, Port, ServerInfo, SyncedCopies, unix_time};
+use crate::{Connection, EntryId, FrontEnd, SyncedCopies, unix_time};
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// How long a count of the responding nodes is used.
@@ -28,13 +22,15 @@ const REPLICA_COUNT_LIFETIME: Duration = Duration::from_secs(1);
 /// `WAIT replicas milliseconds`
 ///
 /// Counts the nodes, except one, that have applied what the furthest had when the wait began.
-/// Where nodes lack partitions, it counts the replicas of the partition that has the fewest.
+/// Where nodes lack partitions, it counts the replicas of the client's partition that has the
+/// fewest.
 pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let wanted = integer(&args[1])?;
     let (mut applied, mut committed) = (Goal::default(), None);
-    poll(connection, &args[2], |front| {
+    poll(connection, &args[2], |connection| {
+        let front = connection.front;
         let replicas = if front.cluster.is_spread() {
-            let SyncedCopies { is_local, others } = synced_copies(front, &mut committed);
+            let SyncedCopies { is_local, others } = synced_copies(connection, &mut committed);
             (others + usize::from(is_local)).saturating_sub(1)
         } else {
             let nodes = applied.poll(front, &[]);
@@ -54,19 +50,19 @@ pub fn wait_aof(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!((0..=1).contains(&local), "ERR value is out of range, value must between 0 and 1");
     let replicas = at_least(0, &args[2], "ERR value is out of range, must be positive")?;
     let mut goal = None;
-    poll(connection, &args[3], |front| {
-        let SyncedCopies { is_local, others } = synced_copies(front, &mut goal);
+    poll(connection, &args[3], |connection| {
+        let SyncedCopies { is_local, others } = synced_copies(connection, &mut goal);
         let own = i64::from(is_local);
         (array![own, others], own >= local && others >= replicas)
     })
 }
 
 /// Counts the copies of the entries `goal`. The first call sets it to the last committed ones.
-fn synced_copies(front: &FrontEnd, goal: &mut Option<Vec<EntryId>>) -> SyncedCopies {
-    let cluster = &front.cluster;
+fn synced_copies(connection: &Connection, goal: &mut Option<Vec<EntryId>>) -> SyncedCopies {
+    let (cluster, groups) = (&connection.front.cluster, connection.groups_to_wait_for());
     // A group that has split retires, and its children have all its writes.
-    goal.take_if(|goal| !has_groups(goal, &cluster.groups()));
-    *goal = goal.take().or_else(|| cluster.committed_indexes());
+    goal.take_if(|goal| !has_groups(goal, &groups));
+    *goal = goal.take().or_else(|| cluster.committed_indexes(&groups));
     goal.as_ref().map(|goal| cluster.synced_copies(goal)).unwrap_or_default()
 }
 
@@ -74,13 +70,13 @@ fn synced_copies(front: &FrontEnd, goal: &mut Option<Vec<EntryId>>) -> SyncedCop
 fn poll(
     connection: &mut Connection,
     timeout: &[u8],
-    mut count: impl FnMut(&FrontEnd) -> (Frame, bool),
+    mut count: impl FnMut(&Connection) -> (Frame, bool),
 ) -> Outcome {
     let timeout = Duration::from_millis(timeout_ms(timeout)?);
     ensure!((unix_time() + timeout).as_millis() <= i64::MAX as u128, "ERR timeout is out of range");
     let started = Instant::now();
     loop {
-        let (reply, is_enough) = count(connection.front);
+        let (reply, is_enough) = count(connection);
         let is_late = !timeout.is_zero() && started.elapsed() >= timeout;
         if is_enough || is_late || connection.is_closing || connection.transaction.is_running {
             return Ok(reply);
@@ -160,58 +156,6 @@ fn responding_replicas(front: &FrontEnd) -> usize {
     let replicas = front.cluster.broadcast(&Frame::EMPTY).len();
     *cached = Some(ReplicaCount { counted_at, replicas });
     replicas
-}
-
-/// What a node claims to be in `ROLE`, `INFO` and `HELLO`.
-pub enum Role {
-    /// Every node takes writes, so a client that searches for a master has found one.
-    Master,
-    /// At the cluster port or the standby site, of the primary at this address.
-    Replica { host: String, port: u16 },
-    /// Without a leader: a replica whose link is down, so that clients search on.
-    CutOff,
-}
-
-impl Role {
-    pub fn of(front: &FrontEnd, port: Port) -> Self {
-        if !front.is_available() {
-            return Role::CutOff;
-        }
-        if port != Port::Cluster && !front.cluster.is_standby() {
-            return Role::Master;
-        }
-        let topology = front.cluster.topology();
-        let primary = match port {
-            Port::Cluster => Shards::of(&topology).own().map(|shard| shard.primary),
-            _ => topology.primary(port),
-        };
-        match primary {
-            Some(primary) if primary.member.id == topology.own_id => Role::Master,
-            Some(Listener { host, port, .. }) => Role::Replica { host: host.to_owned(), port },
-            None => Role::CutOff,
-        }
-    }
-}
-
-/// Returns the applied index, or the sum of the partitions' ones.
-pub fn replication_offset(front: &FrontEnd, info: &ServerInfo) -> u64 {
-    let applied = front.cluster.partitions().into_iter().map(|partition| partition.applied_index);
-    applied.reduce(u64::saturating_add).unwrap_or(info.raft_applied_index)
-}
-
-/// `ROLE`
-pub fn role(connection: &mut Connection) -> Outcome {
-    let Connection { front, client, .. } = connection;
-    if client.port == Port::Sentinel {
-        return Ok(array!["sentinel", array![front.cluster.topology().sentinel_name]]);
-    }
-    let offset = replication_offset(front, &front.cluster.info());
-    let replicas = Frame::EMPTY;
-    Ok(match Role::of(front, client.port) {
-        Role::Master => array!["master", offset, replicas],
-        Role::Replica { host, port } => array!["slave", host, u64::from(port), "connected", offset],
-        Role::CutOff => array!["slave", "?", 0_i64, "connect", offset],
-    })
 }
 
 /// `REPLICAOF host port`, of which only `REPLICAOF NO ONE` is accepted.

@@ -1,7 +1,6 @@
 //! The Sentinel port: the cluster as one monitored master, and every node as one of its Sentinels.
 //!
-//! The master is the leader's Redis port. It has no replicas, because every node's Redis port takes
-//! writes, and so reports the role `master`.
+//! The master is the leader's Redis port. The Redis ports of the other nodes are its replicas.
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure};
@@ -9,7 +8,19 @@ use squall_kvserver_core::command::{Call, Local, SentinelCommand, Topic};
 use squall_resp::{Frame, array, error};
 
 use crate::topology::Listener;
-use crate::{Connection, Leaders, Port, Topology};
+use crate::{BackendError, Connection, Leaders, Port, Topology};
+
+/// Redis's default. Any voter can become the leader.
+const REPLICA_PRIORITY: u32 = 100;
+
+/// Fails the handshake at a node that can name no master. Lettuce asks only the first Sentinel
+/// whose handshake succeeds.
+pub fn refuse_without_master(connection: &Connection) -> Parsed<()> {
+    let cluster = &connection.front.cluster;
+    let topology = cluster.confirmed_topology(Leaders::Any, connection.session.received);
+    ensure!(topology.leader_id.is_some(), Frame::from(BackendError::NoLeader));
+    Ok(())
+}
 
 /// Refuses the commands that a Sentinel lacks.
 pub fn admit(call: &Call) -> Parsed<()> {
@@ -46,7 +57,10 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
         _ if !is_named => Err(Frame::error("ERR No such master with that name")),
         SentinelCommand::MasterAddress => Ok(master_address(&confirmed())),
         SentinelCommand::Master => Ok(describe_master(&confirmed())),
-        SentinelCommand::Replicas => Ok(Frame::EMPTY),
+        SentinelCommand::Replicas => {
+            let topology = confirmed();
+            Ok(Frame::array(topology.replicas().map(|node| describe_replica(&topology, node))))
+        }
         SentinelCommand::Sentinels => {
             let describe = |listener| describe_sentinel(&topology, listener);
             Ok(Frame::array(other_sentinels(&topology).map(describe)))
@@ -80,9 +94,28 @@ fn describe_master(topology: &Topology) -> Frame {
         ("flags", flags.to_owned()),
         ("role-reported", "master".to_owned()),
         ("config-epoch", topology.term.to_string()),
-        ("num-slaves", "0".to_owned()),
+        ("num-slaves", topology.replicas().count().to_string()),
         ("num-other-sentinels", other_sentinels(topology).count().to_string()),
         ("quorum", topology.quorum.to_string()),
+    ])
+}
+
+fn describe_replica(topology: &Topology, Listener { member, host, port }: Listener) -> Frame {
+    let flags = if member.is_up { "slave" } else { "s_down,slave,disconnected" };
+    let master = topology.primary(Port::Redis);
+    let link = if member.is_up && master.is_some() { "ok" } else { "err" };
+    text_fields([
+        ("name", format!("{host}:{port}")),
+        ("ip", host.to_owned()),
+        ("port", port.to_string()),
+        ("runid", topology.node_name(member.id)),
+        ("flags", flags.to_owned()),
+        ("role-reported", "slave".to_owned()),
+        ("master-link-status", link.to_owned()),
+        ("master-host", master.map_or("?", |master| master.host).to_owned()),
+        ("master-port", master.map_or(0, |master| master.port).to_string()),
+        ("slave-priority", REPLICA_PRIORITY.to_string()),
+        ("slave-repl-offset", member.applied_index.to_string()),
     ])
 }
 
@@ -123,5 +156,7 @@ pub fn master_summary(topology: &Topology) -> String {
         Some(Listener { host, port, .. }) => format!("status=ok,address={host}:{port}"),
         None => "status=odown,address=:0".to_owned(),
     };
-    format!("name={name},{state},slaves=0,sentinels={}", other_sentinels(topology).count() + 1)
+    let (replicas, sentinels) =
+        (topology.replicas().count(), other_sentinels(topology).count() + 1);
+    format!("name={name},{state},slaves={replicas},sentinels={sentinels}")
 }

@@ -11,7 +11,9 @@ use squall_kvserver_core::store::users::{DEFAULT_USER, hash_password};
 use squall_resp::{Frame, Protocol, array, error, parse_integer};
 
 use super::client::printable;
-use super::replication::Role;
+use super::role::Role;
+use super::sentinel;
+use crate::Port;
 use crate::connection::{Connection, Replies, Transaction};
 use crate::shared::WRONG_PASSWORD;
 
@@ -115,6 +117,9 @@ pub fn log_in(connection: &mut Connection, username: &[u8], password: &[u8]) -> 
 
 /// `HELLO [protover [AUTH username password] [SETNAME name]]`
 pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    if connection.client.port == Port::Sentinel {
+        sentinel::refuse_without_master(connection)?;
+    }
     let protocol = match args.get(1) {
         Some(version) => parse_protocol(version)?,
         None => connection.protocol,

@@ -1,5 +1,5 @@
-//! Limits the reads of all keys at the cluster port to the node's shard. Cluster clients send them
-//! to every primary, and add up the replies.
+//! Limits the reads of all keys at the cluster port to the node's share. Cluster clients send them
+//! to every primary, and add up the replies; see `topology/shares.rs`.
 
 use std::slice;
 
@@ -7,11 +7,12 @@ use squall_kvserver_core::command::prelude::{Outcome, Parsed};
 use squall_kvserver_core::command::{Call, Merge, cursor_of_slot, scanned_slot};
 use squall_resp::{Frame, array};
 
+use super::cluster::moved;
 use super::shards::Shards;
 use crate::change_feed::SlotRange;
-use crate::{BackendError, Connection, Leaders, Port};
+use crate::{BackendError, Connection, Leaders, OwnSlots, Port};
 
-/// Whether a call for the store must go through [`run`].
+/// Whether a call for the store must go through [`read`].
 #[inline]
 pub fn is_limited(connection: &Connection, call: &Call) -> bool {
     connection.client.port == Port::Cluster
@@ -20,28 +21,23 @@ pub fn is_limited(connection: &Connection, call: &Call) -> bool {
         && connection.front.cluster.is_divided(0)
 }
 
-/// Executes a checked call, and writes its reply.
-#[inline(never)] // Its frame would deepen the stack of every connection.
-pub fn run(connection: &mut Connection, call: &Call) {
-    connection.drain_pipeline();
-    if connection.has_left() {
-        return;
-    }
-    let reply = read(connection, call).unwrap_or_else(|error| error);
-    let reply = connection.recorded(call, reply);
-    connection.send_reply_to(call, reply);
-}
-
-fn read(connection: &mut Connection, call: &Call) -> Outcome {
+pub fn read(connection: &mut Connection, call: &Call) -> Outcome {
     connection.confirm_access(slice::from_ref(call))?;
-    let slots = own_slots(connection)?;
+    let OwnSlots { routed, share: slots } = own_slots(connection)?;
+    if matches!(call.spec.name, "keys" | "scan") {
+        connection.listed_keys_at = Some(connection.session.received);
+    }
     match call.merge() {
         Some(Merge::Scan) | None => scan(connection, call.clone(), &slots),
+        Some(Merge::Sum) if slots.is_empty() => Ok(Frame::Integer(0)),
+        // No client adds these up, and a share may be empty.
+        Some(Merge::Random) => connection.read_in_slots(call.clone(), &routed, Merge::Random),
+        Some(_) if slots.is_empty() => Ok(Frame::EMPTY),
         Some(merge) => connection.read_in_slots(call.clone(), &slots, merge),
     }
 }
 
-/// Skips the partitions of other shards.
+/// Skips the partitions of other shares.
 fn scan(connection: &mut Connection, mut call: Call, own: &[SlotRange]) -> Outcome {
     let slot = scanned_slot(&call.args);
     match own.iter().find(|slots| slot <= *slots.end()) {
@@ -52,12 +48,16 @@ fn scan(connection: &mut Connection, mut call: Call, own: &[SlotRange]) -> Outco
     connection.execute_call(call)
 }
 
-/// Waits while a partition has no leader, since no shard would count its keys.
-fn own_slots(connection: &Connection) -> Parsed<Vec<SlotRange>> {
+/// Waits while a partition elects its leader, since no primary might count its keys.
+fn own_slots(connection: &Connection) -> Parsed<OwnSlots> {
     let cluster = &connection.front.cluster;
     let mut topology = cluster.topology();
     if Shards::complete(&topology).is_err() {
         topology = cluster.confirmed_topology(Leaders::OfAllSlots, connection.session.received);
     }
-    Ok(Shards::complete(&topology)?.own().ok_or(BackendError::NoLeader)?.slots.clone())
+    let shards = Shards::complete(&topology)?;
+    let (shard, own) = shards.own().zip(OwnSlots::of(&topology)).ok_or(BackendError::NoLeader)?;
+    // The client takes this node for a primary, so its sum would be wrong.
+    let is_misled = shard.primary.member.id != topology.own_id && !connection.is_read_only;
+    if is_misled { Err(moved(shard.first_slot(), shard.primary)) } else { Ok(own) }
 }

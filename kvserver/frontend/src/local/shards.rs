@@ -55,7 +55,7 @@ pub struct Shards<'a> {
 }
 
 impl<'a> Shards<'a> {
-    /// They lack the slots of partitions without a leader.
+    /// They lack the slots of partitions that elect their leader.
     pub fn of(topology: &'a Topology) -> Self {
         let mut all: Vec<Shard> = Vec::new();
         for partition in &topology.partitions {
@@ -136,9 +136,31 @@ impl<'a> Shards<'a> {
 
     /// `CLUSTER NODES`
     pub fn nodes(&self) -> Frame {
+        Frame::text(&self.lines())
+    }
+
+    fn lines(&self) -> String {
         let mut text = String::new();
         for shard in &self.all {
             text.extend(shard.nodes().map(|node| self.line(shard, node) + "\n"));
+        }
+        text
+    }
+
+    /// `CLUSTER NODES` for a client that reads a slot only at a replica of its shard, and knows
+    /// nodes by their names. A shard without a live replica gets the next primary, under a further
+    /// name.
+    pub fn nodes_with_a_replica_for_each_shard(&self) -> Frame {
+        let mut text = self.lines();
+        let next_shards = self.all.iter().cycle().skip(1);
+        for (shard, next) in self.all.iter().zip(next_shards) {
+            if !shard.is_led_by(next.primary) && !shard.offered().skip(1).any(|it| it.member.is_up)
+            {
+                let Listener { member, host, port } = next.primary;
+                let name = self.topology.replica_name(member.id, shard.primary.member.id);
+                let (primary, epoch) = (self.name(shard.primary), shard.epoch);
+                text += &format!("{name} {host}:{port}@0 slave {primary} 0 0 {epoch} connected\n");
+            }
         }
         Frame::text(&text)
     }
@@ -185,12 +207,20 @@ mod tests {
             let (host, cluster_port) = (format!("node{id}"), Some(7));
             let addresses =
                 ClientAddresses { host, redis_port: 1, sentinel_port: None, cluster_port };
-            Member { id, addresses, is_up: true, is_standby: false, applied_index: 0 }
+            Member {
+                id,
+                addresses,
+                is_up: true,
+                is_standby: false,
+                applied_index: 0,
+                claims: Vec::new(),
+            }
         };
         let partition = |(at, leader_id): (u16, _)| LedSlots {
             slots: at * 4096..=at * 4096 + 4095,
             term: 1,
             leader_id,
+            is_lost: false,
         };
         Topology {
             own_id: 1,
@@ -210,6 +240,14 @@ mod tests {
              {third} node3:7@0 master - 0 0 1 connected 4096-12287\n"
         );
         assert_eq!(Shards::complete(&topology).unwrap().nodes(), Frame::text(&expected));
+    }
+
+    #[test]
+    fn another_primary_stands_in_for_a_lost_partition() {
+        let mut topology = topology([None, Some(3), Some(1), Some(2)]);
+        topology.partitions[0].is_lost = true;
+        let first = Shards::complete(&topology).unwrap().all.remove(0);
+        assert_eq!((first.primary.member.id, first.slots), (3, vec![0..=8191]));
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub enum BroadcastRequest<'a> {
     Pause { mode: PauseMode, duration_ms: u64 },
     /// `CLIENT UNPAUSE`.
     Unpause,
+    /// Result: see [`Repeats::fetch`](super::Repeats::fetch).
+    RepeatReply { digest: u64, node: u64 },
 }
 
 impl<'a> BroadcastRequest<'a> {
@@ -75,6 +77,7 @@ impl<'a> BroadcastRequest<'a> {
             Self::ShowToMonitors(line) => array!["show", line.into_owned()],
             Self::Pause { mode, duration_ms } => array!["pause", mode as i64, duration_ms],
             Self::Unpause => array!["unpause"],
+            Self::RepeatReply { digest, node } => array!["repeat", digest as i64, node as i64],
         }
     }
 
@@ -113,6 +116,9 @@ impl<'a> BroadcastRequest<'a> {
                 Self::Pause { mode, duration_ms: u64::try_from(*duration_ms).ok()? }
             }
             (b"unpause", []) => Self::Unpause,
+            (b"repeat", [Integer(digest), Integer(node)]) => {
+                Self::RepeatReply { digest: *digest as u64, node: *node as u64 }
+            }
             _ => return None,
         })
     }
@@ -154,6 +160,7 @@ impl<'a> BroadcastRequest<'a> {
                 shared.pauses.extend(mode, duration_ms);
                 Frame::Nil
             }
+            Self::RepeatReply { digest, node } => shared.repeats.fetch(digest, node),
             Self::Unpause => {
                 shared.pauses.cancel();
                 for client in shared.clients.all() {
@@ -227,6 +234,7 @@ mod tests {
             (Pause { mode: PauseMode::Write, duration_ms: 7 }, array!["pause", 0_i64, 7_i64]),
             (Pause { mode: PauseMode::All, duration_ms: 7 }, array!["pause", 1_i64, 7_i64]),
             (Unpause, array!["unpause"]),
+            (RepeatReply { digest: u64::MAX, node: 7 }, array!["repeat", -1_i64, 7_i64]),
         ] {
             assert_eq!(request.clone().encode(), encoded);
             assert_eq!(BroadcastRequest::decode(&encoded), Some(request));

@@ -21,7 +21,9 @@ mod log_filter;
 mod long_scripts;
 mod meter;
 mod monitor_line;
+mod own_slots;
 mod per_worker;
+mod repeats;
 mod script_history;
 mod stats;
 mod subscribers;
@@ -58,6 +60,7 @@ use self::log_filter::LogFilter;
 pub(crate) use self::long_scripts::LongScripts;
 pub(crate) use self::meter::Usage;
 pub(crate) use self::monitor_line::{monitor_line, redacted};
+pub(crate) use self::repeats::Repeats;
 pub(crate) use self::script_history::ScriptHistory;
 use self::stats::Stats;
 pub(crate) use self::stats::{Baseline, CommandCounters, Spike};
@@ -90,6 +93,7 @@ pub struct SharedState {
     pub stats: Stats,
     pub crossings: Crossings,
     pub log_filter: LogFilter,
+    pub(crate) repeats: Repeats,
     /// By group: the last entry whose messages and wakeups are delivered, or being delivered.
     applied_indexes: Box<[AppliedIndex; GROUPS_MAX]>,
     /// A node has requested one of those since [`Self::wait_for_progress_request`] last returned.
@@ -126,6 +130,7 @@ impl SharedState {
             stats: Stats::default(),
             crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
+            repeats: Repeats::default(),
             applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),
             is_progress_requested: StdMutex::default(),
             progress_requested: Condvar::default(),
@@ -194,7 +199,7 @@ impl SharedState {
     }
 
     /// Disconnects the clients that wait for the log, so that they move to another node, and the
-    /// monitors that may have lost their access. For a node that has had no leader for a while.
+    /// monitors that may have lost their access. For a node that is cut off.
     pub fn disconnect_waiting_clients(&self) {
         self.clients.disconnect_waiting();
         self.access.expel_unconfirmed_listeners(&self.clients);

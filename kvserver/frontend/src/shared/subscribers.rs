@@ -12,9 +12,10 @@ use squall_kvserver_core::store::users::Users;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
+use super::own_slots::{Named, is_foreign_event};
 use super::vacancy::Vacancy;
 use crate::clients::Client;
-use crate::{EntryId, LogStart};
+use crate::{EntryId, LogStart, OwnSlots, Port};
 
 struct Subscription {
     client: Arc<Client>,
@@ -33,6 +34,8 @@ pub struct Subscribers {
     /// By id.
     pub monitors: BTreeMap<u64, Arc<Client>>,
     pub vacancy: Vacancy,
+    /// Present if database 0 is divided; see `own_slots.rs`.
+    pub(super) own_slots: Option<OwnSlots>,
 }
 
 impl Subscribers {
@@ -101,19 +104,36 @@ impl Subscribers {
         entry: Option<EntryId>,
     ) -> usize {
         let bulk = |bytes: &Bytes| Frame::Bulk(bytes.clone());
+        let own_slots =
+            self.own_slots.as_ref().filter(|_| entry.is_some() && topic == Topic::Channel);
+        let skipped = |named| {
+            let is_foreign = |own| is_foreign_event(own, channel, payload, named);
+            own_slots.is_some_and(is_foreign).then_some(Port::Cluster)
+        };
         let mut receivers = 0;
         if let Some(audience) = self.of(topic).get(channel) {
             let items = vec![topic.label("message"), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), entry);
+            deliver(audience, Frame::Push(items), entry, skipped(Named::Exactly));
             receivers += audience.len();
         }
         for (pattern, audience) in self.matching_patterns(topic, channel) {
             let label = Topic::Pattern.label("message");
             let items = vec![label, bulk(pattern), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), entry);
+            deliver(audience, Frame::Push(items), entry, skipped(Named::ByPattern));
             receivers += audience.len();
         }
         receivers
+    }
+
+    /// Makes the clients of the cluster port leave the shard channels that `have_moved`.
+    pub(super) fn end_shard_channels(&self, have_moved: impl Fn(&[u8]) -> bool) {
+        for (name, audience) in paced(self.of(Topic::Shard)) {
+            let clients = audience.values().map(|subscription| &subscription.client);
+            for client in clients.filter(|client| client.port == Port::Cluster && have_moved(name))
+            {
+                client.mailbox.post(|mail| mail.moved_channels.insert(name.clone()));
+            }
+        }
     }
 
     /// Lists the clients with a subscription that their user does not allow.
@@ -148,10 +168,14 @@ fn confirmed(audience: &Audience) -> impl Iterator<Item = &Subscription> {
     audience.values().filter(|subscription| subscription.start.is_confirmed())
 }
 
-fn deliver(audience: &Audience, message: Frame, entry: Option<EntryId>) {
+/// The clients of the port `skipped` do not get the message.
+fn deliver(audience: &Audience, message: Frame, entry: Option<EntryId>, skipped: Option<Port>) {
     debug_assert!(!audience.is_empty());
     let message = Arc::new(message);
     for Subscription { client, start } in audience.values() {
+        if skipped == Some(client.port) {
+            continue;
+        }
         if entry.is_none_or(|entry| start.precedes(entry)) || planted(Bug::PastMessagesPublished) {
             client.push(&message);
         }

@@ -1,8 +1,11 @@
 //! Where clients reach the members of the cluster, as the Sentinel port and the cluster port report
 //! it. The node's directory collects it.
 
+mod shares;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::shares::{Claim, OwnSlots};
 use crate::change_feed::SlotRange;
 
 /// The ports that speak the Redis protocol. They share the users, the limits and the store.
@@ -45,6 +48,7 @@ pub struct Member {
     pub is_up: bool,
     pub is_standby: bool,
     pub applied_index: u64,
+    pub claims: Vec<Claim>,
 }
 
 /// A partition of database 0.
@@ -54,6 +58,8 @@ pub struct LedSlots {
     pub term: u64,
     /// `None` also if the leader is down.
     pub leader_id: Option<u64>,
+    /// It has had no leader for longer than an election, and this node is not cut off.
+    pub is_lost: bool,
 }
 
 /// The leaders that a client asks for.
@@ -121,9 +127,20 @@ impl Topology {
         self.listener_for(self.leader_id?, port)
     }
 
-    /// As [`Self::primary`], for the cluster port and a partition.
+    /// Returns the Redis ports of the active site, except the primary's.
+    pub fn replicas(&self) -> impl Iterator<Item = Listener<'_>> {
+        let primary = self.primary(Port::Redis).map(|primary| primary.member.id);
+        let is_replica =
+            move |it: &Listener| !it.member.is_standby && Some(it.member.id) != primary;
+        self.listeners(Port::Redis).filter(is_replica)
+    }
+
+    /// As [`Self::primary`], for the cluster port and a partition. Clients need a primary for every
+    /// slot, so another leader stands in for that of a lost partition.
     pub fn primary_of(&self, partition: &LedSlots) -> Option<Listener<'_>> {
-        self.listener_for(partition.leader_id?, Port::Cluster)
+        let stand_in = || self.partitions.iter().find_map(|other| other.leader_id);
+        let leader_id = if partition.is_lost { stand_in() } else { partition.leader_id };
+        self.listener_for(leader_id?, Port::Cluster)
     }
 
     fn listener_for(&self, leader_id: u64, port: Port) -> Option<Listener<'_>> {
@@ -136,6 +153,11 @@ impl Topology {
     pub fn node_name(&self, id: u64) -> String {
         let low_half = id as u32;
         format!("{low_half:08x}{:0>16}{id:016x}", self.cluster_id)
+    }
+
+    /// As [`Self::node_name`], for a primary in its role as a replica of another.
+    pub fn replica_name(&self, id: u64, primary_id: u64) -> String {
+        self.node_name(primary_id << u32::BITS | id)
     }
 
     /// As [`Self::node_name`], for the shard that begins at a slot. No node has such an id.
@@ -151,7 +173,7 @@ mod tests {
     fn member(id: u64, cluster_port: Option<u16>, is_up: bool) -> Member {
         let host = format!("node{id}");
         let addresses = ClientAddresses { host, redis_port: 1, sentinel_port: None, cluster_port };
-        Member { id, addresses, is_up, is_standby: false, applied_index: 0 }
+        Member { id, addresses, is_up, is_standby: false, applied_index: 0, claims: Vec::new() }
     }
 
     #[test]

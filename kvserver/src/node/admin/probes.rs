@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::http::{Response, Status};
 use super::query::Query;
+use crate::node::directory::Directory;
 use crate::node::replica::Query as Read;
 use crate::node::request::{Router, Stale};
 use crate::node::routing::{Replicas, in_parallel};
@@ -32,7 +33,7 @@ const READY: &[Check] =
     &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::Shutdown];
 
 /// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`].
-pub(super) fn get(replicas: &Replicas, path: &str) -> Option<Response> {
+pub(super) fn get(replicas: &Replicas, directory: &Directory, path: &str) -> Option<Response> {
     let (page, query) = Query::split(path);
     let page = page.strip_prefix('/')?;
     let (probe, name) = page.split_once('/').unwrap_or((page, ""));
@@ -56,7 +57,7 @@ pub(super) fn get(replicas: &Replicas, path: &str) -> Option<Response> {
         // Writing to a string cannot fail.
         let _ = if query.list("exclude").any(|excluded| excluded == name) {
             writeln!(lines, "[+]{name} excluded: ok")
-        } else if let Err(reason) = check.run(replicas, deadline) {
+        } else if let Err(reason) = check.run(replicas, directory, deadline) {
             has_failed = true;
             writeln!(lines, "[-]{name} failed: {reason}")
         } else {
@@ -87,7 +88,12 @@ impl Check {
     }
 
     /// Fails with the reason.
-    fn run(self, replicas: &Replicas, deadline: Instant) -> Result<(), String> {
+    fn run(
+        self,
+        replicas: &Replicas,
+        directory: &Directory,
+        deadline: Instant,
+    ) -> Result<(), String> {
         let root = &replicas.root().shared;
         // A replica that joins or leaves does not serve, and may take long or have stopped.
         let partitions = replicas.serving().filter(|router| !router.group_id().is_root());
@@ -103,7 +109,8 @@ impl Check {
                 (groups.all(|own| reads_own_state(&own, deadline)), "the store is busy")
             }
             Self::LinearizableRead => {
-                return read_partitions(replicas, deadline).map_err(|why| why.to_string());
+                return read_partitions(replicas, directory, deadline)
+                    .map_err(|why| why.to_string());
             }
             Self::NonLearner => {
                 // With a layout, each member that votes nowhere yet serves as well as the others.
@@ -126,20 +133,36 @@ fn reads_own_state(shared: &Shared, deadline: Instant) -> bool {
 }
 
 /// Reads from each group that has keys. Clients do not need the root's leader.
-fn read_partitions(replicas: &Replicas, deadline: Instant) -> Result<(), Stale> {
+fn read_partitions(
+    replicas: &Replicas,
+    directory: &Directory,
+    deadline: Instant,
+) -> Result<(), Stale> {
+    if directory.leader_loss().is_some() {
+        return Err(Stale::NoLeader);
+    }
     loop {
         let serving = Vec::from_iter(replicas.serving());
         let results =
             in_parallel(serving.clone(), &|| true, |router, _| read_linearizably(router, deadline));
         // A group that has split has no keys, and this node has yet to start its children.
         if !serving.iter().any(|router| router.gauges().current().placement().is_sealed()) {
-            return results.into_iter().collect();
+            return judge(results);
         }
         if Instant::now() + 2 * RETRY_PAUSE >= deadline {
             return Err(Stale::Lagging);
         }
         std::thread::sleep(RETRY_PAUSE);
     }
+}
+
+/// A partition that confirms no read may be down for all nodes, and the directory compares them. A
+/// replica that lags is this node's own fault.
+fn judge(mut results: Vec<Result<(), Stale>>) -> Result<(), Stale> {
+    if results.iter().any(Result::is_ok) {
+        results.retain(|result| *result == Err(Stale::Lagging));
+    }
+    results.into_iter().collect()
 }
 
 /// Waits for an ordinary election, as a client's read does.

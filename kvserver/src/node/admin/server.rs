@@ -98,8 +98,8 @@ impl Connection {
     }
 
     fn admit_and_respond(&self, request: &Request) -> Result<Outcome, Response> {
-        let Admin { config, transition, node, partitions, .. } = &*self.admin;
-        if let Some(response) = probes::get(&partitions.replicas, &request.path) {
+        let Admin { config, transition, node, partitions, directory, .. } = &*self.admin;
+        if let Some(response) = probes::get(&partitions.replicas, directory, &request.path) {
             return Ok(Outcome::Respond(response));
         }
         access::check(&config.settings, transition, node.id, self.peer.ip(), request)?;

@@ -1,15 +1,22 @@
 //! The log clock: the time that a leader stamps into entries, and that keys expire by.
 //!
-//! It runs on the host's monotonic clock, so a wall clock that is set moves nothing. Followers
-//! copy it from the leader, so remaining lifetimes survive a change of leaders. Wall clocks count
-//! only where a quorum of them agrees:
+//! It runs on the host's monotonic clock, so a wall clock that is set moves nothing. A node has one
+//! for all its groups, and copies it from the root's leader, so remaining lifetimes survive a
+//! change of leaders.
 //!
-//! - They set the log clock when a leader has never copied one, as after a restart of all nodes.
-//! - The leader slews the log clock towards them by at most 0.8 %.
-//! - If they differ from it by more than a second, the leader proposes another *skew*: log time
-//!   minus Unix time. That changes the meaning of `EXPIREAT`, and no remaining lifetime.
+//! **Apart from the monotonic clock, only a majority of all nodes moves log time forward.** The
+//! voters of one group do not: they may be a minority of the nodes. A leader whose node has no log
+//! clock yet takes the first of these:
 //!
-//! A node has one for all its groups, which follows the root's leader.
+//! 1. The log clock of another node.
+//! 2. The time that a majority of the wall clocks has reached, as after a restart of all nodes.
+//! 3. After [`START_WAIT_MS`], the time of the latest entry, so that keys expire late. This is an
+//!    *estimate*, which the first two still replace, until a client's write is stamped with it.
+//!
+//! While a majority of the wall clocks agrees, the root's leader slews the log clock towards them
+//! by at most 0.8 %. If they differ from it by more than a second, it proposes another *skew*: log
+//! time minus Unix time. That changes the meaning of `EXPIREAT`, and no remaining lifetime.
+//!
 //! The request path, the transport and the upkeep use it. It proposes nothing itself.
 
 use std::collections::BTreeMap;
@@ -18,7 +25,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
 use squall_kvserver_frontend::sync::{StdMutex, StdMutexGuard};
-use squall_raft::core::Membership;
 use squall_raft::core::types::{NodeId, Term};
 
 /// Clocks that differ by no more than this agree.
@@ -33,6 +39,8 @@ const SAMPLE_AGE_MS_MAX: i64 = 30_000;
 const ROUNDS_TO_LEAVE: u32 = 40;
 /// Rounds of disagreement before the skew shrinks, or is first set.
 const ROUNDS_TO_RETURN: u32 = 2;
+/// How long a leader waits for the clocks of the other nodes, which may be starting, too.
+const START_WAIT_MS: i64 = 2000;
 /// Keeps sums of times that peers send within `i64`.
 const TIME_MS_MAX: i64 = 1 << 60;
 const UNSET: i64 = i64::MIN;
@@ -52,11 +60,31 @@ pub(crate) struct Readings {
     pub log_time_ms: u64,
 }
 
+/// The nodes whose wall clocks count.
+pub(crate) struct Hosts {
+    pub active: Vec<NodeId>,
+    /// These count only while they send their clocks: the active site must not depend on them.
+    pub standby: Vec<NodeId>,
+}
+
+/// What a leader needs log time for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Only to see what has expired. Log time may jump forward afterwards.
+    Observe,
+    /// Also to give keys a lifetime, which a later jump would shorten.
+    Stamp,
+}
+
 /// Each clock is kept as its offset from the monotonic clock, in milliseconds.
 #[derive(Default)]
 struct State {
     /// `None` until this node has led, or has received a leader's time.
     log: Option<i64>,
+    /// When a leader on this node first lacked the log clock, in monotonic time.
+    needed_at: Option<i64>,
+    /// Stands in for `log` while that is `None`. No other node copies it.
+    estimate: Option<i64>,
     /// The term of the leader that the log clock was copied from.
     term: Term,
     wall: i64,
@@ -69,9 +97,10 @@ struct State {
     jumps: u64,
 }
 
-/// A peer's wall clock.
+/// A peer's clocks.
 struct Sample {
     wall: i64,
+    log: Option<i64>,
     /// The monotonic time of its arrival.
     received_ms: i64,
 }
@@ -110,38 +139,64 @@ impl Clock {
     pub(super) fn receive(&self, from: NodeId, readings: Readings, leader_term: Option<Term>) {
         let now = monotonic_ms();
         let mut state = self.state.lock();
+        let log = (readings.log_time_ms != 0).then(|| signed(readings.log_time_ms) - now);
         if readings.wall_ms != 0 {
-            let sample = Sample { wall: signed(readings.wall_ms) - now, received_ms: now };
+            let sample = Sample { wall: signed(readings.wall_ms) - now, log, received_ms: now };
             state.peers.insert(from, sample);
         }
-        if let Some(term) = leader_term
-            && readings.log_time_ms != 0
-        {
-            let log = state.following(term, signed(readings.log_time_ms) - now);
+        if let Some((term, log)) = leader_term.zip(log) {
+            let log = state.following(term, log);
             state.term = term;
             self.set_log(&mut state, log);
         }
     }
 
-    /// Sets the clock of a leader that has applied all earlier entries, and returns log time.
-    /// `applied_ms` is the log time of the last of them, behind which the clock must not fall.
-    pub fn start(&self, members: &Membership, applied_ms: u64, skew_ms: i64) -> u64 {
+    /// Sets the clock of a leader that has applied all earlier entries, and returns log time;
+    /// `None` while it should wait for the other nodes. `applied_ms` is the log time of the last
+    /// entry, behind which the clock must not fall.
+    pub fn start(
+        &self,
+        hosts: &Hosts,
+        applied_ms: u64,
+        skew_ms: i64,
+        purpose: Purpose,
+    ) -> Option<u64> {
         let (mut state, now) = self.read_wall();
-        // Without a quorum the earliest clock is the safe one: it expires no key early.
-        let earliest = state.peers.values().map(|sample| sample.wall).fold(state.wall, i64::min);
-        let wall = state.agreed_wall(self.id, members).unwrap_or(earliest);
-        let log = wall.saturating_add(skew_ms).min(TIME_MS_MAX).max(signed(applied_ms) - now);
-        let log = state.log.unwrap_or(log);
-        self.set_log(&mut state, log);
-        unsigned(now + log)
+        let applied = signed(applied_ms) - now;
+        let walls = state.walls(self.id, hosts);
+        // A cluster without entries has no lifetime to protect.
+        let wall = walls.agreed().or(walls.reached()).or((applied_ms == 0).then_some(state.wall));
+        let of_peers = state.peers.values().filter_map(|sample| sample.log).max();
+        let by_wall = wall.map(|wall| wall.saturating_add(skew_ms).min(TIME_MS_MAX));
+        if let Some(log) = state.log.or(of_peers).or(by_wall) {
+            let log = log.max(applied).max(state.estimate.unwrap_or(applied));
+            self.set_log(&mut state, log);
+            return Some(unsigned(now + log));
+        }
+        if now - *state.needed_at.get_or_insert(now) < START_WAIT_MS {
+            return None;
+        }
+        if state.estimate.is_none() {
+            log::warn!(
+                "node {} reaches no majority of the nodes' clocks; its time continues from the \
+                 latest log entry, so keys expire late",
+                self.id
+            );
+        }
+        let estimate = state.estimate.map_or(applied, |estimate| estimate.max(applied));
+        state.estimate = Some(estimate);
+        if purpose == Purpose::Stamp {
+            self.set_log(&mut state, estimate);
+        }
+        Some(unsigned(now + estimate))
     }
 
     /// Runs one round of the leader's corrections. Returns the skew to propose, if any.
-    pub fn correct(&self, members: &Membership, applied_ms: u64, skew_ms: i64) -> Option<i64> {
+    pub fn correct(&self, hosts: &Hosts, applied_ms: u64, skew_ms: i64) -> Option<i64> {
         let (mut state, now) = self.read_wall();
         let log = state.log?.max(signed(applied_ms) - now);
         self.set_log(&mut state, log);
-        let skew_wanted = log - state.agreed_wall(self.id, members)?;
+        let skew_wanted = log - state.walls(self.id, hosts).agreed()?;
         let error_ms = skew_wanted.saturating_sub(skew_ms);
         if !is_clock_off(error_ms) {
             self.set_log(&mut state, log - (error_ms / 2).clamp(-SLEW_MS, SLEW_MS));
@@ -205,15 +260,45 @@ impl State {
         }
     }
 
-    /// Returns a wall clock that a quorum agrees with. Prefers the local one, which has no delay.
-    fn agreed_wall(&self, own: NodeId, members: &Membership) -> Option<i64> {
-        let wall_of = |id| {
-            if id == own { Some(self.wall) } else { self.peers.get(&id).map(|sample| sample.wall) }
+    fn walls(&self, own: NodeId, hosts: &Hosts) -> Walls {
+        let wall_of = |id: &NodeId| match *id == own {
+            true => Some(self.wall),
+            false => self.peers.get(id).map(|sample| sample.wall),
         };
-        let has_quorum = |wall: &i64| {
-            members.has_quorum(|id| wall_of(id).is_some_and(|other| !is_clock_off(other - wall)))
+        let mut known = Vec::from_iter(hosts.standby.iter().filter_map(wall_of));
+        let hosts_count = hosts.active.len() + known.len();
+        known.extend(hosts.active.iter().filter_map(wall_of));
+        known.sort_unstable();
+        Walls { own: self.wall, known, hosts_count }
+    }
+}
+
+/// The wall clocks of the [`Hosts`], of which fewer than half are wrong.
+struct Walls {
+    own: i64,
+    /// They ascend.
+    known: Vec<i64>,
+    hosts_count: usize,
+}
+
+impl Walls {
+    fn majority(&self) -> usize {
+        self.hosts_count / 2 + 1
+    }
+
+    /// Returns a clock that a majority agrees with. Prefers the local one, which has no delay.
+    fn agreed(&self) -> Option<i64> {
+        let has_majority = |wall: &i64| {
+            let agreeing = self.known.iter().filter(|other| !is_clock_off(*other - wall));
+            agreeing.count() >= self.majority()
         };
-        std::iter::once(own).chain(members.ids()).filter_map(wall_of).find(has_quorum)
+        std::iter::once(self.own).chain(self.known.iter().copied()).find(has_majority)
+    }
+
+    /// Returns a clock that is not ahead of a right one. Any half of the hosts has a right one.
+    fn reached(&self) -> Option<i64> {
+        let at = self.known.len().saturating_sub(self.majority());
+        self.known.get(at).copied().filter(|_| 2 * self.known.len() >= self.hosts_count)
     }
 }
 
@@ -231,4 +316,56 @@ fn signed(time_ms: u64) -> i64 {
 
 fn unsigned(time_ms: i64) -> u64 {
     time_ms.max(0) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    fn walls(hosts_count: usize, hours: &[i64]) -> Walls {
+        let mut known = Vec::from_iter(hours.iter().map(|hours| hours * HOUR_MS));
+        let own = known[0];
+        known.sort_unstable();
+        Walls { own, known, hosts_count }
+    }
+
+    #[test]
+    fn minority_of_the_hosts_never_moves_the_time_forward() {
+        for (hosts_count, hours, agreed, reached) in [
+            (1, &[9][..], Some(9), Some(9)),
+            (2, &[9, 0], None, Some(0)),
+            (3, &[9], None, None),
+            (3, &[9, 0], None, Some(0)),
+            (3, &[9, 0, 0], Some(0), Some(0)),
+            (3, &[9, -9, 0], None, Some(0)),
+            (4, &[9, 0], None, Some(0)),
+            (5, &[9, 9], None, None),
+            (5, &[9, 9, 0], None, Some(0)),
+            (9, &[9, 9, 9, 9, 0, 0, 0, 0, 0], Some(0), Some(0)),
+        ] {
+            let walls = walls(hosts_count, hours);
+            let found = [walls.agreed(), walls.reached()].map(|wall| Some(wall? / HOUR_MS));
+            assert_eq!(found, [agreed, reached], "{hours:?} of {hosts_count}");
+        }
+    }
+
+    #[test]
+    fn estimate_yields_to_the_other_nodes_until_a_write_depends_on_it() {
+        let hosts = Hosts { active: vec![1, 2, 3], standby: vec![4] };
+        let applied_ms = unsigned(wall_ms() - 2 * HOUR_MS);
+        for (purpose, hours_passed) in [(Purpose::Observe, 2), (Purpose::Stamp, 0)] {
+            let clock = Clock::new(1);
+            let start = |purpose| {
+                let now_ms = clock.start(&hosts, applied_ms, 0, purpose)?;
+                Some((now_ms - applied_ms + HOUR_MS as u64 / 2) / HOUR_MS as u64)
+            };
+            assert_eq!(start(purpose), None);
+            clock.state.lock().needed_at = Some(monotonic_ms() - START_WAIT_MS);
+            assert_eq!(start(purpose), Some(0));
+            clock.receive(2, Readings { wall_ms: unsigned(wall_ms()), log_time_ms: 0 }, None);
+            assert_eq!(start(Purpose::Observe), Some(hours_passed));
+        }
+    }
 }

@@ -72,6 +72,11 @@ impl LeaderWatch {
         Some(if lost_ms < self.lasting_loss_ms { LeaderLoss::Recent } else { LeaderLoss::Lasting })
     }
 
+    /// Whether the latest round has ended with a leader.
+    pub fn had_leader(&self) -> bool {
+        self.lost_ms.load(Relaxed) == 0
+    }
+
     /// A node that may not campaign, such as a learner, names its last leader for ever.
     fn is_live(&self, leader: Option<NodeId>) -> bool {
         leader.is_some_and(|id| id == self.id || self.silent_ms.load(Relaxed) <= self.silent_ms_max)

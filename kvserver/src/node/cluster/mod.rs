@@ -23,7 +23,7 @@ mod transport;
 pub(crate) mod wire;
 
 pub(super) use self::broadcast::Broadcast;
-pub(super) use self::clock::{Clock, is_clock_off};
+pub(super) use self::clock::{Clock, Hosts, Purpose, is_clock_off};
 pub(super) use self::disk_admission::DiskAdmission;
 pub(super) use self::feature_levels::FeatureLevels;
 pub(super) use self::inbox::{Carrier, Inbox};

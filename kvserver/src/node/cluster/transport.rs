@@ -71,13 +71,16 @@ impl RaftTransport {
         }
         self.peers.learn_announced(from, &batch.sender_address);
         self.disks.record(from, batch.disk_full);
+        let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
         if self.group.is_root() {
             let state = group.soft_state();
             let leader_term = (state.leader == Some(from)).then_some(state.term);
-            let readings = Readings { wall_ms: batch.wall_ms, log_time_ms: batch.log_time_ms };
             self.clock.receive(from, readings, leader_term);
-        } else if batch.wall_ms != 0 {
-            let readings = Readings { wall_ms: batch.wall_ms, ..Readings::default() };
+            // The sender announces itself because it misses the leader, and maybe its clock.
+            if batch.messages.is_empty() && state.leader == Some(group.id()) {
+                group.unquiesce();
+            }
+        } else if readings.wall_ms != 0 {
             self.clock.receive(from, readings, None);
         }
         // A candidate that was restored counts the vote of any disk, also of one that has lost
@@ -136,8 +139,7 @@ impl Transport for RaftTransport {
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
-        // The winner of a partition's election may have no message of the root yet. Without the
-        // clocks of its voters it would set log time by its own.
+        // The winner of a partition's election may have no message of the root yet.
         let is_vote = |message: &Message| matches!(message.body, core::Body::VoteReply { .. });
         let has_clocks = self.group.is_root() || messages.iter().any(is_vote);
         let Readings { wall_ms, log_time_ms } =

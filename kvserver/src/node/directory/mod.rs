@@ -3,21 +3,34 @@
 //!
 //! Only a node's own file is sure to have its announced addresses: members may join later. So
 //! nodes exchange a [`Report`] in a probe, outside the log. A node with neither those ports nor a
-//! site only responds.
+//! site probes only while a partition has no leader.
+//!
+//! | file | job |
+//! |---|---|
+//! | `health.rs` | Decides whether another node would serve the clients better. |
+//! | `sentinel_events.rs` | Publishes failures and new masters at the Sentinel port. |
+
+mod health;
+mod sentinel_events;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use squall_client::config::{ConfigFile, MemberAddress, NodeSettings};
+use squall_client::config::{ConfigFile, FollowerRole, MemberAddress, NodeSettings};
 use squall_hook::spawn_named;
-use squall_kvserver_frontend::{ClientAddresses, Leaders, LedSlots, Member, Port, Topology};
+use squall_kvserver_frontend::{
+    Claim, ClientAddresses, Leaders, LedSlots, Member, OwnSlots, Topology,
+};
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
+use self::sentinel_events::Announced;
 use super::request::Router;
 use super::routing::Replicas;
 use super::shared::Shared;
@@ -26,6 +39,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a request checks whether the election has ended.
 const ELECTION_POLL: Duration = Duration::from_millis(20);
+/// For how long the reports say that a client has read the slots: several probes.
+const MAP_NOTICE: Duration = Duration::from_secs(2);
 
 /// The request and the response of a probe, as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,6 +49,28 @@ struct Report {
     /// With partitions, the sum of their applied indexes.
     applied_index: u64,
     is_stopping: bool,
+    /// The number of partitions whose leaders the node does not reach; `None` from an earlier
+    /// release.
+    #[serde(default)]
+    leaderless: Option<usize>,
+    #[serde(default)]
+    claims: Vec<Claim>,
+    /// A client has read the slots within [`MAP_NOTICE`].
+    #[serde(default)]
+    has_served_map: bool,
+}
+
+impl Report {
+    fn of_earlier_release(addresses: ClientAddresses) -> Self {
+        Self {
+            addresses,
+            applied_index: 0,
+            is_stopping: false,
+            leaderless: None,
+            claims: Vec::new(),
+            has_served_map: false,
+        }
+    }
 }
 
 /// What the probes have shown of a peer.
@@ -45,6 +82,13 @@ struct Peer {
     up_at: Option<Instant>,
 }
 
+impl Peer {
+    /// Returns the report of a peer that is up.
+    fn current(&self) -> Option<&Report> {
+        self.up_at.and(self.report.as_ref())
+    }
+}
+
 pub(super) struct Directory {
     /// The root group's shared handles.
     shared: Arc<Shared>,
@@ -54,8 +98,12 @@ pub(super) struct Directory {
     sentinel_name: String,
     leader_wait: Duration,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// The nodes that have led since they last failed. Sentinel clients may still use them.
-    named: Mutex<BTreeSet<NodeId>>,
+    shows_replica_role: bool,
+    announced: Mutex<Announced>,
+    claims: Mutex<Vec<Claim>>,
+    map_served_at: Mutex<Option<Instant>>,
+    /// The latest rounds in which another node would have served better.
+    outdone_rounds: AtomicU32,
 }
 
 impl Directory {
@@ -68,7 +116,11 @@ impl Directory {
             sentinel_name: config.server.sentinel_name.clone(),
             leader_wait: Duration::from_millis(config.cluster.settings.no_leader_wait_ms),
             peers: Mutex::default(),
-            named: Mutex::default(),
+            shows_replica_role: config.server.follower_role == FollowerRole::Replica,
+            announced: Mutex::default(),
+            claims: Mutex::default(),
+            map_served_at: Mutex::default(),
+            outdone_rounds: AtomicU32::new(0),
             shared,
             replicas,
         }
@@ -85,9 +137,17 @@ impl Directory {
         let members: Vec<_> = membership.ids().filter_map(|id| self.member(id)).collect();
         let is_up = |id: &NodeId| members.iter().any(|member| member.id == *id && member.is_up);
         let is_named = |id: &NodeId| is_up(id) && is_fit(*id);
+        let is_cut_off = self.leader_loss().is_some();
         let partitions = self.replicas.routes().slot_ranges(0).map(|(slots, group)| {
-            let (term, leader) = self.replicas.of(group).leadership();
-            LedSlots { slots, term, leader_id: leader.filter(is_named) }
+            let router = self.replicas.of(group);
+            let (term, leader) = router.leadership();
+            let is_lost = !is_cut_off && router.leader_loss().is_some();
+            LedSlots {
+                slots,
+                term,
+                leader_id: leader.filter(|id| !is_lost && is_named(id)),
+                is_lost,
+            }
         });
         Topology {
             cluster_id: self.cluster_id.clone(),
@@ -119,14 +179,17 @@ impl Directory {
         loop {
             let confirmed = self.confirm(leaders, since);
             let topology = self.topology_with(|id| confirmed.contains(&id));
-            let mut leaderless = topology.partitions.iter().filter(|led| led.leader_id.is_none());
+            let is_electing = |led: &&LedSlots| led.leader_id.is_none() && !led.is_lost;
+            let mut electing = topology.partitions.iter().filter(is_electing);
             let is_complete = match leaders {
                 Leaders::Any => topology.leader_id.is_some(),
-                Leaders::OfSlot(slot) => !leaderless.any(|led| led.slots.contains(&slot)),
-                Leaders::OfAllSlots => leaderless.next().is_none(),
+                Leaders::OfSlot(slot) => !electing.any(|led| led.slots.contains(&slot)),
+                Leaders::OfAllSlots => electing.next().is_none(),
             };
-            if let Leaders::Any = leaders {
-                self.named.lock().extend(topology.leader_id);
+            match leaders {
+                Leaders::Any => self.announced.lock().masters.extend(topology.leader_id),
+                Leaders::OfAllSlots => *self.map_served_at.lock() = Some(Instant::now()),
+                Leaders::OfSlot(_) => {}
             }
             let can_elect = || self.shared.members.get().has_quorum(|id| self.is_up(id));
             let is_stopping = self.shared.front_state.is_stopping();
@@ -138,6 +201,7 @@ impl Directory {
     }
 
     /// Returns those of `leaders` that have responded after `since`. It probes each at most once.
+    /// Only a probe that fails ends the quiescence of a group.
     fn confirm(&self, leaders: Leaders, since: Instant) -> Vec<NodeId> {
         let routes = self.replicas.routes();
         let of_group = |group| self.replicas.of(group);
@@ -149,8 +213,10 @@ impl Directory {
             }
         };
         let (mut asked, mut confirmed) = (BTreeSet::new(), Vec::new());
-        for router in groups {
-            router.unquiesce();
+        for router in groups.into_iter().filter(|router| router.leader_loss().is_none()) {
+            if planted(Bug::TopologyDeposes) {
+                router.unquiesce();
+            }
             if let Some(leader) = router.leader()
                 && asked.insert(leader)
                 // After a switch it leads only until the new site has taken over.
@@ -172,49 +238,53 @@ impl Directory {
         self.encoded_report()
     }
 
-    /// Probes the peers until the group has stopped, if this node needs their addresses.
+    /// Runs the rounds of probes until the root group has stopped.
     pub fn run(self: &Arc<Self>) {
-        // A standby node names the leader in `ROLE`.
-        let has_site = self.shared.sites.of(self.shared.id).is_some();
-        if self.own.sentinel_port.is_none() && self.own.cluster_port.is_none() && !has_site {
-            return;
-        }
+        // A follower or a standby node may name the leader in `ROLE`.
+        let needs_addresses = self.own.sentinel_port.or(self.own.cluster_port).is_some()
+            || self.shows_replica_role
+            || self.shared.sites.of(self.shared.id).is_some();
         while self.shared.is_running() {
-            for id in self.shared.members.get().ids().filter(|id| *id != self.shared.id) {
-                let directory = Arc::clone(self);
-                // In parallel, because a frozen peer takes the whole timeout.
-                spawn_named(format!("probe-{id}"), move || directory.probe(id));
+            let has_probed = needs_addresses || self.replicas.lost().next().is_some();
+            if has_probed {
+                self.probe_all();
             }
             std::thread::sleep(PROBE_INTERVAL);
-            self.announce_switches();
+            self.check_health(has_probed);
+            if self.own.sentinel_port.is_some() {
+                self.publish_sentinel_events();
+            }
+            if self.own.cluster_port.is_some() {
+                self.follow_shards();
+            }
         }
     }
 
-    /// Sends Sentinel clients away from former leaders that have failed, or are at the standby site
-    /// now. One that has only lost its leadership still serves well, and the event would make its
-    /// clients close their connections.
-    fn announce_switches(&self) {
-        let topology = self.topology();
-        let Some(new) = topology.primary(Port::Redis) else { return };
-        let members = self.shared.members.get();
-        let mut named = self.named.lock();
-        named.insert(new.member.id);
-        let serves =
-            |id| members.contains(id) && self.is_up(id) && !self.shared.sites.is_standby(id);
-        let (serving, failed): (BTreeSet<_>, BTreeSet<_>) =
-            named.iter().partition(|id| serves(**id));
-        *named = serving;
-        drop(named);
-        for old in failed.into_iter().filter_map(|id| self.member(id)) {
-            let name = &self.sentinel_name;
-            let ClientAddresses { host, redis_port, .. } = old.addresses;
-            let event = format!("{name} {host} {redis_port} {} {}", new.host, new.port);
-            self.shared.front_state.publish_sentinel_event("+switch-master", event);
+    fn probe_all(self: &Arc<Self>) {
+        for id in self.shared.members.get().ids().filter(|id| *id != self.shared.id) {
+            let directory = Arc::clone(self);
+            // In parallel, because a frozen peer takes the whole timeout.
+            spawn_named(format!("probe-{id}"), move || directory.probe(id));
         }
+    }
+
+    /// Renews this node's claims, and the slots of its subscribers at the cluster port.
+    fn follow_shards(&self) {
+        let topology = self.topology();
+        let is_map_in_use = self.has_served_map_lately()
+            || self.peers.lock().values().filter_map(Peer::current).any(|it| it.has_served_map);
+        let Some(own) = OwnSlots::of(&topology) else { return };
+        let claims = topology.own_claims(is_map_in_use);
+        *self.claims.lock() = claims;
+        self.shared.front_state.follow_slots((topology.partitions.len() > 1).then_some(own));
+    }
+
+    fn has_served_map_lately(&self) -> bool {
+        self.map_served_at.lock().is_some_and(|at| at.elapsed() < MAP_NOTICE)
     }
 
     fn member(&self, id: NodeId) -> Option<Member> {
-        let Report { addresses, applied_index, .. } = if id == self.shared.id {
+        let Report { addresses, applied_index, claims, .. } = if id == self.shared.id {
             self.own_report()
         } else {
             self.peers.lock().get(&id)?.report.clone()?
@@ -225,6 +295,7 @@ impl Directory {
             is_up: self.is_up(id),
             is_standby: self.shared.sites.is_standby(id),
             applied_index,
+            claims,
         })
     }
 
@@ -266,7 +337,7 @@ impl Directory {
             Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
                 let address = self.shared.peers.address(id)?;
                 let addresses = announced_addresses(&address, NodeSettings::default());
-                Some(Report { addresses, applied_index: 0, is_stopping: false })
+                Some(Report::of_earlier_release(addresses))
             }
             Err(_) => None,
         }
@@ -293,6 +364,9 @@ impl Directory {
             addresses: self.own.clone(),
             applied_index: routes.groups().map(|group| state.applied_index(group)).sum(),
             is_stopping: state.is_stopping(),
+            leaderless: Some(self.replicas.serving().filter(|it| !it.has_live_leader()).count()),
+            claims: self.claims.lock().clone(),
+            has_served_map: self.has_served_map_lately(),
         }
     }
 

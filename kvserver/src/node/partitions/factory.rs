@@ -29,7 +29,7 @@ use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
     LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, Traces,
 };
-use crate::node::request::Replica;
+use crate::node::request::{Evictor, Replica};
 use crate::node::shared::Shared;
 
 /// What a node knows before it opens any file.
@@ -93,6 +93,7 @@ pub(super) struct Factory {
     levels: Arc<FeatureLevels>,
     snapshot_turns: Arc<Semaphore>,
     pace: Arc<Pace>,
+    evictor: Arc<Evictor>,
     tier: Option<Arc<Tier>>,
 }
 
@@ -139,6 +140,7 @@ impl Factory {
         let factory = Self {
             tier,
             pace: Arc::new(Pace::new(file.server.move_bytes_per_second)),
+            evictor: Arc::default(),
             root_peers,
             file,
             startup,
@@ -315,7 +317,7 @@ impl Factory {
             levels: self.levels.clone(),
             tier: self.tier.clone(),
         });
-        Ok(Replica::start(shared, epoch, settings))
+        Ok(Replica::start(shared, epoch, self.evictor.clone(), settings))
     }
 
     fn create_transport(

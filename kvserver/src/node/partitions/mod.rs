@@ -85,6 +85,8 @@ pub(super) struct Partitions {
     prepared: Mutex<Option<GroupId>>,
     /// By group, the epoch of the last seat whose files this node has deleted or lost.
     vacated: Mutex<BTreeMap<GroupId, u64>>,
+    /// When this node last gave up a new seat, because it could not create the files.
+    seat_refused_at: Mutex<Option<Instant>>,
     balancer: Balancer,
     /// Held while replicas are started or deleted. None is once it is true.
     is_stopped: StdMutex<bool>,
@@ -109,12 +111,14 @@ impl Partitions {
         let settings = &factory.file.cluster.settings;
         let router = Router::of_root(root.clone(), settings, options::proposal_bytes_max(settings));
         let replicas = Arc::new(Replicas::new(root, router));
+        replicas.connect_evictor();
         let partitions = Arc::new(Self {
             replicas,
             factory,
             comparisons: Box::new(std::array::from_fn(|_| Comparisons::default())),
             prepared: Mutex::default(),
             vacated: Mutex::new(std::mem::take(&mut inventory.vacated)),
+            seat_refused_at: Mutex::default(),
             balancer: Balancer::default(),
             is_stopped: StdMutex::default(),
             failure: OnceLock::new(),

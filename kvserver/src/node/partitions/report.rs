@@ -16,6 +16,10 @@ use crate::node::request::Replica;
 use crate::node::routing::in_parallel;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// With less free space a node cannot begin another log. Idle replicas do not notice that.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+/// For how long a node gets no replica after it has failed to create one.
+const REFUSAL_NOTICE: Duration = Duration::from_secs(30);
 
 impl Partitions {
     /// Serves a request. Blocks for the replicas, and for a change until the root has it. A request
@@ -40,12 +44,15 @@ impl Partitions {
         let own = self.settings().nodes.get(&root.id).cloned().unwrap_or_default();
         let (map, layout) = root.gauges.map_and_layout();
         let vacated = self.vacated.lock().clone();
+        let free_bytes = self.disk_free_bytes();
         NodeReport {
             node_id: root.id,
             incarnation: self.factory.incarnation,
             workers: squall_fiber::current_metrics().workers.len(),
             is_stopping: root.front_state.is_stopping(),
-            capacity_bytes: self.capacity_bytes(),
+            lacks_disk: free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
+                || self.seat_refused_at.lock().is_some_and(|at| at.elapsed() < REFUSAL_NOTICE),
+            capacity_bytes: self.capacity_bytes(free_bytes),
             map: (*map).clone(),
             layout: (*layout).clone(),
             rack: own.rack,
@@ -56,13 +63,13 @@ impl Partitions {
         }
     }
 
-    fn capacity_bytes(&self) -> Option<u64> {
+    fn capacity_bytes(&self, free_bytes: Option<u64>) -> Option<u64> {
         let memory = &self.replicas.root().leader.memory;
         // A cache makes room by itself.
         let by_memory = memory.configured_bytes_max().filter(|_| memory.eviction_order().is_none());
         // A replica needs space for two snapshots.
         let held_bytes = self.replicas.machine_stats().store_bytes;
-        let by_disk = self.disk_free_bytes().map(|free_bytes| held_bytes + free_bytes / 2);
+        let by_disk = free_bytes.map(|free_bytes| held_bytes + free_bytes / 2);
         by_disk.into_iter().chain(by_memory.map(NonZeroU64::get)).min()
     }
 

@@ -114,6 +114,11 @@ impl Remote {
         self.leader_watch.loss(|| self.leader())
     }
 
+    /// Whether the latest poll has reached the leader.
+    pub fn had_leader(&self) -> bool {
+        self.leader_watch.had_leader()
+    }
+
     /// Returns the partitions to which a replica has said that it has passed its keys.
     pub fn children(&self) -> Vec<Partition> {
         self.view.lock().children.clone()
@@ -251,8 +256,8 @@ impl Remote {
                 if gauges.mirror.placement().is_sealed() || since.elapsed() >= DRAIN_TIMEOUT {
                     return;
                 }
-            } else if !is_led {
-                self.wait_for_leader();
+            } else if !is_led && self.leader_loss().is_some() {
+                self.root.front_state.access.expire_confirmation();
             }
             if !is_led {
                 if !self.root.is_running() {
@@ -301,16 +306,6 @@ impl Remote {
             search.turn = 0;
         }
         leads
-    }
-
-    /// Reacts to the loss of the leader, as the upkeep task of a replica does.
-    fn wait_for_leader(&self) {
-        let front_state = &self.root.front_state;
-        let Some(loss) = self.leader_loss() else { return };
-        front_state.access.expire_confirmation();
-        if loss == LeaderLoss::Lasting {
-            front_state.disconnect_waiting_clients();
-        }
     }
 
     /// Makes one call, and delivers what it returns.

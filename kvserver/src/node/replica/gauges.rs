@@ -120,6 +120,10 @@ impl Gauges {
         self.details.lock().store_stats
     }
 
+    pub fn revision(&self) -> u64 {
+        self.details.lock().store_stats.revision
+    }
+
     /// Returns the nodes with blocked clients, and the term in which they were last checked.
     pub fn presence(&self) -> Presence {
         self.details.lock().presence.clone()

@@ -10,11 +10,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use squall_api::partitions::GroupId;
-use squall_kvserver_core::store::EvictionOrder;
+use squall_kvserver_core::store::{Eviction, EvictionOrder};
 use squall_kvserver_frontend::StoreStats;
 
 use crate::node::replica::{Gauges, NodeGauges};
 use crate::node::shared::Shared;
+
+/// The writes in progress may pass a limit by this fraction of it. Without that, a full cache would
+/// take one write at a time.
+const TOLERANCE_DIVISOR: u64 = 16;
 
 /// The partitions that share a limit with this one.
 #[derive(Clone, Copy)]
@@ -40,48 +44,42 @@ impl MemoryLimits {
 
     /// Returns the gauges of the other partitions.
     #[inline]
-    fn others(&self, among: Among) -> impl Iterator<Item = &Gauges> {
+    fn others(&self, among: Among) -> impl Iterator<Item = (GroupId, &Gauges)> {
         let own = self.node_gauges.of(self.group);
         let counts = move |group| matches!(among, Among::All) || own.is_neighbour(group);
-        let others = self.node_gauges.except(self.group);
-        others.filter_map(move |(group, gauges)| counts(group).then_some(gauges))
+        self.node_gauges.except(self.group).filter(move |(group, _)| counts(*group))
     }
 
     #[inline]
     fn counted_bytes(&self, among: Among) -> u64 {
-        self.gauges.counted_bytes() + self.others(among).map(Gauges::store_bytes).sum::<u64>()
+        let others = self.others(among).map(|(_, gauges)| gauges.store_bytes());
+        self.gauges.counted_bytes() + others.sum::<u64>()
     }
 
-    /// Returns the partitions that share the limit which is exceeded most.
-    fn sharers(&self) -> impl Iterator<Item = &Gauges> {
+    /// Returns this partition, and those that share the limit which is exceeded most.
+    pub fn sharers(&self) -> impl Iterator<Item = (GroupId, &Gauges)> {
         let is_own_limit = self.excess_over_configured() > self.excess_over_maxmemory();
-        self.others(if is_own_limit { Among::Neighbours } else { Among::All })
+        let others = self.others(if is_own_limit { Among::Neighbours } else { Among::All });
+        std::iter::once((self.group, &*self.gauges)).chain(others)
     }
 
-    /// Whether another partition has keys that the policy lets go.
-    pub fn has_victims_elsewhere(&self) -> bool {
-        self.sharers().any(|gauges| self.evictable_bytes(gauges) > 0)
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.configured_bytes_max > 0 || self.gauges.maxmemory_bytes() > 0
     }
 
-    /// Returns the part of `excess_bytes` that this partition must free: its share of the keys
-    /// that the policy lets go.
-    pub fn own_share(&self, excess_bytes: u64) -> u64 {
-        let own = u128::from(self.evictable_bytes(&self.gauges));
-        let others = self.sharers().map(|gauges| self.evictable_bytes(gauges));
-        let all = own + u128::from(others.sum::<u64>());
-        (u128::from(excess_bytes) * own).div_ceil(all.max(1)) as u64
-    }
-
-    /// Estimates it by the number of keys, where only those with an expiry may go.
-    fn evictable_bytes(&self, gauges: &Gauges) -> u64 {
-        let stats = gauges.stats();
-        match self.gauges.store_stats().settings.eviction() {
-            Some(policy) if policy.is_volatile => {
-                stats.store_bytes / stats.keys.max(1) * stats.expiring_keys
-            }
-            Some(_) => stats.store_bytes,
-            None => 0,
-        }
+    /// Returns how much this partition may admit before it knows the effect: its part of the room
+    /// that is left, and of the tolerance beyond the limit.
+    pub fn allowance_bytes(&self) -> u64 {
+        let limits = [
+            (self.configured_bytes_max, Among::Neighbours),
+            (self.gauges.maxmemory_bytes(), Among::All),
+        ];
+        let allowance = |(limit, among): (u64, Among)| {
+            let room = limit.saturating_sub(self.counted_bytes(among));
+            room.saturating_add(limit / TOLERANCE_DIVISOR) / (1 + self.others(among).count() as u64)
+        };
+        limits.into_iter().filter(|(limit, _)| *limit > 0).map(allowance).min().unwrap_or(u64::MAX)
     }
 
     pub fn configured_bytes_max(&self) -> Option<NonZeroU64> {
@@ -120,7 +118,11 @@ impl MemoryLimits {
 
     /// Returns the order in which a full store evicts keys; `None` if it refuses writes instead.
     pub fn eviction_order(&self) -> Option<EvictionOrder> {
-        self.gauges.store_stats().settings.eviction().map(|policy| policy.order)
+        self.eviction_policy().map(|policy| policy.order)
+    }
+
+    pub fn eviction_policy(&self) -> Option<Eviction> {
+        self.gauges.store_stats().settings.eviction()
     }
 
     #[inline]

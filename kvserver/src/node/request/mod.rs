@@ -33,6 +33,7 @@ mod spans;
 use squall_client::execute::{ExecuteFailure, Executed};
 use squall_resp::Frame;
 
+pub(super) use self::eviction::{Evictor, Groups};
 pub(super) use self::failure::{NO_LEADER, lost_bundle};
 pub(super) use self::forward::Stale;
 pub(super) use self::leader::{Leader, Write};

@@ -16,6 +16,7 @@ use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
 use super::failure::from_read_error;
 use super::rpc::failure_to_wire;
+use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Query, RaftGroup};
 use crate::node::shared::Shared;
@@ -155,7 +156,7 @@ fn catches_up(group: &RaftGroup, index: Index) -> bool {
 pub(crate) fn serve_read_index(shared: &Shared) -> ReadIndexResponse {
     let confirm = || {
         let index = shared.group.read_index()?;
-        Ok(ReadIndexResponse { index, now_ms: shared.log_time_ms()?, error: None })
+        Ok(ReadIndexResponse { index, now_ms: shared.log_time_ms(Purpose::Observe)?, error: None })
     };
     confirm().unwrap_or_else(|error| ReadIndexResponse {
         error: Some(failure_to_wire(&from_read_error(error))),

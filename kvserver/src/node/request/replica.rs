@@ -9,6 +9,7 @@ use squall_kvserver_core::command::{Batch, flag};
 use squall_raft::core::types::NodeId;
 
 use super::ExecuteResult;
+use super::eviction::Evictor;
 use super::failure::NO_LEADER;
 use super::follower::Follower;
 use super::leader::Leader;
@@ -23,10 +24,15 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub fn start(shared: Arc<Shared>, epoch: u64, settings: &Settings) -> Self {
+    pub fn start(
+        shared: Arc<Shared>,
+        epoch: u64,
+        evictor: Arc<Evictor>,
+        settings: &Settings,
+    ) -> Self {
         Self {
             follower: Follower::start(shared.clone(), settings.value_bytes_max),
-            leader: Leader::new(shared.clone(), settings),
+            leader: Leader::new(shared.clone(), evictor, settings),
             shared,
             epoch,
         }

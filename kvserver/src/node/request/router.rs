@@ -270,6 +270,14 @@ impl Router {
         self.leader().is_some() && self.leader_loss().is_none()
     }
 
+    /// As [`Self::has_leader`], but false as soon as this node misses the leader.
+    pub fn has_live_leader(&self) -> bool {
+        match self.source() {
+            Source::Own(own) => own.shared.transport.leader_watch.had_leader(),
+            Source::Remote(remote) => remote.had_leader(),
+        }
+    }
+
     /// Makes a quiesced group notice that its leader has failed. A poll does that by itself.
     pub fn unquiesce(&self) {
         if let Source::Own(own) = self.source() {

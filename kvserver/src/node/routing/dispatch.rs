@@ -112,7 +112,7 @@ impl Dispatcher {
         if planted(Bug::KeysNeedRoot) && self.replicas.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
-        let mut pin = None;
+        let mut pin = self.pin_of_script_load(&request.commands);
         loop {
             let routes = self.replicas.routes();
             let batch = Arc::clone(&request.commands);

@@ -85,9 +85,14 @@ impl Dispatcher {
         request: &Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
+        // These look for scripts; see `scripts.rs`.
+        let skips_lost = matches!(merge, Merge::Or | Merge::Found)
+            && databases == DatabaseSet::ALL
+            && self.replicas.nearest().has_leader();
         let has_database = |_: &Routes, partition: &Partition| {
-            databases.includes(partition.scope.databases())
-                || partition.scope.databases().includes(databases)
+            (databases.includes(partition.scope.databases())
+                || partition.scope.databases().includes(databases))
+                && !(skips_lost && self.replicas.of(partition.group).leader_loss().is_some())
         };
         self.merge_among(has_database, merge, session, request, is_wanted)
     }

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::partitions::{GROUPS_MAX, GroupId, Partition};
+use squall_client::execute::Request;
+use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::MachineStats;
-use squall_kvserver_frontend::{IsWanted, LeaderLoss, StoreStats};
+use squall_kvserver_frontend::{IsWanted, StoreStats};
 
 use super::routes::Routes;
 use crate::node::cluster::GroupProgress;
-use crate::node::request::{Replica, Router};
+use crate::node::request::{ExecuteResult, Groups, NO_LEADER, Replica, Router};
 
 /// How often a request checks whether the children of a split have started.
 const ROUTES_POLL: Duration = Duration::from_millis(2);
@@ -46,6 +48,12 @@ impl Replicas {
         replicas.routes[0].get_or_init(|| Box::new(Routes::new(0, &[router.partition])));
         replicas.by_group[0].get_or_init(|| Box::new(router));
         replicas
+    }
+
+    /// Lets the node's evictor reach all groups.
+    pub fn connect_evictor(self: &Arc<Self>) {
+        let groups = Arc::downgrade(self);
+        self.root.leader.evictor.connect(groups, self.root.shared.new_broadcast());
     }
 
     /// Routes the keys of a partition to it, unless one of its descendants has them. Without a
@@ -179,10 +187,10 @@ impl Replicas {
         groups
     }
 
-    /// Returns the worst loss among the partitions. Clients do not need the root's leader.
-    pub fn leader_loss(&self) -> Option<LeaderLoss> {
-        let losses = self.serving().filter_map(Router::leader_loss);
-        losses.max_by_key(|loss| *loss == LeaderLoss::Lasting)
+    /// Returns the partitions that have had no leader for longer than an ordinary election.
+    /// Clients do not need the root's leader.
+    pub fn lost(&self) -> impl Iterator<Item = &Router> {
+        self.serving().filter(|router| router.leader_loss().is_some())
     }
 
     #[inline]
@@ -208,5 +216,20 @@ impl Replicas {
             std::thread::sleep(ROUTES_POLL);
         }
         true
+    }
+}
+
+impl Groups for Replicas {
+    fn has_leader(&self, group: GroupId) -> bool {
+        self.router(group).is_some_and(|it| it.leader().is_some() && it.has_live_leader())
+    }
+
+    fn attempt(&self, group: GroupId, request: &Request<Batch>) -> ExecuteResult {
+        let router = self.router(group).ok_or(NO_LEADER)?;
+        let executed = router.route(request, &|| false)?;
+        if !request.read_only {
+            router.catch_up();
+        }
+        Ok(executed)
     }
 }

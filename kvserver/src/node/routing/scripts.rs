@@ -2,7 +2,8 @@
 //!
 //! Each partition has its own loaded scripts, but a client loads a script once. So a partition
 //! stops at an unknown digest, and the node sends the call again with the text from another
-//! partition.
+//! partition. A partition without a leader counts as having no scripts: clients load a script again
+//! after `NOSCRIPT`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -15,7 +16,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::IsWanted;
 use squall_resp::Frame;
 
-use super::dispatch::Dispatcher;
+use super::dispatch::{Dispatcher, Pin};
 use super::routes::Routes;
 use crate::node::replica::visit;
 use crate::node::request::{NO_LEADER, Router};
@@ -24,7 +25,7 @@ impl Dispatcher {
     /// Returns the batch with the text of each script that any partition has.
     ///
     /// # Errors
-    /// A partition that may have a missing script cannot be read.
+    /// A partition that has a leader, and may have a missing script, cannot be read.
     #[cold]
     pub(super) fn with_sought_scripts(
         &self,
@@ -64,7 +65,11 @@ impl Dispatcher {
         let found = OnceLock::new();
         let read = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
             let router = self.replicas.of(partition.group);
-            match router.route(&request, &|| found.get().is_none() && is_wanted()) {
+            let is_lost = || router.leader_loss().is_some();
+            if is_lost() {
+                return Ok(Some(()));
+            }
+            match router.route(&request, &|| found.get().is_none() && !is_lost() && is_wanted()) {
                 Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
                 Ok(executed) => {
                     if let [Frame::Bulk(text)] = &executed.replies[..] {
@@ -73,6 +78,7 @@ impl Dispatcher {
                     Ok(Some(()))
                 }
                 Err(_) if router.has_passed_on(&request.commands) => Ok(None),
+                Err(_) if !router.has_live_leader() && is_wanted() => Ok(Some(())),
                 Err(failure) => Err(failure),
             }
         };
@@ -81,6 +87,18 @@ impl Dispatcher {
             Some(text) => Ok(Some(text)),
             None => all_read.map(|_| None),
         }
+    }
+
+    /// Returns where `SCRIPT LOAD` must go, if `batch` is one and its usual partition is lost.
+    #[inline]
+    pub(super) fn pin_of_script_load(&self, batch: &Batch) -> Option<Pin> {
+        if !matches!(&batch.calls[..], [call] if call.spec.name == "script|load") {
+            return None;
+        }
+        let ranges = self.replicas.routes().ranges(batch.database).iter();
+        let is_led = |group| self.replicas.of(group).leader_loss().is_none();
+        let (at, (slot, _)) = ranges.enumerate().find(|(_, (_, it))| is_led(it.group))?;
+        (at > 0).then_some(Pin { database: batch.database, slot: *slot })
     }
 
     /// Returns the texts that this node's replicas have, by digest.

@@ -15,6 +15,7 @@ use squall_rpc::Status;
 use squall_rpc::proto::kv::{CommittedRequest, CommittedResponse};
 
 use super::failure::failed;
+use crate::node::cluster::Purpose;
 use crate::node::replica::Excerpt;
 use crate::node::shared::Shared;
 
@@ -99,9 +100,8 @@ fn confirm(shared: &Shared) -> Result<Confirmed, ReadError> {
         let index = shared.group.status().map_or(0, |status| status.raft.committed);
         return Ok(Confirmed { index, time_ms: shared.cluster_time_ms() });
     }
-    // This sets the clock of a new leader.
-    shared.log_time_ms()?;
-    let time_ms = shared.cluster_time_ms();
+    let log_time_ms = shared.log_time_ms(Purpose::Observe)?;
+    let time_ms = log_time_ms.saturating_add_signed(shared.gauges.skew_ms().saturating_neg());
     Ok(Confirmed { index: shared.group.read_index()?, time_ms })
 }
 

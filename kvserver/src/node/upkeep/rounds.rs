@@ -1,8 +1,7 @@
 //! The task that runs a round of upkeep four times a second.
 //!
 //! The leader raises the feature level, corrects log time, and expires and evicts keys. A node
-//! without a leader announces its address, logs why it waits, and disconnects the clients that wait
-//! in vain. Every node watches its clock.
+//! without a leader announces its address, and logs why it waits. Every node watches its clock.
 //!
 //! Each replica has one. The level, the clock and the explanations are the root's concern.
 
@@ -11,13 +10,12 @@ use std::time::Duration;
 
 use squall_api::features;
 use squall_kvserver_core::state_machine::Proposal;
-use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::core::Status;
 use squall_raft::group::ProposeError;
 
 use super::leader_wait::LeaderWait;
 use super::presence::OwnerWatch;
-use crate::node::cluster::is_clock_off;
+use crate::node::cluster::{Purpose, is_clock_off};
 use crate::node::request::Replica;
 use crate::node::shared::Shared;
 
@@ -56,15 +54,13 @@ impl Upkeep<'_> {
         if is_root {
             self.leader_wait.check(self.shared, raft);
             self.watch_wall_clock();
+            self.replica.leader.evictor.record_revisions(self.shared);
         } else {
             self.shared.backlog.expire();
         }
         self.shared.transport.leader_watch.record_round(INTERVAL, raft.leader);
         if self.shared.unless_lost(raft.leader).is_none() {
             self.wait_for_leader(raft);
-        }
-        if self.shared.serves_keys() && self.shared.leader_loss() == Some(LeaderLoss::Lasting) {
-            self.shared.front_state.disconnect_waiting_clients();
         }
         if raft.leader == Some(raft.id) {
             self.owner_watch.check(raft.term);
@@ -83,7 +79,7 @@ impl Upkeep<'_> {
 
     fn lead(&self) -> Result<(), ProposeError> {
         let Shared { group, gauges, .. } = self.shared;
-        let Ok(now_ms) = self.shared.log_time_ms() else { return Ok(()) };
+        let Ok(now_ms) = self.shared.log_time_ms(Purpose::Observe) else { return Ok(()) };
         if let Some(level) = self.shared.level_to_raise() {
             group.propose(Proposal::raise(level, now_ms).encode())?;
         }
@@ -105,9 +101,10 @@ impl Upkeep<'_> {
     }
 
     fn correct_log_time(&self, now_ms: u64) -> Result<(), ProposeError> {
-        let Shared { group, gauges, clock, members, .. } = self.shared;
+        let Shared { group, gauges, clock, .. } = self.shared;
         let applied_ms = self.shared.latest_log_time_ms();
-        if let Some(skew_ms) = clock.correct(&members.get(), applied_ms, gauges.skew_ms())
+        if let Some(skew_ms) =
+            clock.correct(&self.shared.clock_hosts(), applied_ms, gauges.skew_ms())
             && gauges.level() >= features::CLOCK_SKEW
         {
             let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);

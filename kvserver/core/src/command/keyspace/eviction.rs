@@ -36,7 +36,7 @@ pub fn sample(args: &[Bytes]) -> Parsed<impl Query> {
             let share = match policy.order {
                 // One database may have all the keys that expire soonest.
                 EvictionOrder::Ttl => wanted,
-                _ => (wanted * evictable).div_ceil(total.max(1)),
+                _ => db.random.share_of(wanted as u64, evictable as u64, total as u64) as usize,
             };
             let found = sample_database(database, policy, share.min(evictable), &mut db.random);
             candidates.extend(found.into_iter().map(|(key, record)| {
@@ -57,9 +57,10 @@ fn sample_database<'a>(
 ) -> BTreeMap<&'a [u8], &'a Record> {
     let mut found = BTreeMap::new();
     if policy.order != EvictionOrder::Ttl {
-        for _ in 0..count.div_ceil(RUN_KEYS) {
+        for first in (0..count).step_by(RUN_KEYS) {
             let run = database.random_run(random.next_u64()).take(RUN_KEYS * SKIPPED_MAX);
-            let run = run.filter(|record| may_evict(policy, record)).take(RUN_KEYS.min(count));
+            let run =
+                run.filter(|record| may_evict(policy, record)).take(RUN_KEYS.min(count - first));
             found.extend(run.map(|record| (record.key(), record)));
         }
     }

@@ -2,6 +2,7 @@
 //! twice and compares the results.
 
 mod bundles;
+mod deliveries;
 mod entries;
 mod fuzz;
 mod later_commands;

@@ -90,3 +90,15 @@ fn waiters_move_with_their_keys_in_their_order() {
     let tokens = Vec::from_iter(children[2].woken.iter().map(|woken| &woken[..1]));
     assert_eq!(tokens, ["1", "3"]);
 }
+
+#[test]
+fn unsettled_element_returns_in_the_child_that_has_its_key() {
+    let mut parent = Replicas::at_level(features::LEVEL);
+    parent.block(1, "BLPOP b 0");
+    parent.run("RPUSH b job");
+    let mut children = parent.seal(first_split());
+    for child in &mut children {
+        child.request(0, Waiting::Absent(vec![owner_of(1)]), "");
+    }
+    assert_eq!(children[1].run("LRANGE b 0 -1"), "[job]");
+}

@@ -7,20 +7,27 @@
 //! An element must not go to a client whose node has died. The leader watches the nodes that have
 //! had waiters ([`Presence`]), and suspends the waiters of one that it cannot reach. In a new term
 //! no waiter is served before the leader has checked them all. A suspended waiter keeps its place,
-//! and resumes when its node repeats the request.
+//! and resumes when its node repeats the request. What its waiters have taken until the leader
+//! notices the death returns (`deliveries.rs`).
 
+mod deliveries;
 mod encoding;
 mod serve;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 
+use squall_api::features::DELIVERIES;
 use squall_api::partitions::Partition;
 use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::Term;
 
+pub(super) use self::deliveries::Waited;
+use self::deliveries::{Address, Deliveries};
 use super::sessions::Sessions;
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Footprint, Owner, Wait, Waiting};
+use crate::command::{Batch, Call, Caller, Footprint, Owner, Wait, Waiting};
+use crate::store::users::DEFAULT_USER;
 
 /// A suspended waiter times out after this long, in log time.
 const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
@@ -54,17 +61,28 @@ pub enum WakeupCause {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Presence {
-    /// Invariant: has the owner of each waiter that is not suspended. An owner stays after its last
-    /// waiter, until the leader finds it absent.
+    /// Invariant: has the owner of each delivery, and of each waiter that is not suspended. An
+    /// owner stays after its last one, until the leader finds it absent.
     pub owners: BTreeSet<Owner>,
     /// The term in which the leader last checked the owners. Only its entries serve waiters.
     pub checked_term: Term,
 }
 
+impl Presence {
+    /// Adds the owner of a request in an entry of `term`.
+    fn add(&mut self, owner: Owner, term: Term) {
+        // The request shows that its owner is there, and the leader has no other to check.
+        if self.owners.is_empty() {
+            self.checked_term = term;
+        }
+        self.owners.insert(owner);
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Waiter {
     request: RequestId,
-    /// Invariant: has one call, which may block.
+    /// Invariant: has one call, which may block. From feature level 7 on it has a caller.
     batch: Batch,
     keys: Vec<Bytes>,
     /// The [`Type`] that it waits for.
@@ -108,8 +126,7 @@ impl Waiter {
         [self.deadline_ms, abandoned_ms].into_iter().flatten().min()
     }
 
-    /// Returns the owner, and its token for the connection.
-    fn address(&self) -> (Owner, u64) {
+    fn address(&self) -> Address {
         match self.batch.waiting {
             Waiting::Allowed { owner, token } => (owner, token),
             // Only a snapshot that no node has written has this. No node has the id 0.
@@ -131,6 +148,7 @@ impl Waiter {
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     all: BTreeMap<Ticket, Waiter>,
+    deliveries: Deliveries,
     presence: Presence,
 
     // Indexes. Invariant: `all` has each of their tickets.
@@ -163,9 +181,10 @@ impl Waiters {
         self.wakeups.push(Wakeup { owner, token, cause: WakeupCause::Reply(reply) });
     }
 
-    /// Returns the log time of the next timeout or retry.
+    /// Returns the log time of the next timeout, retry or return.
     pub fn next_end_ms(&self) -> Option<u64> {
-        [&self.by_end, &self.by_retry].into_iter().filter_map(|times| Some(times.first()?.0)).min()
+        let firsts = [&self.by_end, &self.by_retry].map(|times| Some(times.first()?.0));
+        firsts.into_iter().flatten().chain(self.deliveries.next_return_ms()).min()
     }
 
     pub fn ticket(&self, request: RequestId) -> Option<Ticket> {
@@ -173,17 +192,18 @@ impl Waiters {
     }
 
     /// Adds the only call of `batch` as the latest waiter.
-    pub fn add(&mut self, request: RequestId, batch: &Batch, wait: Wait, now_ms: u64, term: Term) {
+    pub fn add(&mut self, request: RequestId, batch: &Batch, wait: Wait, db: &Writer, term: Term) {
         debug_assert!(matches!(batch.waiting, Waiting::Allowed { .. }));
         debug_assert!(self.ticket(request).is_none());
-        // The request shows that its owner is there, and the leader has no other to check.
-        if self.presence.owners.is_empty() {
-            self.presence.checked_term = term;
-        }
+        let now_ms = db.now_ms;
+        let caller = (db.store.level() >= DELIVERIES).then(|| {
+            let user = batch.caller.as_ref().map_or(DEFAULT_USER, |caller| &caller.user);
+            Arc::new(Caller { user: Bytes::copy_from_slice(user), ..Caller::default() })
+        });
         let calls = vec![Call::unchecked(wait.args)];
         let waiter = Waiter {
             request,
-            batch: Batch { calls, caller: None, waiting: batch.waiting.clone(), ..*batch },
+            batch: Batch { calls, caller, waiting: batch.waiting.clone(), ..*batch },
             keys: wait.keys,
             type_number: wait.value_type as u8,
             // The entry's time was rounded down, and a wait must not end early.
@@ -191,6 +211,7 @@ impl Waiters {
             suspended_at_ms: None,
             retry_ms: wait.retry_ms,
         };
+        self.presence.add(waiter.owner(), term);
         self.push(waiter);
     }
 
@@ -268,6 +289,7 @@ impl Waiters {
                 None => self.finish(ticket, footprint.refusal(), sessions, now_ms),
             }
         }
+        self.deliveries.divide(children, &mut divided);
         self.presence = Presence::default();
         divided
     }

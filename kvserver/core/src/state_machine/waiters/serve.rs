@@ -5,9 +5,9 @@ use alloc::collections::BTreeSet;
 
 use squall_raft_core::types::Term;
 
-use super::{DatabaseKey, QueueId, Ticket, Waiters};
+use super::{DatabaseKey, QueueId, Ticket, Waited, Waiters};
 use crate::command::prelude::*;
-use crate::command::{Blocking, attach_receipt};
+use crate::command::{Batch, Blocking, attach_receipt};
 use crate::state_machine::sessions::Sessions;
 use crate::store::{ChangeRef, Mark};
 
@@ -60,7 +60,12 @@ impl Waiters {
             if !is_stream && db.read().record(&at.key).map(Record::value_type) != Some(value_type) {
                 return;
             }
-            let batch = &self.all[&ticket].batch;
+            let waiter = &self.all[&ticket];
+            if let Some(denial) = denial(db, &waiter.batch) {
+                self.finish(ticket, denial, sessions, db.now_ms);
+                continue;
+            }
+            let (address, batch) = (waiter.address(), &waiter.batch);
             let call = &batch.calls[0];
             db.protocol = batch.protocol;
             db.blocking = Blocking::Woken(at.key.clone());
@@ -70,7 +75,11 @@ impl Waiters {
             let reply = attach_receipt(reply, db.receipt.take());
             match db.take_wait() {
                 Some(wait) => self.set_retry(ticket, wait.retry_ms),
-                None => self.finish(ticket, reply, sessions, db.now_ms),
+                None => {
+                    let term = self.presence.checked_term;
+                    let reply = self.record_delivery(address, reply, db, Waited::Yes, term);
+                    self.finish(ticket, reply, sessions, db.now_ms);
+                }
             }
         }
     }
@@ -113,4 +122,11 @@ impl Waiters {
             }
         }
     }
+}
+
+/// Returns the reply to a waiter whose user has lost a permission while it waited.
+fn denial(db: &Writer, waiter: &Batch) -> Option<Frame> {
+    let name = &waiter.caller.as_ref()?.user;
+    let denial = db.store.users.resolve(name).permit(&waiter.calls[0]).err()?;
+    Some(denial.reply(name))
 }

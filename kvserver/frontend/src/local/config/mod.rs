@@ -79,10 +79,13 @@ fn find_matches(all: &Parameters, patterns: &[Bytes]) -> Vec<Match> {
 /// Returns the replicated settings after a linearizable read. If that fails, this node's own values
 /// are the best there are.
 pub fn current_settings(connection: &mut Connection) -> Settings {
-    if connection.front.cluster.has_leader() {
-        // Every partition has each change that was acknowledged, so one is enough.
-        let slot = ["SLOT".into(), "0".into()];
-        let options = if connection.front.cluster.is_split() { &slot[..] } else { &[] };
+    let cluster = &connection.front.cluster;
+    // Every partition has each change that was acknowledged, so one is enough.
+    if cluster.has_leader()
+        && let Some((slots, _)) = cluster.served_ranges(connection.database).first()
+    {
+        let slot = ["SLOT".into(), slots.start().to_string().into()];
+        let options = if cluster.is_split() { &slot[..] } else { &[] };
         let _ = connection.execute_call(Call::of("revision", options));
     }
     connection.front.cluster.store_stats().settings

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use squall_api::partitions::DATABASES;
 use squall_hook::spawn_named;
-use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::command::{Batch, Call, Merge};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::Store;
 use squall_kvserver_core::store::users::Users;
@@ -170,6 +170,9 @@ impl Tracking {
 }
 
 /// Starts a read of each partition, and sets `current_at` to its start if they succeed.
+///
+/// A lost partition is left out. The clients have dropped their caches since its last read, because
+/// a loss takes longer than [`LAG_MAX`], and they cannot read its keys again.
 fn spawn_probe(
     cluster: &Arc<dyn Cluster>,
     session: &ClientSession,
@@ -179,7 +182,7 @@ fn spawn_probe(
     let current_at = Arc::clone(current_at);
     let mut session = ClientSession { received: Instant::now(), ..session.clone() };
     spawn_named("tracking-probe", move || {
-        let groups = cluster.groups();
+        let (groups, lost) = (cluster.groups(), cluster.lost_groups());
         let mut probed = BTreeSet::new();
         // Whole databases may share a partition.
         let mut databases =
@@ -192,10 +195,22 @@ fn spawn_probe(
                 caller: Some(Arc::default()),
                 ..Batch::default()
             };
-            cluster.execute(&mut session, Arc::new(read), BatchKind::Read, ALWAYS_WANTED).is_ok()
+            let (read, mut ranges) = (Arc::new(read), cluster.slot_ranges(database));
+            let count = ranges.len();
+            ranges.retain(|(_, group)| !lost.contains(group));
+            if ranges.len() == count {
+                return cluster.execute(&mut session, read, BatchKind::Read, ALWAYS_WANTED).is_ok();
+            }
+            let slots = Vec::from_iter(ranges.into_iter().map(|(slots, _)| slots));
+            slots.is_empty()
+                || cluster
+                    .read_in_slots(&mut session, read, &slots, Merge::Revision, ALWAYS_WANTED)
+                    .is_ok()
         });
-        // After a split, the reads may have missed a child.
-        if is_current && cluster.follow_keys() && cluster.groups() == groups {
+        // The reads may have missed the child of a split, or a partition that has returned.
+        let is_unchanged = || cluster.groups() == groups && cluster.lost_groups() == lost;
+        if is_current && cluster.follow_keys() && is_unchanged() && cluster.leader_loss().is_none()
+        {
             *current_at.lock() = session.received;
         }
     });

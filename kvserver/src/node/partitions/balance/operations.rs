@@ -6,7 +6,7 @@ use squall_api::features;
 use squall_api::partitions::OperationResponse::{self, Done, NotNow, Refused};
 use squall_api::partitions::{
     DATABASES, GroupId, NodeRecord, Operation, Partition, PartitionsRequest, RACK_BYTES_MAX,
-    REPLICAS_MAX, Seat, WEIGHT_MAX,
+    REPLICAS_MAX, Seat, SeatState, WEIGHT_MAX,
 };
 use squall_balancer::Health;
 use squall_client::execute::needs_upgrade;
@@ -81,6 +81,7 @@ impl Situation {
     fn apply(&mut self, operation: &Operation) -> Checked {
         match *operation {
             Operation::Move { group, from, to } => self.begin_move(group, from, to)?,
+            Operation::Cancel { group } => self.cancel_move(group)?,
             Operation::Unpin { group } => {
                 self.find_partition(group)?;
                 let seats = self.layout.groups.entry(group).or_default();
@@ -166,6 +167,27 @@ impl Situation {
         }
         let joining = Seat { is_pinned: true, ..joining_seat(&self.layout, to) };
         reseat(&mut self.layout, group, Some(from), Some(joining));
+        Ok(())
+    }
+
+    fn cancel_move(&mut self, group: GroupId) -> Checked {
+        let seats = self.seats(self.find_partition(group)?);
+        let joining = seats.iter().find(|seat| seat.state == SeatState::Joining);
+        let to = joining.map(|seat| seat.node).ok_or_else(|| {
+            Refused(format!(
+                "no node is receiving partition {group}; `kvctl partition list` shows its nodes"
+            ))
+        })?;
+        let votes = |id| self.replica(id, group).is_some_and(|own| own.voters.contains(&to));
+        ensure(!self.members.ids().any(votes), || {
+            format!(
+                "node {to} already votes in partition {group}; `kvctl partition move` can move \
+                 the replica back"
+            )
+        })?;
+        reseat(&mut self.layout, group, Some(to), None);
+        // That keeps the node which was to leave.
+        settle(self);
         Ok(())
     }
 

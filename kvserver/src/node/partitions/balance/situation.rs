@@ -178,6 +178,7 @@ impl Situation {
         let is_new = self.node_ages.get(&id).is_none_or(|age| *age < WARM_UP)
             || !report.layout.nodes.contains_key(&id);
         let is_unready = report.is_stopping
+            || report.lacks_disk
             || report.replicas.iter().any(|replica| replica.is_disk_full)
             || (is_new && newcomers == Newcomers::Wait);
         if is_unready { Health::Unready } else { Health::Up }

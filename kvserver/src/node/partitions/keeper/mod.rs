@@ -130,10 +130,11 @@ impl Keeper {
         // A full disk must not keep the clients from the other nodes, nor the files from deletion.
         self.route_to_others(map);
         let is_joining = self.hand_over();
-        self.leave_seats(layout)?;
+        let left = self.leave_seats(layout);
         started?;
         self.release_parents();
-        self.take_seats(map, layout)?;
+        // The files of one partition must not hold up the others.
+        let taken = self.take_seats(map, layout);
         if self.partitions.factory.file.cluster.settings.memory_bytes_max > 0 {
             self.find_neighbours(layout);
         }
@@ -148,6 +149,7 @@ impl Keeper {
                 publish_progress(&replica);
             }
         }
+        left.and(taken)?;
         let split = map.current();
         let is_prepared = match split {
             Some(split) if split.stage == Stage::Planned => self.prepare(split)?,

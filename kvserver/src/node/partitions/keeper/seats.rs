@@ -37,6 +37,7 @@ impl Keeper {
             let seats = layout.groups.get(group).filter(|_| layout.version >= *epoch);
             seats.is_some_and(|seats| !seats.iter().any(is_own))
         };
+        let mut result = Ok(());
         for (group, epoch) in Vec::from_iter(self.epochs.clone().into_iter().filter(is_gone)) {
             if let Some(replica) = partitions.replicas.get(group) {
                 stop_group(&replica.shared.group);
@@ -47,14 +48,16 @@ impl Keeper {
             self.waiting.remove(&group);
             self.children.remove(&group);
             partitions.vacated.lock().insert(group, epoch);
-            files::vacate(&startup.dir, group, epoch)
-                .map_err(|error| startup.system_error(error))?;
+            if let Err(error) = files::vacate(&startup.dir, group, epoch) {
+                result = Err(startup.system_error(error));
+                continue;
+            }
             self.epochs.remove(&group);
             self.started_at.remove(&group);
             log::info!("node {id} has deleted its replica of partition {group}");
             squall_hook::release_free_memory();
         }
-        Ok(())
+        result
     }
 
     /// Starts the replicas that cannot inherit their state: the replicas of new seats, and replicas
@@ -65,9 +68,10 @@ impl Keeper {
         layout: &Layout,
     ) -> Result<(), NodeError> {
         let live = map.partitions();
+        let mut result = Ok(());
         for partition in live.iter().filter(|partition| !partition.group.is_root()) {
-            if let Some(epoch) = self.epoch_to_open(layout, *partition) {
-                self.open(*partition, epoch)?;
+            if let Some(seat) = self.seat_to_open(layout, *partition) {
+                result = result.and(self.take_seat(*partition, seat));
             }
         }
         let exists = |stored: &Stored| stored.has_run() || live.contains(&stored.partition);
@@ -84,11 +88,24 @@ impl Keeper {
                 start(&self.partitions, stored, None);
             }
         }
-        Ok(())
+        result
     }
 
-    /// Returns the epoch of the files that the node should open for a partition, if any.
-    fn epoch_to_open(&self, layout: &Layout, partition: Partition) -> Option<u64> {
+    /// Opens the files of a seat. If they cannot be created, the node gives up a seat that joins:
+    /// no replica could report the failure, and the move would never end.
+    fn take_seat(&mut self, partition: Partition, seat: Seat) -> Result<(), NodeError> {
+        let group = partition.group;
+        let is_new = seat.state == SeatState::Joining && !self.epochs.contains_key(&group);
+        self.open(partition, seat.epoch).inspect_err(|_| {
+            if is_new {
+                self.partitions.vacated.lock().insert(group, seat.epoch);
+                *self.partitions.seat_refused_at.lock() = Some(Instant::now());
+            }
+        })
+    }
+
+    /// Returns the seat whose files the node should open for a partition, if any.
+    fn seat_to_open(&self, layout: &Layout, partition: Partition) -> Option<Seat> {
         let group = partition.group;
         if self.partitions.replicas.get(group).is_some() || self.waiting.contains_key(&group) {
             return None;
@@ -99,7 +116,7 @@ impl Keeper {
             Some(at) => at.elapsed() >= RESTART_PAUSE,
             None => self.has_joined(),
         };
-        may_open.then_some(seat.epoch)
+        may_open.then_some(seat)
     }
 
     /// Whether the root has applied this node's addition. A node that replays the log up to there

@@ -1,22 +1,32 @@
-//! Evicts keys when the store is full. Runs on the leader, before a write and in its upkeep.
+//! Evicts keys when the store is full. A leader starts it before a write, and in its upkeep.
 //!
-//! Use of keys is not replicated. The leader samples candidates, collects their use from all nodes,
-//! and proposes the deletion of the coldest, so every replica deletes the same keys.
+//! A node has one evictor for all groups. It samples candidates from each partition that shares the
+//! limit, in proportion to its keys, and so chooses as one group with all keys would. Use of keys
+//! is not replicated, so it collects that from all nodes. Then it has the partitions' leaders
+//! propose the deletion of the coldest, and every replica deletes the same keys.
 
-use std::sync::Arc;
+mod candidate;
+mod revisions;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use squall_client::execute::{ExecuteFailure, Executed, Request};
+use parking_lot::Mutex;
+use squall_api::partitions::GroupId;
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Call, Internal, Random};
-use squall_kvserver_core::state_machine::MachineStats;
-use squall_kvserver_core::store::EvictionOrder;
+use squall_kvserver_core::store::{Eviction as Policy, EvictionOrder};
 use squall_kvserver_frontend::BroadcastRequest;
 use squall_kvserver_frontend::sync::StdMutex;
-use squall_resp::Frame::{self, Array, Bulk, Integer};
+use squall_raft::bugs::{Bug, planted};
+use squall_resp::Frame::{self, Integer};
 
-use super::failure;
+use self::candidate::{Candidate, items};
+use self::revisions::RevisionTimes;
 use super::memory::MemoryLimits;
+use super::{ExecuteResult, NO_LEADER, failure};
 use crate::node::cluster::Broadcast;
 use crate::node::shared::Shared;
 
@@ -26,11 +36,17 @@ const VICTIMS_MIN: u64 = 16;
 const VICTIMS_MAX: u64 = 512;
 /// A round takes a read and a write, so it frees this fraction of the store beyond the excess.
 const HEADROOM_DIVISOR: u64 = 128;
-/// After a limit was lowered a lot, a write does not wait for all of the eviction.
+/// After a limit was lowered a lot, a write does not wait for all of the eviction. A round waits no
+/// longer for another partition.
 const DURATION_MAX: Duration = Duration::from_millis(500);
 
-/// Executes a request as the leader.
-type Execute<'a> = &'a dyn Fn(&Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure>;
+/// The evictor's way to the groups, wherever their leaders are.
+pub(crate) trait Groups: Send + Sync {
+    fn has_leader(&self, group: GroupId) -> bool;
+
+    /// Makes one attempt. After a write, the group's gauges on this node show its effect.
+    fn attempt(&self, group: GroupId, request: &Request<Batch>) -> ExecuteResult;
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Eviction {
@@ -40,79 +56,171 @@ pub(crate) enum Eviction {
     NoVictims,
 }
 
-pub(super) struct Evictor {
-    shared: Arc<Shared>,
+#[derive(Default)]
+pub(crate) struct Evictor {
+    /// Set once the node has its routes.
+    links: OnceLock<Links>,
     /// Held during an eviction, so that concurrent writes wait for it instead of starting their
     /// own.
     evicting: StdMutex<()>,
+    revision_times: Mutex<BTreeMap<GroupId, RevisionTimes>>,
+}
+
+struct Links {
+    groups: Weak<dyn Groups>,
     broadcast: Broadcast,
 }
 
 impl Evictor {
-    pub fn new(shared: Arc<Shared>) -> Self {
-        Self { evicting: StdMutex::default(), broadcast: shared.new_broadcast(), shared }
+    pub fn connect(&self, groups: Weak<dyn Groups>, broadcast: Broadcast) {
+        self.links.get_or_init(|| Links { groups, broadcast });
     }
 
-    pub fn evict(
-        &self,
-        memory: &MemoryLimits,
-        execute: Execute,
-    ) -> Result<Eviction, ExecuteFailure> {
-        let Some(order) = memory.eviction_order() else { return Ok(Eviction::NoVictims) };
+    /// Notes which revision each partition has now. The root's upkeep calls it.
+    pub fn record_revisions(&self, root: &Shared) {
+        let now_ms = root.cluster_time_ms();
+        let all = &mut *self.revision_times.lock();
+        let mut earlier = std::mem::take(all);
+        for (group, gauges) in root.node_gauges.except(GroupId::ROOT) {
+            let mut times = earlier.remove(&group).unwrap_or_default();
+            times.record(gauges.revision(), now_ms);
+            all.insert(group, times);
+        }
+    }
+
+    /// Makes room for the group of `own`, whose limits are `memory`.
+    pub fn evict(&self, own: &Shared, memory: &MemoryLimits) -> Result<Eviction, ExecuteFailure> {
+        let Some(policy) = memory.eviction_policy() else { return Ok(Eviction::NoVictims) };
+        let Links { groups, broadcast } = self.links.get().ok_or(NO_LEADER)?;
+        let groups = groups.upgrade().ok_or(ExecuteFailure::Stopped)?;
+        let round = Round { evictor: self, own, memory, policy, groups, broadcast };
         let started = Instant::now();
         let _evicting = self.evicting.lock();
-        // The leaders of the other partitions free the rest. Their upkeep does not wait for writes.
-        let has_help = memory.has_victims_elsewhere();
-        let own_bytes = || self.shared.gauges.store_bytes();
-        let own_bytes_max = own_bytes().saturating_sub(memory.own_share(memory.excess_bytes()));
-        loop {
-            let mut excess_bytes = memory.excess_bytes();
-            if has_help {
-                excess_bytes = excess_bytes.min(own_bytes().saturating_sub(own_bytes_max));
+        while memory.excess_bytes() > 0 {
+            if round.run()? == Eviction::NoVictims {
+                return Ok(Eviction::NoVictims);
             }
-            if excess_bytes == 0 {
-                return Ok(Eviction::MadeRoom);
-            }
-            let wanted_bytes = excess_bytes + self.shared.gauges.store_bytes() / HEADROOM_DIVISOR;
-            let victims = self.choose_victims(wanted_bytes, order, execute)?;
-            if victims.is_empty() {
-                return Ok(if has_help { Eviction::MadeRoom } else { Eviction::NoVictims });
-            }
-            let args: Vec<_> = victims.into_iter().flat_map(Candidate::into_arguments).collect();
-            execute_call(Call::internal(Internal::Evict, args), execute)?;
             if started.elapsed() >= DURATION_MAX {
-                return Ok(Eviction::MadeRoom);
-            }
-        }
-    }
-
-    /// Returns the coldest keys of a sample, as far as they are needed to free `wanted_bytes`.
-    fn choose_victims(
-        &self,
-        wanted_bytes: u64,
-        order: EvictionOrder,
-        execute: Execute,
-    ) -> Result<Vec<Candidate>, ExecuteFailure> {
-        let stats = self.shared.gauges.stats();
-        let mut candidates = sample(&stats, wanted_bytes, execute)?;
-        if matches!(order, EvictionOrder::Lru | EvictionOrder::Lfu) {
-            self.collect_use(&mut candidates);
-        }
-        let mut tie_breaker = Random(stats.log_time_ms ^ stats.store_bytes);
-        candidates
-            .sort_by_cached_key(|candidate| (candidate.priority(order), tie_breaker.next_u64()));
-        candidates.truncate(candidates.len().div_ceil(CANDIDATES_PER_VICTIM));
-
-        let mut victims = Vec::new();
-        let mut freed_bytes = 0;
-        for candidate in candidates {
-            freed_bytes += candidate.bytes;
-            victims.push(candidate);
-            if freed_bytes >= wanted_bytes {
                 break;
             }
         }
-        Ok(victims)
+        Ok(Eviction::MadeRoom)
+    }
+}
+
+struct Round<'a> {
+    evictor: &'a Evictor,
+    own: &'a Shared,
+    memory: &'a MemoryLimits,
+    policy: Policy,
+    groups: Arc<dyn Groups>,
+    broadcast: &'a Broadcast,
+}
+
+/// What the partitions that share the limit have.
+#[derive(Default)]
+struct Stock {
+    /// The number of keys that the policy lets go, for each partition with a leader.
+    evictable: Vec<(GroupId, u64)>,
+    keys: u64,
+    bytes: u64,
+}
+
+impl Round<'_> {
+    fn run(&self) -> Result<Eviction, ExecuteFailure> {
+        let stock = self.take_stock();
+        // Each node that leads a partition may be evicting, too.
+        let evictors = stock.evictable.len().min(self.own.node_members.get().ids().count());
+        let wanted_bytes = (self.memory.excess_bytes() + stock.bytes / HEADROOM_DIVISOR)
+            .div_ceil(evictors.max(1) as u64);
+        let mut random = Random(self.own.gauges.log_time_ms() ^ stock.bytes);
+        let candidates = self.sample(&stock, wanted_bytes, &mut random)?;
+        let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
+        for victim in self.choose_victims(candidates, wanted_bytes, &mut random) {
+            by_group.entry(victim.group).or_default().extend(victim.into_arguments());
+        }
+        if by_group.is_empty() {
+            return Ok(Eviction::NoVictims);
+        }
+        let evict = |(group, arguments)| (group, Call::internal(Internal::Evict, arguments));
+        self.execute(by_group.into_iter().map(evict).collect())?;
+        Ok(Eviction::MadeRoom)
+    }
+
+    fn take_stock(&self) -> Stock {
+        let own = self.own.partition.group;
+        let mut stock = Stock::default();
+        for (group, stats) in self.memory.sharers().map(|(group, it)| (group, it.stats())) {
+            stock.keys += stats.keys;
+            stock.bytes += stats.store_bytes;
+            let evictable = if self.policy.is_volatile { stats.expiring_keys } else { stats.keys };
+            let is_other = self.groups.has_leader(group) && !planted(Bug::EvictionInEachPartition);
+            if evictable > 0 && (group == own || is_other) {
+                stock.evictable.push((group, evictable));
+            }
+        }
+        stock
+    }
+
+    /// Draws enough candidates to free `wanted_bytes` with keys of the mean size.
+    fn sample(
+        &self,
+        stock: &Stock,
+        wanted_bytes: u64,
+        random: &mut Random,
+    ) -> Result<Vec<Candidate>, ExecuteFailure> {
+        let mean_key_bytes = (stock.bytes / stock.keys.max(1)).max(1);
+        let victims = (wanted_bytes / mean_key_bytes).clamp(VICTIMS_MIN, VICTIMS_MAX);
+        let wanted = victims * CANDIDATES_PER_VICTIM as u64;
+        let total = stock.evictable.iter().map(|(_, keys)| keys).sum();
+        let mut calls = Vec::new();
+        for (group, keys) in &stock.evictable {
+            let count = match self.policy.order {
+                // One partition may have all the keys that expire soonest.
+                EvictionOrder::Ttl => victims,
+                _ => random.share_of(wanted, *keys, total),
+            };
+            if count > 0 {
+                calls.push((*group, Call::internal(Internal::Sample, [count.to_string().into()])));
+            }
+        }
+        let mut candidates = Vec::new();
+        for (group, replies) in self.execute(calls)? {
+            let sampled = replies.iter().flat_map(items);
+            candidates.extend(sampled.filter_map(|item| Candidate::parse(group, item)));
+        }
+        if self.policy.order == EvictionOrder::Ttl {
+            candidates.sort_by_key(|candidate| candidate.expiry_ms);
+            candidates.truncate(victims as usize);
+        }
+        Ok(candidates)
+    }
+
+    /// Returns the coldest candidates, as far as they are needed to free `wanted_bytes`.
+    fn choose_victims(
+        &self,
+        mut candidates: Vec<Candidate>,
+        wanted_bytes: u64,
+        random: &mut Random,
+    ) -> Vec<Candidate> {
+        let order = self.policy.order;
+        match order {
+            EvictionOrder::Lru | EvictionOrder::Lfu => self.collect_use(&mut candidates),
+            EvictionOrder::Lrm => self.date_changes(&mut candidates),
+            EvictionOrder::Ttl | EvictionOrder::Random => {}
+        }
+        // Those by expiry are the soonest of all keys already.
+        if order != EvictionOrder::Ttl {
+            candidates.sort_by_cached_key(|it| (it.priority(order), random.next_u64()));
+            candidates.truncate(candidates.len().div_ceil(CANDIDATES_PER_VICTIM));
+        }
+        let mut freed_bytes = 0;
+        let is_needed = |candidate: &Candidate| {
+            let before = freed_bytes;
+            freed_bytes += candidate.bytes;
+            before < wanted_bytes
+        };
+        candidates.into_iter().take_while(is_needed).collect()
     }
 
     /// A key is as warm as on the node that uses it most.
@@ -121,7 +229,7 @@ impl Evictor {
             candidates.iter().map(|candidate| BroadcastRequest::KeyUsage(&candidate.key).encode()),
         );
         let mut responses = self.broadcast.call(&request);
-        responses.push(self.shared.front_state.respond(&request));
+        responses.push(self.own.front_state.respond(&request));
         for response in &responses {
             for (candidate, usage) in candidates.iter_mut().zip(items(response)) {
                 if let [Integer(idle_ms), Integer(frequency)] = *items(usage) {
@@ -131,90 +239,51 @@ impl Evictor {
             }
         }
     }
-}
 
-struct Candidate {
-    database: i64,
-    key: Bytes,
-    /// A key that has changed since the sample is not evicted.
-    version: i64,
-    bytes: u64,
-    expiry_ms: i64,
-    idle_ms: i64,
-    frequency: i64,
-}
-
-/// The candidate with the lowest is evicted first. A field that the policy ignores is 0.
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Priority {
-    frequency: i64,
-    /// The key's last use relative to now, its expiry, or its version.
-    time: i64,
-}
-
-impl Candidate {
-    /// Parses an item of the reply to `sample`. The key counts as unused.
-    fn parse(sampled: &Frame) -> Option<Self> {
-        let [
-            Integer(database),
-            Bulk(ref key),
-            Integer(version),
-            Integer(bytes),
-            Integer(expiry_ms),
-        ] = *items(sampled)
-        else {
-            return None;
-        };
-        Some(Self {
-            database,
-            key: key.clone(),
-            version,
-            bytes: bytes as u64,
-            expiry_ms,
-            idle_ms: i64::MAX,
-            frequency: 0,
-        })
-    }
-
-    fn priority(&self, order: EvictionOrder) -> Priority {
-        let by_use = |frequency| Priority { frequency, time: self.idle_ms.saturating_neg() };
-        match order {
-            EvictionOrder::Lru => by_use(0),
-            EvictionOrder::Lfu => by_use(self.frequency),
-            EvictionOrder::Ttl => Priority { frequency: 0, time: self.expiry_ms },
-            EvictionOrder::Lrm => Priority { frequency: 0, time: self.version },
-            EvictionOrder::Random => Priority::default(),
+    /// Each partition counts its own revisions, so only their times can be compared.
+    fn date_changes(&self, candidates: &mut [Candidate]) {
+        let (all, now_ms) = (self.evictor.revision_times.lock(), self.own.cluster_time_ms());
+        for candidate in candidates {
+            let time_ms = all.get(&candidate.group).and_then(|it| it.time_of(candidate.version));
+            candidate.changed_ms = time_ms.unwrap_or(now_ms);
         }
     }
 
-    /// Returns its part of the arguments of `evict`.
-    fn into_arguments(self) -> [Bytes; 3] {
-        [self.database.to_string().into(), self.key, self.version.to_string().into()]
+    /// Runs a call in each of some groups, and returns the replies of those that respond in time.
+    ///
+    /// # Errors
+    /// All have failed.
+    fn execute(
+        &self,
+        mut calls: Vec<(GroupId, Call)>,
+    ) -> Result<Vec<(GroupId, Vec<Frame>)>, ExecuteFailure> {
+        let own = calls.iter().position(|(group, _)| *group == self.own.partition.group);
+        let own = own.map(|at| calls.swap_remove(at));
+        let (sender, others) = mpsc::channel();
+        for (group, call) in calls {
+            let (groups, sender) = (Arc::clone(&self.groups), sender.clone());
+            // The round may have ended.
+            spawn_named("eviction", move || _ = sender.send(execute_call(&*groups, group, call)));
+        }
+        drop(sender);
+        let deadline = Instant::now() + DURATION_MAX;
+        let own = own.map(|(group, call)| execute_call(&*self.groups, group, call));
+        let next = || others.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+        let results = Vec::from_iter(own.into_iter().chain(std::iter::from_fn(next)));
+        match results.first() {
+            Some(Err(failure)) if results.iter().all(Result::is_err) => Err(failure.clone()),
+            _ => Ok(results.into_iter().flatten().collect()),
+        }
     }
 }
 
-/// Draws enough candidates to free `wanted_bytes` with keys of the mean size.
-fn sample(
-    stats: &MachineStats,
-    wanted_bytes: u64,
-    execute: Execute,
-) -> Result<Vec<Candidate>, ExecuteFailure> {
-    let mean_key_bytes = (stats.store_bytes / stats.keys.max(1)).max(1);
-    let victims = (wanted_bytes / mean_key_bytes).clamp(VICTIMS_MIN, VICTIMS_MAX);
-    let count = victims as usize * CANDIDATES_PER_VICTIM;
-    let replies =
-        execute_call(Call::internal(Internal::Sample, [count.to_string().into()]), execute)?;
-    Ok(replies.iter().flat_map(items).filter_map(Candidate::parse).collect())
-}
-
-fn execute_call(call: Call, execute: Execute) -> Result<Vec<Frame>, ExecuteFailure> {
+fn execute_call(
+    groups: &dyn Groups,
+    group: GroupId,
+    call: Call,
+) -> Result<(GroupId, Vec<Frame>), ExecuteFailure> {
     let read_only = call.is_query();
     let batch = Batch { calls: vec![call], ..Batch::default() };
     let request = Request { read_only, ..Request::of(None, batch) };
-    Ok(execute(&request).map_err(failure::without_doubt)?.replies)
-}
-
-/// Returns the items of an array, and none for another frame.
-fn items(frame: &Frame) -> &[Frame] {
-    if let Array(items) = frame { items } else { &[] }
+    Ok((group, groups.attempt(group, &request).map_err(failure::without_doubt)?.replies))
 }

@@ -3,6 +3,7 @@
 //! It makes one attempt. On another node that attempt fails with `NotLeader`. Small requests that
 //! arrive together form a bundle, which takes one log entry or one read; see `bundles.rs`.
 
+mod in_flight;
 mod read;
 mod write;
 
@@ -14,6 +15,7 @@ use squall_client::execute::{ExecuteFailure, Request};
 use squall_client::latency::{Latencies, Stage};
 use squall_kvserver_core::command::Batch;
 
+use self::in_flight::InFlight;
 pub(crate) use self::write::Write;
 use super::ExecuteResult;
 use super::eviction::{Eviction, Evictor};
@@ -25,7 +27,8 @@ use crate::node::shared::Shared;
 pub(crate) struct Leader {
     shared: Arc<Shared>,
     value_bytes_max: u64,
-    evictor: Evictor,
+    pub evictor: Arc<Evictor>,
+    in_flight: InFlight,
     reads: Bundler<Arc<Batch>, Result<Served, ExecuteFailure>>,
     writes: Bundler<Write, ExecuteResult>,
     pub memory: MemoryLimits,
@@ -39,10 +42,11 @@ pub(super) fn opens_session(request: &Request<Batch>) -> bool {
 }
 
 impl Leader {
-    pub(super) fn new(shared: Arc<Shared>, settings: &Settings) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, evictor: Arc<Evictor>, settings: &Settings) -> Self {
         Self {
             value_bytes_max: settings.value_bytes_max,
-            evictor: Evictor::new(shared.clone()),
+            evictor,
+            in_flight: InFlight::default(),
             reads: Bundler::default(),
             writes: Bundler::default(),
             memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
@@ -61,7 +65,7 @@ impl Leader {
     #[cold]
     pub fn evict(&self) -> Result<Eviction, ExecuteFailure> {
         // The evictor's own requests need no memory, so they do not come back here.
-        self.evictor.evict(&self.memory, &|request| self.execute(request))
+        self.evictor.evict(&self.shared, &self.memory)
     }
 
     /// Records the steps of a request that is about to be answered, if it is traced.

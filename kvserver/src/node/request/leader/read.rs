@@ -8,6 +8,7 @@ use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::Proposal;
 
 use super::Leader;
+use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
 use crate::node::request::failure::{self, from_propose_error, from_read_error, from_unserved};
@@ -17,7 +18,7 @@ impl Leader {
     pub(super) fn read(&self, request: &Request<Batch>) -> ExecuteResult {
         // Untraced reads skip the clock.
         let started = request.trace.map_or(request.received, |_| Instant::now());
-        let read_all = |batches| self.read_at_time(batches, self.log_time_ms()?);
+        let read_all = |batches| self.read_at_time(batches, self.log_time_ms(Purpose::Observe)?);
         let served = match bundles::read(&self.reads, request, read_all)? {
             served @ Ok(_) => served,
             Err(reason) => self.read_again(request, reason)?,
@@ -27,8 +28,8 @@ impl Leader {
         Ok(Executed { replies, times: None })
     }
 
-    pub(super) fn log_time_ms(&self) -> Result<u64, ExecuteFailure> {
-        self.shared.log_time_ms().map_err(from_read_error)
+    pub(super) fn log_time_ms(&self, purpose: Purpose) -> Result<u64, ExecuteFailure> {
+        self.shared.log_time_ms(purpose).map_err(from_read_error)
     }
 
     fn read_at_time(
@@ -72,7 +73,7 @@ impl Leader {
 
     /// Repeats a read after log time has reached its time.
     fn read_after_tick(&self, request: &Request<Batch>) -> Result<Served, ExecuteFailure> {
-        let now_ms = self.log_time_ms()?;
+        let now_ms = self.log_time_ms(Purpose::Observe)?;
         let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());
         tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
         Ok(self.read_at_time(vec![Arc::clone(&request.commands)], now_ms)?.remove(0))

@@ -14,6 +14,7 @@ use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
 use super::{Leader, opens_session};
+use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Output, Parsed, Served};
 use crate::node::request::admission::{check_disk_space, wait_for_level};
@@ -116,6 +117,8 @@ impl Leader {
     /// Proposes writes as one entry, and returns the result of each. They must have sessions,
     /// and no traces. One that is refused does not hold up the others.
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
+        let batches = writes.iter().map(|write| &*write.request.commands);
+        let _reserved = self.in_flight.reserve(&self.memory, batches);
         let (admissions, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
@@ -125,7 +128,7 @@ impl Leader {
     /// Returns whether each write is admitted, and the requests of the entry.
     #[inline(never)] // As `encode_bundle`.
     fn admit_all(&self, writes: &[Write]) -> (Vec<Admission>, Parsed) {
-        let now_ms = match self.log_time_ms() {
+        let now_ms = match self.log_time_ms(Purpose::Stamp) {
             Ok(now_ms) => now_ms,
             Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
         };
@@ -165,6 +168,8 @@ impl Leader {
 
     #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
+        let _reserved =
+            self.in_flight.reserve(&self.memory, [&*write.request.commands].into_iter());
         let entry = self.admit_and_encode(&write.request)?;
         self.finish(write, &mut self.wait_for(self.propose(entry, None))?)
     }
@@ -173,7 +178,9 @@ impl Leader {
     fn admit_and_encode(&self, request: &Request<Batch>) -> Result<Bytes, ExecuteFailure> {
         let gauges = &self.shared.gauges;
         let batch = &*request.commands;
-        let now_ms = self.log_time_ms()?;
+        let may_set_lifetimes = batch.has(flag::WRITE | flag::LUA);
+        let now_ms =
+            self.log_time_ms(if may_set_lifetimes { Purpose::Stamp } else { Purpose::Observe })?;
         let memory = self.make_room([batch].into_iter());
         memory.admit(batch)?;
         check_disk_space(&self.shared, batch)?;

@@ -103,6 +103,12 @@ pub enum Partition {
     /// Move one replica of a partition to another node, without downtime.
     #[command(after_help = MOVE_HELP)]
     Move(Move),
+    /// Cancel a partition's move that is in progress. The replica stays on its old node.
+    Cancel {
+        /// The partition's number, as in `kvctl partition list`.
+        #[arg(value_name = "PARTITION", value_parser = parse_group)]
+        group: GroupId,
+    },
     /// Allow rebalancing to move the replicas that `kvctl partition move` has pinned.
     Unpin {
         /// The partition's number, as in `kvctl partition list`.
@@ -154,6 +160,13 @@ impl Partition {
                 Ok(ExitCode::SUCCESS)
             }
             Partition::Move(request) => request.run(cluster),
+            Partition::Cancel { group } => {
+                let text = format!(
+                    "The move of partition {group} is cancelled. The balancer may begin another; \
+                     `kvctl balance pause` prevents that."
+                );
+                operate(cluster, Operation::Cancel { group }, text)
+            }
             Partition::Unpin { group } => {
                 let text = format!("The balancer may move all replicas of partition {group}.");
                 operate(cluster, Operation::Unpin { group }, text)

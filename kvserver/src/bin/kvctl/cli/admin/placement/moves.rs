@@ -23,7 +23,7 @@ partitions on different nodes.
 The new node receives a copy, at a rate limited by the setting move_bytes_per_second. It replaces
 the old node only once it has caught up; the old node then deletes its copy. Clients stay connected.
 If the new node fails meanwhile, the cluster rolls the move back. It is safe to interrupt the
-command, and to repeat it.
+command, and to repeat it. `kvctl partition cancel 3` cancels the move.
 
 The replica is then pinned: it moves again only if its node is drained or lost, or after
 `kvctl partition unpin 3`.";
@@ -81,7 +81,7 @@ impl Move {
         Ok(match (state(from), state(to)) {
             (_, None | Some(SeatState::Leaving)) => bail!(
                 "the cluster has undone the move of partition {group} to node {to}; `kvctl node \
-                 list` shows whether that node is up"
+                 list` shows whether that node is up, and its log whether its disk is full"
             ),
             (Some(SeatState::Leaving), _) | (_, Some(SeatState::Joining)) => {
                 ControlFlow::Continue(describe_move(view))

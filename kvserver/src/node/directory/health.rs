@@ -1,0 +1,92 @@
+//! Decides whether this node is *cut off*: it then fails its health checks, and sends its clients
+//! away. That helps only if another node would serve them better. A partition that is down for all
+//! nodes fails only its own requests.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use squall_kvserver_frontend::LeaderLoss;
+use squall_raft::bugs::{Bug, planted};
+
+use super::Directory;
+
+/// The nodes notice the loss and the return of a leader at slightly different times.
+const OUTDONE_ROUNDS_MIN: u32 = 2;
+
+/// What a node that lacks some leaders knows of itself and of the others.
+struct Standing {
+    partitions: usize,
+    lost: usize,
+    /// The fewest leaders that any responding node lacks.
+    lost_elsewhere: Option<usize>,
+    /// Together with the responding nodes, it is more than half of the active site.
+    is_with_majority: bool,
+}
+
+impl Standing {
+    fn is_outdone(&self) -> bool {
+        // The nodes that it cannot reach may be serving all that it has lost.
+        let is_on_smaller_side = !self.is_with_majority && 2 * self.lost >= self.partitions;
+        is_on_smaller_side || self.lost_elsewhere.is_some_and(|lost| lost < self.lost)
+    }
+}
+
+impl Directory {
+    /// Returns `None` unless the node is cut off, and for as long as an ordinary election takes.
+    pub fn leader_loss(&self) -> Option<LeaderLoss> {
+        let losses = self.replicas.serving().filter_map(|router| router.leader_loss());
+        let worst = losses.max_by_key(|loss| *loss == LeaderLoss::Lasting)?;
+        let is_cut_off = self.replicas.serving().all(|router| router.leader_loss().is_some())
+            || self.outdone_rounds.load(Relaxed) >= OUTDONE_ROUNDS_MIN
+            || planted(Bug::LostPartitionFailsNode);
+        is_cut_off.then_some(worst)
+    }
+
+    /// Ends a round. Only one that `has_probed` the other nodes can compare them with this one.
+    pub(super) fn check_health(&self, has_probed: bool) {
+        let standing = has_probed.then(|| self.standing()).filter(|standing| standing.lost > 0);
+        let rounds = match standing.is_some_and(|standing| standing.is_outdone()) {
+            true => self.outdone_rounds.load(Relaxed).saturating_add(1),
+            false => 0,
+        };
+        self.outdone_rounds.store(rounds, Relaxed);
+        if self.leader_loss() == Some(LeaderLoss::Lasting) {
+            self.shared.front_state.disconnect_waiting_clients();
+        }
+    }
+
+    fn standing(&self) -> Standing {
+        let is_active = |id: &_| !self.shared.sites.is_standby(*id);
+        let active = Vec::from_iter(self.shared.members.get().ids().filter(is_active));
+        let up_count = active.iter().filter(|id| self.is_up(**id)).count();
+        let (partitions, lost) = (self.replicas.serving().count(), self.replicas.lost().count());
+        let peers = self.peers.lock();
+        let reports = active.iter().filter_map(|id| peers.get(id)?.current());
+        Standing {
+            partitions,
+            lost,
+            lost_elsewhere: reports.filter_map(|report| report.leaderless).min(),
+            is_with_majority: 2 * up_count > active.len(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_outdone_only_if_another_may_serve_more() {
+        for (lost, lost_elsewhere, is_with_majority, expected) in [
+            (1, Some(1), true, false),
+            (3, Some(3), true, false),
+            (1, Some(2), true, false),
+            (1, None, true, false),
+            (1, Some(0), true, true),
+            (1, None, false, false),
+            (2, Some(2), false, true),
+        ] {
+            let standing = Standing { partitions: 4, lost, lost_elsewhere, is_with_majority };
+            assert_eq!(standing.is_outdone(), expected, "{lost} {lost_elsewhere:?}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! A partition without a leader fails only the requests that need it.
+
+use serde_json::Value;
+
+use crate::blocking::block;
+use crate::harness::{Cluster, Redis, eventually, free_ports, http_get};
+
+/// Three nodes, on which each of the four partitions of database 0 has one replica.
+fn start() -> (Cluster, Vec<u16>) {
+    let (mut cluster, ports) = (Cluster::prepare(&[]), free_ports(3));
+    let lines = (0..).zip(&ports).map(|(index, port)| format!("node{index}clusterport={port}"));
+    let lines = Vec::from_iter(lines);
+    let settings = ["partitions=4", "leader_wait_timeout_ms=3000"];
+    let all = Vec::from_iter(lines.iter().map(String::as_str).chain(settings));
+    cluster.write_config("127.0.0.1", &all);
+    cluster.start_all();
+    cluster.kvctl_ok(&["database", "set", "0", "--replicas", "1"]);
+    cluster.wait_for_balance();
+    cluster.kvctl_ok(&["balance", "pause"]);
+    (cluster, ports)
+}
+
+fn node_of(cluster: &Cluster, key: &str) -> u64 {
+    let place = cluster.kvctl_ok(&["partition", "where", key, "--json"]);
+    serde_json::from_str::<Value>(&place).unwrap()["leader"].as_u64().unwrap()
+}
+
+#[test]
+fn nodes_serve_all_other_partitions_and_stay_ready() {
+    let (mut cluster, cluster_ports) = start();
+    // `b` is in the first partition, which also gets the commands without keys.
+    let dead = node_of(&cluster, "b");
+    let key = ["a", "c", "d"].into_iter().find(|key| node_of(&cluster, key) != dead).unwrap();
+    let id = cluster.others(dead)[0];
+    let mut worker = block(&cluster, id, &format!("BLPOP {{{key}}}jobs 0"));
+    let mut subscriber = cluster.redis(id);
+    subscriber.run("SUBSCRIBE news");
+    cluster.kill_node(dead);
+    eventually("a client of the lost partition is sent away", || {
+        cluster
+            .redis(id)
+            .try_call(&["GET", "b"])
+            .unwrap()
+            .text()
+            .starts_with("CLUSTERDOWN")
+            .then_some(())
+    });
+    let mut in_cluster_mode =
+        Redis::connect(([127, 0, 0, 1], cluster_ports[id as usize - 1]).into()).unwrap();
+    eventually("the partition counts as lost", || {
+        let info = in_cluster_mode.run("CLUSTER INFO");
+        (info.starts_with("cluster_state:ok") && !info.contains("slots_fail:0")).then_some(())
+    });
+    assert!(in_cluster_mode.run("CLUSTER SLOTS").starts_with("[[0 "));
+    // This takes as long as the node waits before it would disconnect its clients.
+    assert!(cluster.redis(id).run("GET b").starts_with("CLUSTERDOWN"));
+
+    let mut redis = cluster.redis(id);
+    assert_eq!(http_get(cluster.admin_address(id), "/readyz").unwrap().0, 200);
+    assert_eq!(redis.run("PING;PUBLISH news 1"), "PONG, 1");
+    assert!(redis.run("ROLE").starts_with("[master"));
+    assert_eq!(subscriber.next(), "[message news 1]");
+    assert_eq!(cluster.redis(id).run("SUBSCRIBE more"), "[subscribe more 1]");
+    assert_eq!(redis.run(&format!("RPUSH {{{key}}}jobs 1;WAITAOF 1 0 0")), "1, [1 0]");
+    assert_eq!(worker.next(), format!("[{{{key}}}jobs 1]"));
+    assert_eq!(redis.run("CONFIG GET maxmemory"), "[maxmemory 0]");
+
+    let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    assert!(redis.run(&format!("EVALSHA {digest} 1 {key}")).starts_with("NOSCRIPT"));
+    assert_eq!(redis.run(&format!("SCRIPT EXISTS {digest}")), "[0]");
+    assert_eq!(redis.run("SCRIPT LOAD 'return 1'"), digest);
+    assert_eq!(redis.run(&format!("EVALSHA {digest} 1 {key}")), "1");
+
+    let mut invalidations = cluster.redis(id);
+    let target = invalidations.run("CLIENT ID");
+    invalidations.run("SUBSCRIBE __redis__:invalidate");
+    assert_eq!(redis.run(&format!("CLIENT TRACKING ON REDIRECT {target};GET {key}")), "OK, nil");
+    // A node that distrusted itself would invalidate all keys meanwhile.
+    assert!(cluster.redis(id).run("GET b").starts_with("CLUSTERDOWN"));
+    assert_eq!(cluster.redis(id).run(&format!("SET {key} 1")), "OK");
+    assert_eq!(invalidations.next(), format!("[message __redis__:invalidate [{key}]]"));
+}
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn node_that_is_cut_off_is_unready_although_it_leads_a_partition() {
+    let (mut cluster, _) = start();
+    let id = node_of(&cluster, "b");
+    cluster.others(id).into_iter().for_each(|other| cluster.kill_node(other));
+    eventually("the node fails its checks", || {
+        let is_unready = http_get(cluster.admin_address(id), "/readyz").unwrap().0 == 503;
+        (is_unready && cluster.redis(id).run("PING").starts_with("CLUSTERDOWN")).then_some(())
+    });
+    assert_eq!(cluster.redis(id).run("SET b 1"), "OK");
+}
