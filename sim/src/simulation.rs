@@ -440,11 +440,13 @@ impl Host {
         }
     }
 
-    /// Restores the power. Programs do not restart.
+    /// Restores the power. Programs do not restart. A host that has power is not affected.
     pub fn power_on(&self) {
         self.world.state(|state| {
-            state.note(Some(self.id), "has power again".into());
-            state.power_on(self.id);
+            if !state.hosts[self.id].up {
+                state.note(Some(self.id), "has power again".into());
+                state.power_on(self.id);
+            }
         });
     }
 

@@ -4,6 +4,8 @@
 use crate::archive::Backups;
 use crate::checker::Checker;
 use crate::clients::Traffic;
+use crate::clocks::FarClocks;
+use crate::expectations::{CLUSTER_PORT, SENTINEL_PORT};
 use crate::placement::{self, Parties, Placement};
 use crate::plan::Target;
 use crate::replicas::Foreign;
@@ -181,13 +183,16 @@ pub struct Cluster {
     pub partitions: u64,
     /// Failed expectations about nodes and progress.
     pub unexpected: Mutex<Vec<String>>,
-    /// Each node whose clock was ever far off, and whether it was ahead.
-    pub far_clocks: Mutex<Vec<(NodeId, bool)>>,
+    pub far_clocks: Mutex<FarClocks>,
     pub has_lasting_key: AtomicBool,
     /// The plan has graceful stops. Other runs skip the polling for them.
     pub has_stops: bool,
     /// The members that `bootstrap` lacks are a standby site.
     pub has_standby: bool,
+    /// The run has partitions, and a fault that can leave a node without the leader of one.
+    pub may_lose_partitions: bool,
+    /// The nodes open the Sentinel port and the cluster port.
+    pub has_discovery_ports: bool,
 }
 
 /// Server settings that vary by seed. Their `Debug` text is part of the digest.
@@ -402,6 +407,10 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             config.server.hot_bytes_max = hot_bytes_max;
             config.cluster.settings.snapshot_log_bytes = tiers::log_bytes(&inner, hot_bytes_max);
             placement::configure(&inner, own.id, &mut config);
+            if inner.has_discovery_ports {
+                let node = config.server.nodes.entry(own.id).or_default();
+                (node.sentinel_port, node.cluster_port) = (Some(SENTINEL_PORT), Some(CLUSTER_PORT));
+            }
             if inner.has_standby {
                 sites::configure(&inner, &mut config);
             }

@@ -3,16 +3,12 @@
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Target};
 use crate::splits::{self, SPREAD_KEYS};
-use crate::{lock, members, placement, replicas, tiers};
+use crate::{clocks, expectations, members, placement, replicas, tiers};
 use squall_kvserver::client::KvClient;
 use squall_sim::{Counted, DiskFaults, Host};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-
-/// A clock within this many milliseconds cannot expire a key that has a day to live.
-const CLOCK_NEAR_MS: RangeInclusive<i64> = -100_000..=100_000;
 
 pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
     cluster.world.note(format!("fault: {fault}"));
@@ -151,12 +147,23 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Placement(fault) => placement::inject(cluster, fault),
         Fault::Tier(fault) => tiers::inject(cluster, fault),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
-            let member = cluster.find(node);
-            if !CLOCK_NEAR_MS.contains(&ahead_ms) {
-                lock(&cluster.far_clocks).push((member.id, ahead_ms > 0));
-            }
-            member.host.set_clock(ahead_ms, drift_ppm);
+            clocks::set(cluster, cluster.find(node), ahead_ms, drift_ppm);
         }
+        Fault::WrongClocks(ahead_ms, time) => {
+            let minority = clocks::draw_minority(cluster);
+            for member in &minority {
+                clocks::set(cluster, member, ahead_ms, 0);
+                member.kill();
+            }
+            let is_wrong =
+                |host: &Host| minority.iter().any(|it| it.host.address() == host.address());
+            cluster.cut(|from, to| is_wrong(from) != is_wrong(to), time, "wrong clocks");
+        }
+        Fault::LosePartition(time) => match splits::majority_of_one(cluster) {
+            Some(voters) => voters.iter().for_each(|voter| cluster.power_off(voter, time)),
+            None => cluster.fail("no partition can be lost without the others".into()),
+        },
+        Fault::Expect(expectation) => expectations::check(cluster, expectation),
     }
 }
 

@@ -11,10 +11,12 @@ use squall_sim::{Random, World};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+/// They have a day to live. One is in each quarter of the slots.
+const LASTING_KEYS: [&str; 4] = ["{a}lasting", "{b}lasting", "{c}lasting", "{d}lasting"];
 /// One second, on a clock that may be slow.
 const USERS_CONFIRMED_FOR: Duration = Duration::from_millis(1200);
 
-/// Probes random nodes until the run stops. Returns whether the key `lasting` was set.
+/// Probes random nodes until the run stops. Returns whether the lasting keys were set.
 pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool {
     let mut random = world.random("probes");
     let mut has_lasting = false;
@@ -24,8 +26,9 @@ pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool
             continue;
         }
         let Ok(mut connection) = connect(traffic, random.index(100)) else { continue };
-        has_lasting = has_lasting
-            || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
+        let set =
+            |key: &&str| cmd("SETEX").arg(key).arg(86_400).arg(1).exec(&mut connection).is_ok();
+        has_lasting = has_lasting || LASTING_KEYS.iter().all(set);
         let key = format!("probe-{}", traffic.token());
         // An error leaves the outcome open, and the key is never used again.
         let _ = if traffic.has_splits && random.chance(0.25) {
@@ -127,7 +130,7 @@ fn revoke_user(
 /// Checks, without faults, that a key expires and that one with a day to live is still there.
 pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
     let Ok(kv_client) = squall_kvserver::client::KvClient::new(&traffic.config) else { return };
-    if expects_lasting && matches!(kv_client.get("lasting"), Ok(None)) {
+    if expects_lasting && LASTING_KEYS.iter().any(|key| matches!(kv_client.get(*key), Ok(None))) {
         traffic.fail("a key with a day to live has expired, though most clocks were right".into());
     }
     let _ = kv_client.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);

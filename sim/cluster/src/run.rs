@@ -7,10 +7,13 @@ use crate::clients::{Traffic, read_all, watch, work};
 use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
 use crate::placement::Placement;
-use crate::plan::{Fault, NODES, PlacementFault, Profile, SPARES, Step, add_tiers, draw, sweep};
+use crate::plan::{
+    Expectation, Fault, NODES, PlacementFault, Profile, SPARES, Step, Target, add_tiers,
+    add_wrong_clocks, draw, sweep,
+};
 use crate::tiers::{self, Limits};
 use crate::workloads::{Kind, Running};
-use crate::{balance, lock, members, probes, replicas, sites, splits};
+use crate::{balance, clocks, lock, members, probes, replicas, sites, splits};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
 use squall_raft::core::types::NodeId;
@@ -91,6 +94,7 @@ pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
     let drawn = || {
         let mut steps = draw(profile, nodes, length, &mut Random::new(seed, "plan"));
         add_tiers(&mut steps, profile, nodes, length, &mut Random::new(seed, "tiers"));
+        add_wrong_clocks(&mut steps, profile, length, &mut Random::new(seed, "clocks"));
         steps
     };
     options.steps.clone().unwrap_or_else(drawn)
@@ -128,6 +132,8 @@ pub fn run(seed: u64, options: &Options) -> Report {
     }
     // A restore replays with the default limits, which no configuration file can change.
     tuning.has_tiny_limits &= !has_archive(&steps);
+    // A forgotten session leaves the outcome of a write unknown.
+    tuning.has_tiny_limits &= !steps.iter().any(|step| matches!(step.fault, Fault::Expect(_)));
     let simulation = Simulation::new(world_seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
     let (nodes, length) = (options.nodes, options.length);
@@ -144,6 +150,11 @@ pub fn run(seed: u64, options: &Options) -> Report {
     failures.append(&mut checked.failures);
     let Outcome { digest, events, simulated, faults, timeline, .. } = outcome;
     Report { seed, failures, steps, digest, events, simulated, faults, timeline, ..checked }
+}
+
+fn keeps_leaders(step: &Step) -> bool {
+    use Fault::{Clock, SlowDisk, Split, StartDivided};
+    matches!(step.fault, Clock(..) | SlowDisk(Target::Node(_), ..) | Split(..) | StartDivided(_))
 }
 
 fn has_archive(steps: &[Step]) -> bool {
@@ -204,6 +215,11 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let placement = has_layout.then(|| Placement::draw(racks, &mut world.random("placement")));
     placement.iter().for_each(|placement| world.note(format!("{placement:?}")));
     let limits = Limits::of(steps);
+    let sets_clocks =
+        steps.iter().any(|step| matches!(step.fault, Fault::Clock(..) | Fault::WrongClocks(..)));
+    let evicts = steps.iter().any(|step| step.fault == Fault::Expect(Expectation::FairEviction));
+    let asks_topology =
+        |step: &Step| matches!(step.fault, Fault::Expect(Expectation::NoElection(_)));
     const CLIENTS: usize = 6;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
@@ -226,7 +242,13 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         has_lasting_key: AtomicBool::new(false),
         has_stops: steps.iter().any(|step| matches!(step.fault, Fault::Stop(_))),
         has_standby,
+        may_lose_partitions: has_splits && !steps.iter().all(keeps_leaders),
+        has_discovery_ports: steps.iter().any(asks_topology),
     });
+    if sets_clocks {
+        let cluster = Arc::clone(&cluster);
+        squall_hook::spawn(move || clocks::watch_members(&cluster));
+    }
     if cluster.backups.is_some() {
         cluster.checker.record_all_states();
     }
@@ -260,16 +282,20 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
 
     let probed = Arc::clone(&cluster);
     let prober = world.add_host("prober").start("prober", move || {
-        let has_lasting_key = probes::probe(&probed.traffic, &probed.checker, &probed.world);
+        let has_lasting_key =
+            !evicts && probes::probe(&probed.traffic, &probed.checker, &probed.world);
         probed.has_lasting_key.store(has_lasting_key, Relaxed);
     });
-    let workload = Running::start(tuning.workload, &cluster);
+    let workload = (!evicts).then(|| Running::start(tuning.workload, &cluster));
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
         inject(&cluster, step.fault);
     }
     std::thread::sleep(length.saturating_sub(world.now()));
 
+    if steps.is_empty() && cluster.checker.elections() > 1 {
+        cluster.fail("without faults a leader was deposed".into());
+    }
     let mut failures = require_recovery(&cluster);
     cluster.traffic.stop.store(true, Relaxed);
     for client in clients.iter().chain(&watchers).chain([&prober]) {
@@ -282,18 +308,12 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         failures.push("a key is unreadable after the faults".into());
     }
     if failures.is_empty() {
-        failures.extend(workload.finish(&cluster).err());
-        // After a restart of all nodes a clock that is behind may set the time; one that is ahead
-        // never does.
-        let far = lock(&cluster.far_clocks).clone();
-        let is_outvoted = far.iter().all(|clock| nodes >= NODES && *clock == (far[0].0, true));
-        probes::check_lifetimes(
-            &cluster.traffic,
-            is_outvoted && cluster.has_lasting_key.load(Relaxed),
-        );
+        failures.extend(workload.and_then(|workload| workload.finish(&cluster).err()));
+        let expects_lasting =
+            clocks::are_outvoted(&cluster) && cluster.has_lasting_key.load(Relaxed);
+        probes::check_lifetimes(&cluster.traffic, expects_lasting);
     }
     if let Some(backups) = cluster.backups.as_ref().filter(|_| failures.is_empty()) {
-        let sets_clocks = steps.iter().any(|step| matches!(step.fault, Fault::Clock(..)));
         let clocks = if sets_clocks { Clocks::Faulty } else { Clocks::Right };
         failures.extend(backups.finish(&cluster.checker, clocks));
     }

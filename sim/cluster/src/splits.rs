@@ -75,6 +75,18 @@ fn has_majority(cluster: &Cluster, database: u8, key: &str) -> bool {
     group.and_then(|group| group.membership()).is_none_or(|members| members.has_quorum(has_power))
 }
 
+/// Returns a majority of one partition's voters, without which another partition has a majority.
+pub fn majority_of_one(cluster: &Cluster) -> Option<Vec<&Arc<Member>>> {
+    let groups = cluster.checker.partitions();
+    let all = Vec::from_iter(groups.iter().filter_map(|group| group.membership()));
+    all.iter().find_map(|members| {
+        let mut lost = Vec::from_iter(members.ids().filter(|id| members.is_voter(*id)));
+        lost.truncate(lost.len() / 2 + 1);
+        let is_any_left = all.iter().any(|other| other.has_quorum(|id| !lost.contains(&id)));
+        is_any_left.then(|| lost.into_iter().map(|id| cluster.find(Target::Node(id))).collect())
+    })
+}
+
 /// Waits until every split has ended, and the nodes have deleted the parents. Returns a
 /// failure otherwise.
 pub fn require_completion(cluster: &Cluster) -> Option<String> {

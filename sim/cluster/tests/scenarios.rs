@@ -153,6 +153,7 @@ scenarios! {
     drain_without_a_split;
     failing_reads;
     failing_syncs;
+    fair_eviction;
     full_disk_behind_the_log;
     full_disks;
     gray_disk;
@@ -160,7 +161,9 @@ scenarios! {
     handing_over;
     hanging_disk;
     held_up_leaders;
+    idle_topology;
     interrupted_moves;
+    jobs_for_dead_hosts;
     joined_while_away;
     killed_at_the_first_start;
     killed_while_catching_up;
@@ -173,6 +176,7 @@ scenarios! {
     lost_disk;
     lost_names;
     lost_nodes;
+    lost_partition;
     lost_rack;
     lost_root_majority;
     members_come_and_go;
@@ -204,5 +208,6 @@ scenarios! {
     stop_while_cut_off;
     total_power_loss;
     unreadable_values;
+    wrong_minority;
     wrong_removal;
 }

@@ -86,6 +86,14 @@ pub enum Fault {
     Rot(Target),
     /// `clock NODE AHEAD ms DRIFT ppm`: lasts until the next such step.
     Clock(Target, i64, i64),
+    /// `wrong-clocks AHEAD ms apart for TIME`: as many nodes as stay a minority get this clock, and
+    /// restart cut off from the others. They are voters of one partition, as far as possible.
+    WrongClocks(i64, Duration),
+    /// `lose partition for TIME`: cuts the power of a majority of one partition's voters, if
+    /// another partition keeps its majority. Never drawn.
+    LosePartition(Duration),
+    /// A check that needs a run without other faults. Never drawn.
+    Expect(Expectation),
     /// `transfer to NODE`: transfers leadership.
     Transfer(Target),
     /// `add NODE`: adds a host with an empty disk as a learner, and promotes it.
@@ -127,6 +135,22 @@ pub enum Fault {
     Placement(PlacementFault),
     /// A limit on the values in memory, or damage to the others.
     Tier(TierFault),
+}
+
+/// A behaviour that a scenario checks, with its syntax in scenario files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expectation {
+    /// `expect jobs to outlive NODE`: cuts its power while workers wait there. The jobs that are
+    /// pushed afterwards must stay.
+    JobsOutlive(Target),
+    /// `expect no election for TIME`: asks all nodes for the topology meanwhile.
+    NoElection(Duration),
+    /// `expect readiness`: each node with power passes its health checks, and serves subscribers.
+    Readiness,
+    /// `expect fair eviction`: a cache in database 0 must not evict the hot keys of database 3. A
+    /// run with this step has no other keys with a lifetime.
+    FairEviction,
 }
 
 /// A fault of the backup process or its bucket, with its syntax in scenario files.
@@ -500,6 +524,28 @@ fn draw_power_off_in_call(Draw { target, time, random, .. }: Draw<'_>) -> Fault 
     Fault::PowerOffInCall(target, random.below(most), of, time)
 }
 
+/// Gives some runs a minority of clocks that are a week or years off, at the first start or later.
+pub(crate) fn add_wrong_clocks(
+    steps: &mut Vec<Step>,
+    profile: Profile,
+    length: Duration,
+    random: &mut Random,
+) {
+    const WEEK_MS: i64 = 7 * 86_400_000;
+    let has_clocks = matches!(profile, Profile::Clock | Profile::Split | Profile::Placement);
+    if !has_clocks || !random.chance(0.3) {
+        return;
+    }
+    let ahead_ms = *random.choice(&[WEEK_MS, WEEK_MS, 500 * WEEK_MS, -500 * WEEK_MS]);
+    let first =
+        if random.chance(0.3) { Duration::ZERO } else { random.duration(Duration::ZERO..length) };
+    for at in [first, random.duration(first..length)] {
+        let apart = Duration::from_millis(100 + random.below(6_000));
+        steps.push(Step { at, fault: Fault::WrongClocks(ahead_ms, apart) });
+    }
+    steps.sort_by_key(|step| step.at);
+}
+
 fn draw_clock(Draw { target, random, .. }: Draw<'_>) -> Fault {
     let sign = if random.chance(0.5) { 1 } else { -1 };
     // Correct, seconds off, or up to twenty years off.
@@ -545,6 +591,16 @@ impl fmt::Display for Fault {
             PowerOffInCall(node, calls, of, span) => {
                 write!(f, "power-off {node} after {calls} {} for {}", word(*of), time(span))
             }
+            WrongClocks(ahead, span) => {
+                write!(f, "wrong-clocks {ahead} ms apart for {}", time(span))
+            }
+            LosePartition(span) => write!(f, "lose partition for {}", time(span)),
+            Expect(Expectation::JobsOutlive(node)) => write!(f, "expect jobs to outlive {node}"),
+            Expect(Expectation::NoElection(span)) => {
+                write!(f, "expect no election for {}", time(span))
+            }
+            Expect(Expectation::Readiness) => f.write_str("expect readiness"),
+            Expect(Expectation::FairEviction) => f.write_str("expect fair eviction"),
             Churn(span) => write!(f, "churn for {}", time(span)),
             PowerOffAll(span) => write!(f, "power-off all for {}", time(span)),
             Pause(node, span) => write!(f, "pause {node} for {}", time(span)),
@@ -695,6 +751,18 @@ fn parse_step(line: &str) -> Option<Step> {
             let (calls, of) = (calls.parse().ok()?, parse_counted(of)?);
             PowerOffInCall(parse_target(node)?, calls, of, parse_time(time)?)
         }
+        ["wrong-clocks", ahead, "ms", "apart", "for", time] => {
+            WrongClocks(ahead.parse().ok()?, parse_time(time)?)
+        }
+        ["lose", "partition", "for", time] => LosePartition(parse_time(time)?),
+        ["expect", "jobs", "to", "outlive", node] => {
+            Expect(Expectation::JobsOutlive(parse_target(node)?))
+        }
+        ["expect", "no", "election", "for", time] => {
+            Expect(Expectation::NoElection(parse_time(time)?))
+        }
+        ["expect", "readiness"] => Expect(Expectation::Readiness),
+        ["expect", "fair", "eviction"] => Expect(Expectation::FairEviction),
         ["churn", "for", time] => Churn(parse_time(time)?),
         ["unlink", one, other, "for", time] => {
             Unlink(parse_target(one)?, parse_target(other)?, parse_time(time)?)

@@ -100,6 +100,7 @@ impl Client {
                 (Some("BUSYGROUP"), _) => return Ok(Ok(Value::Okay)),
                 (None | Some("UNCERTAIN"), _) => Failure::Unknown,
                 (Some("CLUSTERDOWN" | "TRYAGAIN" | "DISKFULL"), _) => Failure::Refused,
+                (Some("NOSCRIPT"), _) if self.cluster.may_lose_partitions => Failure::Refused,
                 (_, text) if text.contains("too long to have been kept") => Failure::Unknown,
                 (_, text) if text.contains("needs feature level") => Failure::Refused,
                 (_, text) if text.contains("script-steps-max") => Failure::Refused,
