@@ -111,7 +111,7 @@ fn admit(
     let front = connection.front;
     // A Sentinel is a process of its own, so clients expect no `BUSY` from it.
     if connection.client.port != Port::Sentinel {
-        scripts::check_busy(front, spec)?;
+        scripts::check_busy(connection, &call)?;
     }
     replication::check_replicas(front, slice::from_ref(&call))?;
     call.check_limits(&front.options().limits)?;

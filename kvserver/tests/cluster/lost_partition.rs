@@ -1,5 +1,8 @@
 //! A partition without a leader fails only the requests that need it.
 
+use std::ops::Range;
+
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::blocking::block;
@@ -30,7 +33,7 @@ fn nodes_serve_all_other_partitions_and_stay_ready() {
     let (mut cluster, cluster_ports) = start();
     // `b` is in the first partition, which also gets the commands without keys.
     let dead = node_of(&cluster, "b");
-    let key = ["a", "c", "d"].into_iter().find(|key| node_of(&cluster, key) != dead).unwrap();
+    let key = key_elsewhere(&cluster);
     let id = cluster.others(dead)[0];
     let mut worker = block(&cluster, id, &format!("BLPOP {{{key}}}jobs 0"));
     let mut subscriber = cluster.redis(id);
@@ -79,6 +82,80 @@ fn nodes_serve_all_other_partitions_and_stay_ready() {
     assert!(cluster.redis(id).run("GET b").starts_with("CLUSTERDOWN"));
     assert_eq!(cluster.redis(id).run(&format!("SET {key} 1")), "OK");
     assert_eq!(invalidations.next(), format!("[message __redis__:invalidate [{key}]]"));
+}
+
+/// Returns a key that is not at the node of `b`.
+fn key_elsewhere(cluster: &Cluster) -> &'static str {
+    let of_b = node_of(cluster, "b");
+    ["a", "c", "d"].into_iter().find(|key| node_of(cluster, key) != of_b).unwrap()
+}
+
+#[test]
+fn small_partition_keeps_its_keys_while_the_large_one_is_lost_or_frozen() {
+    for signal in [Signal::SIGKILL, Signal::SIGSTOP] {
+        let (cluster, _) = start();
+        let key = key_elsewhere(&cluster);
+        let mut redis = cluster.redis(node_of(&cluster, key));
+        let set = |redis: &mut Redis, tag: &str, numbers: Range<u32>| {
+            for number in numbers {
+                assert_eq!(redis.run(&format!("SETRANGE {{{tag}}}{number} 1000 x")), "1001");
+            }
+        };
+        set(&mut redis, "b", 0..2000);
+        set(&mut redis, key, 0..20);
+        let used_bytes = eventually("the node knows the size of both", || {
+            let info = redis.run("INFO memory");
+            let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"))?;
+            line.parse::<u64>().ok().filter(|bytes| *bytes > 2_050_000)
+        });
+        let limit = used_bytes + 10_000;
+        redis.run(&format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+        cluster.signal(node_of(&cluster, "b"), signal);
+
+        let names = String::from_iter((0..600).map(|number| format!(" {{{key}}}{number}")));
+        let count =
+            |redis: &mut Redis| redis.run(&format!("EXISTS{names}")).parse::<u32>().unwrap();
+        set(&mut redis, key, 20..60);
+        assert_eq!(count(&mut redis), 60, "{signal}");
+        // Beyond the tolerance, the partition has to make room itself.
+        set(&mut redis, key, 60..600);
+        assert!((60..300).contains(&count(&mut redis)), "{signal}");
+    }
+}
+
+#[test]
+fn wait_ignores_a_lost_partition_of_writes_before_an_earlier_wait() {
+    let (mut cluster, _) = start();
+    let key = key_elsewhere(&cluster);
+    let mut redis = cluster.redis(node_of(&cluster, key));
+    assert_eq!(redis.run("SET b 1;WAITAOF 1 0 0"), "OK, [1 0]");
+    cluster.kill_node(node_of(&cluster, "b"));
+    assert_eq!(redis.run(&format!("RPUSH {key} 1;WAITAOF 1 0 0")), "1, [1 0]");
+}
+
+#[test]
+fn endless_script_holds_up_only_its_own_partition() {
+    let cluster = Cluster::start(&["partitions=4"]);
+    let mut redis = cluster.redis(1);
+    let settings = "CONFIG SET busy-reply-threshold 100 script-steps-max 1000000000000";
+    assert_eq!(redis.run(&format!("{settings};ACL SETUSER app on nopass ~* +@all")), "OK, OK");
+    // Every node has a replica of each partition, and `a` to `d` are in four different ones.
+    for (busy, other) in [("b", "a"), ("a", "b")] {
+        let mut script = cluster.redis(1);
+        script.send(format!("EVAL 'while true do end' 1 {busy}\r\n").as_bytes()).unwrap();
+        eventually("the script's partition refuses commands", || {
+            redis.run(&format!("GET {busy}")).starts_with("BUSY").then_some(())
+        });
+        let mut app = cluster.redis(1);
+        assert_eq!(app.run(&format!("AUTH app x;PING;SET {other} 1")), "OK, PONG, OK");
+        for id in cluster.ids() {
+            eventually("the node is ready", || {
+                (http_get(cluster.admin_address(id), "/readyz").ok()?.0 == 200).then_some(())
+            });
+        }
+        assert_eq!(redis.run("SCRIPT KILL"), "OK");
+        assert!(script.next().contains("killed"));
+    }
 }
 
 #[test]

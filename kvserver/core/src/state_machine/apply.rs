@@ -13,7 +13,7 @@ use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::{Index, Term};
 
 use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
-use super::waiters::{RequestId, Waited, Waiters};
+use super::waiters::{RequestId, Waited, Waiters, checked_user, denial};
 use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
 use crate::command::budget::Budget;
 use crate::command::prelude::*;
@@ -242,6 +242,11 @@ impl Execution<'_> {
             Waiting::Allowed { .. }
                 if batch.calls.len() == 1 && call.may_block_at(self.db.store.level()) =>
             {
+                // The request may be old: its node repeats it after an element has returned.
+                let user = checked_user(&self.db, batch);
+                if let Some(denial) = user.and_then(|user| denial(&self.db, user, call)) {
+                    return Continue(denial);
+                }
                 self.db.blocking = Blocking::Allowed;
             }
             Waiting::Never => {

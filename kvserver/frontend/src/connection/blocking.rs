@@ -46,6 +46,9 @@ impl Connection<'_> {
             Err(error) => (error.into(), Served::AtOnce),
         };
         shared.blocked.remove(token);
+        if self.front.cluster.is_split() {
+            self.note_partition_of(&batch);
+        }
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
         let (reply, mode) = detach_delivery_mode(reply);
@@ -138,8 +141,8 @@ impl Connection<'_> {
     fn wait_for_long_reply(&self) -> Frame {
         self.client.mailbox.take_reply_within(APPLY_WAIT).unwrap_or_else(|| {
             log::warn!(
-                "the reply to a blocking command of client {} is lost with its elements: it was \
-                 too long to keep, and this node lags behind the leader",
+                "the reply to a blocking command of client {} is lost, and its elements may be: it \
+                 was too long to keep, and this node lags behind the leader",
                 self.session.peer
             );
             NOT_KEPT

@@ -63,17 +63,18 @@ impl Connection<'_> {
         let reply = self.recorded(&request.calls[0], reply);
         let is_delivered = self.try_deliver(reply, served);
         self.is_closing |= !is_delivered;
-        let result = match (is_delivered || planted(Bug::UnsentElementDropped), is_unsettled) {
-            (true, false) => return HandOver::Done,
-            (true, true) => {
+        if is_delivered || planted(Bug::UnsentElementDropped) {
+            if is_unsettled {
                 // After a failure the elements return, which this mode allows.
                 let _ = self.settle(request, Settlement::Deliver, &undo);
-                return HandOver::Done;
             }
-            (false, true) => self.settle(request, Settlement::PutBack, &undo),
-            (false, false) => self.execute_exactly_once(undo, Waiting::Never),
+            return HandOver::Done;
+        }
+        let put_back = match is_unsettled {
+            true => self.settle(request, Settlement::PutBack, &undo),
+            false => self.execute_exactly_once(undo, Waiting::Never),
         };
-        if let Err(failure) = result {
+        if let Err(failure) = put_back {
             self.warn_of_loss(&failure);
         }
         HandOver::Done

@@ -113,6 +113,8 @@ pub(crate) struct Connection<'a> {
     has_logged_messages: bool,
     /// The partitions that this client has written to; see `own_writes.rs`.
     written_groups: Vec<GroupId>,
+    /// A `WAIT` has covered them, so the next write begins a new list.
+    has_waited_for_writes: bool,
     /// A limit of the user has refused a call of this burst.
     is_throttled: bool,
     ended_commands: u64,
@@ -168,6 +170,7 @@ impl<'a> Connection<'a> {
             pipeline: Pipeline::default(),
             has_logged_messages: false,
             written_groups: Vec::new(),
+            has_waited_for_writes: false,
             is_throttled: false,
             ended_commands: 0,
             out: ReplyWriter::new(writer),

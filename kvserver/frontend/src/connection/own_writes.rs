@@ -43,6 +43,9 @@ impl Connection<'_> {
     /// Follows a write in a store with partitions.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn note_partition_of(&mut self, write: &Batch) {
+        if std::mem::take(&mut self.has_waited_for_writes) {
+            self.written_groups.clear();
+        }
         let cluster = &self.front.cluster;
         let own = write.calls.first().and_then(|call| cluster.partitioner()(write.database, call));
         let mut note = |group| {
@@ -54,6 +57,11 @@ impl Connection<'_> {
             Some(group) => note(group),
             None => cluster.served_ranges(write.database).into_iter().for_each(|(_, it)| note(it)),
         }
+    }
+
+    /// Precedes a `WAIT`. A pooled connection must not wait for a lost partition ever after.
+    pub fn note_wait(&mut self) {
+        self.has_waited_for_writes = true;
     }
 
     /// Returns the partitions whose replicas `WAIT` counts: those of this client's writes. After a

@@ -45,7 +45,7 @@ impl Connection<'_> {
     fn run_long(&mut self, call: &Call) -> Frame {
         let started = self.session.received;
         let scripts = &self.front.long_scripts;
-        let running = scripts.insert(call.clone(), started);
+        let running = scripts.insert(call.clone(), self.database, started);
         let mut reply = None;
         let mut steps = Batch::FIRST_TRIAL_STEPS;
         while reply.is_none() && !running.must_stop.load(Relaxed) {

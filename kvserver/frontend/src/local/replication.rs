@@ -74,6 +74,7 @@ fn poll(
 ) -> Outcome {
     let timeout = Duration::from_millis(timeout_ms(timeout)?);
     ensure!((unix_time() + timeout).as_millis() <= i64::MAX as u128, "ERR timeout is out of range");
+    connection.note_wait();
     let started = Instant::now();
     loop {
         let (reply, is_enough) = count(connection);

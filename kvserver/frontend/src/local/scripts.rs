@@ -1,30 +1,45 @@
 //! What other clients see of a long script (`connection/trials.rs`), and how they kill it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is};
-use squall_kvserver_core::command::{Call, Spec, flag};
+use squall_kvserver_core::command::{Call, flag};
 use squall_resp::Frame;
 
+use crate::Connection;
 use crate::settings::Tunable;
-use crate::{Connection, FrontEnd};
+use crate::shared::LongScript;
 
 const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.");
 
 /// Refuses a command once a script of this node has run for `busy-reply-threshold`, as Redis does.
 #[inline]
-pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
-    let Some(running) = front.long_scripts.oldest() else { return Ok(()) };
-    if spec.has(flag::ALLOW_BUSY) {
+pub fn check_busy(connection: &Connection, call: &Call) -> Parsed<()> {
+    if !connection.front.long_scripts.is_any() || call.spec.has(flag::ALLOW_BUSY) {
         return Ok(());
     }
+    blocking_script(connection, call).map_or(Ok(()), |script| Err(script.busy()))
+}
+
+/// With partitions, a script refuses only the commands for its own partition.
+#[cold]
+fn blocking_script(connection: &Connection, call: &Call) -> Option<Arc<LongScript>> {
+    let (front, database) = (connection.front, connection.database);
     let threshold_ms = front.config.get(Tunable::BusyThresholdMs);
-    ensure!(
-        threshold_ms == 0 || running.started.elapsed().as_millis() < threshold_ms as u128,
-        running.busy()
-    );
-    Ok(())
+    let is_overdue = |script: &LongScript| {
+        threshold_ms > 0 && script.started.elapsed().as_millis() >= threshold_ms as u128
+    };
+    let partition_of = front.cluster.partitioner();
+    let needed = partition_of(database, call).filter(|_| call.keys().next().is_some());
+    let is_in_the_way = |script: &LongScript| match partition_of(script.database, &script.call) {
+        _ if !front.cluster.is_split() => true,
+        Some(group) => needed == Some(group),
+        // It declares no keys, so it may use any partition of its database.
+        None => needed.is_some() && script.database == database,
+    };
+    front.long_scripts.all().into_iter().find(|script| is_overdue(script) && is_in_the_way(script))
 }
 
 /// `SCRIPT KILL` and `FUNCTION KILL`. Waits for the end of the current trial.

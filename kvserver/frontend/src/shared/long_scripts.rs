@@ -20,6 +20,7 @@ pub(crate) struct LongScripts {
 
 pub(crate) struct LongScript {
     pub call: Call,
+    pub database: u8,
     pub started: Instant,
     /// A `KILL` has requested that no further trial starts.
     pub must_stop: AtomicBool,
@@ -28,9 +29,10 @@ pub(crate) struct LongScript {
 }
 
 impl LongScripts {
-    pub fn insert(&self, call: Call, started: Instant) -> Arc<LongScript> {
+    pub fn insert(&self, call: Call, database: u8, started: Instant) -> Arc<LongScript> {
         let script = Arc::new(LongScript {
             call,
+            database,
             started,
             must_stop: AtomicBool::new(false),
             was_killed: OnceLock::new(),
@@ -48,8 +50,16 @@ impl LongScripts {
     }
 
     #[inline]
+    pub fn is_any(&self) -> bool {
+        self.is_any.load(Relaxed)
+    }
+
+    pub fn all(&self) -> Vec<Arc<LongScript>> {
+        self.running.lock().clone()
+    }
+
     pub fn oldest(&self) -> Option<Arc<LongScript>> {
-        if self.is_any.load(Relaxed) { self.running.lock().first().cloned() } else { None }
+        self.running.lock().first().cloned()
     }
 }
 

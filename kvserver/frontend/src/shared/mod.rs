@@ -57,7 +57,7 @@ pub(crate) use self::key_use::{LFU_DECAY_MINUTES_DEFAULT, LFU_LOG_FACTOR_DEFAULT
 pub(crate) use self::lease::PauseMode;
 use self::lease::{Lease, Pauses};
 use self::log_filter::LogFilter;
-pub(crate) use self::long_scripts::LongScripts;
+pub(crate) use self::long_scripts::{LongScript, LongScripts};
 pub(crate) use self::meter::Usage;
 pub(crate) use self::monitor_line::{monitor_line, redacted};
 pub(crate) use self::repeats::Repeats;

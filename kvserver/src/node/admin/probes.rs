@@ -2,7 +2,7 @@
 //! their responses must show nothing but the result.
 
 use std::fmt::Write;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use super::http::{Response, Status};
@@ -17,6 +17,8 @@ use crate::node::shared::Shared;
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a read is repeated during an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The part of [`TIMEOUT`] in which a node compares a replica that lags with its leader.
+const COMPARISON_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
 enum Check {
@@ -106,7 +108,11 @@ impl Check {
                 (responds, "Raft has stopped or does not respond")
             }
             Self::SerializableRead => {
-                (groups.all(|own| reads_own_state(&own, deadline)), "the store is busy")
+                // One busy partition is as busy at its other nodes.
+                let partitions = Vec::from_iter(groups.skip(1));
+                let responds = reads_own_state(std::slice::from_ref(root), deadline)
+                    && (partitions.is_empty() || reads_own_state(&partitions, deadline));
+                (responds, "the store is busy")
             }
             Self::LinearizableRead => {
                 return read_partitions(replicas, directory, deadline)
@@ -126,10 +132,16 @@ impl Check {
     }
 }
 
-fn reads_own_state(shared: &Shared, deadline: Instant) -> bool {
-    let (sender, result) = mpsc::sync_channel(1);
-    shared.group.read_at(0, Read::barrier(), move |read| _ = sender.send(read.is_ok()));
-    result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(false)
+/// Returns whether any of `groups` responds.
+fn reads_own_state(groups: &[Arc<Shared>], deadline: Instant) -> bool {
+    let (sender, results) = mpsc::channel();
+    for own in groups {
+        let sender = sender.clone();
+        own.group.read_at(0, Read::barrier(), move |read| _ = sender.send(read.is_ok()));
+    }
+    drop(sender);
+    let next = || results.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+    std::iter::from_fn(next).any(|has_read| has_read)
 }
 
 /// Reads from each group that has keys. Clients do not need the root's leader.
@@ -143,8 +155,11 @@ fn read_partitions(
     }
     loop {
         let serving = Vec::from_iter(replicas.serving());
-        let results =
-            in_parallel(serving.clone(), &|| true, |router, _| read_linearizably(router, deadline));
+        let read = |router| match serving.len() {
+            1 => read_linearizably(router, deadline),
+            _ => read_partition(router, directory, deadline),
+        };
+        let results = in_parallel(serving.clone(), &|| true, |router, _| read(router));
         // A group that has split has no keys, and this node has yet to start its children.
         if !serving.iter().any(|router| router.gauges().current().placement().is_sealed()) {
             return judge(results);
@@ -153,6 +168,16 @@ fn read_partitions(
             return Err(Stale::Lagging);
         }
         std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+/// Reads one of several partitions. It lags only if its leader is further.
+fn read_partition(router: &Router, directory: &Directory, deadline: Instant) -> Result<(), Stale> {
+    match read_linearizably(router, deadline - COMPARISON_TIMEOUT) {
+        Err(Stale::Lagging) if directory.is_level_with_leader(router, COMPARISON_TIMEOUT) => {
+            Err(Stale::Unconfirmed)
+        }
+        result => result,
     }
 }
 

@@ -3,11 +3,13 @@
 //! nodes fails only its own requests.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::bugs::{Bug, planted};
 
-use super::Directory;
+use super::{Directory, Report};
+use crate::node::request::Router;
 
 /// The nodes notice the loss and the return of a leader at slightly different times.
 const OUTDONE_ROUNDS_MIN: u32 = 2;
@@ -41,6 +43,17 @@ impl Directory {
         is_cut_off.then_some(worst)
     }
 
+    /// Returns whether the leader of a partition has applied no more than this node, which cannot
+    /// read it. A long command then delays all replicas alike.
+    pub fn is_level_with_leader(&self, partition: &Router, timeout: Duration) -> bool {
+        let (group, Some(leader)) = (partition.group_id(), partition.leader()) else { return true };
+        let own = self.shared.front_state.applied_index(group);
+        let is_level = |report: Report| {
+            report.applied.iter().any(|(other, applied)| *other == group && *applied <= own)
+        };
+        leader == self.shared.id || self.request_report(leader, timeout).is_some_and(is_level)
+    }
+
     /// Ends a round. Only one that `has_probed` the other nodes can compare them with this one.
     pub(super) fn check_health(&self, has_probed: bool) {
         let standing = has_probed.then(|| self.standing()).filter(|standing| standing.lost > 0);
@@ -61,6 +74,8 @@ impl Directory {
         let (partitions, lost) = (self.replicas.serving().count(), self.replicas.lost().count());
         let peers = self.peers.lock();
         let reports = active.iter().filter_map(|id| peers.get(id)?.current());
+        // A node that is joining, or has missed a split, counts other partitions.
+        let reports = reports.filter(|report| report.applied.len() == partitions);
         Standing {
             partitions,
             lost,

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use squall_api::partitions::GroupId;
 use squall_client::config::{ConfigFile, FollowerRole, MemberAddress, NodeSettings};
 use squall_hook::spawn_named;
 use squall_kvserver_frontend::{
@@ -53,6 +54,9 @@ struct Report {
     /// release.
     #[serde(default)]
     leaderless: Option<usize>,
+    /// The applied index of each partition that the node knows.
+    #[serde(default)]
+    applied: Vec<(GroupId, u64)>,
     #[serde(default)]
     claims: Vec<Claim>,
     /// A client has read the slots within [`MAP_NOTICE`].
@@ -67,6 +71,7 @@ impl Report {
             applied_index: 0,
             is_stopping: false,
             leaderless: None,
+            applied: Vec::new(),
             claims: Vec::new(),
             has_served_map: false,
         }
@@ -320,7 +325,7 @@ impl Directory {
 
     fn probe(&self, id: NodeId) {
         let began = Instant::now();
-        let report = self.request_report(id);
+        let report = self.request_report(id, PROBE_TIMEOUT);
         if report.is_none() {
             let led = self.groups().filter(|router| router.leader() == Some(id));
             led.for_each(Router::unquiesce);
@@ -328,10 +333,10 @@ impl Directory {
         self.record(id, report, began);
     }
 
-    fn request_report(&self, id: NodeId) -> Option<Report> {
+    fn request_report(&self, id: NodeId, timeout: Duration) -> Option<Report> {
         let client = self.shared.peers.client(id)?;
         let request = self.encoded_report();
-        match client.call_while(Method::KV_PROBE, request, PROBE_TIMEOUT, UNTRACED, &|| true) {
+        match client.call_while(Method::KV_PROBE, request, timeout, UNTRACED, &|| true) {
             Ok(response) => serde_json::from_slice(&response).ok(),
             // An earlier release has only the Redis port, at its own address.
             Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
@@ -359,10 +364,12 @@ impl Directory {
 
     fn own_report(&self) -> Report {
         let state = &self.shared.front_state;
-        let routes = self.replicas.routes();
+        let groups = self.replicas.routes().groups();
+        let applied = Vec::from_iter(groups.map(|group| (group, state.applied_index(group))));
         Report {
             addresses: self.own.clone(),
-            applied_index: routes.groups().map(|group| state.applied_index(group)).sum(),
+            applied_index: applied.iter().map(|(_, index)| index).sum(),
+            applied,
             is_stopping: state.is_stopping(),
             leaderless: Some(self.replicas.serving().filter(|it| !it.has_live_leader()).count()),
             claims: self.claims.lock().clone(),

@@ -82,6 +82,11 @@ impl MemoryLimits {
         limits.into_iter().filter(|(limit, _)| *limit > 0).map(allowance).min().unwrap_or(u64::MAX)
     }
 
+    /// Returns by how much the store may pass the lower of its limits for a while.
+    pub fn tolerance_bytes(&self) -> u64 {
+        self.lower_limit_bytes().unwrap_or(0) / TOLERANCE_DIVISOR
+    }
+
     pub fn configured_bytes_max(&self) -> Option<NonZeroU64> {
         NonZeroU64::new(self.configured_bytes_max)
     }
@@ -109,9 +114,10 @@ impl MemoryLimits {
 
     /// Returns the store size from which writes fail; `None` without a limit, or with eviction.
     pub fn refusal_bytes_min(&self) -> Option<u64> {
-        if self.eviction_order().is_some() {
-            return None;
-        }
+        self.lower_limit_bytes().filter(|_| self.eviction_order().is_none())
+    }
+
+    fn lower_limit_bytes(&self) -> Option<u64> {
         let limits = [self.configured_bytes_max, self.gauges.maxmemory_bytes()];
         limits.into_iter().filter(|limit| *limit > 0).min()
     }

@@ -14,7 +14,6 @@ use squall_kvserver_core::command::{Batch, Call, Caller, Elsewhere, Footprint, R
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::bugs::{Bug, planted};
-use squall_resp::Frame;
 
 use super::replicas::Replicas;
 use super::routes::{Routes, Target};
@@ -285,27 +284,6 @@ impl Dispatcher {
             }
             if !self.replicas.wait_for_routes(routes, since, is_wanted) {
                 return Err(doubt.unwrap_or(NO_LEADER));
-            }
-        }
-    }
-
-    /// Runs a read that any partition can serve, and returns its replies.
-    pub fn read_anywhere(
-        &self,
-        request: &Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<Vec<Frame>, ExecuteFailure> {
-        loop {
-            let (routes, router) = (self.replicas.routes(), self.replicas.nearest());
-            match router.route(request, is_wanted) {
-                Ok(executed) if !BatchOutcome::is_moved(&executed.replies) => {
-                    return Ok(executed.replies);
-                }
-                Err(failure) if !router.has_passed_on(&request.commands) => {
-                    return Err(failure);
-                }
-                _ if self.replicas.wait_for_routes(routes, request.received, is_wanted) => {}
-                _ => return Err(NO_LEADER),
             }
         }
     }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `replicas.rs`, `routes.rs` | The groups and the node's replicas; which group has a key. |
 //! | `dispatch.rs` | Runs a connection's batch, and carries it across a split. |
+//! | `anywhere.rs` | Runs a read at the partition that responds first. |
 //! | `gather.rs`, `merge.rs` | Runs a batch on several partitions; makes one reply of theirs. |
 //! | `shared_state.rs`, `scripts.rs` | Copies users, settings and functions; and loaded scripts. |
 //! | `client_batch.rs` | Runs the batch of a `KvClient`, which has its own session. |
@@ -12,6 +13,7 @@
 //! Routes may be out of date. A group checks each request against its own scope, and one that has
 //! split replies `Stop::Moved`.
 
+mod anywhere;
 mod changes;
 mod client_batch;
 mod dispatch;

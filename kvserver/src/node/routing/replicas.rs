@@ -129,13 +129,17 @@ impl Replicas {
 
     /// Returns the one among [`Self::serving`] that is likely to serve a read soonest.
     pub fn nearest(&self) -> &Router {
-        let distance = |router: &&Router| {
-            (!router.is_leader(), !router.has_leader(), router.remote().is_some())
-        };
         match self.routes().is_split() {
-            true => self.serving().min_by_key(distance).unwrap_or(self.root_router()),
+            true => self.serving().min_by_key(|it| distance(it)).unwrap_or(self.root_router()),
             false => self.root_router(),
         }
+    }
+
+    /// Returns [`Self::serving`], beginning with [`Self::nearest`].
+    pub fn by_distance(&self) -> Vec<&Router> {
+        let mut all = Vec::from_iter(self.serving());
+        all.sort_by_cached_key(|router| distance(router));
+        all
     }
 
     /// Sums up all partitions. The settings are the newest that this node has.
@@ -232,4 +236,8 @@ impl Groups for Replicas {
         }
         Ok(executed)
     }
+}
+
+fn distance(router: &Router) -> impl Ord + use<> {
+    (!router.is_leader(), !router.has_leader(), router.remote().is_some())
 }

@@ -66,3 +66,12 @@ fn pop_without_a_wait_returns_only_by_the_setting_and_none_below_the_level() {
     replicas.run("RPUSH jobs a b");
     assert_eq!(lose_node(&mut replicas, 1), "[b]");
 }
+
+#[test]
+fn repeated_pop_takes_nothing_after_its_user_has_lost_the_key() {
+    let mut replicas = after_a_wait();
+    assert_eq!(lose_node(&mut replicas, 1), "[a b]");
+    assert_eq!(replicas.run("ACL SETUSER default resetkeys"), "OK");
+    assert!(replicas.block(1, "BLPOP jobs 0").starts_with("NOPERM"));
+    assert_eq!(replicas.run("LLEN jobs"), "2");
+}

@@ -24,6 +24,7 @@ use squall_raft_core::types::Term;
 
 pub(super) use self::deliveries::Waited;
 use self::deliveries::{Address, Deliveries};
+pub(super) use self::serve::denial;
 use super::sessions::Sessions;
 use crate::command::prelude::*;
 use crate::command::{Batch, Call, Caller, Footprint, Owner, Wait, Waiting};
@@ -79,10 +80,16 @@ impl Presence {
     }
 }
 
+/// Returns the user of a blocking command, from the feature level on at which replicas check it.
+pub(super) fn checked_user<'a>(db: &Writer, batch: &'a Batch) -> Option<&'a [u8]> {
+    let user = batch.caller.as_ref().map_or(DEFAULT_USER, |caller| &caller.user);
+    (db.store.level() >= DELIVERIES).then_some(user)
+}
+
 #[derive(Clone, Debug)]
 struct Waiter {
     request: RequestId,
-    /// Invariant: has one call, which may block. From feature level 7 on it has a caller.
+    /// Invariant: has one call, which may block. It has a caller if it began at feature level 7.
     batch: Batch,
     keys: Vec<Bytes>,
     /// The [`Type`] that it waits for.
@@ -196,8 +203,7 @@ impl Waiters {
         debug_assert!(matches!(batch.waiting, Waiting::Allowed { .. }));
         debug_assert!(self.ticket(request).is_none());
         let now_ms = db.now_ms;
-        let caller = (db.store.level() >= DELIVERIES).then(|| {
-            let user = batch.caller.as_ref().map_or(DEFAULT_USER, |caller| &caller.user);
+        let caller = checked_user(db, batch).map(|user| {
             Arc::new(Caller { user: Bytes::copy_from_slice(user), ..Caller::default() })
         });
         let calls = vec![Call::unchecked(wait.args)];

@@ -7,7 +7,7 @@ use squall_raft_core::types::Term;
 
 use super::{DatabaseKey, QueueId, Ticket, Waited, Waiters};
 use crate::command::prelude::*;
-use crate::command::{Batch, Blocking, attach_receipt};
+use crate::command::{Blocking, Call, attach_receipt};
 use crate::state_machine::sessions::Sessions;
 use crate::store::{ChangeRef, Mark};
 
@@ -61,7 +61,9 @@ impl Waiters {
                 return;
             }
             let waiter = &self.all[&ticket];
-            if let Some(denial) = denial(db, &waiter.batch) {
+            if let Some(caller) = &waiter.batch.caller
+                && let Some(denial) = denial(db, &caller.user, &waiter.batch.calls[0])
+            {
                 self.finish(ticket, denial, sessions, db.now_ms);
                 continue;
             }
@@ -124,9 +126,7 @@ impl Waiters {
     }
 }
 
-/// Returns the reply to a waiter whose user has lost a permission while it waited.
-fn denial(db: &Writer, waiter: &Batch) -> Option<Frame> {
-    let name = &waiter.caller.as_ref()?.user;
-    let denial = db.store.users.resolve(name).permit(&waiter.calls[0]).err()?;
-    Some(denial.reply(name))
+/// Returns the reply to a blocking command whose user has lost a permission since its node's check.
+pub(in crate::state_machine) fn denial(db: &Writer, user: &[u8], call: &Call) -> Option<Frame> {
+    Some(db.store.users.resolve(user).permit(call).err()?.reply(user))
 }

@@ -4,9 +4,13 @@
 //! limit, in proportion to its keys, and so chooses as one group with all keys would. Use of keys
 //! is not replicated, so it collects that from all nodes. Then it has the partitions' leaders
 //! propose the deletion of the coldest, and every replica deletes the same keys.
+//!
+//! A partition that has no leader or does not respond is *missing*. It may have the coldest keys,
+//! so the others then evict only what is beyond the tolerance of the limit.
 
 mod candidate;
 mod revisions;
+mod turn;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak, mpsc};
@@ -19,12 +23,12 @@ use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Call, Internal, Random};
 use squall_kvserver_core::store::{Eviction as Policy, EvictionOrder};
 use squall_kvserver_frontend::BroadcastRequest;
-use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame::{self, Integer};
 
 use self::candidate::{Candidate, items};
 use self::revisions::RevisionTimes;
+use self::turn::Turns;
 use super::memory::MemoryLimits;
 use super::{ExecuteResult, NO_LEADER, failure};
 use crate::node::cluster::Broadcast;
@@ -39,6 +43,8 @@ const HEADROOM_DIVISOR: u64 = 128;
 /// After a limit was lowered a lot, a write does not wait for all of the eviction. A round waits no
 /// longer for another partition.
 const DURATION_MAX: Duration = Duration::from_millis(500);
+/// How long a partition counts as missing after a call has failed or was late.
+const MISSING_FOR: Duration = Duration::from_secs(5);
 
 /// The evictor's way to the groups, wherever their leaders are.
 pub(crate) trait Groups: Send + Sync {
@@ -60,9 +66,8 @@ pub(crate) enum Eviction {
 pub(crate) struct Evictor {
     /// Set once the node has its routes.
     links: OnceLock<Links>,
-    /// Held during an eviction, so that concurrent writes wait for it instead of starting their
-    /// own.
-    evicting: StdMutex<()>,
+    turns: Turns,
+    missing_until: Mutex<BTreeMap<GroupId, Instant>>,
     revision_times: Mutex<BTreeMap<GroupId, RevisionTimes>>,
 }
 
@@ -94,10 +99,10 @@ impl Evictor {
         let Links { groups, broadcast } = self.links.get().ok_or(NO_LEADER)?;
         let groups = groups.upgrade().ok_or(ExecuteFailure::Stopped)?;
         let round = Round { evictor: self, own, memory, policy, groups, broadcast };
+        let _turn = self.turns.take(DURATION_MAX);
         let started = Instant::now();
-        let _evicting = self.evicting.lock();
-        while memory.excess_bytes() > 0 {
-            if round.run()? == Eviction::NoVictims {
+        while let Some(stock) = round.take_stock() {
+            if round.run(&stock)? == Eviction::NoVictims {
                 return Ok(Eviction::NoVictims);
             }
             if started.elapsed() >= DURATION_MAX {
@@ -117,24 +122,29 @@ struct Round<'a> {
     broadcast: &'a Broadcast,
 }
 
-/// What the partitions that share the limit have.
+/// What the partitions that share the limit have, without the missing ones.
 #[derive(Default)]
 struct Stock {
-    /// The number of keys that the policy lets go, for each partition with a leader.
+    /// What they must free.
+    excess_bytes: u64,
+    /// The number of keys that the policy lets go, for each that has any.
     evictable: Vec<(GroupId, u64)>,
     keys: u64,
     bytes: u64,
 }
 
 impl Round<'_> {
-    fn run(&self) -> Result<Eviction, ExecuteFailure> {
-        let stock = self.take_stock();
+    fn run(&self, stock: &Stock) -> Result<Eviction, ExecuteFailure> {
         // Each node that leads a partition may be evicting, too.
         let evictors = stock.evictable.len().min(self.own.node_members.get().ids().count());
-        let wanted_bytes = (self.memory.excess_bytes() + stock.bytes / HEADROOM_DIVISOR)
-            .div_ceil(evictors.max(1) as u64);
+        let wanted_bytes =
+            (stock.excess_bytes + stock.bytes / HEADROOM_DIVISOR).div_ceil(evictors.max(1) as u64);
         let mut random = Random(self.own.gauges.log_time_ms() ^ stock.bytes);
-        let candidates = self.sample(&stock, wanted_bytes, &mut random)?;
+        let candidates = self.sample(stock, wanted_bytes, &mut random)?;
+        if stock.evictable.iter().any(|(group, _)| self.is_missing(*group)) {
+            // The samples may lack the coldest keys. The next round does without that partition.
+            return Ok(Eviction::MadeRoom);
+        }
         let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
         for victim in self.choose_victims(candidates, wanted_bytes, &mut random) {
             by_group.entry(victim.group).or_default().extend(victim.into_arguments());
@@ -147,19 +157,37 @@ impl Round<'_> {
         Ok(Eviction::MadeRoom)
     }
 
-    fn take_stock(&self) -> Stock {
-        let own = self.own.partition.group;
-        let mut stock = Stock::default();
+    /// Returns `None` if nothing needs to be evicted.
+    fn take_stock(&self) -> Option<Stock> {
+        let (mut stock, mut lacks_candidates) = (Stock::default(), false);
         for (group, stats) in self.memory.sharers().map(|(group, it)| (group, it.stats())) {
+            let evictable = if self.policy.is_volatile { stats.expiring_keys } else { stats.keys };
+            if self.is_missing(group) {
+                lacks_candidates |= evictable > 0;
+                continue;
+            }
             stock.keys += stats.keys;
             stock.bytes += stats.store_bytes;
-            let evictable = if self.policy.is_volatile { stats.expiring_keys } else { stats.keys };
-            let is_other = self.groups.has_leader(group) && !planted(Bug::EvictionInEachPartition);
-            if evictable > 0 && (group == own || is_other) {
+            if evictable > 0 && (self.is_own(group) || !planted(Bug::EvictionInEachPartition)) {
                 stock.evictable.push((group, evictable));
             }
         }
-        stock
+        stock.excess_bytes = self.memory.excess_bytes();
+        if lacks_candidates {
+            let own_part = stock.excess_bytes.min(stock.bytes);
+            stock.excess_bytes = own_part.saturating_sub(self.memory.tolerance_bytes());
+        }
+        (stock.excess_bytes > 0).then_some(stock)
+    }
+
+    fn is_own(&self, group: GroupId) -> bool {
+        group == self.own.partition.group
+    }
+
+    fn is_missing(&self, group: GroupId) -> bool {
+        let until = self.evictor.missing_until.lock().get(&group).copied();
+        let has_failed = until.is_some_and(|until| Instant::now() < until);
+        !self.is_own(group) && (has_failed || !self.groups.has_leader(group))
     }
 
     /// Draws enough candidates to free `wanted_bytes` with keys of the mean size.
@@ -249,17 +277,19 @@ impl Round<'_> {
         }
     }
 
-    /// Runs a call in each of some groups, and returns the replies of those that respond in time.
+    /// Runs a call in each of some groups, and returns their replies. Another group that fails or is
+    /// late becomes missing.
     ///
     /// # Errors
-    /// All have failed.
+    /// The own group has failed.
     fn execute(
         &self,
         mut calls: Vec<(GroupId, Call)>,
-    ) -> Result<Vec<(GroupId, Vec<Frame>)>, ExecuteFailure> {
-        let own = calls.iter().position(|(group, _)| *group == self.own.partition.group);
+    ) -> Result<BTreeMap<GroupId, Vec<Frame>>, ExecuteFailure> {
+        let own = calls.iter().position(|(group, _)| self.is_own(*group));
         let own = own.map(|at| calls.swap_remove(at));
-        let (sender, others) = mpsc::channel();
+        let others = Vec::from_iter(calls.iter().map(|(group, _)| *group));
+        let (sender, results) = mpsc::channel();
         for (group, call) in calls {
             let (groups, sender) = (Arc::clone(&self.groups), sender.clone());
             // The round may have ended.
@@ -267,13 +297,13 @@ impl Round<'_> {
         }
         drop(sender);
         let deadline = Instant::now() + DURATION_MAX;
-        let own = own.map(|(group, call)| execute_call(&*self.groups, group, call));
-        let next = || others.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
-        let results = Vec::from_iter(own.into_iter().chain(std::iter::from_fn(next)));
-        match results.first() {
-            Some(Err(failure)) if results.iter().all(Result::is_err) => Err(failure.clone()),
-            _ => Ok(results.into_iter().flatten().collect()),
-        }
+        let own = own.map(|(group, call)| execute_call(&*self.groups, group, call)).transpose()?;
+        let next = || results.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+        let replies = BTreeMap::from_iter(std::iter::from_fn(next).flatten().chain(own));
+        let failed = others.into_iter().filter(|group| !replies.contains_key(group));
+        let until = Instant::now() + MISSING_FOR;
+        self.evictor.missing_until.lock().extend(failed.map(|group| (group, until)));
+        Ok(replies)
     }
 }
 

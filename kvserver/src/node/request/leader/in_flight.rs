@@ -3,18 +3,23 @@
 //! That size counts a write only once it is applied. Near a limit on memory, further writes
 //! therefore wait for those in progress, and are then admitted or refused by the new size.
 
+use std::time::Duration;
+
 use squall_kvserver_core::command::{Batch, Call, flag};
 use squall_kvserver_frontend::sync::{Condvar, StdMutex};
 
-use crate::node::request::memory::MemoryLimits;
+use super::Leader;
 
 /// About what the store takes for a key, in addition to its name and value.
 const KEY_BYTES: usize = 64;
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct InFlight {
     bytes: StdMutex<u64>,
     shrunk: Condvar,
+    /// Held by the write that is next, so that small ones cannot overtake a large one for ever.
+    next: StdMutex<()>,
 }
 
 /// Counts an entry until it is dropped.
@@ -29,17 +34,24 @@ impl InFlight {
     #[inline]
     pub fn reserve<'a>(
         &self,
-        memory: &MemoryLimits,
+        leader: &Leader,
         batches: impl Iterator<Item = &'a Batch>,
     ) -> Option<Reservation<'_>> {
-        let bytes = memory.is_limited().then(|| batches.map(expected_growth).sum::<u64>())?;
-        (bytes > 0).then(|| self.wait_for(bytes, memory))
+        let bytes =
+            leader.memory.is_limited().then(|| batches.map(expected_growth).sum::<u64>())?;
+        (bytes > 0).then(|| self.wait_for(bytes, leader))
     }
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    fn wait_for(&self, bytes: u64, memory: &MemoryLimits) -> Reservation<'_> {
-        let is_full = |held: &mut u64| *held > 0 && *held + bytes > memory.allowance_bytes();
-        *self.shrunk.wait_while(self.bytes.lock(), is_full) += bytes;
+    fn wait_for(&self, bytes: u64, leader: &Leader) -> Reservation<'_> {
+        let is_full = |held: &mut u64| *held > 0 && *held + bytes > leader.memory.allowance_bytes();
+        let _next = self.next.lock();
+        let mut held = self.bytes.lock();
+        // Writes in progress may never commit on full disks, and a refusal must not wait for them.
+        while is_full(&mut held) && !leader.shared.disks.may_block_writes() {
+            (held, _) = self.shrunk.wait_timeout_while(held, DISK_POLL_INTERVAL, is_full);
+        }
+        *held += bytes;
         Reservation { of: self, bytes }
     }
 }

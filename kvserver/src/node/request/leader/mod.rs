@@ -14,6 +14,7 @@ use squall_client::config::Settings;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_client::latency::{Latencies, Stage};
 use squall_kvserver_core::command::Batch;
+use squall_kvserver_frontend::sync::StdMutex;
 
 use self::in_flight::InFlight;
 pub(crate) use self::write::Write;
@@ -29,6 +30,9 @@ pub(crate) struct Leader {
     value_bytes_max: u64,
     pub evictor: Arc<Evictor>,
     in_flight: InFlight,
+    /// Held during an eviction, so that concurrent writes wait for it instead of starting their
+    /// own.
+    evicting: StdMutex<()>,
     reads: Bundler<Arc<Batch>, Result<Served, ExecuteFailure>>,
     writes: Bundler<Write, ExecuteResult>,
     pub memory: MemoryLimits,
@@ -47,6 +51,7 @@ impl Leader {
             value_bytes_max: settings.value_bytes_max,
             evictor,
             in_flight: InFlight::default(),
+            evicting: StdMutex::default(),
             reads: Bundler::default(),
             writes: Bundler::default(),
             memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
@@ -65,6 +70,7 @@ impl Leader {
     #[cold]
     pub fn evict(&self) -> Result<Eviction, ExecuteFailure> {
         // The evictor's own requests need no memory, so they do not come back here.
+        let _evicting = self.evicting.lock();
         self.evictor.evict(&self.shared, &self.memory)
     }
 

@@ -78,6 +78,11 @@ fn may_need_memory(batch: &Batch) -> bool {
     batch.has(flag::DENYOOM | flag::LUA)
 }
 
+fn purpose_of<'a>(mut batches: impl Iterator<Item = &'a Batch>) -> Purpose {
+    let may_set_lifetimes = batches.any(|batch| batch.has(flag::WRITE | flag::LUA));
+    if may_set_lifetimes { Purpose::Stamp } else { Purpose::Observe }
+}
+
 #[inline(never)] // Its frame would deepen the stack of every connection.
 fn encode_bundle(requests: &Parsed) -> Bytes {
     Entry::encode_all(requests)
@@ -118,7 +123,7 @@ impl Leader {
     /// and no traces. One that is refused does not hold up the others.
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let batches = writes.iter().map(|write| &*write.request.commands);
-        let _reserved = self.in_flight.reserve(&self.memory, batches);
+        let _reserved = self.in_flight.reserve(self, batches);
         let (admissions, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
@@ -128,11 +133,12 @@ impl Leader {
     /// Returns whether each write is admitted, and the requests of the entry.
     #[inline(never)] // As `encode_bundle`.
     fn admit_all(&self, writes: &[Write]) -> (Vec<Admission>, Parsed) {
-        let now_ms = match self.log_time_ms(Purpose::Stamp) {
+        let batches = || writes.iter().map(|write| &*write.request.commands);
+        let now_ms = match self.log_time_ms(purpose_of(batches())) {
             Ok(now_ms) => now_ms,
             Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
         };
-        let memory = self.make_room(writes.iter().map(|write| &*write.request.commands));
+        let memory = self.make_room(batches());
         let leader_memory = self.leader_memory(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
         let admit = |Write { request, .. }: &Write| {
@@ -168,8 +174,7 @@ impl Leader {
 
     #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
-        let _reserved =
-            self.in_flight.reserve(&self.memory, [&*write.request.commands].into_iter());
+        let _reserved = self.in_flight.reserve(self, [&*write.request.commands].into_iter());
         let entry = self.admit_and_encode(&write.request)?;
         self.finish(write, &mut self.wait_for(self.propose(entry, None))?)
     }
@@ -178,9 +183,7 @@ impl Leader {
     fn admit_and_encode(&self, request: &Request<Batch>) -> Result<Bytes, ExecuteFailure> {
         let gauges = &self.shared.gauges;
         let batch = &*request.commands;
-        let may_set_lifetimes = batch.has(flag::WRITE | flag::LUA);
-        let now_ms =
-            self.log_time_ms(if may_set_lifetimes { Purpose::Stamp } else { Purpose::Observe })?;
+        let now_ms = self.log_time_ms(purpose_of([batch].into_iter()))?;
         let memory = self.make_room([batch].into_iter());
         memory.admit(batch)?;
         check_disk_space(&self.shared, batch)?;
