@@ -55,8 +55,8 @@ pub const PARTITIONS: u32 = 6;
 pub const LAYOUT: u32 = 6;
 
 /// From this level on the cluster keeps what a blocked client has taken until its node confirms the
-/// delivery, and checks the client's user again when it wakes. Replicas check the limit on memory
-/// again. The state has format 10.
+/// delivery, and checks the client's user again when it wakes. An entry has the size up to which
+/// its admission holds. The state has format 10.
 pub const DELIVERIES: u32 = 7;
 
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, Redis, eventually};
+use crate::harness::{Cluster, Redis, Reply, eventually};
 
 /// Writes keys of 4 KB each. The limit holds about 200.
 fn write(redis: &mut Redis, prefix: &str, count: usize, options: &str) -> String {
@@ -132,7 +132,8 @@ fn writers_that_come_together_stay_near_the_limit() {
     const SIZE: usize = 100_000;
     let whole = format!("SET KEY {}", "x".repeat(50_000));
     let short = format!("SETRANGE KEY {SIZE} x");
-    for (partitions, command, size) in [(1, &whole, 50_000), (4, &whole, 50_000), (1, &short, SIZE)]
+    for (partitions, command, size) in
+        [(1, &whole, 50_000), (4, &whole, 50_000), (1, &short, SIZE), (4, &short, SIZE)]
     {
         let cluster = Cluster::start(&[&format!("partitions={partitions}")]);
         cluster.wait_for_all_features();
@@ -145,5 +146,14 @@ fn writers_that_come_together_stay_near_the_limit() {
         let stored =
             clients.iter_mut().map(Redis::next).filter(|it| !it.starts_with("OOM")).count();
         assert!((LIMIT / 2..LIMIT * 3 / 2).contains(&(stored * size)), "{partitions}: {stored}");
+
+        let redis = &mut clients[0];
+        assert_eq!(redis.run("FLUSHALL;CONFIG SET maxmemory-policy allkeys-random"), "OK, OK");
+        let line = |number| command.replace("KEY", &format!("{{tag}}{number}"));
+        let pipeline = (0..120).map(|it| line(it).split(' ').map(Into::into).collect());
+        let replies = redis.pipeline(&Vec::from_iter(pipeline)).unwrap();
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "{replies:?}");
+        let stored = count(redis, "{tag}");
+        assert!(stored * size < LIMIT * 3 / 2, "{partitions}: {stored} after a pipeline");
     }
 }

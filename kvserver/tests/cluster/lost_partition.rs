@@ -36,6 +36,7 @@ fn nodes_serve_all_other_partitions_and_stay_ready() {
     let key = key_elsewhere(&cluster);
     let id = cluster.others(dead)[0];
     let mut worker = block(&cluster, id, &format!("BLPOP {{{key}}}jobs 0"));
+    let mut stranded = block(&cluster, id, "BLPOP {b}jobs 0");
     let mut subscriber = cluster.redis(id);
     subscriber.run("SUBSCRIBE news");
     cluster.kill_node(dead);
@@ -67,6 +68,13 @@ fn nodes_serve_all_other_partitions_and_stay_ready() {
     assert_eq!(redis.run(&format!("RPUSH {{{key}}}jobs 1;WAITAOF 1 0 0")), "1, [1 0]");
     assert_eq!(worker.next(), format!("[{{{key}}}jobs 1]"));
     assert_eq!(redis.run("CONFIG GET maxmemory"), "[maxmemory 0]");
+
+    assert!(stranded.try_call(&["PING"]).is_err());
+    assert!(redis.run("TIME").starts_with('['));
+    assert_eq!(redis.run("FUNCTION LIST;MULTI;PUBLISH other 1;EXEC"), "[], OK, QUEUED, [0]");
+    let undeclared = format!("return redis.call('incr', '{{{key}}}count')");
+    assert_eq!(redis.call(&["EVAL", &undeclared, "0"]).integer(), 1);
+    cluster.kvctl_ok(&["put", &format!("{{{key}}}put"), "1"]);
 
     let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     assert!(redis.run(&format!("EVALSHA {digest} 1 {key}")).starts_with("NOSCRIPT"));

@@ -261,7 +261,7 @@ fn interrupted_move_is_undone_or_finished() {
     };
 
     let cancel = ["partition", "cancel", &place.group.to_string()];
-    cluster.kvctl_fails(&cancel, 2, "no node is receiving");
+    cluster.kvctl_fails(&cancel, 2, "is not moving");
     place.begin_move(&cluster, leader, spare);
     wait_for_copy(&cluster);
     cluster.kvctl_ok(&cancel);

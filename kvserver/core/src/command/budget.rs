@@ -8,8 +8,6 @@
 
 use core::num::NonZeroU64;
 
-use squall_api::features::DELIVERIES;
-
 use super::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use super::prelude::*;
 use super::quota::OVERDRAFT_FACTOR;
@@ -20,9 +18,6 @@ use crate::store::Store;
 pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
 /// The store takes at most this multiple of the arguments that it keeps.
 const STORED_PER_ARGUMENT_BYTE: u64 = 4;
-/// From feature level 7 on, requests that were admitted together pass a limit by this fraction at
-/// most, unless the store evicts.
-const OVERSHOOT_DIVISOR: u64 = 8;
 /// Under any limit on memory, this much is available to finish work.
 const RESERVE_BYTES: u64 = 1 << 20;
 /// The memory accounted to each part of a reply, in addition to its content.
@@ -89,19 +84,6 @@ impl Budget {
             limit_bytes,
             ceiling_bytes,
         })
-    }
-
-    /// Lets a request store nothing if earlier ones have filled the store since its admission. The
-    /// leader cannot see how much a short command such as `SETRANGE` will take.
-    #[inline]
-    pub fn recheck_admission(&mut self, store: &Store) {
-        if let Some(limit) = self.limit_bytes
-            && store.counted_bytes() > limit.saturating_add(limit / OVERSHOOT_DIVISOR)
-            && store.level() >= DELIVERIES
-            && store.settings.eviction().is_none()
-        {
-            self.ceiling_bytes = Some(limit);
-        }
     }
 
     /// Returns the budget of scripts that run as a read, and so store nothing.

@@ -5,6 +5,7 @@
 //! Stored entries must replay as before, so the order of these steps is part of the log's format.
 
 use core::borrow::Borrow;
+use core::num::NonZeroU64;
 use core::ops::ControlFlow::{self, Break, Continue};
 
 use squall_api::SessionError;
@@ -98,10 +99,7 @@ impl KvStateMachine {
         let context =
             Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
-        let mut budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
-        if let Some(budget) = budget.as_mut().filter(|_| !entry.memory.is_full) {
-            budget.recheck_admission(&self.store);
-        }
+        let budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
         let seed = position.index ^ (u64::from(entry.position) << SEED_POSITION_SHIFT);
         let mut db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
         db.begin_batch(batch, user.as_deref(), observer);
@@ -113,6 +111,7 @@ impl KvStateMachine {
             sessions: &mut self.sessions,
             waiters: &mut self.waiters,
             term: position.term,
+            admitted_bytes: entry.memory.admitted_bytes,
             is_pipeline_full: false,
         };
         let outcome = execution.run(entry_start);
@@ -156,6 +155,7 @@ struct Execution<'a> {
     sessions: &'a mut Sessions,
     waiters: &'a mut Waiters,
     term: Term,
+    admitted_bytes: Option<NonZeroU64>,
     /// The calls so far have taken so much memory that the others are postponed.
     is_pipeline_full: bool,
 }
@@ -165,13 +165,15 @@ impl Execution<'_> {
     fn run(&mut self, entry_start: Mark) -> Result<BatchOutcome, ApplyError> {
         self.update_waiters();
         self.serve_waiters(entry_start);
-        let Some(request) = self.proposal.session else { return Ok(self.run_calls()) };
+        let Some(request) = self.proposal.session else {
+            return Ok(self.check_admission().unwrap_or_else(|| self.run_calls()));
+        };
         // This precedes the session's check: a waiter's session may have been evicted, and the
         // reply creates it again.
         if self.waiters.ticket(request).is_some() {
             return Ok(BatchOutcome::stopped(Vec::new(), Stop::Blocked));
         }
-        if let Some(outcome) = self.earlier_outcome(request)? {
+        if let Some(outcome) = self.earlier_outcome(request)?.or_else(|| self.check_admission()) {
             return Ok(outcome);
         }
         let mut outcome = self.run_calls();
@@ -180,6 +182,21 @@ impl Execution<'_> {
             self.sessions.cache_replies(client_id, seq, self.db.now_ms, frames);
         });
         Ok(outcome)
+    }
+
+    #[inline]
+    fn has_outgrown_admission(&self) -> bool {
+        self.admitted_bytes.is_some_and(|bytes| self.db.store.counted_bytes() > bytes.get())
+    }
+
+    /// Stops a request that needs memory, if earlier ones have taken the room that the leader saw.
+    #[inline]
+    fn check_admission(&self) -> Option<BatchOutcome> {
+        let batch = self.proposal.commands;
+        let must_stop = self.has_outgrown_admission()
+            && batch.waiting == Waiting::Never
+            && batch.has(flag::DENYOOM | flag::LUA);
+        must_stop.then(|| BatchOutcome::stopped(Vec::new(), Stop::Outgrown))
     }
 
     /// Ends the waits whose time is up, and does what the batch requests for its waiter.
@@ -196,7 +213,7 @@ impl Execution<'_> {
             (Waiting::Cancel, Some(ticket)) => {
                 self.waiters.finish(ticket, Frame::NilArray, self.sessions, now_ms);
             }
-            (_, Some(ticket)) => self.waiters.resume(ticket),
+            (_, Some(ticket)) => self.waiters.resume(ticket, self.proposal.commands, &self.db),
             (_, None) => {}
         }
     }
@@ -280,7 +297,8 @@ impl Execution<'_> {
         if self.db.has_failed_trial {
             return Break(Stop::Postponed);
         }
-        self.is_pipeline_full = batch.may_postpone && self.db.has_filled_pipeline();
+        self.is_pipeline_full =
+            batch.may_postpone && (self.db.has_filled_pipeline() || self.has_outgrown_admission());
         Continue(reply)
     }
 

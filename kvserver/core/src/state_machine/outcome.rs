@@ -53,6 +53,9 @@ pub enum Stop {
     /// No partition has all that the calls need to run as one, so none has run. The only reply is
     /// the error. No group returns it, but the node that routes.
     Refused,
+    /// No call has run, and the session has no record: the store has grown too much since the
+    /// request's admission. The leader admits it again, so no other node sees this.
+    Outgrown,
 }
 
 impl BatchOutcome {
@@ -112,7 +115,7 @@ impl BatchOutcome {
     fn append_markers(&mut self, batch: &Batch) {
         let Some(stop) = self.stop else { return };
         self.replies.push(match stop {
-            Stop::Blocked | Stop::Postponed | Stop::Refused => PENDING,
+            Stop::Blocked | Stop::Postponed | Stop::Refused | Stop::Outgrown => PENDING,
             Stop::NeedsLog(NeedsLog::Writes) => NEEDS_LOG_TO_WRITE,
             Stop::NeedsLog(NeedsLog::LoadsScript) => NEEDS_LOG_TO_LOAD,
             Stop::ReplyNotKept => NOT_KEPT,

@@ -65,6 +65,17 @@ impl Directory {
         if self.leader_loss() == Some(LeaderLoss::Lasting) {
             self.shared.front_state.disconnect_waiting_clients();
         }
+        self.wake_stranded_clients();
+    }
+
+    /// Makes the blocked clients repeat their commands. Those of a lost partition then leave.
+    fn wake_stranded_clients(&self) {
+        let is_long_lost = |router: &&Router| router.leader_loss() == Some(LeaderLoss::Lasting);
+        let now = Vec::from_iter(self.replicas.lost().filter(is_long_lost).map(Router::group_id));
+        let before = std::mem::replace(&mut *self.long_lost.lock(), now.clone());
+        if now.iter().any(|group| !before.contains(group)) {
+            self.shared.front_state.blocked.wake_all();
+        }
     }
 
     fn standing(&self) -> Standing {

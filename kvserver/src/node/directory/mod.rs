@@ -109,6 +109,8 @@ pub(super) struct Directory {
     map_served_at: Mutex<Option<Instant>>,
     /// The latest rounds in which another node would have served better.
     outdone_rounds: AtomicU32,
+    /// The partitions whose loss was lasting in the latest round.
+    long_lost: Mutex<Vec<GroupId>>,
 }
 
 impl Directory {
@@ -125,6 +127,7 @@ impl Directory {
             announced: Mutex::default(),
             claims: Mutex::default(),
             map_served_at: Mutex::default(),
+            long_lost: Mutex::default(),
             outdone_rounds: AtomicU32::new(0),
             shared,
             replicas,

@@ -36,7 +36,7 @@ use squall_resp::Frame;
 pub(super) use self::eviction::{Evictor, Groups};
 pub(super) use self::failure::{NO_LEADER, lost_bundle};
 pub(super) use self::forward::Stale;
-pub(super) use self::leader::{Leader, Write};
+pub(super) use self::leader::{Leader, Write, opens_session};
 pub(super) use self::messages::Messages;
 pub(super) use self::placeholders::execute_admitted;
 pub(super) use self::read_index::serve_read_index;

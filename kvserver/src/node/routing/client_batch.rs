@@ -19,7 +19,7 @@ use squall_resp::Frame;
 use super::dispatch::Dispatcher;
 use super::merge::merge_replies;
 use super::routes::{Routes, Target};
-use crate::node::request::{ExecuteResult, NO_LEADER, lost_bundle};
+use crate::node::request::{ExecuteResult, NO_LEADER, lost_bundle, opens_session};
 
 /// The client repeats a request itself, and does not tell when it leaves.
 const ALWAYS: IsWanted = &|| true;
@@ -148,12 +148,13 @@ impl Dispatcher {
             let author = replies.get(steps.0.len()).cloned();
             Ok(Some(Part { replies: replies.into_iter().zip(&steps.0).map(own).collect(), author }))
         };
-        let mut parts = self.on_each(
-            &request,
-            ALWAYS,
-            |routes, partition| steps.concern(routes, partition),
-            run,
-        )?;
+        // When a lost partition returns, it refuses the session, and the client opens another.
+        let skips_lost = opens_session(&request) && self.replicas.nearest().has_leader();
+        let is_needed = |routes: &Routes, partition: &Partition| {
+            steps.concern(routes, partition)
+                && !(skips_lost && self.replicas.of(partition.group).leader_loss().is_some())
+        };
+        let mut parts = self.on_each(&request, ALWAYS, is_needed, run)?;
         self.check_root(&request.commands, ALWAYS)?;
 
         for (at, (call, database)) in steps.0.iter().enumerate().skip(replies.len()) {

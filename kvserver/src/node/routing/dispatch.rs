@@ -111,8 +111,9 @@ impl Dispatcher {
         if planted(Bug::KeysNeedRoot) && self.replicas.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
-        let mut pin = self.pin_of_script_load(&request.commands);
+        let (detour, mut of_script) = (self.detour(&request.commands), None);
         loop {
+            let pin = of_script.or(detour);
             let routes = self.replicas.routes();
             let batch = Arc::clone(&request.commands);
             let group = match target(routes, &batch, pin) {
@@ -141,8 +142,8 @@ impl Dispatcher {
                     outcome.stop = Some(Stop::Moved);
                     return Ok(outcome);
                 }
-                _ if pin.is_none() && pin_of_script(&batch, &outcome).is_some() => {
-                    pin = pin_of_script(&batch, &outcome);
+                _ if of_script.is_none() && pin_of_script(&batch, &outcome).is_some() => {
+                    of_script = pin_of_script(&batch, &outcome);
                 }
                 _ if group.is_root() => {
                     return self.share_changes(outcome, session, request, is_wanted);
@@ -150,6 +151,23 @@ impl Dispatcher {
                 _ => return Ok(outcome),
             }
         }
+    }
+
+    /// Returns another partition for a batch without keys, if its usual one is lost.
+    #[inline]
+    fn detour(&self, batch: &Batch) -> Option<Pin> {
+        let routes = self.replicas.routes();
+        let is_led = |group| self.replicas.of(group).leader_loss().is_none();
+        let (at, (slot, _)) = routes
+            .ranges(batch.database)
+            .iter()
+            .enumerate()
+            .find(|(_, (_, it))| is_led(it.group))?;
+        let runs_anywhere = || {
+            Footprint::of(&batch.calls, batch.database) == Footprint::default()
+                && matches!(routes.target(batch), Target::One(_))
+        };
+        (at > 0 && runs_anywhere()).then_some(Pin { database: batch.database, slot: *slot })
     }
 
     #[inline]

@@ -16,7 +16,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::IsWanted;
 use squall_resp::Frame;
 
-use super::dispatch::{Dispatcher, Pin};
+use super::dispatch::Dispatcher;
 use super::routes::Routes;
 use crate::node::replica::visit;
 use crate::node::request::{NO_LEADER, Router};
@@ -87,18 +87,6 @@ impl Dispatcher {
             Some(text) => Ok(Some(text)),
             None => all_read.map(|_| None),
         }
-    }
-
-    /// Returns where `SCRIPT LOAD` must go, if `batch` is one and its usual partition is lost.
-    #[inline]
-    pub(super) fn pin_of_script_load(&self, batch: &Batch) -> Option<Pin> {
-        if !matches!(&batch.calls[..], [call] if call.spec.name == "script|load") {
-            return None;
-        }
-        let ranges = self.replicas.routes().ranges(batch.database).iter();
-        let is_led = |group| self.replicas.of(group).leader_loss().is_none();
-        let (at, (slot, _)) = ranges.enumerate().find(|(_, (_, it))| is_led(it.group))?;
-        (at > 0).then_some(Pin { database: batch.database, slot: *slot })
     }
 
     /// Returns the texts that this node's replicas have, by digest.

@@ -4,7 +4,8 @@
 //! version           u8       1; 2 from feature level 4 on; also 3 from feature level 6 on
 //! flags             u8       bit 0: a session follows; bit 1: a trace; bit 2: a level;
 //!                            bit 3, in format 2: the store is beyond its memory limit;
-//!                            bit 4, from feature level 6 on: a memory limit follows
+//!                            bit 4, from feature level 6 on: a memory limit follows;
+//!                            bit 5, from feature level 7 on: an admitted size follows
 //! client id         16 bytes, little-endian; only with a session
 //! seq               varint, at least 1; only with a session
 //! trace             u64, little-endian, not 0; only with a trace
@@ -12,6 +13,7 @@
 //! now_ms            varint   the leader's time, below 2^62
 //! value_bytes_max   varint   the leader's limit on what appending may make
 //! memory_bytes_max  varint   the leader's; only with a memory limit
+//! admitted_bytes    varint   the size up to which the admission holds; only with such a size
 //! commands          varint   their number, then for each:
 //!   arguments       varint   their number, then for each: varint length, bytes
 //! ```
@@ -50,6 +52,8 @@ const HAS_TRACE: u8 = 1 << 1;
 const HAS_LEVEL: u8 = 1 << 2;
 const IS_FULL: u8 = 1 << 3;
 const HAS_MEMORY_LIMIT: u8 = 1 << 4;
+const HAS_ADMITTED_SIZE: u8 = 1 << 5;
+const MEMORY_FLAGS: u8 = IS_FULL | HAS_MEMORY_LIMIT | HAS_ADMITTED_SIZE;
 
 /// Stands for a skew in the place of a command. It is not in the table, so no client can send it.
 const SET_SKEW: &[u8] = b"\0skew";
@@ -89,6 +93,10 @@ pub struct LeaderMemory {
     pub is_full: bool,
     /// The leader's `memory_bytes_max`. `None` without a limit, and below feature level 6.
     pub bytes_max: Option<NonZeroU64>,
+    /// The admission holds while the group's counted size is at most this. The leader cannot see
+    /// how much a short command such as `SETRANGE` will take. `None` without a limit, and below
+    /// feature level 7.
+    pub admitted_bytes: Option<NonZeroU64>,
 }
 
 impl Entry {
@@ -213,7 +221,8 @@ impl<Commands> Proposal<Commands> {
                 | flag(self.trace.is_some(), HAS_TRACE)
                 | flag(self.level.is_some(), HAS_LEVEL)
                 | flag(memory.is_full, IS_FULL)
-                | flag(memory.bytes_max.is_some(), HAS_MEMORY_LIMIT),
+                | flag(memory.bytes_max.is_some(), HAS_MEMORY_LIMIT)
+                | flag(memory.admitted_bytes.is_some(), HAS_ADMITTED_SIZE),
         );
         if let Some(session) = self.session {
             put_session(session, out);
@@ -226,8 +235,8 @@ impl<Commands> Proposal<Commands> {
         }
         codec::put_varint(out, self.now_ms.min(NOW_MS_MAX));
         codec::put_varint(out, self.value_bytes_max);
-        if let Some(bytes_max) = memory.bytes_max {
-            codec::put_varint(out, bytes_max.get());
+        for bytes in [memory.bytes_max, memory.admitted_bytes].into_iter().flatten() {
+            codec::put_varint(out, bytes.get());
         }
     }
 }
@@ -249,8 +258,8 @@ impl Head {
         let Some(&[version, flags]) = rest.split_off(..2) else { return Err(TOO_SHORT) };
         let known_flags = match version {
             VERSION_WITH_NAMES => HAS_SESSION | HAS_TRACE | HAS_LEVEL,
-            VERSION => HAS_SESSION | HAS_TRACE | HAS_LEVEL | IS_FULL | HAS_MEMORY_LIMIT,
-            VERSION_BUNDLE => IS_FULL | HAS_MEMORY_LIMIT,
+            VERSION => HAS_SESSION | HAS_TRACE | HAS_LEVEL | MEMORY_FLAGS,
+            VERSION_BUNDLE => MEMORY_FLAGS,
             found => return Err(ProposalError::UnknownVersion { found }),
         };
         if flags & !known_flags != 0 {
@@ -267,7 +276,10 @@ impl Head {
         };
         let bytes_max =
             if has(HAS_MEMORY_LIMIT) { NonZeroU64::new(take_number(rest)?) } else { None };
-        Ok(Self { version, proposal, memory: LeaderMemory { is_full: has(IS_FULL), bytes_max } })
+        let admitted_bytes =
+            if has(HAS_ADMITTED_SIZE) { NonZeroU64::new(take_number(rest)?) } else { None };
+        let memory = LeaderMemory { is_full: has(IS_FULL), bytes_max, admitted_bytes };
+        Ok(Self { version, proposal, memory })
     }
 }
 

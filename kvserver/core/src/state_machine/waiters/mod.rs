@@ -86,10 +86,15 @@ pub(super) fn checked_user<'a>(db: &Writer, batch: &'a Batch) -> Option<&'a [u8]
     (db.store.level() >= DELIVERIES).then_some(user)
 }
 
+fn kept_caller(db: &Writer, batch: &Batch) -> Option<Arc<Caller>> {
+    let user = Bytes::copy_from_slice(checked_user(db, batch)?);
+    Some(Arc::new(Caller { user, ..Caller::default() }))
+}
+
 #[derive(Clone, Debug)]
 struct Waiter {
     request: RequestId,
-    /// Invariant: has one call, which may block. It has a caller if it began at feature level 7.
+    /// Invariant: has one call, which may block. It gets a caller by a request at feature level 7.
     batch: Batch,
     keys: Vec<Bytes>,
     /// The [`Type`] that it waits for.
@@ -203,9 +208,7 @@ impl Waiters {
         debug_assert!(matches!(batch.waiting, Waiting::Allowed { .. }));
         debug_assert!(self.ticket(request).is_none());
         let now_ms = db.now_ms;
-        let caller = checked_user(db, batch).map(|user| {
-            Arc::new(Caller { user: Bytes::copy_from_slice(user), ..Caller::default() })
-        });
+        let caller = kept_caller(db, batch);
         let calls = vec![Call::unchecked(wait.args)];
         let waiter = Waiter {
             request,
@@ -254,8 +257,10 @@ impl Waiters {
     }
 
     /// Ends a waiter's suspension, if it has one, and marks its keys as ready.
-    pub fn resume(&mut self, ticket: Ticket) {
-        let waiter = Waiter { suspended_at_ms: None, ..self.remove(ticket) };
+    pub fn resume(&mut self, ticket: Ticket, request: &Batch, db: &Writer) {
+        let mut waiter = Waiter { suspended_at_ms: None, ..self.remove(ticket) };
+        // It may have begun at an earlier feature level.
+        waiter.batch.caller = waiter.batch.caller.or_else(|| kept_caller(db, request));
         self.ready.extend(waiter.queues().map(|queue| queue.at));
         self.insert(ticket, waiter);
     }

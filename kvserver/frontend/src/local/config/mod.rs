@@ -10,6 +10,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use squall_client::execute::needs_upgrade;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, SYNTAX_ERROR, ensure, is, text};
 use squall_kvserver_core::command::{Call, size_cost};
 use squall_kvserver_core::host::offload_if;
@@ -97,7 +98,13 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let values = checked_values(connection.front, &all, args)?;
     // These come first, because the cluster may refuse them.
     if let Some(call) = call_for_store(&all, &values) {
-        connection.execute_at_position(call)?;
+        // The values are valid, so a leader of an earlier release does not know the setting.
+        let level = call.level();
+        let explain = |error| match error == SYNTAX_ERROR {
+            true => error!("ERR {}", needs_upgrade(level)),
+            false => error,
+        };
+        connection.execute_at_position(call).map_err(explain)?;
         current_settings(connection);
     }
     for (name, value) in values {

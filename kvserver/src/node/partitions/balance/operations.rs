@@ -175,7 +175,7 @@ impl Situation {
         let joining = seats.iter().find(|seat| seat.state == SeatState::Joining);
         let to = joining.map(|seat| seat.node).ok_or_else(|| {
             Refused(format!(
-                "no node is receiving partition {group}; `kvctl partition list` shows its nodes"
+                "partition {group} is not moving; `kvctl partition list` shows its nodes"
             ))
         })?;
         let votes = |id| self.replica(id, group).is_some_and(|own| own.voters.contains(&to));

@@ -1,7 +1,8 @@
 //! Bounds what a leader admits between two looks at the store's size.
 //!
 //! That size counts a write only once it is applied. Near a limit on memory, further writes
-//! therefore wait for those in progress, and are then admitted or refused by the new size.
+//! therefore wait for those in progress, and are then admitted or refused by the new size. The
+//! replicas catch the writes that take more than their arguments show; see `Stop::Outgrown`.
 
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use super::Leader;
 
 /// About what the store takes for a key, in addition to its name and value.
 const KEY_BYTES: usize = 64;
+/// More than any allowance, and little enough to be added up.
+const ALL_BYTES: u64 = 1 << 48;
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -40,6 +43,11 @@ impl InFlight {
         let bytes =
             leader.memory.is_limited().then(|| batches.map(expected_growth).sum::<u64>())?;
         (bytes > 0).then(|| self.wait_for(bytes, leader))
+    }
+
+    /// Waits until nothing else is in progress, and lets nothing else begin.
+    pub fn reserve_all(&self, leader: &Leader) -> Reservation<'_> {
+        self.wait_for(ALL_BYTES, leader)
     }
 
     #[inline(never)] // Its frame would deepen the stack of every connection.

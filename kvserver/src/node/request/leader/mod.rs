@@ -41,7 +41,7 @@ pub(crate) struct Leader {
 }
 
 /// As [`Request::opens_session`], for a parsed batch.
-pub(super) fn opens_session(request: &Request<Batch>) -> bool {
+pub(crate) fn opens_session(request: &Request<Batch>) -> bool {
     request.commands.calls.is_empty() && matches!(request.session, Some((_, 1)))
 }
 

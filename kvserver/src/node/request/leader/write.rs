@@ -1,5 +1,6 @@
 //! Admits writes, proposes them as a log entry, and waits until it is applied.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,10 +10,11 @@ use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
-use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal};
+use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal, Stop};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
+use super::in_flight::Reservation;
 use super::{Leader, opens_session};
 use crate::node::cluster::Purpose;
 use crate::node::oneshot;
@@ -123,11 +125,11 @@ impl Leader {
     /// and no traces. One that is refused does not hold up the others.
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let batches = writes.iter().map(|write| &*write.request.commands);
-        let _reserved = self.in_flight.reserve(self, batches);
+        let reserved = self.in_flight.reserve(self, batches);
         let (admissions, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
-        self.finish_all(writes, admissions, proposed)
+        self.finish_all(writes, admissions, proposed, reserved)
     }
 
     /// Returns whether each write is admitted, and the requests of the entry.
@@ -158,13 +160,17 @@ impl Leader {
         writes: &[Write],
         admissions: Vec<Admission>,
         proposed: Option<Proposed>,
+        reserved: Option<Reservation>,
     ) -> Vec<ExecuteResult> {
         let mut applied = proposed.map(|proposed| self.wait_for(proposed));
+        drop(reserved);
         let mut results = Vec::with_capacity(writes.len());
         for (write, admission) in writes.iter().zip(admissions) {
             results.push(match (admission, &mut applied) {
                 (Err(refusal), _) => Err(refusal),
-                (Ok(()), Some(Ok(applied))) => self.finish(write, applied),
+                (Ok(()), Some(Ok(applied))) => {
+                    self.finish(write, applied).unwrap_or_else(|| self.write_again(write))
+                }
                 (Ok(()), Some(Err(failure))) => Err(failure.clone()),
                 (Ok(()), None) => unreachable!("an admitted write is proposed"),
             });
@@ -174,9 +180,25 @@ impl Leader {
 
     #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
-        let _reserved = self.in_flight.reserve(self, [&*write.request.commands].into_iter());
+        let reserved = self.in_flight.reserve(self, [&*write.request.commands].into_iter());
         let entry = self.admit_and_encode(&write.request)?;
-        self.finish(write, &mut self.wait_for(self.propose(entry, None))?)
+        let mut applied = self.wait_for(self.propose(entry, None))?;
+        drop(reserved);
+        self.finish(write, &mut applied).unwrap_or_else(|| self.write_again(write))
+    }
+
+    /// Repeats a write whose room other writes have taken. None can do that again.
+    #[cold]
+    #[inline(never)] // As `encode_bundle`.
+    fn write_again(&self, write: &Write) -> ExecuteResult {
+        loop {
+            let _reserved = self.in_flight.reserve_all(self);
+            let entry = self.admit_and_encode(&write.request)?;
+            if let Some(result) = self.finish(write, &mut self.wait_for(self.propose(entry, None))?)
+            {
+                return result;
+            }
+        }
     }
 
     /// Returns the log entry of a write, in the format that all members read.
@@ -216,7 +238,15 @@ impl Leader {
 
     fn leader_memory(&self, memory: &Memory) -> LeaderMemory {
         let is_full = !matches!(memory, Memory::Available);
-        LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() }
+        let gauges = &self.shared.gauges;
+        let is_bounded =
+            self.memory.is_limited() && !is_full && gauges.level() >= features::DELIVERIES;
+        let admitted = || gauges.counted_bytes().saturating_add(self.memory.allowance_bytes());
+        LeaderMemory {
+            is_full,
+            bytes_max: self.memory.configured_bytes_max(),
+            admitted_bytes: is_bounded.then(admitted).and_then(NonZeroU64::new),
+        }
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
@@ -267,13 +297,18 @@ impl Leader {
     }
 
     /// Takes the result of the next request of an entry, and records the durations of its stages.
-    fn finish(&self, write: &Write, applied: &mut Applied) -> ExecuteResult {
+    /// Returns `None` if the request needs another admission.
+    fn finish(&self, write: &Write, applied: &mut Applied) -> Option<ExecuteResult> {
         let Write { ref request, parsed } = *write;
         let served = applied.results.next().expect("an entry has a result for each request");
-        let replies = served.map_err(from_unserved)?.encode(&request.commands);
+        let replies = match served {
+            Ok(outcome) if outcome.stop == Some(Stop::Outgrown) => return None,
+            Ok(outcome) => outcome.encode(&request.commands),
+            Err(reason) => return Some(Err(from_unserved(reason))),
+        };
         self.trace(request, applied.proposed);
         let latencies = applied.latencies.as_mut().filter(|_| !opens_session(request));
         let times = latencies.map(|latencies| latencies.record(request.received, parsed));
-        Ok(Executed { replies, times })
+        Some(Ok(Executed { replies, times }))
     }
 }

@@ -80,8 +80,9 @@ impl Move {
         let state = |id| view.seats.iter().find(|seat| seat.node == id).map(|seat| seat.state);
         Ok(match (state(from), state(to)) {
             (_, None | Some(SeatState::Leaving)) => bail!(
-                "the cluster has undone the move of partition {group} to node {to}; `kvctl node \
-                 list` shows whether that node is up, and its log whether its disk is full"
+                "the cluster has undone the move of partition {group} to node {to}; unless it was \
+                 cancelled, `kvctl node list` shows whether that node is up, and its log whether \
+                 its disk is full"
             ),
             (Some(SeatState::Leaving), _) | (_, Some(SeatState::Joining)) => {
                 ControlFlow::Continue(describe_move(view))
