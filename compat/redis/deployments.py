@@ -3,6 +3,7 @@
 import binascii
 import contextlib
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from tool import CheckError, Process, eventually
 
 MASTER = "mymaster"
 TIMEOUT_SECONDS = 60
+# How often a node of Squall probes the others.
+PROBE_SECONDS = 0.5
 
 
 def ask(port: int, *command: str) -> Reply:
@@ -236,6 +239,8 @@ class Squall(Cluster):
         port = self.cluster_ports[node]
         ports = self.cluster_ports.values()
         wait_for("the node in all maps", lambda: all(port in SlotMap(p).nodes for p in ports))
+        # The events of its return belong to this phase, and follow the next round of probes.
+        time.sleep(2 * PROBE_SECONDS)
 
     def transfer(self) -> None:
         self.kvctl("transfer")

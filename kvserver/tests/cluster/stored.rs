@@ -7,7 +7,8 @@
 //! `level-6-bundles.tar.gz` has a log whose entries have the requests of several clients.
 //! `level-6-partitions.tar.gz` has state format 8: the directory of one node after three splits,
 //! and a backup's directory. `level-6-layout.tar.gz` has state format 9: two nodes with one replica
-//! of each partition, after a move. `release.rs` opens what a whole release has written.
+//! of each partition, after a move. `level-7.tar.gz` has state format 10, with
+//! deliveries to a frozen node. `release.rs` opens what a whole release has written.
 
 mod release;
 
@@ -15,7 +16,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Cluster, Redis, Reply};
+use crate::harness::{Cluster, Redis, Reply, eventually};
 
 const CLUSTER_ID: &str = "cluster_id=5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
@@ -151,6 +152,21 @@ fn bundles_replay() {
     assert_eq!(redis.run("GET counter;DBSIZE"), "64, 2");
     // What the requests have drawn depends on their positions in their bundles.
     assert_eq!(redis.run("SORT set"), "[2 7 10 14 17 18 25 27 29 34 50 59 61 63 73 78]");
+}
+
+#[test]
+fn unsettled_deliveries_return_and_outgrown_requests_stay_without_effect() {
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
+    unpack(&cluster, 7, "data");
+    cluster.start_all();
+    // Only this node has the snapshot.
+    let mut redis = cluster.redis(1);
+    eventually("the elements return", || {
+        (redis.run("LRANGE in-snapshot 0 -1;LRANGE in-log 0 -1") == "[a b], [a b]").then_some(())
+    });
+    assert_eq!(redis.run("LRANGE settled 0 -1;DBSIZE"), "[b], 35");
+    assert_eq!(redis.run("CONFIG GET blocking-delivery"), "[blocking-delivery at-least-once]");
+    cluster.kvctl_ok(&["check"]);
 }
 
 #[test]
