@@ -11,6 +11,8 @@ const KEY: &str = "events";
 const GROUP: &str = "group";
 /// The only field of an entry. Its value is a token.
 const FIELD: &str = "f";
+/// Only an entry whose read was undone has been idle for so long: 30 years.
+const UNDELIVERED_IDLE_MS: &str = "946080000000";
 const PRODUCERS: usize = 2;
 const CONSUMERS: [&str; 3] = ["a", "b", "c"];
 
@@ -85,9 +87,17 @@ impl Streams {
     /// Takes over idle entries, and returns their ids.
     fn claim(&self, consumer: &str, client: &mut Client) -> Verdict<Vec<String>> {
         let done = lock(&self.acks).done.clone();
-        let outcome =
-            client.call(&["XAUTOCLAIM", KEY, GROUP, consumer, "500", "0", "COUNT", "4"])?;
-        let (ids, _) = outcome.map(|reply| entries(&words(&reply))).unwrap_or_default();
+        let outcome = client.transaction(&[
+            &["XPENDING", KEY, GROUP, "IDLE", UNDELIVERED_IDLE_MS, "-", "+", "1000"],
+            &["XAUTOCLAIM", KEY, GROUP, consumer, "500", "0", "COUNT", "4"],
+        ])?;
+        self.note_unknown(&outcome, 4);
+        let Ok(reply) = outcome else { return Ok(Vec::new()) };
+        let [undelivered, claimed] = parts(&reply)?;
+        let (ids, tokens) = entries(&claimed);
+        // The claim is the first delivery of an entry that has returned from a silent node.
+        let first = ids.iter().zip(tokens).filter(|(id, _)| undelivered.contains(id));
+        lock(&self.ledger).taken.extend(first.map(|(_, token)| token));
         require!(
             !ids.iter().any(|id| done.contains(id)),
             "XAUTOCLAIM returned an acknowledged entry: {ids:?}"

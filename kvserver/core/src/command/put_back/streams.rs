@@ -1,14 +1,13 @@
 //! Undoes an `XREADGROUP`: its entries count as never delivered.
 
+use squall_api::features::DELIVERIES;
+
 use super::issues_receipts;
 use crate::command::data_types::stream::{ReadOptions, parse_id};
 use crate::command::prelude::*;
 use crate::command::{Call, Internal};
 use crate::store::types::stream::{Group, Id, Pending};
 use crate::store::types::{Direction, Stream};
-
-/// The `deliveries` and `delivered_ms` of a pending entry that has reached no client.
-const UNDELIVERED: u64 = 0;
 
 /// Adds to the receipt that `XREADGROUP` has moved its group from `after` to `last` in the stream
 /// of `key`.
@@ -34,7 +33,7 @@ pub(crate) fn add_read_to_receipt(
 /// `unread group consumer <NOACK|""> key after last ...`
 ///
 /// A group reads in order, so it can move back only over the entries that it delivered last. The
-/// others stay pending as never delivered, until the later ones come back or a client claims them.
+/// others stay pending as never delivered. From feature level 7 on the next reads get them first.
 pub fn unread(args: &[Bytes]) -> Parsed<impl Update> {
     let reader =
         GroupReader { group: &args[1], consumer: &args[2], is_unacknowledged: args[3] == "NOACK" };
@@ -43,12 +42,17 @@ pub fn unread(args: &[Bytes]) -> Parsed<impl Update> {
         ranges.push((key, parse_id(after)?, parse_id(last)?));
     }
     Ok(move |db: &mut Writer| {
-        let now_ms = db.now_ms;
+        let (now_ms, level) = (db.now_ms, db.store.level());
         for (key, after, last) in ranges {
             // A key that has another type by now does not concern the other streams.
             _ = db.edit(key, "xgroup-setid", |stream: &mut Stream| {
-                reader.mark_undelivered(stream, after, last, now_ms);
+                let marked = reader.mark_undelivered(stream, after, last, now_ms);
                 move_back(stream, reader.group);
+                let stays = |group: &Group| marked.iter().any(|id| group.pending(*id).is_some());
+                if level >= DELIVERIES && stream.group(reader.group).is_some_and(stays) {
+                    // The reads find them by that order.
+                    stream.group_mut(reader.group).order_by_delivery();
+                }
             });
         }
         Ok(Frame::OK)
@@ -64,10 +68,11 @@ struct GroupReader<'a> {
 }
 
 impl GroupReader<'_> {
-    /// Marks the entries behind `after` and up to `last` that no client has handled since the read.
-    fn mark_undelivered(&self, stream: &mut Stream, after: Id, last: Id, now_ms: u64) {
+    /// Marks the entries behind `after` and up to `last` that no client has handled since the read,
+    /// and returns them.
+    fn mark_undelivered(&self, stream: &mut Stream, after: Id, last: Id, now_ms: u64) -> Vec<Id> {
         let consumer = self.consumer;
-        let Some(group) = stream.group(self.group) else { return };
+        let Some(group) = stream.group(self.group) else { return Vec::new() };
         let is_untouched = |id: &Id| match group.pending(*id) {
             Some(pending) => {
                 pending.consumer == consumer
@@ -80,11 +85,11 @@ impl GroupReader<'_> {
         let undelivered: Vec<Id> = read.filter(is_untouched).collect();
         let group = stream.group_mut(self.group);
         group.touch(consumer, now_ms);
-        for id in paced(undelivered) {
-            let pending =
-                Pending { id, delivered_ms: UNDELIVERED, deliveries: UNDELIVERED, consumer };
-            group.assign(pending);
+        let (delivered_ms, deliveries) = (Pending::UNDELIVERED, Pending::UNDELIVERED);
+        for id in paced(&undelivered).copied() {
+            group.assign(Pending { id, delivered_ms, deliveries, consumer });
         }
+        undelivered
     }
 }
 
@@ -92,12 +97,7 @@ impl GroupReader<'_> {
 fn move_back(stream: &mut Stream, name: &[u8]) {
     for _ in paced(0_usize..) {
         let Some(group @ &Group { last_id, .. }) = stream.group(name) else { return };
-        let is_undelivered = |pending: Pending| {
-            pending.deliveries == UNDELIVERED
-                && pending.delivered_ms == UNDELIVERED
-                && !group.is_released(&pending)
-        };
-        if !group.pending(last_id).is_some_and(is_undelivered) {
+        if !group.pending(last_id).is_some_and(|pending| group.is_undelivered(&pending)) {
             return;
         }
         let previous =

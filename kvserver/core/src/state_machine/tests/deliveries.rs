@@ -68,10 +68,30 @@ fn pop_without_a_wait_returns_only_by_the_setting_and_none_below_the_level() {
 }
 
 #[test]
-fn repeated_pop_takes_nothing_after_its_user_has_lost_the_key() {
+fn pop_that_does_not_wait_takes_nothing_after_its_user_has_lost_the_key() {
     let mut replicas = after_a_wait();
     assert_eq!(lose_node(&mut replicas, 1), "[a b]");
     assert_eq!(replicas.run("ACL SETUSER default resetkeys"), "OK");
-    assert!(replicas.block(1, "BLPOP jobs 0").starts_with("NOPERM"));
+    let reply = replicas.block(2, "BLPOP jobs 0");
+    assert!(reply.contains("NOPERM"), "{reply}");
     assert_eq!(replicas.run("LLEN jobs"), "2");
+}
+
+#[test]
+fn stream_entry_returns_to_the_next_reader_although_a_later_one_was_delivered() {
+    let mut replicas = Replicas::at_level(features::DELIVERIES);
+    let read = |consumer| format!("XREADGROUP GROUP g {consumer} COUNT 1 BLOCK 0 STREAMS log >");
+    replicas.run("XGROUP CREATE log g 0 MKSTREAM");
+    assert_eq!(replicas.block(1, &read("first")), "Blocked");
+    replicas.run("XADD log 1 f a;XADD log 2 f b;XREADGROUP GROUP g second STREAMS log >");
+    assert_eq!(replicas.block(2, &read("third")), "Blocked");
+    replicas.woken();
+    lose_node(&mut replicas, 1);
+    assert!(replicas.woken().starts_with("2: "));
+    assert!(replicas.run("XPENDING log g - 1 9").starts_with("[[1-0 third "));
+
+    lose_node(&mut replicas, 2);
+    replicas.restore_one();
+    let again = "XREADGROUP GROUP g second STREAMS log >";
+    assert_eq!(replicas.run(&format!("{again};{again}")), "[[log [[1-0 [f a]]]]], NilArray");
 }

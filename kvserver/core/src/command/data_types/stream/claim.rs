@@ -1,5 +1,7 @@
 //! `XCLAIM` and `XAUTOCLAIM`: a consumer takes over the pending entries of others.
 
+use squall_api::features::DELIVERIES;
+
 use super::group::{edit_as_consumer, find_group};
 use super::id::{parse_id, parse_start};
 use crate::command::data_types::collection::TOO_LARGE;
@@ -71,7 +73,11 @@ impl<'a> Claim<'a> {
                 }
                 "TIME" if has_value => {
                     let unix_ms = options.integer().map_err(invalid)?;
-                    self.delivered_ms = unix_ms.saturating_add(db.store.skew_ms()).try_into().ok();
+                    let log_ms = u64::try_from(unix_ms.saturating_add(db.store.skew_ms())).ok();
+                    // The entry must not look as if its read was undone.
+                    let earliest_ms =
+                        Pending::UNDELIVERED + u64::from(db.store.level() >= DELIVERIES);
+                    self.delivered_ms = log_ms.map(|log_ms| log_ms.max(earliest_ms));
                 }
                 "RETRYCOUNT" if has_value => {
                     self.deliveries = options.integer().map_err(invalid)?.try_into().ok();

@@ -2,7 +2,7 @@
 //!
 //! It checks all streams before it changes one: an error would lose what is delivered already.
 
-use squall_api::features::REDIS_8;
+use squall_api::features::{DELIVERIES, REDIS_8};
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::claim_idle::{self, claim_idle, entry_with_history, next_idle_ms};
@@ -139,7 +139,7 @@ fn deliver(
     let now_ms = db.now_ms;
     let last_id = |stream: &Stream| stream.group(read.group).map(|group| group.last_id);
     let (level, counts_attempt) = (db.store.level(), counts_attempt(db));
-    let mut moved = None;
+    let (mut moved, mut returned) = (None, Vec::new());
     let mut visited = 0;
     let entries = edit_as_consumer(db, key, read.group, "xreadgroup", |stream| {
         let before = last_id(stream);
@@ -149,6 +149,9 @@ fn deliver(
         let entries = match wanted {
             Wanted::New => {
                 let mut entries = claim_idle(stream, read, now_ms, &mut visited);
+                if level >= DELIVERIES {
+                    returned = deliver_returned(stream, read, now_ms, &mut entries);
+                }
                 let rest = ReadOptions { count: read.count - entries.len(), ..*read };
                 entries.extend(deliver_new(stream, &rest, now_ms, level).into_iter().flatten());
                 (!entries.is_empty()).then_some(Frame::Array(entries))
@@ -159,12 +162,48 @@ fn deliver(
         entries
     })?;
     db.store.work.add_elements(visited);
+    for id in returned {
+        put_back::add_read_to_receipt(db, read, key, id.previous().unwrap_or(Id::MIN), id);
+    }
     if let Some((before, last)) = moved
         && before < last
     {
         put_back::add_read_to_receipt(db, read, key, before, last);
     }
     Ok(entries)
+}
+
+/// Adds the entries whose read was undone after later ones were delivered, and returns their ids.
+fn deliver_returned(
+    stream: &mut Stream,
+    read: &ReadOptions,
+    now_ms: u64,
+    entries: &mut Vec<Frame>,
+) -> Vec<Id> {
+    let first = |stream: &Stream| stream.group(read.group)?.undelivered().next();
+    let (consumer, mut delivered) = (read.consumer, Vec::new());
+    for _ in paced(0_usize..) {
+        let Some(id) = first(stream).filter(|_| entries.len() < read.count) else { break };
+        let reply = stream.get(id).map(|entry| first_delivery(entry, read));
+        let group = stream.group_mut(read.group);
+        group.touch(consumer, now_ms);
+        if reply.is_some() && !read.is_unacknowledged {
+            group.mark_active(consumer, now_ms);
+            group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });
+        } else {
+            group.acknowledge(id);
+        }
+        delivered.extend(reply.is_some().then_some(id));
+        entries.extend(reply);
+    }
+    delivered
+}
+
+fn first_delivery(entry: Entry, read: &ReadOptions) -> Frame {
+    match read.claim_idle_ms {
+        Some(_) => entry_with_history(entry, 0, 0),
+        None => entry.into(),
+    }
 }
 
 /// Delivers the entries that the group has not read. Without any it changes nothing.
@@ -175,10 +214,7 @@ fn deliver_new(
     level: u32,
 ) -> Option<Vec<Frame>> {
     let group = stream.group(read.group)?;
-    let reply = |entry: Entry| match read.claim_idle_ms {
-        Some(_) => entry_with_history(entry, 0, 0),
-        None => entry.into(),
-    };
+    let reply = |entry| first_delivery(entry, read);
     let (ids, entries): (Vec<Id>, Vec<Frame>) =
         stream.after(group.last_id).take(read.count).map(|entry| (entry.id, reply(entry))).unzip();
     let last_id = *ids.last()?;

@@ -42,6 +42,9 @@ pub(crate) struct Pending<'a> {
 }
 
 impl<'a> Pending<'a> {
+    /// The `deliveries` and `delivered_ms` of an entry that has reached no client.
+    pub const UNDELIVERED: u64 = 0;
+
     fn decode(mut entry: &'a [u8]) -> Self {
         let id = Id::take(&mut entry).unwrap_or_default();
         let (time, rest) = split_u64(entry);
@@ -242,6 +245,22 @@ impl Group {
     /// Returns the released entries, then the others from the longest idle on.
     pub fn in_delivery_order(&self) -> impl Iterator<Item = Pending<'_>> {
         self.by_delivery.iter().filter_map(|key| self.pending(Id::of(split_u64(key).1)))
+    }
+
+    /// Whether the read of an entry was undone.
+    pub fn is_undelivered(&self, pending: &Pending) -> bool {
+        pending.deliveries == Pending::UNDELIVERED
+            && pending.delivered_ms == Pending::UNDELIVERED
+            && !self.is_released(pending)
+    }
+
+    /// Returns those entries in the order of their ids, if the group is ordered by delivery.
+    pub fn undelivered(&self) -> impl Iterator<Item = Id> {
+        let ranks =
+            self.released_len()..self.by_delivery.count_below(&(RELEASED + 1).to_be_bytes());
+        let oldest = self.by_delivery.range(ranks, Direction::Forward);
+        let oldest = oldest.filter_map(|key| self.pending(Id::of(split_u64(key).1)));
+        oldest.filter(|pending| self.is_undelivered(pending)).map(|pending| pending.id)
     }
 
     /// Returns whether the entry was pending.

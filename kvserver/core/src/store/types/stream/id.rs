@@ -21,6 +21,10 @@ impl Id {
         (self.0 >> 64) as u64
     }
 
+    pub fn previous(self) -> Option<Id> {
+        self.0.checked_sub(1).map(Id)
+    }
+
     pub fn next(self) -> Option<Id> {
         self.0.checked_add(1).map(Id)
     }
