@@ -74,6 +74,8 @@ pub struct Member {
     pub must_stop: AtomicBool,
     /// Its state was changed once, so it may discard it.
     pub has_diverged: AtomicBool,
+    /// The checker knows the state of its disk for this start, and the node has yet to read it.
+    pub is_starting: AtomicBool,
 }
 
 impl Member {
@@ -100,6 +102,7 @@ impl Member {
             retired: no(),
             must_stop: no(),
             has_diverged: no(),
+            is_starting: no(),
         }
     }
 
@@ -372,6 +375,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             continue;
         }
         cluster.checker.starts(member.id);
+        member.is_starting.store(true, Relaxed);
         let is_marked = member.host.files("/data").iter().any(|file| file.ends_with("/diverged"));
         if is_marked && !member.has_diverged.load(Relaxed) {
             cluster.fail(format!("node {} took its right state for a wrong one", member.id));
@@ -417,6 +421,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let started = Node::start_configured(&config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Relaxed);
+                own.is_starting.store(false, Relaxed);
                 inner.check_no_repair(&own);
                 let node = Arc::new(node);
                 let stopper = inner.has_stops.then(|| {

@@ -132,6 +132,7 @@ fn damage(cluster: &Cluster, target: Target, harm: Harm) {
         member.hot_bytes_max.load(Relaxed) > 0
             && member.process().is_some_and(|process| process.exit().is_none())
             && !member.has_lost_power.load(Relaxed)
+            && !member.is_starting.load(Relaxed)
     };
     let mut candidates = [cluster.find(target)].into_iter().chain(&cluster.members);
     let member = candidates.find(has_values);
