@@ -69,7 +69,9 @@ public class LettuceCalls {
                 .adaptiveRefreshTriggersTimeout(Duration.ofMillis(500))
                 .refreshTriggersReconnectAttempts(1).build();
         var cluster = RedisClusterClient.create(addresses);
+        // With the validation, the first MOVED to a node that has returned is an error.
         cluster.setOptions(ClusterClientOptions.builder().topologyRefreshOptions(refresh)
+                .validateClusterNodeMembership(false)
                 .nodeFilter(node -> !node.is(NodeFlag.FAIL)).build());
         var connection = cluster.connect();
         var client = connection.sync();
