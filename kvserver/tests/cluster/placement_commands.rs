@@ -187,8 +187,10 @@ fn cluster_grows_and_shrinks_by_command() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn move_continues_after_an_interruption_and_pins_its_replica() {
-    let (cluster, operator) = start_three_of_four(&[]);
+    let (cluster, operator) = start_three_of_four(&["move_bytes_per_second=256kb"]);
     assert_eq!(cluster.redis(1).run("SET key kept"), "OK");
+    // The move of this value takes longer than the commands that look at it.
+    assert_eq!(cluster.redis(1).run(&format!("SET {{key}}large {}", "v".repeat(2_000_000))), "OK");
     operator.ok("balance pause");
     add_fourth(&cluster);
     let group = &operator.json("partition where key")["partition"];
@@ -198,9 +200,6 @@ fn move_continues_after_an_interruption_and_pins_its_replica() {
     operator.fails("partition move 77 --from 1 --to 4", "77");
     operator.fails("partition move 200 --from 1 --to 4", "no group has the number 200");
 
-    // The move cannot end while the node cannot create the partition's directory.
-    let obstacle = cluster.node_dir(4).join(format!("group-{group}"));
-    fs::write(&obstacle, "").unwrap();
     let wait = format!("{} --wait", command(1, 4));
     let mut waiting = operator.start(&wait);
     let message = waiting.first_message();
@@ -212,7 +211,6 @@ fn move_continues_after_an_interruption_and_pins_its_replica() {
     operator.says("balance plan", &format!("In progress:\n  partition {group}: node 1 leaves"));
     operator.assert_replicas(3);
 
-    fs::remove_file(obstacle).unwrap();
     operator.says(&wait, "has moved from node 1 to node 4");
     operator.says("partition where key", "its nodes are 2 3 4*");
     assert_eq!(operator.json("partition where key")["nodes"], json!([2, 3, 4]));

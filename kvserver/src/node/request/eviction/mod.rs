@@ -277,8 +277,8 @@ impl Round<'_> {
         }
     }
 
-    /// Runs a call in each of some groups, and returns their replies. Another group that fails or is
-    /// late becomes missing.
+    /// Runs a call in each of some groups, and returns their replies. Another group that fails or
+    /// is late becomes missing.
     ///
     /// # Errors
     /// The own group has failed.
