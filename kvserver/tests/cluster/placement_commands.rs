@@ -190,7 +190,7 @@ fn move_continues_after_an_interruption_and_pins_its_replica() {
     let (cluster, operator) = start_three_of_four(&["move_bytes_per_second=256kb"]);
     assert_eq!(cluster.redis(1).run("SET key kept"), "OK");
     // The move of this value takes longer than the commands that look at it.
-    assert_eq!(cluster.redis(1).run(&format!("SET {{key}}large {}", "v".repeat(2_000_000))), "OK");
+    assert_eq!(cluster.redis(1).call(&["SET", "{key}large", &"v".repeat(2_000_000)]), Reply::ok());
     operator.ok("balance pause");
     add_fourth(&cluster);
     let group = &operator.json("partition where key")["partition"];
