@@ -53,7 +53,9 @@ impl Announced {
         let mut events = Vec::new();
         self.rounds = self.rounds.saturating_add(1);
         for member in &topology.members {
-            let was_up = self.members.insert(member.id, member.is_up);
+            // A master can be named, and fail, before the first round.
+            let was_named = self.masters.contains(&member.id).then_some(true);
+            let was_up = self.members.insert(member.id, member.is_up).or(was_named);
             if was_up.map_or(self.rounds > STARTING_ROUNDS, |was_up| was_up != member.is_up) {
                 self.report_change(&words, member, was_up, &mut events);
             }
