@@ -186,7 +186,7 @@ impl Call {
             SAFEGUARDS
         } else if self.spec.is(Local::ConfigSet) {
             let settings = self.args[2..].as_chunks().0.iter().filter_map(|[name, value]| {
-                Some(Setting::named(&text(name).to_ascii_lowercase())?.level_of(value))
+                Some(AnySetting::named(&text(name).to_ascii_lowercase())?.level_of(value))
             });
             settings.fold(LEVEL_FIRST, u32::max)
         } else if self.is_transaction() && transaction::names_database(self) {

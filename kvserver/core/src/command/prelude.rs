@@ -33,7 +33,7 @@ pub use super::errors::*;
 pub use crate::host::{offload_if, paced};
 pub(crate) use crate::store::Event;
 pub(crate) use crate::store::types::{Contents, Type};
-pub use crate::store::{Record, Setting};
+pub use crate::store::{AnySetting, Record, Setting};
 
 /// A value, or the error reply.
 pub type Parsed<T> = Result<T, Frame>;

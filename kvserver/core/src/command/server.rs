@@ -87,7 +87,8 @@ pub fn check(args: &[Bytes]) -> Parsed<impl Update> {
 pub fn config_set(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         for [name, value] in args[2..].as_chunks().0 {
-            let setting = Setting::named(&text(name).to_ascii_lowercase()).ok_or(SYNTAX_ERROR)?;
+            let setting =
+                AnySetting::named(&text(name).to_ascii_lowercase()).ok_or(SYNTAX_ERROR)?;
             let level = setting.level_of(value);
             ensure!(level < SAFEGUARDS || level <= db.store.level(), SYNTAX_ERROR);
             db.store.settings.set(setting, setting.parse(value).map_err(|_| SYNTAX_ERROR)?);

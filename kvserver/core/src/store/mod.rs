@@ -89,7 +89,9 @@ pub use self::record::Record;
 pub use self::record::{ColdSource, ColdValue, Fetched, Unreadable};
 pub(crate) use self::record::{Pass, StringLayout};
 use self::removed::RemovedVersions;
-pub use self::settings::{DeliveryMode, Eviction, EvictionOrder, Setting, Settings, parse_amount};
+pub use self::settings::{
+    AnySetting, DeliveryMode, Eviction, EvictionOrder, Setting, Settings, parse_amount,
+};
 pub(crate) use self::snapshot::ColdLoad;
 use self::tier::Tier;
 #[doc(hidden)]

@@ -12,7 +12,8 @@ use crate::host::io::Read;
 
 macro_rules! settings {
     ($($(#[$doc:meta])* $setting:ident = $default:expr, $name:literal;)*) => {
-        /// Snapshots store the values in this order: add new settings at the end.
+        /// Snapshots store the values in this order. It is released, so new settings belong in
+        /// [`AnySetting`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Setting { $($(#[$doc])* $setting),* }
 
@@ -22,7 +23,7 @@ macro_rules! settings {
 
         impl Default for Settings {
             fn default() -> Self {
-                Self([$($default),*])
+                Self { released: [$($default),*], delivery: 0 }
             }
         }
     };
@@ -53,8 +54,52 @@ settings! {
     /// As `HashEntries` and `HashValueBytes`, from feature level 6 on.
     SetEntries = 128, "set-max-listpack-entries";
     SetValueBytes = 64, "set-max-listpack-value";
-    /// An index of [`DeliveryMode::ALL`]. From feature level 7 on.
-    BlockingDelivery = 0, "blocking-delivery";
+}
+
+/// A replicated setting. Snapshots store the values in this order: add new settings at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnySetting {
+    Released(Setting),
+    /// A [`DeliveryMode`]. From feature level 7 on.
+    BlockingDelivery,
+}
+
+impl AnySetting {
+    /// Returns each setting with its name.
+    pub fn all() -> impl Iterator<Item = (Self, &'static str)> {
+        let released = Setting::ALL.iter().map(|&(setting, name)| (Self::Released(setting), name));
+        released.chain([(Self::BlockingDelivery, "blocking-delivery")])
+    }
+
+    /// Finds a setting by a name in lower case.
+    pub fn named(name: &str) -> Option<Self> {
+        let later = || Some(Self::all().find(|(_, known)| *known == name)?.0);
+        Setting::named(name).map(Self::Released).or_else(later)
+    }
+
+    /// Returns the feature level from which on all members know it, and this value.
+    pub(crate) fn level_of(self, value: &[u8]) -> u32 {
+        match self {
+            Self::Released(setting) => setting.level_of(value),
+            Self::BlockingDelivery => DELIVERIES,
+        }
+    }
+
+    /// Parses a value of `CONFIG SET`.
+    ///
+    /// # Errors
+    /// The end of the error reply.
+    pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
+        match self {
+            Self::Released(setting) => setting.parse(text),
+            Self::BlockingDelivery => {
+                let is_named = |(_, name): &(_, &str)| text.eq_ignore_ascii_case(name.as_bytes());
+                let index = DeliveryMode::ALL.iter().position(is_named).map(|index| index as u64);
+                index.ok_or("argument(s) must be one of the following: at-most-once, at-least-once")
+            }
+        }
+    }
 }
 
 /// What happens to the element of a blocking command if its node dies while it sends the reply.
@@ -133,12 +178,11 @@ impl Setting {
     }
 
     /// Returns the feature level from which on all members know it, and this value.
-    pub(crate) fn level_of(self, value: &[u8]) -> u32 {
+    fn level_of(self, value: &[u8]) -> u32 {
         match self {
             Setting::KeyspaceEvents if event_classes::names_later_class(value) => SAFEGUARDS,
             Setting::EvictionPolicy if value.to_ascii_lowercase().ends_with(b"-lrm") => SAFEGUARDS,
             Setting::EvictionPolicy => USERS,
-            Setting::BlockingDelivery => DELIVERIES,
             _ if self as usize > Setting::EvictionPolicy as usize => SAFEGUARDS,
             _ => LEVEL_FIRST,
         }
@@ -165,11 +209,6 @@ impl Setting {
                 b"yes" => Ok(1),
                 _ => Err("argument must be 'yes' or 'no'"),
             },
-            Setting::BlockingDelivery => {
-                let is_named = |(_, name): &(_, &str)| text.eq_ignore_ascii_case(name.as_bytes());
-                let index = DeliveryMode::ALL.iter().position(is_named).map(|index| index as u64);
-                index.ok_or("argument(s) must be one of the following: at-most-once, at-least-once")
-            }
             _ => parse_amount(text).ok_or("argument must be a memory value"),
         }
     }
@@ -192,19 +231,26 @@ pub fn parse_amount(text: &[u8]) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// The value of each [`Setting`].
+/// The value of each [`AnySetting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings([u64; Setting::ALL.len()]);
+pub struct Settings {
+    released: [u64; Setting::ALL.len()],
+    /// An index of [`DeliveryMode::ALL`].
+    delivery: u64,
+}
 
 impl Settings {
     #[inline]
     pub fn get(&self, setting: Setting) -> u64 {
-        self.0[setting as usize]
+        self.released[setting as usize]
     }
 
     #[doc(hidden)]
-    pub fn set(&mut self, setting: Setting, value: u64) {
-        self.0[setting as usize] = value;
+    pub fn set(&mut self, setting: AnySetting, value: u64) {
+        match setting {
+            AnySetting::Released(setting) => self.released[setting as usize] = value,
+            AnySetting::BlockingDelivery => self.delivery = value,
+        }
     }
 
     fn policy(&self) -> Policy {
@@ -224,7 +270,7 @@ impl Settings {
     }
 
     fn named_delivery_mode(&self) -> (DeliveryMode, &'static str) {
-        DeliveryMode::ALL[self.get(Setting::BlockingDelivery) as usize % DeliveryMode::ALL.len()]
+        DeliveryMode::ALL[self.delivery as usize % DeliveryMode::ALL.len()]
     }
 
     pub(crate) fn delivery_mode(&self) -> DeliveryMode {
@@ -237,34 +283,40 @@ impl Settings {
             Setting::KeyspaceEvents => event_classes::format_classes(self.get(setting)),
             Setting::EvictionPolicy => self.policy().name.into(),
             Setting::ReadOnly => if self.is_read_only() { "yes" } else { "no" }.into(),
-            Setting::BlockingDelivery => self.named_delivery_mode().1.into(),
             _ => self.get(setting).to_string(),
+        }
+    }
+
+    /// As [`Self::format`].
+    pub fn format_any(&self, setting: AnySetting) -> String {
+        match setting {
+            AnySetting::Released(setting) => self.format(setting),
+            AnySetting::BlockingDelivery => self.named_delivery_mode().1.into(),
         }
     }
 
     /// Appends their number, then the values, as varints.
     pub(super) fn encode(&self, level: u32, out: &mut Vec<u8>) {
         let count = match level {
-            DELIVERIES.. => self.0.len(),
+            DELIVERIES.. => AnySetting::all().count(),
             // A partition may get the root's settings before it has raised its own level.
-            SAFEGUARDS if self.get(Setting::BlockingDelivery) != 0 => self.0.len(),
-            SAFEGUARDS => Setting::BlockingDelivery as usize,
+            SAFEGUARDS if self.delivery != 0 => AnySetting::all().count(),
+            SAFEGUARDS => Setting::ALL.len(),
             USERS => Setting::ReadOnly as usize,
             _ => Setting::EvictionPolicy as usize,
         };
-        let values = &self.0[..count];
-        codec::put_varint(out, values.len() as u64);
-        for value in values {
-            codec::put_varint(out, *value);
+        codec::put_varint(out, count as u64);
+        for value in self.released.into_iter().chain([self.delivery]).take(count) {
+            codec::put_varint(out, value);
         }
     }
 
     pub(super) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let mut settings = Self::default();
-        let count = codec::read_varint(input)? as usize;
-        let values = settings.0.get_mut(..count);
-        for value in values.ok_or(SnapshotError::Damaged("an unknown setting"))? {
-            *value = codec::read_varint(input)?;
+        let mut known = AnySetting::all();
+        for _ in 0..codec::read_varint(input)? {
+            let (setting, _) = known.next().ok_or(SnapshotError::Damaged("an unknown setting"))?;
+            settings.set(setting, codec::read_varint(input)?);
         }
         Ok(settings)
     }

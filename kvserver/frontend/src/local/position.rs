@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use squall_kvserver_core::command::{Call, Local, flag};
 use squall_kvserver_core::host::paced;
-use squall_kvserver_core::store::{Setting, Settings};
+use squall_kvserver_core::store::{AnySetting, Settings};
 
 use super::{config, memory};
 use crate::Connection;
@@ -60,7 +60,7 @@ pub fn prepare(connection: &mut Connection, calls: &[Call]) -> BTreeMap<usize, P
 
 fn apply(config_set: &Call, settings: &mut Settings) {
     for [name, value] in config_set.args[2..].as_chunks().0 {
-        if let Some(setting) = Setting::named(&String::from_utf8_lossy(name))
+        if let Some(setting) = AnySetting::named(&String::from_utf8_lossy(name))
             && let Ok(value) = setting.parse(value)
         {
             settings.set(setting, value);

@@ -14,7 +14,7 @@ use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
 use squall_kvserver_core::state_machine::BatchOutcome;
-use squall_kvserver_core::store::Setting;
+use squall_kvserver_core::store::AnySetting;
 use squall_kvserver_frontend::{BackendError, ClientSession, Completed, FrontEnd, TraceParent};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
@@ -291,7 +291,7 @@ fn check_kind(call: &Call, read_only: bool) -> Result<(), String> {
 /// Whether the store alone can execute a `CONFIG SET` or `ACL SETUSER`, as those of `kvctl import`.
 /// A password must be a hash already, or it would enter the log.
 fn is_stored_setting(call: &Call) -> bool {
-    let is_stored = |name: &Bytes| str::from_utf8(name).ok().and_then(Setting::named).is_some();
+    let is_stored = |name: &Bytes| str::from_utf8(name).ok().and_then(AnySetting::named).is_some();
     let has_password = |rule: &Bytes| matches!(rule[..], [b'>' | b'<', ..]);
     match (call.spec.action.local, &call.args[..]) {
         (Some(Local::ConfigSet), [_, _, name, _]) => is_stored(name),

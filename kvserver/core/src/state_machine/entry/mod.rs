@@ -81,6 +81,10 @@ pub enum ProposalError {
 pub struct Entry<Commands = Batch> {
     pub proposal: Proposal<Commands>,
     pub memory: LeaderMemory,
+    /// The leader's admission holds while the group's counted size is at most this. The leader
+    /// cannot see how much a short command such as `SETRANGE` will take. `None` without a limit,
+    /// and below feature level 7.
+    pub admitted_bytes: Option<NonZeroU64>,
     /// Its position in its bundle, from 0.
     pub position: u32,
 }
@@ -93,29 +97,31 @@ pub struct LeaderMemory {
     pub is_full: bool,
     /// The leader's `memory_bytes_max`. `None` without a limit, and below feature level 6.
     pub bytes_max: Option<NonZeroU64>,
-    /// The admission holds while the group's counted size is at most this. The leader cannot see
-    /// how much a short command such as `SETRANGE` will take. `None` without a limit, and below
-    /// feature level 7.
-    pub admitted_bytes: Option<NonZeroU64>,
 }
 
 impl Entry {
     /// Decodes a log entry that is no bundle. The arguments share its memory.
     pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
         let mut rest = &entry[..];
-        let Head { version, proposal, memory } = Head::take(&mut rest)?;
+        let Head { version, proposal, memory, admitted_bytes } = Head::take(&mut rest)?;
         let batch = match version {
             VERSION_BUNDLE => return Err(Malformed("several requests")),
             VERSION => Batch::decode(entry, rest).ok_or(MALFORMED_BATCH)?,
             _ => decode_commands(entry, rest)?.into(),
         };
-        Ok(Self::new(proposal.map(|()| batch), memory, 0))
+        Ok(Self::new(proposal.map(|()| batch), memory, 0).admitted_up_to(admitted_bytes))
     }
 }
 
 impl<Commands: Borrow<Batch>> Entry<Commands> {
     pub fn new(proposal: Proposal<Commands>, memory: LeaderMemory, position: u32) -> Self {
-        Self { proposal, memory, position }
+        Self { proposal, memory, admitted_bytes: None, position }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitted_up_to(self, admitted_bytes: Option<NonZeroU64>) -> Self {
+        Self { admitted_bytes, ..self }
     }
 
     pub fn batch(&self) -> &Batch {
@@ -127,7 +133,7 @@ impl<Commands: Borrow<Batch>> Entry<Commands> {
         let Proposal { session, trace, level, now_ms, value_bytes_max, .. } = self.proposal;
         let commands = self.batch();
         let proposal = Proposal { session, trace, level, now_ms, value_bytes_max, commands };
-        Entry::new(proposal, self.memory, self.position)
+        Entry::new(proposal, self.memory, self.position).admitted_up_to(self.admitted_bytes)
     }
 
     /// Returns the skew, if this is an entry of [`Proposal::set_skew`].
@@ -189,7 +195,7 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
             commands.iter().flatten().map(|argument| LENGTH_BYTES + argument.len()).sum();
         let mut out =
             Vec::with_capacity(HEAD_BYTES + LENGTH_BYTES * commands.len() + argument_bytes);
-        self.put_head(VERSION_WITH_NAMES, LeaderMemory::default(), &mut out);
+        self.put_head(VERSION_WITH_NAMES, LeaderMemory::default(), None, &mut out);
         codec::put_varint(&mut out, commands.len() as u64);
         for arguments in commands {
             codec::put_varint(&mut out, arguments.len() as u64);
@@ -205,15 +211,27 @@ impl Proposal<&Batch> {
     /// Encodes an entry of format 2.
     #[doc(hidden)]
     pub fn encode_batch(&self, memory: LeaderMemory) -> Bytes {
+        self.encode_admitted(memory, None)
+    }
+
+    /// As [`Self::encode_batch`], with [`Entry::admitted_bytes`].
+    #[doc(hidden)]
+    pub fn encode_admitted(&self, memory: LeaderMemory, admitted: Option<NonZeroU64>) -> Bytes {
         let mut out = Vec::with_capacity(HEAD_BYTES + self.commands.bytes());
-        self.put_head(VERSION, memory, &mut out);
+        self.put_head(VERSION, memory, admitted, &mut out);
         self.commands.encode(&mut out);
         out.into()
     }
 }
 
 impl<Commands> Proposal<Commands> {
-    fn put_head(&self, version: u8, memory: LeaderMemory, out: &mut Vec<u8>) {
+    fn put_head(
+        &self,
+        version: u8,
+        memory: LeaderMemory,
+        admitted_bytes: Option<NonZeroU64>,
+        out: &mut Vec<u8>,
+    ) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.put_u8(version);
         out.put_u8(
@@ -222,7 +240,7 @@ impl<Commands> Proposal<Commands> {
                 | flag(self.level.is_some(), HAS_LEVEL)
                 | flag(memory.is_full, IS_FULL)
                 | flag(memory.bytes_max.is_some(), HAS_MEMORY_LIMIT)
-                | flag(memory.admitted_bytes.is_some(), HAS_ADMITTED_SIZE),
+                | flag(admitted_bytes.is_some(), HAS_ADMITTED_SIZE),
         );
         if let Some(session) = self.session {
             put_session(session, out);
@@ -235,7 +253,7 @@ impl<Commands> Proposal<Commands> {
         }
         codec::put_varint(out, self.now_ms.min(NOW_MS_MAX));
         codec::put_varint(out, self.value_bytes_max);
-        for bytes in [memory.bytes_max, memory.admitted_bytes].into_iter().flatten() {
+        for bytes in [memory.bytes_max, admitted_bytes].into_iter().flatten() {
             codec::put_varint(out, bytes.get());
         }
     }
@@ -251,6 +269,7 @@ struct Head {
     version: u8,
     proposal: Proposal<()>,
     memory: LeaderMemory,
+    admitted_bytes: Option<NonZeroU64>,
 }
 
 impl Head {
@@ -278,8 +297,8 @@ impl Head {
             if has(HAS_MEMORY_LIMIT) { NonZeroU64::new(take_number(rest)?) } else { None };
         let admitted_bytes =
             if has(HAS_ADMITTED_SIZE) { NonZeroU64::new(take_number(rest)?) } else { None };
-        let memory = LeaderMemory { is_full: has(IS_FULL), bytes_max, admitted_bytes };
-        Ok(Self { version, proposal, memory })
+        let memory = LeaderMemory { is_full: has(IS_FULL), bytes_max };
+        Ok(Self { version, proposal, memory, admitted_bytes })
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use squall_client::config::{LogFormat, parse_log_filter};
 use squall_kvserver_core::command::prelude::{Parsed, integer, is};
 use squall_kvserver_core::store::users::DEFAULT_USER;
-use squall_kvserver_core::store::{DATABASES, Setting, Settings};
+use squall_kvserver_core::store::{AnySetting, DATABASES, Setting, Settings};
 
 use super::syntax::{self, Checked, Syntax};
 use super::table::{FIXED, INERT, TUNABLES, remedy};
@@ -28,7 +28,7 @@ const LOG_LEVELS: [(&str, &str); 6] = [
 ];
 
 pub enum Parameter {
-    Replicated(Setting),
+    Replicated(AnySetting),
     Tunable(Tunable, Syntax),
     /// Only its present value is accepted.
     Fixed {
@@ -72,7 +72,7 @@ pub fn all(connection: &Connection) -> Parameters {
         let syntax = Syntax::Integer(*range.start(), *range.end());
         all.insert(*name, Parameter::Tunable(*tunable, syntax));
     }
-    all.extend(Setting::ALL.iter().map(|(setting, name)| (*name, Parameter::Replicated(*setting))));
+    all.extend(AnySetting::all().map(|(setting, name)| (name, Parameter::Replicated(setting))));
     all.extend(of_node(connection));
     all
 }
@@ -122,10 +122,10 @@ impl Parameter {
 
     pub fn value(&self, name: &str, front: &FrontEnd, settings: &Settings) -> String {
         match self {
-            Parameter::Replicated(Setting::MemoryBytesMax) => {
+            Parameter::Replicated(AnySetting::Released(Setting::MemoryBytesMax)) => {
                 front.config.memory_bytes_max(settings.get(Setting::MemoryBytesMax)).to_string()
             }
-            Parameter::Replicated(setting) => settings.format(*setting),
+            Parameter::Replicated(setting) => settings.format_any(*setting),
             Parameter::Tunable(tunable, _) => front.config.get(*tunable).to_string(),
             Parameter::Fixed { value, .. } | Parameter::Overruled(value, _) => value.clone(),
             Parameter::Remembered(default, _) => front.config.remembered((name, default)),

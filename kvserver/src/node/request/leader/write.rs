@@ -141,13 +141,14 @@ impl Leader {
             Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
         };
         let memory = self.make_room(batches());
-        let leader_memory = self.leader_memory(&memory);
+        let (leader_memory, admitted_bytes) = self.leader_memory(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
         let admit = |Write { request, .. }: &Write| {
             memory.admit(&request.commands)?;
             check_disk_space(&self.shared, &request.commands)?;
             let proposal = self.proposal(request, now_ms, Arc::clone(&request.commands));
-            admitted.push(Entry::new(proposal, leader_memory, admitted.len() as u32));
+            let entry = Entry::new(proposal, leader_memory, admitted.len() as u32);
+            admitted.push(entry.admitted_up_to(admitted_bytes));
             Ok(())
         };
         (writes.iter().map(admit).collect(), admitted)
@@ -215,9 +216,9 @@ impl Leader {
             level: raised_level,
             ..self.proposal(request, now_ms, batch)
         };
-        let memory = self.leader_memory(&memory);
+        let (memory, admitted_bytes) = self.leader_memory(&memory);
         let encode = || match raised_level.unwrap_or(gauges.level()) {
-            features::SAFEGUARDS.. => proposal.encode_batch(memory),
+            features::SAFEGUARDS.. => proposal.encode_admitted(memory, admitted_bytes),
             features::TYPES.. => proposal.encode_batch(LeaderMemory { bytes_max: None, ..memory }),
             _ => proposal.map(Batch::flatten).encode(),
         };
@@ -236,17 +237,15 @@ impl Leader {
         }
     }
 
-    fn leader_memory(&self, memory: &Memory) -> LeaderMemory {
+    /// Also returns [`Entry::admitted_bytes`].
+    fn leader_memory(&self, memory: &Memory) -> (LeaderMemory, Option<NonZeroU64>) {
         let is_full = !matches!(memory, Memory::Available);
         let gauges = &self.shared.gauges;
         let is_bounded =
             self.memory.is_limited() && !is_full && gauges.level() >= features::DELIVERIES;
         let admitted = || gauges.counted_bytes().saturating_add(self.memory.allowance_bytes());
-        LeaderMemory {
-            is_full,
-            bytes_max: self.memory.configured_bytes_max(),
-            admitted_bytes: is_bounded.then(admitted).and_then(NonZeroU64::new),
-        }
+        let memory = LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() };
+        (memory, is_bounded.then(admitted).and_then(NonZeroU64::new))
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
