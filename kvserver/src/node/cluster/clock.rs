@@ -273,7 +273,7 @@ impl State {
     }
 }
 
-/// The wall clocks of the [`Hosts`], of which fewer than half are wrong.
+/// The wall clocks of the [`Hosts`], of which at most half are wrong.
 struct Walls {
     own: i64,
     /// They ascend.
@@ -295,10 +295,10 @@ impl Walls {
         std::iter::once(self.own).chain(self.known.iter().copied()).find(has_majority)
     }
 
-    /// Returns a clock that is not ahead of a right one. Any half of the hosts has a right one.
+    /// Returns the latest time that a majority has reached. Half would not do: while a member is
+    /// replaced, a minority of the nodes can be half of the members.
     fn reached(&self) -> Option<i64> {
-        let at = self.known.len().saturating_sub(self.majority());
-        self.known.get(at).copied().filter(|_| 2 * self.known.len() >= self.hosts_count)
+        Some(self.known[self.known.len().checked_sub(self.majority())?])
     }
 }
 
@@ -340,7 +340,8 @@ mod tests {
             (3, &[9, 0], None, Some(0)),
             (3, &[9, 0, 0], Some(0), Some(0)),
             (3, &[9, -9, 0], None, Some(0)),
-            (4, &[9, 0], None, Some(0)),
+            (4, &[9, 9], None, None),
+            (4, &[9, 9, 0], None, Some(0)),
             (5, &[9, 9], None, None),
             (5, &[9, 9, 0], None, Some(0)),
             (9, &[9, 9, 9, 9, 0, 0, 0, 0, 0], Some(0), Some(0)),
