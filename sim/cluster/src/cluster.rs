@@ -440,7 +440,9 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             });
             if let Err(error) = ended {
                 log::error!("{error}");
-                if is_corruption(&error) {
+                // Damage in a snapshot that has just arrived stops the node until its next start.
+                let repairs_at_start = own.must_repair.load(Relaxed) && !error.is_permanent();
+                if is_corruption(&error) && !repairs_at_start {
                     inner.note_refusal(&own, &error);
                 } else if error.is_removed() {
                     inner.note_removal(&own);

@@ -247,7 +247,8 @@ pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
         None => membership.stays_voter(member.id),
     };
     let Some(member) = cluster.find_to_damage(target).filter(has_data) else { return };
-    if !are_bound || membership.is_joint() || member.is_lost() {
+    let is_detectable = are_bound && cluster.checker.voters_know_disk(member.id);
+    if !is_detectable || membership.is_joint() || member.is_lost() {
         return;
     }
     member.kill();

@@ -211,6 +211,16 @@ impl Checker {
         seen.children.iter().for_each(|child| child.forgets(node));
     }
 
+    /// Whether no voter's own log still accepts any disk for node `id`. A voter that has been cut
+    /// off since the bootstrap cannot tell a replaced disk from a node that starts late.
+    pub fn voters_know_disk(&self, id: NodeId) -> bool {
+        let seen = self.seen();
+        seen.members.iter().all(|(voter, member)| {
+            let known = seen.membership_of(&member.disk).filter(|known| known.is_voter(*voter));
+            known.and_then(|known| known.get(id)).is_none_or(|known| known.incarnation != 0)
+        })
+    }
+
     pub fn membership(&self) -> Option<Membership> {
         self.seen().membership.as_ref().map(|(_, membership)| membership.clone())
     }

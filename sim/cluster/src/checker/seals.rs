@@ -91,8 +91,10 @@ impl Checker {
             let position = LogPosition { index: entry.index, term: entry.term };
             for request in Request::decode_all(&entry.data)? {
                 if request.batch().calls.iter().any(is_seal) {
-                    // Like any entry, the seal first removes what has expired.
-                    let tick = Request::decode(&Proposal::tick(request.proposal.now_ms).encode())?;
+                    // Like any entry, the seal first raises the level, and removes what has expired.
+                    let Proposal { level, now_ms, .. } = request.proposal;
+                    let tick = Proposal { level, ..Proposal::tick(now_ms) };
+                    let tick = Request::decode(&tick.encode())?;
                     machine.apply_entry(&tick, position, None)?;
                     return Ok(machine);
                 }
