@@ -91,7 +91,7 @@ impl Checker {
             let position = LogPosition { index: entry.index, term: entry.term };
             for request in Request::decode_all(&entry.data)? {
                 if request.batch().calls.iter().any(is_seal) {
-                    // Like any entry, the seal first raises the level, and removes what has expired.
+                    // Like any entry, the seal first raises the level and removes expired keys.
                     let Proposal { level, now_ms, .. } = request.proposal;
                     let tick = Proposal { level, ..Proposal::tick(now_ms) };
                     let tick = Request::decode(&tick.encode())?;
