@@ -111,7 +111,7 @@ impl KvStateMachine {
             sessions: &mut self.sessions,
             waiters: &mut self.waiters,
             term: position.term,
-            admitted_bytes: entry.admitted_bytes,
+            admitted_bytes: entry.admission().bytes_max,
             is_pipeline_full: false,
         };
         let outcome = execution.run(entry_start);

@@ -47,7 +47,7 @@ use crate::store::Store;
 use crate::store::export::ExportView;
 
 pub use apply::{ApplyError, LogPosition};
-pub use entry::{EncodedBundle, Entry, LeaderMemory, ProposalError};
+pub use entry::{Admission, EncodedBundle, Entry, LeaderMemory, ProposalError};
 pub use observer::{Notifications, Observer, RemovalCounts};
 pub use outcome::{BatchOutcome, Stop};
 pub use proposal::Proposal;

@@ -142,3 +142,53 @@ impl Words<'_> {
 fn address(member: &Member) -> String {
     format!("{} {}", member.addresses.host, member.addresses.redis_port)
 }
+
+#[cfg(test)]
+mod tests {
+    use squall_kvserver_frontend::ClientAddresses;
+
+    use super::*;
+
+    /// Node 3's view of three members.
+    fn topology(leader_id: NodeId, down_id: Option<NodeId>) -> Topology {
+        let member = |id| {
+            let host = format!("node{id}");
+            let addresses =
+                ClientAddresses { host, redis_port: 1, sentinel_port: None, cluster_port: None };
+            let is_up = down_id != Some(id);
+            Member { id, addresses, is_up, is_standby: false, applied_index: 0, claims: Vec::new() }
+        };
+        let members = (1..=3).map(member).collect();
+        Topology { own_id: 3, leader_id: Some(leader_id), members, ..Topology::default() }
+    }
+
+    fn channels(announced: &mut Announced, topology: &Topology) -> Vec<&'static str> {
+        let is_master = |member: &&Member| announced.masters.contains(&member.id);
+        let masters = Vec::from_iter(topology.members.iter().filter(is_master).cloned());
+        announced.update(topology, &masters).into_iter().map(|(channel, _)| channel).collect()
+    }
+
+    const FAILOVER: [&str; 6] =
+        ["+sdown", "+odown", "+switch-master", "+slave", "+slave", "+sdown"];
+
+    #[test]
+    fn failed_master_gets_all_events_once() {
+        let mut announced = Announced::default();
+        assert_eq!(channels(&mut announced, &topology(1, None)), [""; 0]);
+        assert_eq!(channels(&mut announced, &topology(2, Some(1))), FAILOVER);
+        assert_eq!(channels(&mut announced, &topology(2, Some(1))), [""; 0]);
+    }
+
+    #[test]
+    fn master_that_fails_before_the_first_probes_gets_all_events() {
+        let mut announced = Announced { masters: [1].into(), ..Announced::default() };
+        assert_eq!(channels(&mut announced, &topology(2, Some(1))), FAILOVER);
+    }
+
+    #[test]
+    fn master_that_only_stops_leading_gets_no_event() {
+        let mut announced = Announced::default();
+        channels(&mut announced, &topology(1, None));
+        assert_eq!(channels(&mut announced, &topology(2, None)), [""; 0]);
+    }
+}

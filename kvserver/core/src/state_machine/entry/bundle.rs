@@ -58,8 +58,7 @@ impl<'a> EncodedBundle<'a> {
             return Err(Malformed("bytes after the end"));
         }
         let proposal = Proposal { session, ..self.head.proposal }.map(|()| batch);
-        Ok(Entry::new(proposal, self.head.memory, position)
-            .admitted_up_to(self.head.admitted_bytes))
+        Ok(Entry::admitted(proposal, self.head.admission, position))
     }
 }
 
@@ -112,13 +111,13 @@ impl<Commands: Borrow<Batch>> Entry<Commands> {
     pub fn encode_all(requests: &[Self]) -> Bytes {
         let first = requests[0].borrowed();
         if requests.len() == 1 {
-            return first.proposal.encode_admitted(first.memory, first.admitted_bytes);
+            return first.proposal.encode_admitted(first.admission());
         }
         let bytes: usize =
             requests.iter().map(|request| REQUEST_HEAD_BYTES + request.batch().bytes()).sum();
         let mut out = Vec::with_capacity(HEAD_BYTES + bytes);
         let shared = Proposal { session: None, ..first.proposal };
-        shared.put_head(VERSION_BUNDLE, first.memory, first.admitted_bytes, &mut out);
+        shared.put_head(VERSION_BUNDLE, first.admission(), &mut out);
         codec::put_varint(&mut out, requests.len() as u64);
         for (position, request) in (0..).zip(requests) {
             let Proposal { session: Some(session), trace: None, level: None, now_ms, .. } =

@@ -81,10 +81,8 @@ pub enum ProposalError {
 pub struct Entry<Commands = Batch> {
     pub proposal: Proposal<Commands>,
     pub memory: LeaderMemory,
-    /// The leader's admission holds while the group's counted size is at most this. The leader
-    /// cannot see how much a short command such as `SETRANGE` will take. `None` without a limit,
-    /// and below feature level 7.
-    pub admitted_bytes: Option<NonZeroU64>,
+    /// See [`Admission::bytes_max`].
+    admitted_bytes: Option<NonZeroU64>,
     /// Its position in its bundle, from 0.
     pub position: u32,
 }
@@ -99,29 +97,49 @@ pub struct LeaderMemory {
     pub bytes_max: Option<NonZeroU64>,
 }
 
+/// The terms on which the leader has admitted an entry.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Admission {
+    pub memory: LeaderMemory,
+    /// The admission holds while the group's counted size is at most this. The leader cannot see
+    /// how much a short command such as `SETRANGE` will take. `None` without a limit, and below
+    /// feature level 7.
+    pub bytes_max: Option<NonZeroU64>,
+}
+
+impl From<LeaderMemory> for Admission {
+    fn from(memory: LeaderMemory) -> Self {
+        Self { memory, bytes_max: None }
+    }
+}
+
 impl Entry {
     /// Decodes a log entry that is no bundle. The arguments share its memory.
     pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
         let mut rest = &entry[..];
-        let Head { version, proposal, memory, admitted_bytes } = Head::take(&mut rest)?;
+        let Head { version, proposal, admission } = Head::take(&mut rest)?;
         let batch = match version {
             VERSION_BUNDLE => return Err(Malformed("several requests")),
             VERSION => Batch::decode(entry, rest).ok_or(MALFORMED_BATCH)?,
             _ => decode_commands(entry, rest)?.into(),
         };
-        Ok(Self::new(proposal.map(|()| batch), memory, 0).admitted_up_to(admitted_bytes))
+        Ok(Self::admitted(proposal.map(|()| batch), admission, 0))
     }
 }
 
 impl<Commands: Borrow<Batch>> Entry<Commands> {
     pub fn new(proposal: Proposal<Commands>, memory: LeaderMemory, position: u32) -> Self {
-        Self { proposal, memory, admitted_bytes: None, position }
+        Self::admitted(proposal, memory.into(), position)
     }
 
     #[doc(hidden)]
-    #[must_use]
-    pub fn admitted_up_to(self, admitted_bytes: Option<NonZeroU64>) -> Self {
-        Self { admitted_bytes, ..self }
+    pub fn admitted(proposal: Proposal<Commands>, admission: Admission, position: u32) -> Self {
+        Self { proposal, memory: admission.memory, admitted_bytes: admission.bytes_max, position }
+    }
+
+    pub(super) fn admission(&self) -> Admission {
+        Admission { memory: self.memory, bytes_max: self.admitted_bytes }
     }
 
     pub fn batch(&self) -> &Batch {
@@ -133,7 +151,7 @@ impl<Commands: Borrow<Batch>> Entry<Commands> {
         let Proposal { session, trace, level, now_ms, value_bytes_max, .. } = self.proposal;
         let commands = self.batch();
         let proposal = Proposal { session, trace, level, now_ms, value_bytes_max, commands };
-        Entry::new(proposal, self.memory, self.position).admitted_up_to(self.admitted_bytes)
+        Entry::admitted(proposal, self.admission(), self.position)
     }
 
     /// Returns the skew, if this is an entry of [`Proposal::set_skew`].
@@ -195,7 +213,7 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
             commands.iter().flatten().map(|argument| LENGTH_BYTES + argument.len()).sum();
         let mut out =
             Vec::with_capacity(HEAD_BYTES + LENGTH_BYTES * commands.len() + argument_bytes);
-        self.put_head(VERSION_WITH_NAMES, LeaderMemory::default(), None, &mut out);
+        self.put_head(VERSION_WITH_NAMES, Admission::default(), &mut out);
         codec::put_varint(&mut out, commands.len() as u64);
         for arguments in commands {
             codec::put_varint(&mut out, arguments.len() as u64);
@@ -211,27 +229,22 @@ impl Proposal<&Batch> {
     /// Encodes an entry of format 2.
     #[doc(hidden)]
     pub fn encode_batch(&self, memory: LeaderMemory) -> Bytes {
-        self.encode_admitted(memory, None)
+        self.encode_admitted(memory.into())
     }
 
-    /// As [`Self::encode_batch`], with [`Entry::admitted_bytes`].
+    /// As [`Self::encode_batch`], with an admitted size.
     #[doc(hidden)]
-    pub fn encode_admitted(&self, memory: LeaderMemory, admitted: Option<NonZeroU64>) -> Bytes {
+    pub fn encode_admitted(&self, admission: Admission) -> Bytes {
         let mut out = Vec::with_capacity(HEAD_BYTES + self.commands.bytes());
-        self.put_head(VERSION, memory, admitted, &mut out);
+        self.put_head(VERSION, admission, &mut out);
         self.commands.encode(&mut out);
         out.into()
     }
 }
 
 impl<Commands> Proposal<Commands> {
-    fn put_head(
-        &self,
-        version: u8,
-        memory: LeaderMemory,
-        admitted_bytes: Option<NonZeroU64>,
-        out: &mut Vec<u8>,
-    ) {
+    fn put_head(&self, version: u8, admission: Admission, out: &mut Vec<u8>) {
+        let Admission { memory, bytes_max: admitted_bytes } = admission;
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.put_u8(version);
         out.put_u8(
@@ -268,8 +281,7 @@ fn put_session((client_id, seq): (u128, u64), out: &mut Vec<u8>) {
 struct Head {
     version: u8,
     proposal: Proposal<()>,
-    memory: LeaderMemory,
-    admitted_bytes: Option<NonZeroU64>,
+    admission: Admission,
 }
 
 impl Head {
@@ -298,7 +310,7 @@ impl Head {
         let admitted_bytes =
             if has(HAS_ADMITTED_SIZE) { NonZeroU64::new(take_number(rest)?) } else { None };
         let memory = LeaderMemory { is_full: has(IS_FULL), bytes_max };
-        Ok(Self { version, proposal, memory, admitted_bytes })
+        Ok(Self { version, proposal, admission: Admission { memory, bytes_max: admitted_bytes } })
     }
 }
 

@@ -65,6 +65,26 @@ fn requests_get_different_random_numbers() {
 }
 
 #[test]
+fn requests_stop_once_the_admitted_size_is_reached() {
+    let mut machine = machine();
+    let bytes_max = core::num::NonZeroU64::new(machine.store.counted_bytes() + 1000);
+    let admission = Admission { bytes_max, ..Admission::default() };
+    let mut stops = |all: &[_]| {
+        let admit = |it: Entry| Entry::admitted(it.proposal, admission, it.position);
+        let entry = Entry::encode_all(&Vec::from_iter(requests(all).into_iter().map(admit)));
+        let apply = |request| machine.apply_entry(request, LogPosition::default(), None).unwrap();
+        let requests = Entry::decode_all(&entry).unwrap();
+        Vec::from_iter(requests.iter().map(apply).map(|outcome| outcome.stop))
+    };
+    let large = format!("SET large {}", "x".repeat(2000));
+    let bundle = [((1, 1), &*large), ((2, 1), "SET k v"), ((3, 1), "GET k")];
+    assert_eq!(stops(&bundle), [None, Some(Stop::Outgrown), None]);
+    assert_eq!(stops(&[((2, 1), "SET k v")]), [Some(Stop::Outgrown)]);
+    assert_eq!(stops(&[((4, 1), "DEL large")]), [None]);
+    assert_eq!(stops(&[((2, 1), "SET k v")]), [None]);
+}
+
+#[test]
 fn released_method_applies_all_requests() {
     let entry = Entry::encode_all(&requests(&[((2, 5), "INCR a"), ((1, 1), "INCR a")]));
     let replies = machine().apply(&entry).unwrap();

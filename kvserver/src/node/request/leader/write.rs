@@ -10,7 +10,7 @@ use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
-use squall_kvserver_core::state_machine::{Entry, LeaderMemory, Proposal, Stop};
+use squall_kvserver_core::state_machine::{Admission, Entry, LeaderMemory, Proposal, Stop};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
@@ -31,7 +31,8 @@ pub(crate) struct Write {
     pub parsed: Instant,
 }
 
-type Admission = Result<(), ExecuteFailure>;
+/// Whether a write may enter the log.
+type Verdict = Result<(), ExecuteFailure>;
 
 /// The state of the store when writes are admitted.
 enum Memory {
@@ -126,29 +127,28 @@ impl Leader {
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let batches = writes.iter().map(|write| &*write.request.commands);
         let reserved = self.in_flight.reserve(self, batches);
-        let (admissions, admitted) = self.admit_all(writes);
+        let (verdicts, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
-        self.finish_all(writes, admissions, proposed, reserved)
+        self.finish_all(writes, verdicts, proposed, reserved)
     }
 
     /// Returns whether each write is admitted, and the requests of the entry.
     #[inline(never)] // As `encode_bundle`.
-    fn admit_all(&self, writes: &[Write]) -> (Vec<Admission>, Parsed) {
+    fn admit_all(&self, writes: &[Write]) -> (Vec<Verdict>, Parsed) {
         let batches = || writes.iter().map(|write| &*write.request.commands);
         let now_ms = match self.log_time_ms(purpose_of(batches())) {
             Ok(now_ms) => now_ms,
             Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
         };
         let memory = self.make_room(batches());
-        let (leader_memory, admitted_bytes) = self.leader_memory(&memory);
+        let admission = self.admission(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
         let admit = |Write { request, .. }: &Write| {
             memory.admit(&request.commands)?;
             check_disk_space(&self.shared, &request.commands)?;
             let proposal = self.proposal(request, now_ms, Arc::clone(&request.commands));
-            let entry = Entry::new(proposal, leader_memory, admitted.len() as u32);
-            admitted.push(entry.admitted_up_to(admitted_bytes));
+            admitted.push(Entry::admitted(proposal, admission, admitted.len() as u32));
             Ok(())
         };
         (writes.iter().map(admit).collect(), admitted)
@@ -159,15 +159,15 @@ impl Leader {
     fn finish_all(
         &self,
         writes: &[Write],
-        admissions: Vec<Admission>,
+        verdicts: Vec<Verdict>,
         proposed: Option<Proposed>,
         reserved: Option<Reservation>,
     ) -> Vec<ExecuteResult> {
         let mut applied = proposed.map(|proposed| self.wait_for(proposed));
         drop(reserved);
         let mut results = Vec::with_capacity(writes.len());
-        for (write, admission) in writes.iter().zip(admissions) {
-            results.push(match (admission, &mut applied) {
+        for (write, verdict) in writes.iter().zip(verdicts) {
+            results.push(match (verdict, &mut applied) {
                 (Err(refusal), _) => Err(refusal),
                 (Ok(()), Some(Ok(applied))) => {
                     self.finish(write, applied).unwrap_or_else(|| self.write_again(write))
@@ -216,10 +216,12 @@ impl Leader {
             level: raised_level,
             ..self.proposal(request, now_ms, batch)
         };
-        let (memory, admitted_bytes) = self.leader_memory(&memory);
+        let admission = self.admission(&memory);
         let encode = || match raised_level.unwrap_or(gauges.level()) {
-            features::SAFEGUARDS.. => proposal.encode_admitted(memory, admitted_bytes),
-            features::TYPES.. => proposal.encode_batch(LeaderMemory { bytes_max: None, ..memory }),
+            features::SAFEGUARDS.. => proposal.encode_admitted(admission),
+            features::TYPES.. => {
+                proposal.encode_batch(LeaderMemory { bytes_max: None, ..admission.memory })
+            }
             _ => proposal.map(Batch::flatten).encode(),
         };
         Ok(offload_if(batch.cost() >= LONG_COST, encode))
@@ -237,15 +239,14 @@ impl Leader {
         }
     }
 
-    /// Also returns [`Entry::admitted_bytes`].
-    fn leader_memory(&self, memory: &Memory) -> (LeaderMemory, Option<NonZeroU64>) {
+    fn admission(&self, memory: &Memory) -> Admission {
         let is_full = !matches!(memory, Memory::Available);
         let gauges = &self.shared.gauges;
         let is_bounded =
             self.memory.is_limited() && !is_full && gauges.level() >= features::DELIVERIES;
         let admitted = || gauges.counted_bytes().saturating_add(self.memory.allowance_bytes());
         let memory = LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() };
-        (memory, is_bounded.then(admitted).and_then(NonZeroU64::new))
+        Admission { memory, bytes_max: is_bounded.then(admitted).and_then(NonZeroU64::new) }
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
