@@ -17,15 +17,19 @@ use squall_raft::wal::{Identity, Wal};
 /// A node with a log is nearly always a voter, so frozen peers must not delay its restart.
 const RESTART_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Returns whether the first peer that lists members has no voter with this node's id and disk.
+/// Returns whether a peer lists members, but no voter with this node's id and disk.
 pub fn must_join(config: &ClusterConfig, id: u64, data: &Path) -> bool {
     let identity = Identity { cluster_id: config.settings.cluster_id.to_be_bytes(), node_id: id };
     let incarnation = Wal::stored_incarnation(&data_dir(data, id).join("wal"), identity);
-    let lists = request_members(config, id);
-    let members = match incarnation {
-        Some(_) => lists.recv_timeout(RESTART_TIMEOUT).ok(),
-        None => lists.recv().ok(),
-    };
+    is_unlisted(&request_members(config, id), id, incarnation)
+}
+
+/// `incarnation` is `None` for a node without a log.
+fn is_unlisted(
+    lists: &mpsc::Receiver<Vec<MemberStatus>>,
+    id: u64,
+    incarnation: Option<u64>,
+) -> bool {
     let is_own_vote = |member: &MemberStatus| {
         // Incarnation 0 is not bound yet.
         let bound = member.incarnation();
@@ -33,7 +37,12 @@ pub fn must_join(config: &ClusterConfig, id: u64, data: &Path) -> bool {
             && member.role() != PeerRole::Learner
             && (bound == Some(0) || bound == incarnation)
     };
-    members.is_some_and(|members| !members.iter().any(is_own_vote))
+    let lacks_own_vote = |members: Vec<MemberStatus>| !members.iter().any(is_own_vote);
+    match incarnation {
+        Some(_) => lists.recv_timeout(RESTART_TIMEOUT).is_ok_and(lacks_own_vote),
+        // A peer that has never caught up knows of no disk, so its list must not decide alone.
+        None => lists.iter().any(lacks_own_vote),
+    }
 }
 
 /// Requests the members from the other nodes of the file, in parallel.
@@ -49,11 +58,37 @@ fn request_members(config: &ClusterConfig, id: u64) -> mpsc::Receiver<Vec<Member
             let is_same_cluster = status.cluster_id == settings.cluster_id_short();
             let members = status.members();
             if is_same_cluster && !members.is_empty() {
-                // The caller takes only the first list.
+                // The caller may have decided already.
                 let _ = sender.send(members.to_vec());
             }
             Some(())
         });
     }
     lists
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Each peer lists node 1 as a voter with the given disk.
+    fn empty_node_joins(disks: &[&str]) -> bool {
+        let (sender, lists) = mpsc::channel();
+        for disk in disks {
+            let member = json!({"node_id": 1, "peer_role": "voter", "incarnation": disk});
+            sender.send(vec![MemberStatus::deserialize(member).unwrap()]).unwrap();
+        }
+        drop(sender);
+        is_unlisted(&lists, 1, None)
+    }
+
+    #[test]
+    fn empty_node_joins_if_any_peer_knows_its_earlier_disk() {
+        assert!(!empty_node_joins(&[]));
+        assert!(!empty_node_joins(&["0", "0"]));
+        assert!(empty_node_joins(&["0", "a7"]));
+        assert!(empty_node_joins(&["a7", "0"]));
+    }
 }
