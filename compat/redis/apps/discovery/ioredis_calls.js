@@ -4,10 +4,11 @@ const { mode, addresses } = require("../environment");
 const { log, receive, serve } = require("./calls");
 
 function sentinelCalls() {
-  // Without the detector, ioredis stays at a frozen master. It has none for a frozen replica.
+  // Without the detector, ioredis stays at a frozen master.
   const options = { name: "mymaster", sentinels: addresses, sentinelCommandTimeout: 2000 };
   const master = new Redis({ ...options, failoverDetector: true }).on("error", log);
-  const replica = new Redis({ ...options, role: "slave" }).on("error", log);
+  // Sentinel lists a frozen master as a healthy replica at first. Only the timeout leaves it.
+  const replica = new Redis({ ...options, role: "slave", socketTimeout: 2000 }).on("error", log);
   return {
     set: (key, value) => master.set(key, value),
     get: (key) => master.get(key),
