@@ -57,6 +57,8 @@ impl Method {
     pub const KV_POLL: Method = Method(40);
     /// From a node without a replica of the group: a watcher's request → its page, in protobuf.
     pub const KV_CHANGES: Method = Method(41);
+    /// From an operator: a step of the recovery of groups that have no quorum.
+    pub const KV_RECOVERY: Method = Method(42);
 
     /// Returns the method for the replica of Raft group `group`, whose number is the upper byte.
     /// The constants are those for group 0.
@@ -98,6 +100,7 @@ impl Method {
             Method::KV_PARTITIONS => "kv_partitions",
             Method::KV_POLL => "kv_poll",
             Method::KV_CHANGES => "kv_changes",
+            Method::KV_RECOVERY => "kv_recovery",
             _ => "unknown",
         }
     }

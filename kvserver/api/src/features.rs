@@ -59,6 +59,12 @@ pub const LAYOUT: u32 = 6;
 /// its admission holds. The state has format 10.
 pub const DELIVERIES: u32 = 7;
 
+/// From this level on the layout has settings, which an earlier release would drop from it.
+pub const SETTINGS: u32 = 7;
+
+/// From this level on a partition or a standby site can be recovered while its nodes run.
+pub const RECOVERIES: u32 = 7;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

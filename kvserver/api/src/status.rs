@@ -52,6 +52,8 @@ pub struct NodeStatus {
     pub repaired: bool,
     /// Describes the state from which the log starts, if that is known.
     pub origin: Option<String>,
+    /// The number of the last takeover in which the node has taken part; 0 without one.
+    pub takeovers: u16,
     /// The nodes whose messages this one refuses, because they have another origin.
     pub refused_nodes: Vec<u64>,
     /// The archives about which a backup process has reported to this node.
@@ -316,6 +318,9 @@ pub struct MemberStatus {
     pub standby: bool,
     /// How far a standby node is behind. Only the leader and that node know it.
     pub lag_ms: Option<u64>,
+    /// A standby node that may lack writes of any age, so it has no `lag_ms`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lag_unbounded: bool,
 }
 
 impl MemberStatus {

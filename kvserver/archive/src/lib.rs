@@ -34,6 +34,6 @@ pub use archiver::{
 pub use catalog::{Catalog, Period, Point, StoredSnapshot};
 pub use error::ArchiveError;
 pub use lineage::Lineage;
-pub use log_object::{Fingerprint, LogObject, fingerprint, record_head};
+pub use log_object::{Fingerprint, LogObject, decode_records, fingerprint, record_head};
 pub use name::{LogName, SnapshotName};
 pub use time::Utc;

@@ -72,6 +72,14 @@ fn take_record(rest: &mut Bytes, index: Index) -> Option<Entry> {
     (length <= rest.len()).then(|| Entry { index, term, kind, data: rest.split_to(length) })
 }
 
+/// Decodes the records that a node has sent of the entries after `after`.
+///
+/// Returns `None` if they are malformed.
+pub fn decode_records(after: Index, mut records: Bytes) -> Option<Vec<Entry>> {
+    let next = |index| (!records.is_empty()).then(|| take_record(&mut records, index));
+    (after + 1..).map_while(next).collect()
+}
+
 /// The fields before the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {

@@ -71,8 +71,6 @@ pub struct NodeLimits {
     pub idle_timeout_seconds: u64,
     pub keepalive_seconds: u64,
     pub memory_bytes_max: u64,
-    /// The node has `hot_bytes_max`.
-    pub has_tier: bool,
     pub has_sentinel_port: bool,
     pub follower_role: FollowerRole,
     pub log_format: LogFormat,

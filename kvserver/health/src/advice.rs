@@ -11,7 +11,7 @@ use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
 use crate::{SlowRequests, Workload, archives, partitions, placement, replicas, sites, tiers};
 
-pub(crate) const LAG_ENTRIES_MAX: u64 = 10_000;
+pub(crate) const LAG_ENTRIES_MAX: u64 = squall_api::partitions::CAUGHT_UP_ENTRIES_MAX;
 /// Besides the space for a snapshot of the store.
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
 const MEMORY_WARNING_PERCENT: u64 = 90;
@@ -73,6 +73,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     findings.extend(placement::examine(reports, language));
     findings.extend(replicas::examine(&statuses, language));
     findings.extend(archives::examine(&statuses, language));
+    findings.extend(crate::settings::examine(reports, language));
     findings.extend(sites::examine(&statuses, language));
     findings.extend(tiers::examine(reports, &statuses, language));
     findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));

@@ -25,6 +25,7 @@ pub enum Kind {
     Partitions,
     Balance,
     Placement,
+    Settings,
     DiskLow,
     DamagedFiles,
     Memory,

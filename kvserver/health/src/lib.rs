@@ -19,6 +19,7 @@ mod partitions;
 mod placement;
 mod replicas;
 mod report;
+mod settings;
 mod sites;
 mod tiers;
 mod workload;

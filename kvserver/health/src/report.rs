@@ -42,6 +42,8 @@ pub struct Report {
     pub certificates: Vec<Certificate>,
     /// The keys of the node's file that make it less strict while its credentials change.
     pub transitional_keys: Vec<String>,
+    /// As [`NodeReport::settings`].
+    pub settings: BTreeMap<String, u64>,
     /// The file's password changes, but the user `default` does not have it.
     pub has_own_password: bool,
     /// `None` if the cluster was never split.

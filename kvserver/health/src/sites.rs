@@ -18,17 +18,20 @@ const LAG_MS_MAX: u64 = 10_000;
 enum Topic {
     OnlyStandby,
     Behind,
+    NoCopy,
     CutOff,
     Spread,
 }
 
 /// Returns the lag of a standby node: the higher of the leader's figure and its own, because
-/// either may lack the other's messages.
+/// either may lack the other's messages. `None` if either knows no bound.
 pub fn standby_lag_ms<'a>(
     statuses: impl IntoIterator<Item = &'a NodeStatus>,
     id: u64,
 ) -> Option<u64> {
-    statuses.into_iter().filter_map(|status| status.member(id)?.lag_ms).max()
+    let views = Vec::from_iter(statuses.into_iter().filter_map(|status| status.member(id)));
+    let is_bounded = views.iter().all(|view| !view.is_lag_unbounded);
+    views.iter().filter_map(|view| view.lag_ms).max().filter(|_| is_bounded)
 }
 
 pub(crate) fn examine(statuses: &BTreeMap<u64, NodeStatus>, language: Language) -> Vec<Finding> {
@@ -55,6 +58,7 @@ pub(crate) fn examine(statuses: &BTreeMap<u64, NodeStatus>, language: Language) 
         let id = member.node_id;
         let lag_ms = standby_lag_ms(statuses.values(), id).unwrap_or(0);
         let topic = match statuses.get(&id) {
+            Some(_) if member.is_lag_unbounded => Topic::NoCopy,
             // `replicas.rs` reports a node that refuses the others.
             Some(own) if own.leader().is_none() && own.refused_nodes.is_empty() => Topic::CutOff,
             _ if lag_ms > LAG_MS_MAX => Topic::Behind,
@@ -153,8 +157,10 @@ mod tests {
             json!({ "term": 1, "leader": leader, "members": members })
         };
         assert!(problems(&[leader(members(900)), own(Some(1), 900)]).is_empty());
+        let unbounded = json!({ "node_id": 2, "standby": true, "is_lag_unbounded": true });
         for (pages, expected) in [
             (vec![leader(members(11_000))], "is 11 s behind"),
+            (vec![leader(vec![unbounded]), own(Some(1), 0)], "no complete copy"),
             (vec![leader(members(0)), own(Some(1), 600_000)], "is 10 min behind"),
             (vec![leader(members(0)), own(None, 3000)], "no contact with the leader"),
         ] {

@@ -19,6 +19,7 @@
 
 mod parts;
 mod restore;
+mod salvage;
 mod save;
 mod seats;
 
@@ -34,6 +35,10 @@ use squall_raft::snapshot::SnapshotError;
 use self::parts::Inconsistent;
 pub(crate) use self::parts::{Part, Parts};
 pub use self::restore::{restore, restore_as};
+#[doc(hidden)]
+pub use self::salvage::salvage;
+#[doc(hidden)]
+pub use self::save::save_available;
 pub use self::save::{save, save_all};
 use crate::admin_client::AdminError;
 

@@ -1,9 +1,11 @@
 //! Creates the data directories of a new cluster from a backup, one group at a time.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use squall_api::partitions::{Layout, Partition, PartitionMap};
+use squall_api::partitions::{GENERATION_SHIFT, Layout, Partition, PartitionMap};
 use squall_client::config::data_dir;
 use squall_kvserver_core::state_machine::KvStateMachine;
 use squall_kvserver_core::store;
@@ -12,10 +14,10 @@ use squall_raft::core::types::{NodeId, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
 
 use super::parts::{Part, Parts};
-use super::seats::plan_layout;
+use super::seats::{plan_layout, unsplit_layout};
 use super::{BackupError, BackupInfo, REVISIONS_SKIPPED, at};
 use crate::config::{ClusterConfig, ConfigFile};
-use crate::node::files;
+use crate::node::{ChosenHotLimit, files};
 
 /// Creates the data directories of `nodes` below `data` from a backup, which is a file or a
 /// directory. All nodes of the new cluster must start from the same backup. `config` has no
@@ -66,7 +68,7 @@ pub fn restore_as(
     }
     let restore = Restore { config, dirs: &dirs };
     let restored = if parts.partitions.is_empty() {
-        restore.whole(&parts.root)
+        restore.whole(&parts.root, new)
     } else {
         restore.all(&parts, new)
     };
@@ -85,11 +87,13 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     /// Restores a store without partitions. A split that was only planned is dropped.
-    fn whole(&self, part: &Part) -> Result<(), BackupError> {
+    fn whole(&self, part: &Part, new: &ConfigFile) -> Result<(), BackupError> {
         let mut machine = self.load(part)?;
         machine.place(Partition::UNSPLIT, &PartitionMap::default());
-        machine.set_layout(&Layout::default());
+        let layout = unsplit_layout(new, &part.placement.layout());
+        machine.set_layout(&layout);
         machine.skip_revisions(REVISIONS_SKIPPED);
+        self.write_hot_limits(&layout)?;
         self.write(part, &machine, &Membership::bootstrap(self.config.initial_members()))
     }
 
@@ -123,12 +127,25 @@ impl Restore<'_> {
             machine.skip_revisions(REVISIONS_SKIPPED);
             self.write(part, &machine, &Membership::bootstrap(holders))?;
         }
+        self.write_hot_limits(&layout)?;
         // Last, so that no interruption leaves a root whose partitions would start empty.
         let mut root = load(&parts.root)?;
         root.place(parts.root.placement.partition, &parts.map);
         root.set_layout(&layout);
         root.skip_revisions(REVISIONS_SKIPPED + u64::from(fingerprint(parts, &layout)));
         self.write(&parts.root, &root, &Membership::bootstrap(self.config.initial_members()))
+    }
+
+    /// A node must know its limit before it loads its data.
+    fn write_hot_limits(&self, layout: &Layout) -> Result<(), BackupError> {
+        for (id, dir) in self.dirs {
+            if let Some(limit) = ChosenHotLimit::of(layout, *id) {
+                let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+                let written = created.and_then(|()| ChosenHotLimit::write(Some(limit), dir));
+                written.map_err(at("write in", dir))?;
+            }
+        }
+        Ok(())
     }
 
     /// Loading proves that a node can start from it, and reorders it by the new hash key.
@@ -144,7 +161,9 @@ impl Restore<'_> {
         members: &Membership,
     ) -> Result<(), BackupError> {
         let settings = &self.config.settings;
-        let meta = SnapshotMeta { index: part.info.index, term: part.info.term };
+        // The new seats have epoch 0, and so must the generation of their terms.
+        let term = (part.info.term % (1 << GENERATION_SHIFT)).max(part.info.term.min(1));
+        let meta = SnapshotMeta { index: part.info.index, term };
         let partition = machine.store().placement().partition;
         for (node_id, node_dir) in self.dirs.iter().filter(|(id, _)| members.contains(*id)) {
             let dir = &files::group_dir(node_dir, partition.group);

@@ -10,10 +10,13 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::{GroupId, PartitionMap, Stage};
+use squall_api::partitions::{GroupId, Partition, PartitionMap, Stage, Survey};
+use squall_archive::Utc;
+use squall_client::kvctl::INCOMPLETE_NAME;
 use squall_raft::core::types::NodeId;
 
 use super::parts::{Part, Parts};
+use super::salvage::State;
 use super::{BackupError, BackupInfo, at};
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::node::files::part_path;
@@ -62,6 +65,34 @@ pub fn save_all(
     backup: &Path,
     mut progress: impl FnMut(BackupProgress) -> bool,
 ) -> Result<BackupInfo, BackupError> {
+    save_groups(admin, node, backup, IfDown::Fail, &mut progress)
+}
+
+/// As [`save_all`], but a partition that stays without a quorum for the timeout gets the state of
+/// its best replica, or no keys. The backup then says so in [`INCOMPLETE_NAME`].
+pub fn save_available(
+    admin: &mut AdminClient,
+    node: Option<NodeId>,
+    backup: &Path,
+    progress: &mut dyn FnMut(BackupProgress) -> bool,
+) -> Result<BackupInfo, BackupError> {
+    save_groups(admin, node, backup, IfDown::Salvage, progress)
+}
+
+/// What a backup does about a partition without a quorum.
+#[derive(Clone, Copy, PartialEq)]
+enum IfDown {
+    Fail,
+    Salvage,
+}
+
+fn save_groups(
+    admin: &mut AdminClient,
+    node: Option<NodeId>,
+    backup: &Path,
+    if_down: IfDown,
+    progress: &mut dyn FnMut(BackupProgress) -> bool,
+) -> Result<BackupInfo, BackupError> {
     let parent = parent_of(backup);
     let private = fs::Permissions::from_mode(0o700);
     let work = tempfile::Builder::new().suffix(".part").permissions(private).tempdir_in(parent);
@@ -70,11 +101,20 @@ pub fn save_all(
         admin,
         node,
         dir: work.path(),
-        progress: &mut progress,
+        progress,
         saved: BTreeSet::new(),
         sealed: BTreeSet::new(),
     };
-    let root = download.run()?;
+    let root = match download.run() {
+        Err(error @ BackupError::Operator(AdminError::NotNow(_))) if if_down == IfDown::Salvage => {
+            if download.salvage()? {
+                download.run()?
+            } else {
+                return Err(error);
+            }
+        }
+        result => result?,
+    };
     let (staged, info) = if root.placement.has_everything() {
         (root.file.as_path(), root.info)
     } else {
@@ -139,6 +179,36 @@ impl Download<'_> {
             self.fetch(group)?;
         }
         Ok(None)
+    }
+
+    /// Fills in the partitions that have no quorum. Returns whether there are any.
+    fn salvage(&mut self) -> Result<bool, BackupError> {
+        let reports = self.admin.partition_reports()?;
+        let survey = Survey::of(reports.values());
+        let mut down = survey.partitions();
+        down.retain(|it| !self.saved.contains(&it.group) && !survey.redundancy(*it).has_quorum());
+        if down.is_empty() {
+            return Ok(false);
+        }
+        let (root, mut notes) = (self.fetch(GroupId::ROOT)?, String::new());
+        for partition @ Partition { group, scope, .. } in down {
+            let work =
+                tempfile::tempdir_in(self.dir).map_err(at("create a directory in", self.dir))?;
+            let replica = State::of_best_replica(self.admin, group, work.path())?;
+            let lack = match replica.as_ref().and_then(State::last_write_ms) {
+                Some(time_ms) => format!("may lack its writes after {}", Utc(time_ms)),
+                None => "lacks all its keys".into(),
+            };
+            notes += &format!("partition {group} ({scope}) had no quorum: the backup {lack}\n");
+            let state = replica.map_or_else(|| State::empty(&root, partition), Ok)?;
+            let (file, path) =
+                (state.write(&work.path().join("state"))?, part_path(self.dir, group));
+            fs::rename(file, &path).map_err(at("create", &path))?;
+            self.saved.insert(group);
+        }
+        let path = self.dir.join(INCOMPLETE_NAME);
+        let written = fs::write(&path, notes).and_then(|()| File::open(&path)?.sync_all());
+        written.map_err(at("write", &path)).map(|()| true)
     }
 
     /// Returns the groups to fetch for the keys that `group` was created with.

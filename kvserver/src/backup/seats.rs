@@ -2,8 +2,6 @@
 //!
 //! Each host restores by itself, so the result may depend only on the backup and on the file.
 
-use std::collections::BTreeMap;
-
 use squall_api::partitions::{
     DATABASES, Layout, NodeRecord, Partition, Scope, Seat, WEIGHT_DEFAULT,
 };
@@ -15,15 +13,13 @@ use crate::config::ConfigFile;
 const PLANS_MAX: usize = 64;
 
 /// Returns the first layout for `partitions`, each with its size. Of the `old` one, only the
-/// numbers of replicas stay. The nodes of a standby site get their seats when they join.
+/// numbers of replicas and the chosen settings stay. The nodes of a standby site get their seats when they join.
 pub(super) fn plan_layout(
     file: &ConfigFile,
     old: &Layout,
     partitions: &[(Partition, u64)],
 ) -> Layout {
-    let of_file = [file.server.replicas as u8; DATABASES as usize];
-    let replicas = if old.exists() { old.replicas } else { of_file };
-    let mut layout = Layout { version: 1, replicas, ..Layout::default() };
+    let mut layout = with_settings_of(file, old);
     let mut cluster = in_turns(nodes_of(file), &layout, partitions);
     for _ in 0..PLANS_MAX {
         let steps = balancer::plan(&cluster).steps;
@@ -32,14 +28,35 @@ pub(super) fn plan_layout(
         }
         steps.into_iter().for_each(|step| apply(&mut cluster, step.action));
     }
-    layout.nodes =
-        BTreeMap::from_iter(cluster.nodes.iter().map(|node| (node.id, NodeRecord::default())));
     for ((partition, _), placed) in partitions.iter().zip(cluster.partitions) {
         let mut seats = Vec::from_iter(placed.holders.iter().map(|it| Seat::founding(it.node)));
         seats.sort_by_key(|seat| seat.node);
         layout.groups.insert(partition.group, seats);
     }
     layout
+}
+
+/// Returns the layout of a store without partitions, which needs one only for chosen settings.
+pub(super) fn unsplit_layout(file: &ConfigFile, old: &Layout) -> Layout {
+    let has_settings =
+        !old.chosen.is_empty() || old.nodes.values().any(|record| !record.chosen.is_empty());
+    if has_settings { with_settings_of(file, old) } else { Layout::default() }
+}
+
+/// A node keeps the settings that the node with its id had.
+fn with_settings_of(file: &ConfigFile, old: &Layout) -> Layout {
+    let of_file = [file.server.replicas as u8; DATABASES as usize];
+    let record = |id| {
+        let chosen = old.nodes.get(&id).map(|record| record.chosen.clone()).unwrap_or_default();
+        (id, NodeRecord { chosen, ..NodeRecord::default() })
+    };
+    Layout {
+        version: 1,
+        replicas: if old.exists() { old.replicas } else { of_file },
+        nodes: file.without_standby().nodes.iter().map(|node| record(node.id)).collect(),
+        chosen: old.chosen.clone(),
+        ..Layout::default()
+    }
 }
 
 /// Racks count only if the file has all, because each host's file may name just its own.

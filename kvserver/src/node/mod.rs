@@ -42,7 +42,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use squall_client::config::data_dir;
-use squall_client::config::{ClusterConfig, ConfigFile, NodeConfig};
+use squall_client::config::{ClusterConfig, ConfigFile, MemberAddress, NodeConfig};
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_kvserver_frontend::RedisServer;
 use squall_raft::core::types::NodeId;
@@ -51,7 +51,7 @@ use squall_raft::group::Observer;
 pub(crate) use self::cluster::REVISIONS_SKIPPED;
 pub use self::error::NodeError;
 pub use self::options::NodeOptions;
-pub(crate) use self::partitions::files;
+pub(crate) use self::partitions::{ChosenHotLimit, files};
 pub(crate) use self::replica::is_diverged;
 use self::shared::Shared;
 use self::start::Parts;
@@ -141,6 +141,20 @@ impl Node {
         history.save();
         rpc.shutdown_with(|| partitions.stop());
         log::info!("node {id} has stopped");
+    }
+
+    /// Returns the members at other sites than this node's.
+    #[doc(hidden)]
+    pub fn members_elsewhere(&self) -> Vec<MemberAddress> {
+        let Shared { id, sites, members, peers, .. } = self.root();
+        let is_elsewhere = |other: &NodeId| sites.of(*other) != sites.of(*id);
+        members.get().ids().filter(is_elsewhere).filter_map(|other| peers.address(other)).collect()
+    }
+
+    /// Returns the number of the last takeover in which the node has taken part, or 0.
+    #[doc(hidden)]
+    pub fn takeovers(&self) -> u16 {
+        self.root().origins.takeovers()
     }
 
     fn root(&self) -> &Shared {

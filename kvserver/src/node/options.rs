@@ -1,6 +1,7 @@
 //! The options of a start, and the configuration that they and the cluster's settings give each
 //! layer of a node. Nothing here opens a file or a socket.
 
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,7 @@ pub(super) fn group(
     file: &ConfigFile,
     id: NodeId,
     partition: Partition,
+    hot_bytes_max: Option<NonZeroU64>,
     options: NodeOptions,
 ) -> GroupConfig {
     let NodeOptions { join, mut observer, append_bytes_max, log_keep_bytes } = options;
@@ -94,7 +96,7 @@ pub(super) fn group(
     // A small limit on the log also limits what compaction keeps.
     let within_log = |bytes: u64| (bytes / share).min(snapshot_log_bytes);
     // Each snapshot rewrites all cold values, so `hot_bytes_max` decides when one is worth that.
-    let hot_bytes_max = file.server.hot_bytes_max_of(id).map_or(0, u64::from);
+    let hot_bytes_max = hot_bytes_max.map_or(0, u64::from);
     GroupConfig {
         initial_members: if join { Membership::default() } else { initial_members(file) },
         observer,
@@ -175,7 +177,6 @@ pub(super) fn node_limits(
         idle_timeout_seconds: settings.timeout_seconds,
         keepalive_seconds: settings.tcp_keepalive_seconds,
         memory_bytes_max: settings.memory_bytes_max,
-        has_tier: server.hot_bytes_max_of(id).is_some(),
         has_sentinel_port: server.nodes.get(&id).is_some_and(|node| node.sentinel_port.is_some()),
         follower_role: server.follower_role,
         log_format: server.log_format,

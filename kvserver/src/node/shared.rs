@@ -17,10 +17,10 @@ use squall_raft::group::{GroupStatus, ReadError, Timeline};
 use squall_rpc::Method;
 
 use super::cluster::{
-    Broadcast, Clock, DiskAdmission, FeatureLevels, Hosts, MemberChanges, MemberChecks, Members,
-    Origins, Peers, Purpose, RaftTransport, Sites, reported_peer_role,
+    Broadcast, Clock, DiskAdmission, FeatureLevels, Hosts, Lag, MemberChanges, MemberChecks,
+    Members, Origins, Peers, Purpose, RaftTransport, Sites, reported_peer_role,
 };
-use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, Tier, Traces};
+use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, TierSlot, Traces};
 
 /// How often a leader without a log clock checks for the clocks of the other nodes.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
@@ -57,8 +57,8 @@ pub(super) struct Shared {
     pub origins: Arc<Origins>,
     pub clock: Arc<Clock>,
     pub levels: Arc<FeatureLevels>,
-    /// `None` without `hot_bytes_max`.
-    pub tier: Option<Arc<Tier>>,
+    /// Empty until the node has a `hot_bytes_max`.
+    pub tier: TierSlot,
 }
 
 impl Shared {
@@ -125,7 +125,7 @@ impl Shared {
 
     /// Returns the lag of a standby node to operators, at the leader and at that node. A follower
     /// that is cut off would blame the standby.
-    pub fn reported_lag(&self, id: NodeId) -> Option<Duration> {
+    pub fn reported_lag(&self, id: NodeId) -> Option<Lag> {
         self.lag(id).filter(|_| id == self.id || self.is_leader())
     }
 
@@ -190,7 +190,7 @@ impl Shared {
 
     /// Returns for how long a standby node may have missed writes. A voter knows the lag of every
     /// standby node, and a standby node knows its own.
-    pub fn lag(&self, id: NodeId) -> Option<Duration> {
+    pub fn lag(&self, id: NodeId) -> Option<Lag> {
         if id == self.id {
             let with_keys = self.node_gauges.iter().filter(|own| !own.placement().is_sealed());
             let oldest_ms = with_keys.map(|gauges| gauges.log_time_ms()).min();
@@ -206,7 +206,11 @@ impl Shared {
             site: self.sites.of(node_id),
             peer_role: reported_peer_role(role),
             is_standby: self.sites.is_standby(node_id),
-            lag_seconds: self.lag(node_id).map(|lag| lag.as_millis() as f64 / 1000.0),
+            lag_seconds: self
+                .lag(node_id)
+                .and_then(Lag::bound)
+                .map(|lag| lag.as_millis() as f64 / 1000.0),
+            is_lag_unbounded: self.lag(node_id) == Some(Lag::Unbounded),
         };
         SiteStatus {
             leader_id: self.unless_lost(self.leader()),

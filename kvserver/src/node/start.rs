@@ -51,7 +51,8 @@ pub(super) fn start(
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let unix_socket = listen_on_unix_socket(&config.server, id)?;
     // Only voters bootstrap. The leader sends a standby node all that it needs.
-    let options = NodeOptions { join: options.join || config.starts_as_standby(id), ..options };
+    let join = options.join || config.starts_as_standby(id) || config.cluster.omits_nodes();
+    let options = NodeOptions { join, ..options };
     let (partitions, pending) = Partitions::start(startup.for_groups(), options)?;
     let admin = Arc::new(startup.build_upper_parts(&partitions));
     let rpc = startup.start_rpc_server(&admin).inspect_err(|_| partitions.stop())?;
@@ -254,12 +255,10 @@ fn start_background_tasks(admin: &Arc<Admin>) {
     };
     spawn("directory", |admin| admin.directory.run());
     spawn("names", |admin| upkeep::resolve_names(&admin.shared));
-    if admin.shared.sites.of(admin.node.id).is_some() {
-        spawn("standby", |admin| {
-            let progress = || admin.partitions.replicas.own_progress();
-            upkeep::report_progress(&admin.shared, &admin.config, progress);
-        });
-    }
+    spawn("standby", |admin| {
+        let progress = || admin.partitions.replicas.own_progress();
+        upkeep::report_progress(&admin.shared, &admin.config, progress);
+    });
     if admin.config.settings.tls.is_some() {
         spawn("certificates", |admin| upkeep::watch_certificates(&admin.shared, &admin.config));
     }

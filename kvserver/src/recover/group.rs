@@ -13,6 +13,7 @@ use squall_kvserver_core::state_machine::{
 };
 use squall_kvserver_core::store::Placement;
 use squall_raft::RaftError;
+use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
 use squall_raft::group::{Replay, StoppedMember};
 use squall_raft::snapshot::SnapshotReader;
@@ -94,6 +95,15 @@ impl StoppedGroup {
                 Some(entries.last().map_or(start, types::Entry::position))
             }
             None => self.member.last_entry(),
+        }
+    }
+
+    /// Returns the members at the end of the log.
+    pub fn members(&self) -> Option<Membership> {
+        let Replay { snapshot, entries, .. } = self.member.replays().next()?;
+        match entries.iter().rfind(|entry| entry.kind == EntryKind::Members) {
+            Some(entry) => Membership::decode(&entry.data),
+            None => Some(SnapshotReader::open(snapshot?).ok()?.members().clone()),
         }
     }
 

@@ -64,7 +64,8 @@ pub enum RecoverError {
     OtherCluster(PathBuf),
     #[error(
         "a recovery needs the state of every partition, and no directory has:\n{0}\nadd the \
-         directories of other nodes, or use a backup"
+         directories of other nodes, or use a backup. If the root group still has a quorum, start \
+         the nodes, and see `kvctl partition recover --help`"
     )]
     NoPartition(String),
     #[error("the node has no log of group {0}; --dry-run names its groups")]
@@ -232,6 +233,12 @@ impl Survivors {
 
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// Returns the nodes of `file` that the best log of the root does not list as members.
+    pub fn strangers(&self, file: &ConfigFile) -> Vec<NodeId> {
+        let Some(members) = self.logs[&GroupId::ROOT][0].members() else { return Vec::new() };
+        file.cluster.nodes.iter().map(|node| node.id).filter(|id| !members.contains(*id)).collect()
     }
 
     /// Returns the owner and the last entry of each group's best log: that with the highest term,

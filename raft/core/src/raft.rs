@@ -421,6 +421,19 @@ impl Raft {
         Some(entries)
     }
 
+    /// Returns the last position of the log, and its entries after `after`, also those that are not
+    /// committed. They are `None` if they are compacted.
+    #[doc(hidden)]
+    pub fn log_tail(
+        &self,
+        after: Option<Index>,
+        bytes_max: usize,
+    ) -> (SnapshotMeta, Option<Vec<Entry>>) {
+        let last = SnapshotMeta { index: self.log.last_index(), term: self.log.last_term() };
+        let first = after.unwrap_or(last.index).min(last.index) + 1;
+        (last, (first >= self.log.first_index()).then(|| self.log.slice(first, bytes_max).0))
+    }
+
     /// Returns the state for display.
     pub fn status(&self) -> Status {
         let peer = |(&id, peer): (&NodeId, &Progress)| PeerStatus {

@@ -73,6 +73,11 @@ pub(super) enum Event<M: StateMachine> {
         bytes_max: usize,
         reply: Sender<CommittedEntries>,
     },
+    LogTail {
+        after: Option<Index>,
+        bytes_max: usize,
+        reply: Sender<LogTail>,
+    },
     /// From the log writer: everything up to this write is durable.
     Persisted(u64),
     /// From the log writer: writes wait for space, but the log has a durable snapshot here.
@@ -178,6 +183,16 @@ impl Shared {
         drop(published);
         self.changed.notify_all();
     }
+}
+
+/// The end of a member's log; see [`GroupHandle::log_tail`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct LogTail {
+    pub last: SnapshotMeta,
+    /// `None` if they are compacted.
+    pub entries: Option<Vec<Entry>>,
 }
 
 /// A group's state, for display.
@@ -687,6 +702,17 @@ impl<M: StateMachine> GroupHandle<M> {
         bytes_max: usize,
     ) -> Option<CommittedEntries> {
         self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
+    }
+
+    /// Reads the entries after `after`, or none, whether they are committed or not. Only the recovery
+    /// of a group without a quorum may use them. `None` if the group has stopped.
+    ///
+    /// # Blocking
+    /// For the Raft loop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_tail(&self, after: Option<Index>, bytes_max: usize) -> Option<LogTail> {
+        self.request(|reply| Event::LogTail { after, bytes_max, reply })
     }
 
     /// Keeps the entries from `first` on for [`committed_entries`](Self::committed_entries)

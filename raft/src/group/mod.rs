@@ -47,6 +47,8 @@ use crate::error::RaftError;
 
 pub use crate::compat::*;
 pub use disk_space::DiskSpace;
+#[doc(hidden)]
+pub use handle::LogTail;
 pub use handle::{CommittedEntries, Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
 pub use recovery::Storage;

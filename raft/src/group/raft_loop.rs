@@ -13,7 +13,7 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::GroupConfig;
 use super::applier::ApplyJob;
-use super::handle::{CommittedEntries, Event, GroupStatus, MemberReply, Shared};
+use super::handle::{CommittedEntries, Event, GroupStatus, LogTail, MemberReply, Shared};
 use super::held_entries::HeldEntries;
 use super::lease;
 use super::log_writer::{LogJob, Write};
@@ -304,6 +304,10 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Status(reply) => drop(reply.send(self.status())),
             Event::CommittedEntries { after, bytes_max, reply } => {
                 drop(reply.send(self.committed_entries(after, bytes_max)));
+            }
+            Event::LogTail { after, bytes_max, reply } => {
+                let (last, entries) = self.core.log_tail(after, bytes_max);
+                drop(reply.send(LogTail { last, entries }));
             }
             Event::Hold { reader, first } => self.held.set_reader(reader, first, Instant::now()),
             Event::Died(error) => return Err(error),

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DATABASES, GroupId, Scope};
+use super::{DATABASES, GroupId, Scope, Setting, SettingValues};
 
 /// The most replicas of a partition at one site.
 pub const REPLICAS_MAX: u8 = 9;
 /// The weight of a node unless an operator sets one.
 pub const WEIGHT_DEFAULT: u32 = 100;
 pub const WEIGHT_MAX: u32 = 10_000;
-/// The longest name of a rack.
+/// The longest name of a rack or a site.
 pub const RACK_BYTES_MAX: usize = 63;
 
 /// The default stands for a cluster without a layout, in which every node has every group.
@@ -30,6 +30,24 @@ pub struct Layout {
     pub groups: BTreeMap<GroupId, Vec<Seat>>,
     /// The balancer begins no step.
     pub is_paused: bool,
+    /// From `kvctl config set`. It and the next two fields are empty below feature level 7.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub chosen: SettingValues,
+    /// See [`value_of_files`](super::value_of_files).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub of_files: SettingValues,
+    /// The latest recovery of each partition that has had one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub rebuilds: BTreeMap<GroupId, Rebuild>,
+}
+
+/// A new start of a partition that has lost its quorum, from a state that one node has received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The epoch of that node's seat.
+    pub epoch: u64,
+    /// The entry after which the new log begins. It also identifies the state.
+    pub index: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +57,14 @@ pub struct NodeRecord {
     pub incarnation: u64,
     /// From `kvctl node set`. It overrides `configured_rack`.
     pub rack: Option<String>,
-    /// From the node's own file, as is `site`.
+    /// From the node's own file, as is `site` unless that is chosen.
     pub configured_rack: Option<String>,
     pub site: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_site_chosen: bool,
+    /// From `kvctl config set --node`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub chosen: SettingValues,
     /// The node's share of the replicas is proportional to it. Invariant: 1 to [`WEIGHT_MAX`].
     pub weight: u32,
     pub is_draining: bool,
@@ -56,6 +79,8 @@ impl Default for NodeRecord {
             rack: None,
             configured_rack: None,
             site: None,
+            is_site_chosen: false,
+            chosen: SettingValues::new(),
             weight: WEIGHT_DEFAULT,
             is_draining: false,
             is_lost: false,
@@ -67,6 +92,20 @@ impl NodeRecord {
     pub fn effective_rack(&self) -> Option<&str> {
         self.rack.as_deref().or(self.configured_rack.as_deref())
     }
+}
+
+/// Checks the name of a rack or a site, such as `eu-west-1a` or `Rack 2`.
+///
+/// # Errors
+/// The rule that the name breaks.
+pub fn check_place_name(name: &str) -> Result<(), String> {
+    let is_plain = |it: char| it.is_alphanumeric() || " .-_".contains(it);
+    if name.is_empty() || name.trim() != name || !name.chars().all(is_plain) {
+        return Err(format!(
+            "`{name}` is not a name of letters, digits, `.`, `-`, `_` and inner spaces"
+        ));
+    }
+    Ok(())
 }
 
 /// A node's place in a partition. The node keeps the replica's files for as long as it has it.
@@ -126,6 +165,12 @@ impl Layout {
     pub fn replicas_of(&self, scope: Scope) -> u8 {
         let of_database = |database: u8| self.replicas[usize::from(database)];
         scope.databases().iter().map(of_database).max().unwrap_or(0)
+    }
+
+    /// Returns what an operator has set for a node, or else for all nodes.
+    pub fn chosen_for(&self, node: u64, setting: Setting) -> Option<u64> {
+        let own = self.nodes.get(&node).and_then(|record| record.chosen.get(&setting));
+        own.or(self.chosen.get(&setting)).copied()
     }
 
     /// Whether any replica joins or leaves.

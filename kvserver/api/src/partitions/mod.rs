@@ -6,27 +6,35 @@
 mod layout;
 mod map;
 mod overview;
+mod recovery;
+mod redundancy;
 mod report;
 mod scope;
 mod seal;
+mod settings;
 mod slot;
 mod survey;
 
 pub use self::layout::{
-    Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Seat, SeatState, WEIGHT_DEFAULT, WEIGHT_MAX,
-    incarnation_of_seat,
+    Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Rebuild, Seat, SeatState, WEIGHT_DEFAULT,
+    WEIGHT_MAX, check_place_name, incarnation_of_seat,
 };
 pub use self::map::{PartitionMap, PlanError, Split, Stage};
 pub use self::overview::{
-    NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView, SeatView, StepKind,
-    StepView, Transfer,
+    NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView, Preview, SeatView,
+    StepKind, StepView, Transfer,
 };
+pub use self::recovery::{GENERATION_SHIFT, LogEnd, LogEnds, RecoveryRequest, Takeover};
+pub use self::redundancy::{CAUGHT_UP_ENTRIES_MAX, Redundancy};
 pub use self::report::{
     Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport, SplitRequest,
     SplitResponse,
 };
 pub use self::scope::{DatabaseSet, GroupId, Partition, Scope};
 pub use self::seal::SealPoint;
+pub use self::settings::{
+    PARTITION_BYTES_MIN, Setting, SettingValues, SettingView, value_of_files,
+};
 pub use self::slot::{hash_tag, key_slot};
 pub use self::survey::Survey;
 

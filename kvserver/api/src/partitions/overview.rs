@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Partition, SeatState};
+use super::{GroupId, Partition, Redundancy, SeatState, Setting, SettingView};
 
 /// A change of the layout. A repetition changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,28 @@ pub enum Operation {
     },
     Pause,
     Resume,
+    /// Without a node, for the whole cluster. Without a value, the files apply again.
+    Set {
+        setting: Setting,
+        node: Option<u64>,
+        value: Option<u64>,
+    },
+    /// Without a site, the nodes' files apply again.
+    SetSite {
+        nodes: Vec<u64>,
+        site: Option<String>,
+    },
+    /// Makes `node` the only member of a partition that has no quorum, with the state that the node
+    /// has received for `index`.
+    Rebuild {
+        group: GroupId,
+        node: u64,
+        index: u64,
+    },
 }
+
+/// The overview that an operation would lead to, or why it would be refused.
+pub type Preview = Result<Overview, OperationResponse>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -84,6 +105,9 @@ pub struct Overview {
     pub obstacles: Vec<String>,
     /// For how long there has been work without progress; 0 without work.
     pub stalled_seconds: u64,
+    /// Of the root, and then of each partition. Empty from an earlier release, as is `settings`.
+    pub redundancy: Vec<Redundancy>,
+    pub settings: Vec<SettingView>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -104,6 +128,9 @@ pub struct NodeView {
     pub bytes: u64,
     /// What it can hold, by `memory_bytes_max` and its disk; `None` if unknown.
     pub capacity_bytes: Option<u64>,
+    /// Of a node that is down: the time until it counts as lost.
+    #[serde(default)]
+    pub lost_in_seconds: Option<u64>,
 }
 
 impl NodeView {
@@ -131,9 +158,8 @@ pub struct PartitionView {
     pub bytes: u64,
     /// Counts its changes, so two overviews give a rate.
     pub revision: u64,
-    /// The number of its databases, as far as the active site has nodes that take replicas.
+    /// As in [`Redundancy`]: the voters that it should have, and those that are ready.
     pub replicas_wanted: usize,
-    /// The voters that respond and have the data.
     pub replicas_up: usize,
     /// By node.
     pub seats: Vec<SeatView>,

@@ -17,6 +17,10 @@ pub enum PartitionsRequest {
     Overview,
     /// Any node serves it. The response is an [`OperationResponse`](super::OperationResponse).
     Operate(Operation),
+    /// As `Operate`, but changes nothing. The response is a [`Preview`](super::Preview).
+    Preview(Operation),
+    /// As `Split`, but changes nothing.
+    PreviewSplit(SplitRequest),
 }
 
 /// Requests `count` partitions for a database alone. A repetition changes nothing.
@@ -56,6 +60,9 @@ pub struct NodeReport {
     /// From its file, as is `site`.
     pub rack: Option<String>,
     pub site: Option<String>,
+    /// The settings of its file in which the members should agree, by name. It lacks those on which
+    /// the file is silent: they have their defaults, and the file does not list all members.
+    pub settings: BTreeMap<String, u64>,
     /// The most that its partitions can have together, by `memory_bytes_max` and by its disk.
     pub capacity_bytes: Option<u64>,
     /// By group, the epoch of the last seat whose files it has deleted or lost.
@@ -104,6 +111,12 @@ pub struct ReplicaReport {
     /// The snapshots that it sends.
     #[serde(default)]
     pub transfers: Vec<Transfer>,
+    /// Of a leader: the members that need a snapshot before they can take entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaiting_snapshot: Vec<u64>,
+    /// The Unix time of the last write that it has applied; 0 before the first.
+    #[serde(default)]
+    pub last_write_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

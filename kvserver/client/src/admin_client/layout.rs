@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use squall_api::partitions::{
-    NodeReport, Operation, OperationResponse, Overview, PartitionsRequest,
+    NodeReport, Operation, OperationResponse, Overview, PartitionsRequest, Preview,
 };
 
 use super::partitions::call;
@@ -36,16 +36,38 @@ impl AdminClient {
     /// version of the layout that has it.
     #[doc(hidden)]
     pub fn operate(&mut self, operation: Operation) -> Result<u64, AdminError> {
+        let version_of = |response| match response {
+            OperationResponse::Done { version } => Ok(version),
+            refusal => Err(refusal),
+        };
+        self.request_change(&PartitionsRequest::Operate(operation), version_of)
+    }
+
+    /// Returns what [`Self::operate`] would lead to, and changes nothing.
+    #[doc(hidden)]
+    pub fn preview(&mut self, operation: Operation) -> Result<Overview, AdminError> {
+        self.request_change(&PartitionsRequest::Preview(operation), |preview: Preview| preview)
+    }
+
+    fn request_change<R: DeserializeOwned, T>(
+        &mut self,
+        request: &PartitionsRequest,
+        read: impl Fn(R) -> Result<T, OperationResponse>,
+    ) -> Result<T, AdminError> {
         let started = Instant::now();
-        let request = PartitionsRequest::Operate(operation);
         // The error of a node which has responded explains more than that of one which is down.
         let (mut reason, mut failure) = (None, None);
         loop {
             for (id, report) in self.request_reports(&self.nodes.ids())? {
-                match self.call_if_reported(id, report, &request) {
-                    Ok(OperationResponse::Done { version }) => return Ok(version),
-                    Ok(OperationResponse::Refused(text)) => return Err(AdminError::Refused(text)),
-                    Ok(OperationResponse::NotNow(text)) => reason = Some(AdminError::NotNow(text)),
+                match self.call_if_reported(id, report, request).map(&read) {
+                    Ok(Ok(result)) => return Ok(result),
+                    Ok(Err(OperationResponse::NotNow(text))) => {
+                        reason = Some(AdminError::NotNow(text))
+                    }
+                    Ok(Err(OperationResponse::Refused(text))) => {
+                        return Err(AdminError::Refused(text));
+                    }
+                    Ok(Err(OperationResponse::Done { .. })) => {}
                     Err(refusal @ AdminError::Refused(_)) => return Err(refusal),
                     Err(error) => failure = Some(error),
                 }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::NodeReport;
 use squall_api::status::PeerRole;
 use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
@@ -110,6 +111,27 @@ impl AdminClient {
         redis_port: Option<u16>,
         admin_port: Option<u16>,
     ) -> Result<Vec<MemberInfo>, AdminError> {
+        let MemberAddress { node, name } = self.address_at(id, address, redis_port, admin_port)?;
+        self.add_named(&node, name)
+    }
+
+    /// Returns the report of a node that need not be a member yet.
+    #[doc(hidden)]
+    pub fn probe(&mut self, node: MemberAddress) -> Result<NodeReport, AdminError> {
+        let id = node.node.id;
+        self.nodes.insert(node);
+        self.partition_report(id)
+    }
+
+    /// Returns the addresses that [`Self::add_at`] gives a node.
+    #[doc(hidden)]
+    pub fn address_at(
+        &self,
+        id: u64,
+        address: &str,
+        redis_port: Option<u16>,
+        admin_port: Option<u16>,
+    ) -> Result<MemberAddress, AdminError> {
         let resolved = resolve(address).map_err(|error| {
             AdminError::Refused(format!("cannot resolve {address} as HOST:PORT: {error}"))
         })?;
@@ -125,7 +147,7 @@ impl AdminClient {
             None => default_port(rpc_port, ADMIN_PORT_OFFSET, "--admin-port")?,
         };
         let node = NodeConfig { id, ip: resolved.ip(), rpc_port, redis_port, admin_port };
-        self.add_named(&node, host_name(address).map(str::to_owned))
+        Ok(MemberAddress { node, name: host_name(address).map(str::to_owned) })
     }
 
     /// Makes a learner a voter, once it has caught up. Where the balancer chooses the voters, it

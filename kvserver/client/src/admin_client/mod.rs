@@ -8,6 +8,7 @@ mod members;
 mod nodes;
 mod partition_members;
 mod partitions;
+mod recovery;
 #[cfg(feature = "tools")]
 mod seats;
 #[cfg(feature = "tools")]

@@ -64,18 +64,17 @@ impl Nodes {
     }
 
     pub fn insert(&mut self, address: MemberAddress) {
-        self.addresses.insert(address.node.id, address);
+        let id = address.node.id;
+        if self.addresses.insert(id, address.clone()) != Some(address) {
+            // An existing client would call the old address.
+            self.clients.remove(&id);
+        }
     }
 
     /// Records the members' addresses, which the configuration file may lack.
     pub fn learn(&mut self, response: &MembersResponse) {
         for address in response.members.iter().filter_map(MemberAddress::of_member) {
-            let id = address.node.id;
-            if self.address(id) != Some(&address) {
-                self.insert(address);
-                // An existing client would call the old address.
-                self.clients.remove(&id);
-            }
+            self.insert(address);
         }
     }
 

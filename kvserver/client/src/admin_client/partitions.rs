@@ -100,7 +100,8 @@ impl AdminClient {
         failure.map_or(Ok(false), Err)
     }
 
-    pub(super) fn partition_report(&mut self, id: u64) -> Result<NodeReport, AdminError> {
+    #[doc(hidden)]
+    pub fn partition_report(&mut self, id: u64) -> Result<NodeReport, AdminError> {
         call(self.nodes.client(id)?, id, &PartitionsRequest::Report, REPORT_TIMEOUT)
     }
 
@@ -108,12 +109,21 @@ impl AdminClient {
     /// plan. A repetition changes nothing.
     #[doc(hidden)]
     pub fn split(&mut self, request: SplitRequest) -> Result<PartitionMap, AdminError> {
+        self.request_split(&PartitionsRequest::Split(request))
+    }
+
+    /// Returns the map that [`Self::split`] would lead to, and changes nothing.
+    #[doc(hidden)]
+    pub fn preview_split(&mut self, request: SplitRequest) -> Result<PartitionMap, AdminError> {
+        self.request_split(&PartitionsRequest::PreviewSplit(request))
+    }
+
+    fn request_split(&mut self, request: &PartitionsRequest) -> Result<PartitionMap, AdminError> {
         let started = Instant::now();
-        let request = PartitionsRequest::Split(request);
         // The error of a node which has responded explains more than that of one which is down.
         let (mut reason, mut failure) = (None, None);
         for id in self.nodes.ids().into_iter().cycle() {
-            match call(self.nodes.client(id)?, id, &request, PLAN_TIMEOUT) {
+            match call(self.nodes.client(id)?, id, request, PLAN_TIMEOUT) {
                 Ok(SplitResponse::Planned(map)) => return Ok(map),
                 Ok(SplitResponse::Refused(reason)) => return Err(AdminError::Refused(reason)),
                 Ok(SplitResponse::NotNow(text)) => reason = Some(AdminError::NotNow(text)),
@@ -150,6 +160,12 @@ pub(super) fn call<R: DeserializeOwned>(
         Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
             Err(AdminError::Refused(format!(
                 "node {id} runs a release without partitions; upgrade all members first"
+            )))
+        }
+        // An earlier release cannot parse the request.
+        Err(RpcError::Remote(status)) if status.message.contains("unknown variant") => {
+            Err(AdminError::Refused(format!(
+                "node {id} runs a release without this operation; upgrade all members first"
             )))
         }
         Err(source) => Err(AdminError::Node { id, source }),

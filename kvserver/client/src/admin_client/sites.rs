@@ -14,12 +14,22 @@ use super::{AdminClient, AdminError, RETRY_PAUSE};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_LEADER: &str = "no leader responds, and a switch needs both sites; if the active one is \
-    lost, see `kvserver recover --help`";
+    lost, see `kvctl site takeover --help`";
 
 impl AdminClient {
     /// Returns the leader's view. If no leader responds, it has the lags that the others report.
     #[doc(hidden)]
     pub fn sites(&mut self) -> Result<SiteStatus, AdminError> {
+        let first = self.request_sites()?;
+        if first.members.iter().all(|member| self.nodes.address(member.node_id).is_some()) {
+            return Ok(first);
+        }
+        // The file lacks members, one of which may lead.
+        let _ = self.root_report();
+        self.request_sites()
+    }
+
+    fn request_sites(&mut self) -> Result<SiteStatus, AdminError> {
         let started = Instant::now();
         let (sender, responses) = mpsc::channel();
         // In parallel: a whole site may be cut off.
@@ -63,8 +73,6 @@ impl AdminClient {
     ) -> Result<SiteStatus, AdminError> {
         let started = Instant::now();
         let mut may_have_begun = false;
-        // The leader may be a member that the file lacks. A failure shows again below.
-        let _ = self.root_report();
         loop {
             let status = self.sites()?;
             if is_switched(&status, &request.site) {

@@ -4,6 +4,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use squall_api::partitions::check_place_name;
+
 use super::FollowerRole;
 use super::address::is_host_name;
 use super::credentials;
@@ -38,6 +40,11 @@ const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("log_format", set_log_format),
     ("log_level", set_log_level),
     ("unix_socket_permissions", set_unix_socket_permissions),
+    ("backup_url", |server, value| set_text(&mut server.backup_url, value)),
+    ("backup_key_file", |server, value| set_text(&mut server.backup_key_file, value)),
+    ("backup_credentials_file", |server, value| {
+        set_text(&mut server.backup_credentials_file, value)
+    }),
 ];
 
 /// The defaults of the keys that are no numbers, unless that is none.
@@ -149,6 +156,15 @@ pub(super) fn overridden(name: &str) -> Option<&'static Number> {
     NUMBERS.iter().find(|number| number.name == name && NODE_KEYS.contains(&name))
 }
 
+/// Parses the value of a numeric key as a file would, with its unit and its range.
+///
+/// # Errors
+/// The problem with its remedy.
+pub fn parse_setting(name: &str, value: &str) -> Result<u64, String> {
+    let number = NUMBERS.iter().find(|number| number.name == name);
+    parse_number(number.ok_or_else(|| format!("{name} is no numeric setting"))?, value)
+}
+
 pub(super) fn parse_number(number: &Number, value: &str) -> Result<u64, String> {
     let Number { name, range, default, .. } = number;
     let unit = Unit::of_key(name);
@@ -194,6 +210,14 @@ fn set_unix_socket_permissions(server: &mut ServerSettings, value: &str) -> Resu
     Ok(())
 }
 
+fn set_text<T: From<String>>(field: &mut Option<T>, value: &str) -> Result<(), String> {
+    if value.is_empty() {
+        return Err("empty; remove the line".into());
+    }
+    *field = Some(value.to_owned().into());
+    Ok(())
+}
+
 fn set_listen(settings: &mut Settings, value: &str) -> Result<(), String> {
     settings.listen = Some(parse_ip(value)?);
     Ok(())
@@ -209,7 +233,7 @@ fn set_admin_hosts(settings: &mut Settings, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn parse_name(value: &str) -> Result<String, String> {
+fn parse_name(value: &str) -> Result<String, String> {
     // Spaces separate the fields of Sentinel's events, and commas those of its `INFO`.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if value.is_empty() || !value.bytes().all(is_plain) {
@@ -233,7 +257,8 @@ fn set_follower_role(server: &mut ServerSettings, value: &str) -> Result<(), Str
 }
 
 fn set_standby_site(server: &mut ServerSettings, value: &str) -> Result<(), String> {
-    server.standby_site = Some(parse_name(value)?);
+    check_place_name(value)?;
+    server.standby_site = Some(value.to_owned());
     Ok(())
 }
 

@@ -39,6 +39,8 @@ pub use address::MemberAddress;
 use address::UNRESOLVED;
 #[doc(hidden)]
 pub use credentials::Transition;
+#[doc(hidden)]
+pub use keys::parse_setting;
 pub use logging::LogFormat;
 #[doc(hidden)]
 pub use logging::parse_log_filter;
@@ -87,7 +89,7 @@ pub enum ConfigError {
     Invalid { path: PathBuf, line: Option<usize>, key: Option<String>, problem: String },
     #[error("a cluster of {nodes} nodes is not possible; choose 1 to {NODES_MAX}")]
     NodeCount { nodes: usize },
-    #[error("there is no node {id}; the configuration has nodes 1 to {nodes}")]
+    #[error("there is no node {id} among the {nodes} of the configuration; its lines begin with node{}", id.saturating_sub(1))]
     NoSuchNode { id: u64, nodes: usize },
 }
 
@@ -153,7 +155,7 @@ pub struct NodeSettings {
 /// A validated configuration.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// The nodes, by id without gaps.
+    /// The nodes, by id. They need not be all members of the cluster.
     pub nodes: Vec<NodeConfig>,
     /// The settings that all nodes share.
     pub settings: Settings,
@@ -242,6 +244,12 @@ impl ClusterConfig {
         self.nodes.iter().find(|node| node.id == id).ok_or(ConfigError::NoSuchNode { id, nodes })
     }
 
+    /// Whether the ids have gaps. Such a file omits members, so its nodes never create a cluster.
+    #[doc(hidden)]
+    pub fn omits_nodes(&self) -> bool {
+        self.nodes.iter().any(|node| node.id > self.nodes.len() as u64)
+    }
+
     /// Returns the address that `node` binds to: `listen`, or else its own.
     pub fn bind_ip(&self, node: &NodeConfig) -> IpAddr {
         self.settings.listen.unwrap_or(node.ip)
@@ -269,6 +277,14 @@ impl ConfigFile {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let Self { cluster, server } = Self::check(path, &read_file(path)?)?;
         Ok(Self { cluster: cluster.resolved(), server })
+    }
+
+    /// Returns the value of a numeric key, and its default.
+    #[doc(hidden)]
+    pub fn number(&self, name: &str) -> Option<(u64, u64)> {
+        let number = settings::NUMBERS.iter().find(|number| number.name == name)?;
+        let (mut settings, mut server) = (self.cluster.settings.clone(), self.server.clone());
+        Some((*(number.field)(&mut settings, &mut server), number.default))
     }
 
     fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {

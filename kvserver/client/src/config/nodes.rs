@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use squall_api::partitions::check_place_name;
+
 use super::address::{UNRESOLVED, is_host_name};
-use super::keys::{NODE_KEYS, overridden, parse_ip, parse_name, parse_number};
+use super::keys::{NODE_KEYS, overridden, parse_ip, parse_number};
 use super::problem::{Problem, Problems};
 use super::raw::{Format, RawSetting};
 use super::suggest::unknown_key;
@@ -85,14 +87,14 @@ impl<'a> RawNodes<'a> {
 
     /// Returns the valid nodes by id. Their names are not resolved.
     pub fn validate(&self, problems: &mut Problems) -> Vec<(MemberAddress, NodeSettings)> {
-        let Some((&last, _)) = self.nodes.last_key_value() else {
+        if self.nodes.is_empty() {
             let remedy = match self.format {
                 Format::Toml => "add a [[node]] with ip and port",
                 Format::Lines => "add node0ip=… and node0port=…",
             };
             problems.add(Problem::of_file(format!("no nodes; {remedy} for each node")));
             return Vec::new();
-        };
+        }
         // `validate_node` ends at a node's first error.
         for (name, setting) in self.nodes.values().flatten() {
             if name.ends_with("port") {
@@ -102,23 +104,22 @@ impl<'a> RawNodes<'a> {
             }
         }
         let mut taken = TakenPorts::new();
-        (0..=last)
-            .filter_map(|index| problems.keep(self.validate_node(index, &mut taken)))
-            .collect()
+        let validate = |(index, raw)| problems.keep(self.validate_node(index, raw, &mut taken));
+        self.nodes.iter().map(|(index, raw)| (*index, raw)).filter_map(validate).collect()
     }
 
     fn validate_node(
         &self,
         index: usize,
+        raw: &RawNode<'a>,
         taken: &mut TakenPorts,
     ) -> Result<(MemberAddress, NodeSettings), Problem> {
         let key = |name| self.format.node_key(index, name);
         let missing = |name| Problem {
             line: None,
             key: Some(key(name)),
-            message: "missing; every node from 0 up needs an ip and a port".into(),
+            message: "missing; every node needs an ip and a port".into(),
         };
-        let raw = self.nodes.get(&index).ok_or_else(|| missing("ip"))?;
         let required = |name| raw.get(name).copied().ok_or_else(|| missing(name));
         let optional_port =
             |name| raw.get(name).map(|setting| Port::parse(key(name), setting)).transpose();
@@ -214,7 +215,8 @@ fn parse_host(setting: &RawSetting) -> Result<(IpAddr, Option<String>), Problem>
 
 /// Parses the name of a site or a rack.
 fn parse_place(setting: &RawSetting) -> Result<String, Problem> {
-    parse_name(&setting.value).map_err(|problem| setting.malformed(problem))
+    check_place_name(&setting.value).map_err(|problem| setting.malformed(problem))?;
+    Ok(setting.value.clone())
 }
 
 /// Only clients resolve this name.

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use toml::de::{DeTable, DeValue};
+use toml::Spanned;
+use toml::de::{DeString, DeTable, DeValue};
 
+use super::NODES_MAX;
 use super::problem::{Problem, Problems, without_secret};
 
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
@@ -239,11 +241,23 @@ fn parse_toml(text: &str, problems: &mut Problems) -> Vec<RawSetting> {
         if tables.is_none() {
             problems.add(RawSetting::of_key(line, key).problem("expected [[node]] tables"));
         }
-        for (node, table) in tables.into_iter().flatten().enumerate() {
-            for (key, value) in table {
-                let line = line_of(key.span().start);
-                settings.push(toml_setting(line, Some(node), key.get_ref(), value.get_ref()));
+        // A table without an `id` is the node after the previous one.
+        let mut node = 0;
+        for table in tables.into_iter().flatten() {
+            let setting = |node, (key, value): (&Spanned<DeString>, &Spanned<DeValue>)| {
+                toml_setting(line_of(key.span().start), Some(node), key.get_ref(), value.get_ref())
+            };
+            let (id, others): (Vec<_>, Vec<_>) =
+                table.iter().partition(|(key, _)| key.get_ref() == "id");
+            for id in id {
+                let id = setting(node, id);
+                match id.value.parse::<usize>() {
+                    Ok(number @ 1..=NODES_MAX) => node = number - 1,
+                    _ => problems.add(id.problem(format!("not a number from 1 to {NODES_MAX}"))),
+                }
             }
+            settings.extend(others.into_iter().map(|other| setting(node, other)));
+            node += 1;
         }
     }
     settings.sort_by_key(|setting| setting.line);

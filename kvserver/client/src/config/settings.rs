@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
@@ -108,6 +109,12 @@ macro_rules! settings {
             pub log_level: String,
             /// The mode of each node's Unix socket. Without one, the umask decides.
             pub unix_socket_permissions: Option<u32>,
+            /// The archive of `kvctl backup`, unless an option names another.
+            pub backup_url: Option<String>,
+            /// The file with that archive's encryption key.
+            pub backup_key_file: Option<PathBuf>,
+            /// The file with the S3 credentials for that archive.
+            pub backup_credentials_file: Option<PathBuf>,
             /// The settings of each node of the file, by id.
             pub nodes: BTreeMap<u64, NodeSettings>,
             /// What the node also accepts while the password or the use of TLS changes.
@@ -125,6 +132,9 @@ macro_rules! settings {
                     log_format: LogFormat::default(),
                     log_level: LOG_LEVEL_DEFAULT.to_owned(),
                     unix_socket_permissions: None,
+                    backup_url: None,
+                    backup_key_file: None,
+                    backup_credentials_file: None,
                     nodes: BTreeMap::new(),
                     transition: Transition::default(),
                     $($server_field: $server_default,)+
@@ -201,7 +211,7 @@ settings! {
     "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
     /// The partitions of database 0 in a new cluster. With 1 the cluster is not split.
     "partitions" => partitions = 1, 1..=squall_api::partitions::PARTITIONS_MAX as u64 - 1;
-    /// The replicas of each database, from the first split on. Later, use `kvctl database set`.
+    /// The replicas of each database, from the first split on. Later, use `kvctl config set`.
     "replicas" => replicas = 3, 1..=squall_api::partitions::REPLICAS_MAX as u64;
     /// After this silence of a node, its replicas are made again on other nodes.
     "lost_after_ms" => lost_after_ms = 600_000, 1000..=31_536_000_000;

@@ -38,6 +38,10 @@ impl ConfigFile {
 /// Checks that every node is either at `standby_site` or at the one other site.
 pub(super) fn check_standby(file: &ConfigFile, format: Format) -> Result<(), String> {
     let Some(standby) = &file.server.standby_site else { return Ok(()) };
+    // The nodes that it omits may be at either site.
+    if file.cluster.omits_nodes() && file.sites().len() <= 2 {
+        return Ok(());
+    }
     if let Some(node) = file.cluster.nodes.iter().find(|node| file.site_of(node.id).is_none()) {
         let key = format.node_key(node.id as usize - 1, "site");
         return Err(format!("with a standby, every node needs a site; set {key}"));

@@ -38,6 +38,7 @@ pub enum Unit {
     Microseconds,
     Milliseconds,
     Seconds,
+    BytesPerSecond,
 }
 
 /// Why a text is no amount of a [`Unit`]. The message continues a sentence about the text.
@@ -64,6 +65,9 @@ impl Unit {
         if matches!(key, "timeout" | "tcp_keepalive") {
             return Unit::Seconds;
         }
+        if key.ends_with("bytes_per_second") {
+            return Unit::BytesPerSecond;
+        }
         let of_word = |word| match word {
             "bytes" => Some(Unit::Bytes),
             "us" => Some(Unit::Microseconds),
@@ -78,12 +82,15 @@ impl Unit {
     /// Converts `text` to this unit, which a bare number has already.
     ///
     /// # Errors
-    /// [`UnitError`], also if the result would have to be rounded.
+    /// [`UnitError`], also if the result would have to be rounded. Only a size with a unit is
+    /// rounded, down to whole bytes.
     pub fn parse(self, text: &str) -> Result<u64, UnitError> {
         let text = text.strip_prefix('+').unwrap_or(text).to_lowercase();
         let suffix = text.trim_start_matches(|c: char| c.is_ascii_digit() || "._,".contains(c));
         let number = text[..text.len() - suffix.len()].replace('_', "");
         let suffix = suffix.trim_start();
+        let per_second = ["/s", "/sec", "/second"].iter().find_map(|end| suffix.strip_suffix(end));
+        let suffix = per_second.filter(|_| self == Unit::BytesPerSecond).unwrap_or(suffix);
         let (whole, decimals) = number.split_once('.').unwrap_or((&number, ""));
         if !number.contains(|c: char| c.is_ascii_digit()) || suffix.contains(char::is_numeric) {
             return Err(UnitError::NotANumber);
@@ -102,10 +109,12 @@ impl Unit {
         let digits = format!("{whole}{decimals}").parse::<u128>().ok();
         let dividend = digits.and_then(|digits| digits.checked_mul(given));
         let dividend = dividend.ok_or(UnitError::TooLarge)?;
+        // Nobody who writes 0.2gb cares about a fraction of a byte.
+        let may_round = scales == SIZES && given > own;
         10_u128
             .checked_pow(decimals.len() as u32)
             .and_then(|power| power.checked_mul(own))
-            .filter(|divisor| dividend % divisor == 0)
+            .filter(|divisor| dividend % divisor == 0 || (may_round && dividend > *divisor))
             .ok_or(UnitError::Fraction(self))
             .and_then(|divisor| u64::try_from(dividend / divisor).map_err(|_| UnitError::TooLarge))
     }
@@ -125,7 +134,7 @@ impl Unit {
         match self {
             Unit::Count => (&[], 1),
             Unit::Percent => (PERCENT, 1),
-            Unit::Bytes => (SIZES, 1),
+            Unit::Bytes | Unit::BytesPerSecond => (SIZES, 1),
             Unit::Microseconds => (TIMES, 1),
             Unit::Milliseconds => (TIMES, 1_000),
             Unit::Seconds => (TIMES, 1_000_000),
@@ -137,6 +146,7 @@ impl Unit {
             Unit::Count => "a count takes none",
             Unit::Percent => "a share takes %",
             Unit::Bytes => "a size takes kb, mb, gb or tb, or k, m, g or t for powers of 1000",
+            Unit::BytesPerSecond => "a rate takes a size, such as 64mb or 64mb/s",
             _ => "a time takes us, ms, s, min, h or d",
         }
     }
@@ -144,7 +154,7 @@ impl Unit {
     fn of_what(self) -> &'static str {
         match self {
             Unit::Count | Unit::Percent => "",
-            Unit::Bytes => " of bytes",
+            Unit::Bytes | Unit::BytesPerSecond => " of bytes",
             Unit::Microseconds => " of microseconds",
             Unit::Milliseconds => " of milliseconds",
             Unit::Seconds => " of seconds",
@@ -164,6 +174,8 @@ mod tests {
             (Bytes, "2 GiB", 2 << 30),
             (Bytes, "1.5Mb", 3 << 19),
             (Bytes, "1K", 1000),
+            (Bytes, "0.2GB", 214_748_364),
+            (BytesPerSecond, "64MB/s", 64 << 20),
             (Bytes, "5m", 5_000_000),
             (Milliseconds, "5m", 300_000),
             (Milliseconds, "500MS", 500),
@@ -188,7 +200,9 @@ mod tests {
             (Seconds, "2gb", UnitError::WrongUnit(Seconds)),
             (Count, "10k", UnitError::WrongUnit(Count)),
             (Seconds, "1500ms", UnitError::Fraction(Seconds)),
-            (Bytes, "0.1kb", UnitError::Fraction(Bytes)),
+            (Bytes, "0.5", UnitError::Fraction(Bytes)),
+            (Bytes, "0.0001kb", UnitError::Fraction(Bytes)),
+            (Bytes, "64mb/s", UnitError::WrongUnit(Bytes)),
             (Count, "1.5", UnitError::Fraction(Count)),
             (Count, "10.000", UnitError::Separator),
             (Bytes, "1,5gb", UnitError::Separator),

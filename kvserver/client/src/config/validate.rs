@@ -3,10 +3,12 @@
 //! Reads the files of credentials, but resolves no names. It continues after an error, so that one
 //! run finds all.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use siphasher::sip::SipHasher13;
 use squall_api::features::PARTITIONS;
+use squall_api::partitions::PARTITION_BYTES_MIN;
 
 use super::given::Given;
 use super::keys::{self, Key};
@@ -18,6 +20,7 @@ use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, credentials, si
 
 /// Election timeouts last at least this many heartbeat intervals.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 3;
+const PLAUSIBLE_PARTITION_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) struct Validated {
     /// With errors it lacks the settings and nodes at fault.
@@ -57,6 +60,10 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
     server.transition =
         credentials::Reader { given: &given, folder, problems: &mut problems }.read(&mut settings);
 
+    for path in [&mut server.backup_key_file, &mut server.backup_credentials_file] {
+        *path = path.take().map(|path| folder.join(path));
+    }
+
     let mut config = ClusterConfig { nodes: Vec::new(), settings };
     for (address, mut node_settings) in raw_nodes.validate(&mut problems) {
         node_settings.unix_socket = node_settings.unix_socket.map(|path| folder.join(path));
@@ -85,12 +92,45 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
             "partitions need feature level {PARTITIONS}; remove feature_level_max"
         )));
     }
+    problems.warnings.extend(doubt_partition_size(&file.server, &given));
+    problems.warnings.extend(doubt_places(&file.server, &given));
     if has_lost_lines && problems.errors.len() > 1 {
         // What seems to be missing may be on a line that cannot be read.
         let first = problems.errors[0].clone();
         problems.errors.retain(|error| error.line.is_some() || *error == first);
     }
     Validated { file, given, problems }
+}
+
+/// Partitions never merge, so a missing unit must not go unnoticed.
+fn doubt_partition_size(server: &ServerSettings, given: &Given) -> Option<Problem> {
+    let setting = given.of_cluster("partition_bytes_max")?;
+    let effect = match server.partition_bytes_max {
+        1..PARTITION_BYTES_MIN => "the cluster ignores it, and splits nothing",
+        PARTITION_BYTES_MIN..PLAUSIBLE_PARTITION_BYTES_MIN => "splits cannot be undone",
+        _ => return None,
+    };
+    let bytes = server.partition_bytes_max;
+    Some(setting.problem(format!("only {bytes} bytes, and {effect}; add a unit, as in 8gb")))
+}
+
+/// Finds racks or sites whose names differ only in case. They count as different ones.
+fn doubt_places(server: &ServerSettings, given: &Given) -> Vec<Problem> {
+    let mut doubts = Vec::new();
+    for kind in ["rack", "site"] {
+        let mut spellings = BTreeMap::new();
+        for setting in server.nodes.keys().filter_map(|id| given.of_node(*id as usize - 1, kind)) {
+            let (name, folded) = (&setting.value, setting.value.to_lowercase());
+            let first = *spellings.entry(folded).or_insert(name);
+            if first != name {
+                doubts.push(setting.problem(format!(
+                    "`{name}` and `{first}` differ only in case, but count as two {kind}s; spell \
+                     them alike"
+                )));
+            }
+        }
+    }
+    doubts
 }
 
 fn check_syntax(setting: &RawSetting) -> Result<(), Problem> {

@@ -12,3 +12,5 @@ pub use crate::cli::follow_stream;
 #[cfg(feature = "kvctl")]
 pub use crate::cli::main;
 pub use server::{Backup, BackupContent, CommandKind, ScratchStore, Server};
+#[doc(hidden)]
+pub use server::{INCOMPLETE_NAME, Salvage, Salvaged};

@@ -2,7 +2,7 @@
 //! imports.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
@@ -14,6 +14,10 @@ use crate::admin_client::BackupProgress;
 use crate::config::ConfigFile;
 use crate::limits::Limits;
 use crate::{AdminClient, ClusterConfig, Reply};
+
+/// The file in a backup's directory that says what the backup lacks.
+#[doc(hidden)]
+pub const INCOMPLETE_NAME: &str = "incomplete.txt";
 
 /// The functions of `squall-kvserver` that `kvctl` calls.
 pub trait Server {
@@ -33,6 +37,30 @@ pub trait Server {
         file: &Path,
         progress: &mut dyn FnMut(BackupProgress) -> bool,
     ) -> Result<Backup>;
+    /// As [`Self::save`], but a partition without a quorum does not make it fail. The backup then
+    /// has a file `incomplete.txt`, with a line for each.
+    #[doc(hidden)]
+    fn save_available(
+        &self,
+        admin: &mut AdminClient,
+        node: Option<u64>,
+        file: &Path,
+        progress: &mut dyn FnMut(BackupProgress) -> bool,
+    ) -> Result<Backup> {
+        self.save(admin, node, file, progress)
+    }
+    /// Makes the state with which a partition without a quorum starts again, in a file below `dir`.
+    /// Returns `None` if it is to come from a replica, and none responds.
+    #[doc(hidden)]
+    fn salvage(
+        &self,
+        _: &mut AdminClient,
+        _: Partition,
+        _: Salvage,
+        _dir: &Path,
+    ) -> Result<Option<Salvaged>> {
+        anyhow::bail!("this program has no store to recover a partition in")
+    }
     /// Verifies a backup.
     fn verify(&self, file: &Path) -> Result<Backup>;
     /// Describes the partitions of a backup. A single file has none.
@@ -68,6 +96,31 @@ pub trait Server {
     ) -> Result<Box<dyn BackupContent>> {
         anyhow::bail!("this program has no store to load a backup into")
     }
+}
+
+/// Where the state of a recovered partition comes from.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub enum Salvage<'a> {
+    /// The replica with the best log among those that respond.
+    Replica,
+    /// A snapshot file of the partition.
+    File(&'a Path),
+    Empty,
+}
+
+/// The state with which a partition is to start again.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Salvaged {
+    pub file: PathBuf,
+    /// The entry after which its log begins.
+    pub index: u64,
+    /// The node whose replica it is.
+    pub node: Option<u64>,
+    pub keys: u64,
+    /// As a Unix time.
+    pub last_write_ms: Option<u64>,
 }
 
 /// The keys and functions of a backup. Times are Unix times, and a key that has expired at `now_ms`

@@ -93,6 +93,18 @@ pub fn relayout(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
+/// `skip count` follows a takeover. It passes over the revisions, the unique numbers and the versions
+/// of the shared state that lost writes may have had.
+pub fn skip(args: &[Bytes]) -> Parsed<impl Update> {
+    let count = count(&args[1])? as u64;
+    Ok(move |db: &mut Writer| {
+        db.store.skip_revisions(count);
+        db.store.skip_shared_versions(count);
+        db.store.has_skipped = true;
+        Ok(Frame::OK)
+    })
+}
+
 /// `shared` replies with the version of the shared state and, after a split, with its encoding.
 pub fn shared(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {

@@ -1399,6 +1399,7 @@ pub enum Internal {
     Share,
     Relayout,
     Settle,
+    Skip,
 }
 
 impl Internal {
@@ -1423,4 +1424,5 @@ pub(super) static INTERNAL: &[Spec] = table! {
     547 @6 "share" 3 "server" [] [] reach(Cluster(Merge::Same)) write(partition::share) => "" "";
     548 @6 "relayout" 3 "server" [] [] reach(Group) write(partition::relayout) => "" "";
     549 @7 "settle" 3 "server" [] [one(1, EDIT)] write(put_back::settle) => "" "";
+    550 @7 "skip" 2 "server" [] [] reach(Group) write(partition::skip) => "" "";
 };

@@ -125,6 +125,13 @@ impl KvStateMachine {
         self.store.take_check()
     }
 
+    /// Returns whether an entry has skipped revisions since the last call.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_skip(&mut self) -> bool {
+        core::mem::take(&mut self.store.has_skipped)
+    }
+
     /// Returns the trace id of the last applied entry.
     pub fn trace(&self) -> Option<NonZeroU64> {
         self.trace

@@ -62,6 +62,14 @@ impl KvStateMachine {
         placement.map = if is_root { Arc::new(map.clone()) } else { Arc::default() };
     }
 
+    /// Returns a state without keys for a partition, with the shared state of this root.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn empty_partition(&self, partition: Partition) -> Self {
+        let store = self.store.empty_child(partition);
+        Self { store, level: self.level, ..Self::new(self.options) }
+    }
+
     /// Replaces the layout in the root of a backup.
     #[doc(hidden)]
     pub fn set_layout(&mut self, layout: &Layout) {

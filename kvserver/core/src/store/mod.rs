@@ -141,6 +141,8 @@ pub struct Store {
     pub(crate) messages: Vec<Message>,
     /// Of the last entry. Invariant: sorted by `changes_before`.
     pub(crate) tracked_reads: Vec<TrackedRead>,
+    /// Whether an entry has skipped revisions since the node last asked.
+    pub(crate) has_skipped: bool,
     pub(crate) expired_keys: u64,
     pub(crate) evicted_keys: u64,
     /// The commands that have panicked on this node.
@@ -188,6 +190,7 @@ impl Store {
             changes: ChangeLog::default(),
             messages: Vec::new(),
             tracked_reads: Vec::new(),
+            has_skipped: false,
             expired_keys: 0,
             evicted_keys: 0,
             panics: Counter::default(),

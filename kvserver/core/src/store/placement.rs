@@ -135,8 +135,12 @@ impl Store {
 
     /// Records that the root's shared state may have changed.
     pub(crate) fn count_shared_change(&mut self) {
+        self.skip_shared_versions(1);
+    }
+
+    pub(crate) fn skip_shared_versions(&mut self, count: u64) {
         if self.placement.is_sealed() && self.placement.partition.group.is_root() {
-            self.placement.shared_version += 1;
+            self.placement.shared_version = self.placement.shared_version.saturating_add(count);
         }
     }
 

@@ -56,7 +56,7 @@ impl Store {
         parts
     }
 
-    fn empty_child(&self, partition: Partition) -> Store {
+    pub(crate) fn empty_child(&self, partition: Partition) -> Store {
         let mut placement = Placement::default();
         placement.partition = partition;
         placement.shared_version = self.placement.shared_version;

@@ -91,7 +91,7 @@ impl Connection<'_> {
         }
         // Monitors must see the commands of a script before the client's next one.
         let must_run_now = call.spec.has(flag::LUA) && self.front.shared.is_monitored();
-        if self.front.config.node.has_tier {
+        if self.front.shared.has_tier.load(std::sync::atomic::Ordering::Relaxed) {
             self.pipeline.bytes += bytes_for_values(&call);
         }
         self.pipeline.push(call);

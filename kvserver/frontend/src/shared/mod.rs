@@ -93,6 +93,8 @@ pub struct SharedState {
     pub stats: Stats,
     pub crossings: Crossings,
     pub log_filter: LogFilter,
+    /// The node keeps values on disk, which a pipeline may have to read.
+    pub has_tier: AtomicBool,
     pub(crate) repeats: Repeats,
     /// By group: the last entry whose messages and wakeups are delivered, or being delivered.
     applied_indexes: Box<[AppliedIndex; GROUPS_MAX]>,
@@ -130,6 +132,7 @@ impl SharedState {
             stats: Stats::default(),
             crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
+            has_tier: AtomicBool::new(false),
             repeats: Repeats::default(),
             applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),
             is_progress_requested: StdMutex::default(),

@@ -13,7 +13,9 @@ use squall_api::partitions::Partition;
 use squall_client::admin_client::BackupProgress;
 use squall_client::config::ConfigFile;
 use squall_client::kvctl::replayer::Replayer;
-use squall_client::kvctl::{self, Backup, BackupContent, CommandKind, ScratchStore};
+use squall_client::kvctl::{
+    self, Backup, BackupContent, CommandKind, Salvage, Salvaged, ScratchStore,
+};
 use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
 use squall_kvserver::backup::{self, BackupError, BackupInfo};
@@ -50,6 +52,26 @@ impl kvctl::Server for Server {
         progress: &mut dyn FnMut(BackupProgress) -> bool,
     ) -> Result<Backup> {
         Ok(describe(backup::save_all(admin, node, file, progress)?))
+    }
+
+    fn save_available(
+        &self,
+        admin: &mut AdminClient,
+        node: Option<u64>,
+        file: &Path,
+        progress: &mut dyn FnMut(BackupProgress) -> bool,
+    ) -> Result<Backup> {
+        Ok(describe(backup::save_available(admin, node, file, progress)?))
+    }
+
+    fn salvage(
+        &self,
+        admin: &mut AdminClient,
+        partition: Partition,
+        source: Salvage,
+        dir: &Path,
+    ) -> Result<Option<Salvaged>> {
+        Ok(backup::salvage(admin, partition, source, dir)?)
     }
 
     fn verify(&self, file: &Path) -> Result<Backup> {

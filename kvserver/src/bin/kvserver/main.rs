@@ -75,9 +75,8 @@ fn describe_failure(error: &anyhow::Error) -> String {
         && error.is_removed()
     {
         text += &format!(
-            "kvserver: to replace it: `kvctl member remove {id}`, start it with an empty \
-             directory and --join, `kvctl member add {id}`, `kvctl member promote {id}` unless \
-             it is a standby node or the cluster has partitions\n"
+            "kvserver: to replace it: `kvctl node remove {id}`, start it with an empty \
+             directory and --join, and `kvctl node add {id}`\n"
         );
     }
     text

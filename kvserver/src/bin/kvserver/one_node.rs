@@ -74,7 +74,8 @@ pub fn run(
         std::process::id(),
         std::path::absolute(&dir).unwrap_or(dir).display()
     );
-    let join = find_cluster(&mut config.cluster, id, files, arguments.join)?
+    let joins = arguments.join || config.cluster.omits_nodes();
+    let join = find_cluster(&mut config.cluster, id, files, joins)?
         || newcomer::must_join(&config.cluster, id, &files.data);
     let default_workers = || default_workers(&config, id, &files.data, arguments.supervised);
     squall_hook::set_workers(arguments.workers.map_or_else(default_workers, usize::from));
@@ -89,17 +90,18 @@ pub fn run(
     if arguments.supervised {
         stop_with_supervisor(sender.clone())?;
     }
-    let replaced = sender.clone();
-    successor::watch(&config, id, move |cause| drop(replaced.send(Event::Replaced(cause))))?;
 
     // From here on everything runs on fibers: what a fiber spawns becomes a fiber.
-    let data = files.data.clone();
+    let (data, file) = (files.data.clone(), config.clone());
     let start = move || {
         let options = NodeOptions { join, ..NodeOptions::default() };
         Node::start_configured(&config, id, &data, options).map(Arc::new)
     };
     let starting = squall_hook::spawn_named(format!("node-{id}"), start);
     let node = starting.join().expect("starting a node does not panic")?;
+    let replaced = sender.clone();
+    let stop = move |cause| drop(replaced.send(Event::Replaced(cause)));
+    successor::watch(&file, node.clone(), id, stop)?;
     let (filter, set_filter) = logger.filter_control();
     node.control_log(filter, set_filter);
     // Not after an election: the first node of a cluster must be able to start alone.
@@ -166,14 +168,15 @@ fn find_cluster(
     join: bool,
 ) -> anyhow::Result<bool> {
     let of_addresses = config.settings.cluster_id;
+    let ids = Vec::from_iter(config.nodes.iter().map(|node| node.id));
     let is_found = config.adopt_stored_id(&files.data, id)
-        || (1..=config.nodes.len() as u64).any(|other| config.adopt_stored_id(&files.data, other))
+        || ids.into_iter().any(|other| config.adopt_stored_id(&files.data, other))
         || config.adopt_running_id();
     if join && config.settings.cluster_id_is_derived && !is_found {
         // Not a `ConfigError`, which prevents restarts: the network may still be starting.
         anyhow::bail!(
             "{}: no node of the file answers with the cluster's id; add cluster_id=… as \
-             `kvctl member list` shows it",
+             `kvctl node list` shows it",
             files.config.display()
         );
     }

@@ -16,9 +16,10 @@ use crate::takeover::Takeover;
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 const AFTER_HELP: &str = "\
-Use this command if the quorum (a majority of the nodes) is permanently lost, for example with the
-active site of a two-site cluster, or if a log entry crashes every node that applies it. If the
-nodes can be restarted, do that instead: it loses no data.
+Use this command if the quorum (a majority of the nodes) is permanently lost, or if a log entry
+crashes every node that applies it. If the nodes can be restarted, do that instead: it loses no
+data. For a lost site, `kvctl site takeover` is simpler, and for a lost partition
+`kvctl partition recover`. Both work while the surviving nodes run.
 
 The command does not change the old data directory. The new cluster lacks any acknowledged writes
 that the surviving node had not received, and may have writes whose clients got an error.
@@ -124,8 +125,22 @@ impl Recover {
         let old = ConfigFile::load(file)?;
         let identity = survivors.identity();
         let node = self.id.unwrap_or(identity.node_id);
-        let takeover = Takeover::plan(&old, node, u128::from_be_bytes(identity.cluster_id))?;
-        let Some(takeover) = takeover else { return self.create(&survivors, &old, file, data) };
+        let mut strangers = survivors.strangers(&old);
+        strangers.retain(|id| *id != node);
+        let ids = Vec::from_iter(strangers.iter().map(u64::to_string)).join(" ");
+        let old_id = u128::from_be_bytes(identity.cluster_id);
+        let Some(takeover) = Takeover::plan(&old, node, old_id, strangers)? else {
+            if !ids.is_empty() {
+                say!(
+                    "The file makes these nodes members, although the old cluster had removed or \
+                     never added them: {ids}. Delete their lines unless you will start them."
+                );
+            }
+            return self.create(&survivors, &old, file, data);
+        };
+        if !ids.is_empty() {
+            say!("These nodes of the file are no members, and are left out: {ids}.");
+        }
         let mut new = takeover.write(file, self.new_config.as_deref())?;
         self.create(&survivors, &ConfigFile::load(&new.path)?, &new.path, data)?;
         new.is_kept = true;
@@ -210,6 +225,9 @@ impl Recover {
         }
         let keys: u64 = state.groups.iter().map(|group| group.keys).sum();
         say!("\nThe store has {keys} keys. Each partition has its own moment.");
+        let with_keys = state.groups.iter().filter(|it| it.partition().scope != Scope::NOTHING);
+        let earliest_ms = with_keys.map(|group| group.committed_time_ms).min().unwrap_or(0);
+        say!("In all, writes may be lost that were acknowledged after {}.", moment(earliest_ms));
         Ok(state)
     }
 
@@ -233,10 +251,7 @@ impl Recover {
         if scope == Scope::NOTHING {
             return;
         }
-        let committed_time = match state.committed_time_ms {
-            0 => "the cluster's start".to_owned(),
-            time_ms => format_time(time_ms).to_string(),
-        };
+        let committed_time = moment(state.committed_time_ms);
         if self.skip.is_empty() {
             say!("Complete up to {committed_time}.");
         }
@@ -247,6 +262,11 @@ impl Recover {
             say!("Included, but perhaps never acknowledged: entries {first} to {last}.");
         }
     }
+}
+
+/// Names a time of the log, where 0 precedes the first write.
+fn moment(unix_ms: u64) -> String {
+    if unix_ms == 0 { "the cluster's start".into() } else { format_time(unix_ms).to_string() }
 }
 
 fn format_time(unix_ms: u64) -> humantime::Rfc3339Timestamp {

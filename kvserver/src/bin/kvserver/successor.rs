@@ -1,18 +1,21 @@
-//! Finds out whether the other site has taken over by `kvserver recover`. `one_node.rs` then stops
-//! the node.
+//! Finds out whether the other site has taken over, by `kvctl site takeover` or `kvserver recover`.
+//! `one_node.rs` then stops the node.
 //!
 //! The clusters reject each other, but a lost site that returns would serve its old data to the
-//! clients that find it first. So the new cluster's id begins with a checksum of the old one, and
-//! nodes look for that at the other site. A node with a wrong id or password proves nothing.
+//! clients that find it first. So nodes look at the other site for a later takeover, or for a
+//! cluster whose id begins with a checksum of their own. A wrong id or password proves nothing.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use serde::Deserialize;
 use squall_api::status::NodeStatus;
-use squall_client::config::{ConfigFile, Settings};
+use squall_client::config::{ConfigFile, MemberAddress, NodeConfig, Settings};
 use squall_client::http;
+use squall_kvserver::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Those after the 32 that `/status` shows.
@@ -20,9 +23,9 @@ const RANDOM_BITS: u32 = 96;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {by} runs in a cluster that `kvserver recover` has made from this one, so this node has \
-     stopped; its data are unchanged. To make it a standby node there, start it with that \
-     cluster's file and an empty directory, and run `kvctl site add`"
+    "the site of node {by} has taken over from this one, so this node has stopped; its data are \
+     unchanged. To make it a standby node there, start it with that site's file and an empty \
+     directory, and run `kvctl site add`"
 )]
 pub struct Replaced {
     by: u64,
@@ -41,36 +44,51 @@ pub fn is_successor_id(old_id: u128, id: u128) -> bool {
 /// Calls `stop` once a node at the other of two sites belongs to a successor. Does not block.
 pub fn watch(
     file: &ConfigFile,
+    node: Arc<Node>,
     id: u64,
-    stop: impl Fn(Replaced) + Clone + Send + 'static,
+    stop: impl Fn(Replaced) + Send + Sync + 'static,
 ) -> io::Result<()> {
-    if file.sites().len() != 2 {
-        return Ok(());
+    let settings = file.cluster.settings.clone();
+    // A recovery may have left them out of this cluster's members, too.
+    let is_elsewhere = |other: &&NodeConfig| file.site_of(other.id) != file.site_of(id);
+    let in_file = file.cluster.nodes.iter().filter(is_elsewhere);
+    let in_file = Vec::from_iter(in_file.map(|other| (other.id, file.cluster.address(other))));
+    let run = move || {
+        loop {
+            let members = node.members_elsewhere().into_iter().map(|other| (other.node.id, other));
+            let others = BTreeMap::from_iter(members.chain(in_file.clone()));
+            let examine = |other: &MemberAddress| {
+                let by = other.node.id;
+                let status = fetch_status(&settings, other)?;
+                let successor = cluster_id(settings.cluster_id, 0);
+                let successor = Settings { cluster_id: successor, ..settings.clone() };
+                let has_taken_over = status.cluster_id == settings.cluster_id_short()
+                    && status.takeovers > node.takeovers()
+                    && status.leader().is_some()
+                    && status.member(id).is_none();
+                (has_taken_over || status.cluster_id == successor.cluster_id_short())
+                    .then(|| stop(Replaced { by }))
+            };
+            // In parallel, because a node that is cut off takes the whole timeout.
+            thread::scope(|scope| {
+                for other in others.values() {
+                    let _ = thread::Builder::new().spawn_scoped(scope, || examine(other));
+                }
+            });
+            thread::sleep(INTERVAL);
+        }
+    };
+    thread::Builder::new().name("successor".into()).spawn(run).map(drop)
+}
+
+fn fetch_status(settings: &Settings, node: &MemberAddress) -> Option<NodeStatus> {
+    // The name may have had no address while its site was down.
+    let mut resolved = *node.rpc_endpoint().resolve().ok()?.first()?;
+    resolved.set_port(node.node.admin_port);
+    let mut settings = settings.clone();
+    if let Some(name) = &node.name {
+        // Its certificate may have only the name.
+        settings.tls = settings.tls.take().map(|tls| tls.with_name(resolved.ip(), name));
     }
-    let settings = &file.cluster.settings;
-    let successor = Settings { cluster_id: cluster_id(settings.cluster_id, 0), ..settings.clone() };
-    for node in file.cluster.nodes.iter().filter(|node| file.site_of(node.id) != file.site_of(id)) {
-        let (by, address) = (node.id, file.cluster.address(node));
-        let (settings, stop) = (successor.clone(), stop.clone());
-        let is_successor = move || {
-            // The name may have had no address while its site was down.
-            let mut resolved = *address.rpc_endpoint().resolve().ok()?.first()?;
-            resolved.set_port(address.node.admin_port);
-            let mut settings = settings.clone();
-            if let Some(name) = &address.name {
-                // Its certificate may have only the name.
-                settings.tls = settings.tls.take().map(|tls| tls.with_name(resolved.ip(), name));
-            }
-            let page = http::get_json(&settings, resolved, "/status").ok()?;
-            Some(NodeStatus::deserialize(page).ok()?.cluster_id == settings.cluster_id_short())
-        };
-        // One for each node, because one that is cut off takes the whole timeout.
-        thread::Builder::new().name(format!("successor-{by}")).spawn(move || {
-            while is_successor() != Some(true) {
-                thread::sleep(INTERVAL);
-            }
-            stop(Replaced { by });
-        })?;
-    }
-    Ok(())
+    NodeStatus::deserialize(http::get_json(&settings, resolved, "/status").ok()?).ok()
 }

@@ -58,6 +58,7 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
             .map(Vec::from)
             .unwrap_or_default(),
         transitional_keys: admin.transition.keys.clone(),
+        settings: admin.partitions.settings_of_file(),
         has_own_password: admin.transition.changes_password()
             && !admin.shared.front_state.access.default_user().inherits_password,
         partitions: report_partitions(admin),

@@ -11,7 +11,7 @@ use squall_raft::group::GroupStatus;
 
 use super::parts::Admin;
 use super::totals::{self, Groups};
-use crate::node::cluster::{is_clock_off, reported_peer_role};
+use crate::node::cluster::{Lag, is_clock_off, reported_peer_role};
 use crate::node::request::Replica;
 use crate::node::shared::{Shared, reported_role};
 
@@ -56,6 +56,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         comparison: admin.partitions.comparisons(GroupId::ROOT).latest(),
         repaired: totals::was_repaired(replicas),
         origin: origins.own().map(|origin| origin.to_string()),
+        takeovers: shared.origins.takeovers(),
         refused_nodes: origins.refused(),
         archives: admin.history.archives(shared.cluster_time_ms()),
         tiers: shared.node_gauges.tiers.status(),
@@ -133,6 +134,7 @@ fn peer_progress(peer: &PeerStatus) -> PeerProgress {
 fn member_status(shared: &Shared, id: NodeId, member: &Member, role: PeerRole) -> MemberStatus {
     let address = shared.peers.address(id);
     let node = address.as_ref().map(|address| &address.node);
+    let lag = shared.reported_lag(id);
     MemberStatus {
         node_id: id,
         peer_role: reported_peer_role(role),
@@ -144,6 +146,7 @@ fn member_status(shared: &Shared, id: NodeId, member: &Member, role: PeerRole) -
         host: address.and_then(|address| address.name),
         site: shared.sites.of(id),
         standby: shared.sites.is_standby(id),
-        lag_ms: shared.reported_lag(id).map(|lag| lag.as_millis() as u64),
+        lag_ms: lag.and_then(Lag::bound).map(|lag| lag.as_millis() as u64),
+        is_lag_unbounded: lag == Some(Lag::Unbounded),
     }
 }

@@ -17,7 +17,7 @@ use squall_raft::group::MemberError;
 
 use super::clock::Clock;
 use super::peers::Peers;
-use super::sites::Sites;
+use super::sites::{Lag, Sites};
 use crate::node::replica::{Gauges, RaftGroup};
 
 /// The time that voters have to acknowledge a new entry.
@@ -64,8 +64,8 @@ pub(super) enum Refusal {
     )]
     SmallSite { site: String, nodes: usize, wanted: usize },
     #[error(
-        "the leader knows no site of {member}, so the cluster could not switch back; give every \
-         node a site in the configuration file, and restart the voters one by one"
+        "the leader knows no site of {member}, so the cluster could not switch back; name the \
+         voters' site with `kvctl config set site NAME`"
     )]
     NoSite { member: String },
     #[error("a switch needs feature level {}; upgrade all members first", features::SITES)]
@@ -88,6 +88,9 @@ impl From<ChangeError> for Refusal {
 pub(crate) trait PartitionChecks: Send + Sync {
     /// Fails with the reason if a partition could not follow now. Blocks for the members.
     fn check(&self, before: &Membership, after: &Membership) -> Result<(), String>;
+
+    /// Fails with the reason unless each partition has all its replicas at the standby site.
+    fn check_standby(&self) -> Result<(), String>;
 }
 
 pub(crate) struct MemberChecks {
@@ -167,6 +170,9 @@ impl MemberChecks {
             return Err(Refusal::SmallSite { site, nodes: new.len(), wanted });
         }
         new.iter().try_for_each(|id| self.check_lag(*id))?;
+        if let Some(partitions) = self.partitions.as_ref().filter(|_| !request.is_forced) {
+            partitions.check_standby().map_err(|reason| Refusal::Partitions { reason })?;
+        }
         let joint = members.with_voters(&new).map_err(ChangeError::from)?;
         self.check_partitions(members, &joint)?;
         let before = self.leader_status()?;
@@ -183,7 +189,8 @@ impl MemberChecks {
     fn check_lag(&self, id: NodeId) -> Result<(), Refusal> {
         let state = match self.sites.lag(id, None) {
             _ if self.sites.is_silent(id) => "does not respond".to_owned(),
-            Some(lag) if lag > SWITCH_LAG_MAX => format!("lags by {}", Rounded(lag)),
+            Some(Lag::Unbounded) => "is still receiving the data".to_owned(),
+            Some(Lag::AtMost(lag)) if lag > SWITCH_LAG_MAX => format!("lags by {}", Rounded(lag)),
             _ => return Ok(()),
         };
         Err(Refusal::NotCaughtUp { member: self.peers.describe(id), state })

@@ -35,6 +35,6 @@ pub(super) use self::origin::Origins;
 pub(crate) use self::origin::REVISIONS_SKIPPED;
 pub(super) use self::pace::{Copies, Pace};
 pub(super) use self::peers::Peers;
-pub(super) use self::sites::{GroupProgress, Report, ReportResponse, Sites};
+pub(super) use self::sites::{GroupProgress, Lag, Report, ReportResponse, Sites};
 pub(super) use self::snapshots::{ChunkSizes, receive_snapshot_chunk};
 pub(super) use self::transport::RaftTransport;

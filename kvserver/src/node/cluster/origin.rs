@@ -12,6 +12,9 @@
 //! out of reach then has the only copy of the data, so it refuses their leader; see
 //! [`is_second_bootstrap`].
 //!
+//! A takeover gives its survivors a new origin, because their logs and those of the lost nodes may
+//! differ from then on.
+//!
 //! `None` is an unknown origin, which is compatible with every origin. Nodes of an earlier release
 //! have it, as does a cluster that such a release has restored and compacted. Only the comparison
 //! of the replicas protects those nodes.
@@ -24,6 +27,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use squall_api::partitions::Takeover;
 use squall_kvserver_core::state_machine::SnapshotSummary;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Membership;
@@ -44,12 +48,23 @@ const BOOTSTRAP_INDEX: Index = 1;
 /// A refusal ends after this long without a message. A quiesced leader sends more often.
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
 
-/// 1 for an empty store; otherwise a backup's index, followed by its fingerprint.
+/// 1 for an empty store; a backup's index, followed by its fingerprint; or [`Self::TAKEOVER`] with
+/// a takeover's number and its random bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin(u64);
 
 impl Origin {
     const EMPTY: Self = Self(1);
+    const TAKEOVER: u64 = 1 << 62;
+
+    fn of_takeover(Takeover { number, random }: Takeover) -> Self {
+        Self(Self::TAKEOVER | u64::from(number) << u32::BITS | u64::from(random))
+    }
+
+    /// Returns the number of its takeover, or 0.
+    fn takeovers(self) -> u16 {
+        if self.0 & Self::TAKEOVER == 0 { 0 } else { (self.0 >> u32::BITS) as u16 }
+    }
 
     /// 0 stands for an unknown origin.
     fn from_wire(number: u64) -> Option<Self> {
@@ -83,19 +98,22 @@ impl Origin {
 
     fn read(dir: &Path) -> io::Result<Option<Self>> {
         let parse = |name: &String| u64::from_str_radix(&name[MARKER_PREFIX.len()..], 16).ok();
-        Ok(marker::list(dir, MARKER_PREFIX)?.iter().find_map(parse).and_then(Self::from_wire))
+        Ok(marker::list(dir, MARKER_PREFIX)?
+            .iter()
+            .filter_map(parse)
+            .max()
+            .and_then(Self::from_wire))
     }
 
     /// Replaces the marker. An empty origin needs none: every snapshot proves it.
     fn write(origin: Option<Self>, dir: &Path) -> io::Result<()> {
         let backup = origin.filter(|origin| *origin != Self::EMPTY);
         let wanted = backup.map(|origin| format!("{MARKER_PREFIX}{:x}", origin.0));
-        for name in marker::list(dir, MARKER_PREFIX)? {
-            if Some(&name) != wanted.as_ref() {
-                marker::remove(dir, &name)?;
-            }
-        }
-        wanted.map_or(Ok(()), |name| marker::create(dir, &name))
+        // First, so that no crash leaves a survivor of a takeover without a fence.
+        wanted.iter().try_for_each(|name| marker::create(dir, name))?;
+        let mut others = marker::list(dir, MARKER_PREFIX)?;
+        others.retain(|name| Some(name) != wanted.as_ref());
+        others.iter().try_for_each(|name| marker::remove(dir, name))
     }
 }
 
@@ -103,6 +121,9 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if *self == Self::EMPTY {
             return f.write_str("an empty store");
+        }
+        if let number @ 1.. = self.takeovers() {
+            return write!(f, "takeover {number} ({:08x})", self.0 as u32);
         }
         let index = self.0 >> FINGERPRINT_BITS;
         let fingerprint = self.0 % (1 << FINGERPRINT_BITS);
@@ -190,6 +211,27 @@ impl Origins {
         Origin::from_wire(self.own.load(Relaxed))
     }
 
+    /// Takes the origin of a takeover, unless the node has been part of a later one.
+    pub fn fence(&self, takeover: Takeover) -> io::Result<()> {
+        if takeover.number <= self.takeovers() && !self.is_fenced_by(takeover) {
+            return Err(io::Error::other("another takeover has begun meanwhile"));
+        }
+        let origin = Origin::of_takeover(takeover);
+        Origin::write(Some(origin), &self.dir)?;
+        self.own.store(origin.0, Relaxed);
+        log::warn!("node {} refuses all nodes that are not part of {origin}", self.id);
+        Ok(())
+    }
+
+    pub fn is_fenced_by(&self, takeover: Takeover) -> bool {
+        self.own() == Some(Origin::of_takeover(takeover))
+    }
+
+    /// Returns the number of the node's last takeover, or 0.
+    pub fn takeovers(&self) -> u16 {
+        self.own().map_or(0, Origin::takeovers)
+    }
+
     /// Takes a leader's origin if this node has no data yet. May block for the disk.
     pub(super) fn follow(&self, group: &RaftGroup, of_leader: Option<Origin>) {
         let has_no_data = || {
@@ -214,7 +256,16 @@ impl Origins {
                 return true;
             }
         };
-        if self.record_refusal(from) {
+        if !self.record_refusal(from) {
+            return false;
+        }
+        if own.takeovers() != other.takeovers() {
+            let (id, left_out) = (self.id, if own.0 < other.0 { self.id } else { from });
+            log::warn!(
+                "node {id} refuses node {from}: a takeover has left node {left_out} out. Start that \
+                 node with an empty directory, and add it again"
+            );
+        } else {
             log::warn!(
                 "node {} refuses node {from}: they did not start from the same state, but from \
                  {own} and from {other}. Stop all nodes, and restore the same backup for each \

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -18,21 +20,30 @@ const DOUBLINGS_MAX: u32 = 10;
 
 /// The budget that all copies of a node share.
 pub(crate) struct Pace {
-    bytes_per_second: u64,
+    /// Invariant: not 0.
+    bytes_per_second: AtomicU64,
     /// When the next chunk may go.
     next_at: Mutex<Instant>,
 }
 
 impl Pace {
     pub fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, next_at: Mutex::new(Instant::now()) }
+        Self { bytes_per_second: bytes_per_second.into(), next_at: Mutex::new(Instant::now()) }
+    }
+
+    pub fn bytes_per_second(&self) -> u64 {
+        self.bytes_per_second.load(Relaxed)
+    }
+
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second.max(1), Relaxed);
     }
 
     /// Returns when `bytes` may go.
     fn reserve(&self, bytes: u64) -> Instant {
         let mut next_at = self.next_at.lock();
         let at = (*next_at).max(Instant::now());
-        *next_at = at + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        *next_at = at + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second() as f64);
         at
     }
 }
@@ -84,7 +95,7 @@ pub(super) struct Copying {
 
 impl Copying {
     pub fn chunk_bytes(&self, bytes_max: u64) -> u64 {
-        let bytes_per_second = self.copies.pace.bytes_per_second << self.doublings;
+        let bytes_per_second = self.copies.pace.bytes_per_second() << self.doublings;
         (bytes_per_second / CHUNKS_PER_SECOND_MIN).clamp(1, bytes_max)
     }
 

@@ -45,6 +45,30 @@ pub(crate) struct GroupProgress {
 pub(crate) struct ReportResponse {
     /// The sender's lag, from the leader only: another voter may be behind itself.
     pub lag_ms: Option<u64>,
+    /// The leader has found [`Lag::Unbounded`].
+    #[serde(default)]
+    pub is_unbounded: bool,
+}
+
+/// How old the writes are that a standby node may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lag {
+    AtMost(Duration),
+    /// It lacks the data of some group, or has not reported since this node's start.
+    Unbounded,
+}
+
+impl Lag {
+    pub fn bound(self) -> Option<Duration> {
+        match self {
+            Lag::AtMost(bound) => Some(bound),
+            Lag::Unbounded => None,
+        }
+    }
+
+    fn from_bound(bound: Option<Duration>) -> Self {
+        bound.map_or(Lag::Unbounded, Lag::AtMost)
+    }
 }
 
 #[derive(Default)]
@@ -53,8 +77,10 @@ pub(crate) struct Sites(Mutex<State>);
 #[derive(Default)]
 struct State {
     members: Arc<Membership>,
-    /// Each node's site: from its reports, or else from the configuration file.
+    /// Each node's site: from the layout or its reports, or else from the configuration file.
     names: BTreeMap<NodeId, String>,
+    /// The nodes whose site an operator has set, each with the name that it had before.
+    overridden: BTreeMap<NodeId, Option<String>>,
     /// Follows from the other fields.
     standbys: BTreeMap<NodeId, Standby>,
 }
@@ -67,7 +93,7 @@ struct Standby {
     /// The node's progress in each group, from its latest report.
     groups: Vec<GroupProgress>,
     /// The latest lag, and when it was measured.
-    measured: Option<(Duration, Instant)>,
+    measured: Option<(Lag, Instant)>,
 }
 
 impl Sites {
@@ -92,16 +118,24 @@ impl Sites {
         self.0.lock().set_name(id, site);
     }
 
-    /// Adds the sites that the layout records. A node's file may lack the later members.
+    /// Adds the sites that the layout records. A node's file may lack members, or be overridden.
     pub fn learn(&self, layout: &Layout) {
         let mut state = self.0.lock();
-        let before = state.names.len();
+        let State { names, overridden, .. } = &mut *state;
+        let before = names.clone();
         for (id, record) in &layout.nodes {
+            if record.is_site_chosen {
+                let earlier = names.remove(id);
+                overridden.entry(*id).or_insert(earlier);
+            } else if let Some(earlier) = overridden.remove(id) {
+                names.remove(id);
+                names.extend(earlier.map(|site| (*id, site)));
+            }
             if let Some(site) = &record.site {
-                state.names.entry(*id).or_insert_with(|| site.clone());
+                names.entry(*id).or_insert_with(|| site.clone());
             }
         }
-        if state.names.len() > before {
+        if *names != before {
             state.find_standbys();
         }
     }
@@ -136,28 +170,33 @@ impl Sites {
     }
 
     /// Returns for how long a standby node may have missed writes. `unmeasured` serves until there
-    /// is a measurement; without it, the lag counts from when the node became known.
-    pub fn lag(&self, id: NodeId, unmeasured: Option<Duration>) -> Option<Duration> {
+    /// is a measurement.
+    pub fn lag(&self, id: NodeId, unmeasured: Option<Duration>) -> Option<Lag> {
         let state = self.0.lock();
         let node = state.standbys.get(&id)?;
         Some(match node.measured {
-            Some((lag, at)) if node.is_silent() => lag.saturating_add(at.elapsed()),
+            Some((Lag::AtMost(lag), at)) if node.is_silent() => {
+                Lag::AtMost(lag.saturating_add(at.elapsed()))
+            }
             Some((lag, _)) => lag,
-            None => unmeasured.unwrap_or(node.since.elapsed()),
+            None => Lag::from_bound(unmeasured),
         })
     }
 
-    /// Records a report at a voter with the groups `own`. `age_of` returns the time since a write.
-    /// Returns the sender's lag if it is a standby node.
+    /// Records a report at a voter with the groups `own`, of which the sender must have those
+    /// that are `expected`. `age_of` returns the time since a write. Returns the sender's lag if it
+    /// is a standby node.
     pub fn record_report(
         &self,
         from: NodeId,
         report: Report,
         own: &[GroupProgress],
+        is_expected: impl Fn(Partition) -> bool,
         age_of: impl Fn(u64) -> Option<Duration>,
-    ) -> Option<Duration> {
+    ) -> Option<Lag> {
         let Report { site, applied, log_time_ms, partitions: mut groups } = report;
         groups.push(GroupProgress { partition: Partition::UNSPLIT, applied, log_time_ms });
+        let expected = Vec::from_iter(own.iter().map(|own| is_expected(own.partition)));
         let mut state = self.0.lock();
         state.set_name(from, &site);
         let node = state.standbys.get_mut(&from)?;
@@ -165,9 +204,13 @@ impl Sites {
         node.groups = groups;
         // A new partition begins with the data of its parent.
         let earlier = std::mem::take(&mut node.caught_up_at);
-        let mut lag = Duration::ZERO;
-        for own in own {
+        let mut lag = Lag::AtMost(Duration::ZERO);
+        for (own, is_expected) in own.iter().zip(expected) {
             let Partition { group, parent, .. } = own.partition;
+            if !is_expected {
+                node.caught_up_at.insert(group, None);
+                continue;
+            }
             let theirs = node.progress(group).copied();
             let caught_up_at = match theirs {
                 Some(theirs) if theirs.applied >= own.applied => Some(now),
@@ -179,14 +222,16 @@ impl Sites {
             let age = lacking.and_then(|theirs| age_of(theirs.log_time_ms));
             // Both are upper bounds. The age is exact under load, and far too high after a pause.
             let bounds = [age, caught_up_at.map(|at| now - at)];
-            lag = lag.max(bounds.into_iter().flatten().min().unwrap_or(now - node.since));
+            let has_last_write = theirs.is_some() && lacking.is_none();
+            let bound = bounds.into_iter().flatten().min();
+            lag = lag.max(Lag::from_bound(bound.or(has_last_write.then(|| now - node.since))));
         }
         node.measured = Some((lag, now));
         Some(lag)
     }
 
     /// Records the lag that the leader has measured for this node.
-    pub fn record_own_lag(&self, id: NodeId, lag: Duration) {
+    pub fn record_own_lag(&self, id: NodeId, lag: Lag) {
         if let Some(node) = self.0.lock().standbys.get_mut(&id) {
             node.measured = Some((lag, Instant::now()));
         }
@@ -202,16 +247,17 @@ fn sites_of_voters<'a>(
 }
 
 fn standbys_among(members: &Membership, names: &BTreeMap<NodeId, String>) -> BTreeSet<NodeId> {
-    let active = sites_of_voters(members, names);
-    // Voters at several sites make every learner a future voter.
-    let is_standby =
-        |id: &NodeId| active.len() <= 1 && names.get(id).is_some_and(|site| !active.contains(site));
-    members.ids().filter(is_standby).collect()
+    let voters = members.ids().filter(|id| members.is_voter(*id));
+    squall_api::sites::standbys_among(members.ids(), voters, |id| {
+        names.get(&id).map(String::as_str)
+    })
 }
 
 impl State {
     fn set_name(&mut self, id: NodeId, site: &str) {
-        if self.names.get(&id).is_none_or(|known| known != site) {
+        if !self.overridden.contains_key(&id)
+            && self.names.get(&id).is_none_or(|known| known != site)
+        {
             self.names.insert(id, site.to_owned());
             self.find_standbys();
         }
@@ -287,7 +333,7 @@ pub(super) mod tests {
     /// Records the report of node 2 at a node without partitions. Every write is an hour old.
     fn record(sites: &Sites, applied: Index, own_applied: Index) -> Option<Duration> {
         let own = [at(Partition::UNSPLIT, own_applied)];
-        sites.record_report(2, report(applied), &own, |_| Some(HOUR))
+        sites.record_report(2, report(applied), &own, |_| true, |_| Some(HOUR))?.bound()
     }
 
     #[test]
@@ -297,9 +343,11 @@ pub(super) mod tests {
         let [first, second] = map.planned_partitions()[..] else { panic!("{map:?}") };
         let own = [at(Partition::UNSPLIT, 9), at(first, 20), at(second, 30)];
         let record = |partitions| {
-            sites.record_report(2, Report { partitions, ..report(9) }, &own, |_| Some(HOUR))
+            let report = Report { partitions, ..report(9) };
+            sites.record_report(2, report, &own, |_| true, |_| Some(HOUR)).unwrap().bound()
         };
         let entries = [(first, 20), (second, 30)];
+        assert_eq!(record(vec![at(first, 20)]), None, "a partition without a copy has no bound");
         assert_eq!(record(vec![at(first, 20), at(second, 29)]), Some(HOUR));
         assert_eq!((sites.standbys_with(&entries[..1]), sites.standbys_with(&entries)), (1, 0));
         assert_eq!(record(own[1..].to_vec()), Some(Duration::ZERO));
@@ -324,6 +372,20 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn chosen_site_overrides_the_file_and_reports_until_it_is_unset() {
+        let (sites, _) = sites(1, "aa");
+        let mut layout = Layout::default();
+        let record = layout.nodes.entry(2).or_default();
+        (record.site, record.is_site_chosen) = (Some("b".into()), true);
+        sites.learn(&layout);
+        sites.record(2, "a");
+        assert!(sites.is_standby(2));
+        layout.nodes.insert(2, Default::default());
+        sites.learn(&layout);
+        assert_eq!(sites.of(2).as_deref(), Some("a"));
+    }
+
+    #[test]
     fn lag_is_the_age_of_missing_writes_and_grows_in_silence() {
         let (sites, _) = sites(1, "a-");
         assert_eq!(sites.lag(2, None), None);
@@ -333,8 +395,8 @@ pub(super) mod tests {
         assert!(after_a_pause < Some(HOUR));
 
         let earlier = Instant::now() - 2 * SILENCE_MAX;
-        sites.0.lock().standbys.get_mut(&2).unwrap().measured = Some((HOUR, earlier));
-        assert!(sites.lag(2, None) >= Some(HOUR + 2 * SILENCE_MAX));
+        sites.0.lock().standbys.get_mut(&2).unwrap().measured = Some((Lag::AtMost(HOUR), earlier));
+        assert!(sites.lag(2, None).unwrap().bound() >= Some(HOUR + 2 * SILENCE_MAX));
         assert_eq!(sites.standbys_with(&[(Partition::UNSPLIT, 9)]), 0);
     }
 }

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use squall_api::partitions::GroupId;
-use squall_raft::core::types::NodeId;
+use squall_api::partitions::{GENERATION_SHIFT, GroupId};
+use squall_raft::core::types::{NodeId, Term};
 use squall_raft::core::{self, Membership, Message};
 use squall_raft::group::{Sent, SnapshotTransfer, Transport};
 use squall_rpc::proto::raft::MessageBatch;
@@ -22,10 +22,12 @@ use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
 use super::wire;
-use crate::node::replica::{Gauges, RaftGroup, Tier};
+use crate::node::replica::{Gauges, RaftGroup, TierSlot};
 
 pub(crate) struct RaftTransport {
     pub group: GroupId,
+    /// The epoch of the replica's seat.
+    pub epoch: u64,
     /// This member votes also while it is empty; see `Raft::vote_by_incarnation`.
     pub votes_by_incarnation: bool,
     pub peers: Arc<Peers>,
@@ -37,7 +39,7 @@ pub(crate) struct RaftTransport {
     pub leader_watch: LeaderWatch,
     pub chunk_sizes: ChunkSizes,
     pub copies: Arc<Copies>,
-    pub tier: Option<Arc<Tier>>,
+    pub tier: TierSlot,
     pub gauges: Arc<Gauges>,
 }
 
@@ -88,6 +90,9 @@ impl RaftTransport {
         let withholds_vote = self.votes_by_incarnation && is_receiver_unbound;
         let refuses_entries = self.refuses_entries(group);
         for message in batch.messages {
+            if !self.is_own_generation(group, message.term) {
+                continue;
+            }
             // To Raft that is a lost message, which the leader sends again.
             if refuses_entries && matches!(message.body, Some(Body::Append(_))) {
                 continue;
@@ -104,13 +109,23 @@ impl RaftTransport {
         }
     }
 
+    /// Whether a message is not from before a rebuild of the partition, nor from after one that has
+    /// ended this replica's seat. Old replicas could otherwise elect a leader among themselves in a
+    /// new term, which would overwrite the new log.
+    #[inline]
+    fn is_own_generation(&self, group: &RaftGroup, term: Term) -> bool {
+        let generation = term >> GENERATION_SHIFT;
+        let is_current = || generation >= group.soft_state().term >> GENERATION_SHIFT;
+        generation <= self.epoch && (generation == self.epoch || is_current())
+    }
+
     /// Whether more entries would exceed `hot_bytes_max`.
     #[inline]
     fn refuses_entries(&self, group: &RaftGroup) -> bool {
-        self.tier.as_ref().is_some_and(|tier| {
+        self.tier.get().is_some_and(|tier| {
             let unsaved_bytes = tier.gauges.unsaved_bytes.load(Relaxed);
             let own_bytes = self.gauges.tier.lock().sizes.unsaved_bytes + group.unsaved_log_bytes();
-            tier.budget.refuses_entries(unsaved_bytes, own_bytes, self.disks.is_own_short())
+            tier.write_budget().refuses_entries(unsaved_bytes, own_bytes, self.disks.is_own_short())
         })
     }
 }

@@ -249,11 +249,12 @@ impl Directory {
     /// Runs the rounds of probes until the root group has stopped.
     pub fn run(self: &Arc<Self>) {
         // A follower or a standby node may name the leader in `ROLE`.
-        let needs_addresses = self.own.sentinel_port.or(self.own.cluster_port).is_some()
-            || self.shows_replica_role
-            || self.shared.sites.of(self.shared.id).is_some();
+        let needs_addresses =
+            self.own.sentinel_port.or(self.own.cluster_port).is_some() || self.shows_replica_role;
         while self.shared.is_running() {
-            let has_probed = needs_addresses || self.replicas.lost().next().is_some();
+            let has_probed = needs_addresses
+                || self.shared.sites.of(self.shared.id).is_some()
+                || self.replicas.lost().next().is_some();
             if has_probed {
                 self.probe_all();
             }

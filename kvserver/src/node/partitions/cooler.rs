@@ -49,17 +49,20 @@ struct Cooler<'a> {
     requests: BTreeMap<GroupId, (Instant, u64)>,
     last_round: Instant,
     handed_over: BTreeMap<GroupId, Instant>,
+    /// While the limit shrinks: how many snapshots each group had begun before.
+    saves_before: Option<BTreeMap<GroupId, u64>>,
 }
 
 pub(super) fn run(partitions: &Partitions) {
     let root = &partitions.replicas.root().shared;
-    let Some(tier) = &root.tier else { return };
+    let Some(tier) = root.tier.get() else { return };
     let mut cooler = Cooler {
         partitions,
         tier,
         requests: BTreeMap::new(),
         last_round: Instant::now(),
         handed_over: BTreeMap::new(),
+        saves_before: None,
     };
     while root.is_running() {
         for _ in 0..ROUNDS_PER_CHECK {
@@ -82,13 +85,37 @@ impl Cooler<'_> {
         gauges.hot_bytes.store(unsaved_bytes + warm_bytes.iter().sum::<u64>(), Relaxed);
         gauges.cold_bytes.store(all.iter().map(|one| one.state.sizes.cold_bytes).sum(), Relaxed);
 
-        self.limit_warm_bytes(&all, self.tier.budget.warm_bytes_max(unsaved_bytes, warm_bytes));
+        self.follow_limit(&all);
+        self.limit_warm_bytes(&all, self.tier.budget().warm_bytes_max(unsaved_bytes, warm_bytes));
         self.request_snapshot(&all);
         self.pace_writes(&all, unsaved_bytes);
         self.tier.close_unused_files();
         if let Some(reason) = all.iter().find_map(lost_values) {
             self.partitions.fail(Arc::new(RaftError::StateLost { reason }));
         }
+    }
+
+    /// Enforces a lower limit once the writes have room in it, or snapshots cannot make more.
+    fn follow_limit(&mut self, all: &[Observed]) {
+        if self.tier.is_shrinking() {
+            let unaware = Vec::from_iter(all.iter().filter(|one| !one.state.is_known));
+            for one in &unaware {
+                // An applier looks for the tier after each job.
+                one.replica.shared.group.read_at(0, Query::barrier(), drop);
+            }
+            let saves = all.iter().map(|one| (one.replica.group_id(), one.state.saves));
+            let before = self.saves_before.get_or_insert_with(|| saves.collect());
+            // The second begins only when the first is complete.
+            let has_saved = |one: &Observed| {
+                one.state.saves >= before.get(&one.replica.group_id()).map_or(0, |saves| saves + 2)
+            };
+            let waiting = all.iter().filter(|one| !has_saved(one)).map(|one| one.unsaved_bytes);
+            if !unaware.is_empty() || self.tier.budget().wants_snapshot(waiting.sum()) {
+                return;
+            }
+        }
+        self.saves_before = None;
+        self.tier.enforce_limit();
     }
 
     fn limit_warm_bytes(&self, all: &[Observed], bytes_max: u64) {
@@ -110,7 +137,7 @@ impl Cooler<'_> {
         };
         let others = || all.iter().filter(|one| !is_saving(one) && !is_requested(one));
         if all.iter().filter(is_saving).count() < SNAPSHOT_WRITERS_MAX
-            && self.tier.budget.wants_snapshot(others().map(|one| one.unsaved_bytes).sum())
+            && self.tier.budget().wants_snapshot(others().map(|one| one.unsaved_bytes).sum())
             && let Some(fullest) = others().max_by_key(|one| one.unsaved_bytes)
         {
             fullest.replica.shared.group.schedule_snapshot();
@@ -121,7 +148,7 @@ impl Cooler<'_> {
     fn pace_writes(&mut self, all: &[Observed], unsaved_bytes: u64) {
         let with_keys = all.iter().filter(|one| !one.replica.shared.has_children());
         let snapshot_time = with_keys.map(|one| one.state.save_time).max().unwrap_or_default();
-        let Tier { budget, pace, .. } = self.tier;
+        let (budget, pace) = (self.tier.write_budget(), &self.tier.pace);
         let led = || all.iter().filter(|one| one.replica.shared.is_leader());
         let led_bytes: u64 = led().map(|one| one.unsaved_bytes).sum();
         let pressure = budget

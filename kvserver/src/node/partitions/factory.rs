@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 use squall_api::features;
@@ -19,7 +21,8 @@ use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Stor
 use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
-use super::roster;
+use super::settings::ChosenHotLimit;
+use super::{roster, takeover};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Pace,
     Peers, RaftTransport, Sites,
@@ -27,7 +30,7 @@ use crate::node::cluster::{
 use crate::node::error::NodeError;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
-    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, Traces,
+    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, TierSlot, Traces,
 };
 use crate::node::request::{Evictor, Replica};
 use crate::node::shared::Shared;
@@ -68,8 +71,11 @@ impl Startup {
         let identity = files::identity(settings.cluster_id, group, self.id());
         let peers_have_quorum = options::peers_have_quorum(&self.file, self.id());
         let (dir, wal) = (files::group_dir(&self.dir, group), options::wal(settings, share));
-        Storage::open_replica(&dir, identity, wal, peers_have_quorum)
-            .map_err(|source| self.data_error(group, source))
+        let mut storage = Storage::open_replica(&dir, identity, wal, peers_have_quorum)
+            .map_err(|source| self.data_error(group, source))?;
+        takeover::obey(&self.dir, group, &mut storage)
+            .map_err(|source| self.system_error(source))?;
+        Ok(storage)
     }
 }
 
@@ -92,9 +98,11 @@ pub(super) struct Factory {
     clock: Arc<Clock>,
     levels: Arc<FeatureLevels>,
     snapshot_turns: Arc<Semaphore>,
-    pace: Arc<Pace>,
+    pub pace: Arc<Pace>,
     evictor: Arc<Evictor>,
-    tier: Option<Arc<Tier>>,
+    tier: TierSlot,
+    /// As it was at the start.
+    pub chosen_hot_limit: Option<ChosenHotLimit>,
 }
 
 /// The partitions in a node's directory.
@@ -133,12 +141,12 @@ impl Factory {
             levels = levels.assuming(features::PARTITIONS);
         }
         let node_gauges = Arc::<NodeGauges>::default();
-        let tier = file.server.hot_bytes_max_of(id).map(|bytes_max| {
-            let log_bytes = file.cluster.settings.snapshot_log_bytes;
-            Arc::new(Tier::new(bytes_max, log_bytes, node_gauges.tiers.clone()))
-        });
+        let chosen_hot_limit =
+            ChosenHotLimit::read(&startup.dir).map_err(|source| startup.system_error(source))?;
+        let hot_limit = ChosenHotLimit::or_file(chosen_hot_limit, &file, id);
         let factory = Self {
-            tier,
+            tier: TierSlot::default(),
+            chosen_hot_limit,
             pace: Arc::new(Pace::new(file.server.move_bytes_per_second)),
             evictor: Arc::default(),
             root_peers,
@@ -156,7 +164,20 @@ impl Factory {
             levels: Arc::new(levels),
             snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
+        factory.set_hot_limit(hot_limit);
         Ok((factory, Stored { partition: Partition::UNSPLIT, epoch: 0, storage, repair }))
+    }
+
+    /// Gives the node a tier if it needs one. Each replica then begins to use it by itself.
+    pub fn set_hot_limit(&self, limit: Option<NonZeroU64>) {
+        if let Some(tier) = self.tier.get() {
+            return tier.set_limit(limit);
+        }
+        let Some(limit) = limit else { return };
+        let log_bytes = self.file.cluster.settings.snapshot_log_bytes;
+        let tier = Tier::new(limit, log_bytes, self.node_gauges.tiers.clone());
+        self.tier.get_or_init(|| Arc::new(tier));
+        self.front_state.has_tier.store(true, Relaxed);
     }
 
     /// Opens the partitions that the node has, and completes a deletion that was interrupted.
@@ -238,8 +259,12 @@ impl Factory {
         let (id, group_id) = (self.startup.id(), partition.group);
         let settings = &self.file.cluster.settings;
         let disk_space = Arc::<DiskSpace>::default();
-        let transport =
-            Arc::new(self.create_transport(group_id, inherits_members, disk_space.clone())?);
+        let transport = Arc::new(self.create_transport(
+            group_id,
+            epoch,
+            inherits_members,
+            disk_space.clone(),
+        )?);
 
         let gauges = self.node_gauges.of(group_id).own.clone();
         let feed_bytes_max = settings.watch_history_bytes / options::share_of(partition);
@@ -257,10 +282,7 @@ impl Factory {
         let machine_options =
             MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
         let machine = ReplicatedMachine::new(
-            state.unwrap_or_else(|| match &self.tier {
-                Some(tier) => KvStateMachine::with_tier(machine_options, tier.rule()),
-                None => KvStateMachine::new(machine_options),
-            }),
+            state.unwrap_or_else(|| KvStateMachine::new(machine_options)),
             self.startup.identity.feature_level,
             outlets,
             ApplyObserver::new(
@@ -272,10 +294,12 @@ impl Factory {
         )
         .with_tier(self.tier.clone());
 
+        let tier = self.tier.get();
+        let hot_bytes_max = tier.and_then(|tier| tier.limit());
         let config = GroupConfig {
             disk_space,
             timeline: timeline.clone(),
-            ..options::group(&self.file, id, partition, node_options)
+            ..options::group(&self.file, id, partition, hot_bytes_max, node_options)
         };
         let mut start_options = StartOptions::default();
         start_options.group = group_id.into();
@@ -284,9 +308,8 @@ impl Factory {
         // A majority may need a member that has missed the seal.
         start_options.votes_by_incarnation = inherits_members;
         start_options.snapshot_turns = Some(self.snapshot_turns.clone());
-        let held_bytes_max =
-            |tier: &Tier| tier.budget.held_bytes_max() / options::share_of(partition);
-        start_options.held_bytes_max = self.tier.as_deref().map(held_bytes_max);
+        start_options.held_bytes_max =
+            tier.map(|tier| tier.budget().held_bytes_max() / options::share_of(partition));
         if !group_id.is_root() {
             start_options.expected_members = (*self.root_members.get()).clone();
         }
@@ -323,6 +346,7 @@ impl Factory {
     fn create_transport(
         &self,
         group: GroupId,
+        epoch: u64,
         votes_by_incarnation: bool,
         disk_space: Arc<DiskSpace>,
     ) -> Result<RaftTransport, NodeError> {
@@ -330,6 +354,7 @@ impl Factory {
         let members = if group.is_root() { self.root_members.clone() } else { Arc::default() };
         Ok(RaftTransport {
             group,
+            epoch,
             votes_by_incarnation,
             peers: match group.is_root() {
                 true => self.root_peers.clone(),

@@ -7,19 +7,20 @@ use std::sync::Arc;
 use squall_api::partitions::GroupId;
 use squall_hook::{JoinHandle, spawn_named};
 
+use crate::node::cluster::Pace;
 use crate::node::request::Replica;
 
 /// A log may go as it is up to this fraction of the data, or of one second's rate.
 const LOG_DIVISOR: u64 = 8;
 
 pub(super) struct FreshSnapshots {
-    bytes_per_second: u64,
+    pace: Arc<Pace>,
     writers: BTreeMap<GroupId, JoinHandle<()>>,
 }
 
 impl FreshSnapshots {
-    pub fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, writers: BTreeMap::new() }
+    pub fn new(pace: Arc<Pace>) -> Self {
+        Self { pace, writers: BTreeMap::new() }
     }
 
     /// Whether a copy may begin. If not, a snapshot is being written. One is enough, however long
@@ -46,7 +47,7 @@ impl FreshSnapshots {
 
     fn has_long_log(&self, replica: &Replica) -> bool {
         let bytes_max =
-            self.bytes_per_second.max(replica.shared.gauges.store_bytes()) / LOG_DIVISOR;
+            self.pace.bytes_per_second().max(replica.shared.gauges.store_bytes()) / LOG_DIVISOR;
         replica.shared.group.status().is_some_and(|status| status.log_disk_bytes > bytes_max)
     }
 }

@@ -71,6 +71,20 @@ impl PartitionChecks for Partitions {
             reports = self.reports();
         }
     }
+
+    fn check_standby(&self) -> Result<(), String> {
+        let reports = self.reports();
+        let all = Survey::of(reports.values()).redundancies();
+        match all.iter().find(|group| group.standbys_ready < group.standbys_wanted) {
+            Some(group) => Err(format!(
+                "{} has only {} of its {} replicas at the standby site",
+                group.name(),
+                group.standbys_ready,
+                group.standbys_wanted
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 impl Change {

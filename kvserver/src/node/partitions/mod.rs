@@ -26,6 +26,8 @@
 //! | `fresh_snapshots.rs` | Shortens the log before a copy. |
 //! | `balance/` | On the root's leader: decides the seats and the leaders. |
 //! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
+//! | `settings.rs` | On each node: applies the settings of the layout. |
+//! | `recovery.rs`, `rebuild.rs`, `takeover.rs` | Restart groups that have lost their quorum. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
 mod balance;
@@ -36,10 +38,14 @@ mod fresh_snapshots;
 mod keeper;
 mod member_checks;
 mod plan;
+mod rebuild;
+mod recovery;
 mod report;
 mod roster;
+mod settings;
 mod splitter;
 mod steward;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, mpsc};
@@ -60,6 +66,8 @@ use self::factory::Factory;
 pub(super) use self::factory::Startup;
 use self::files::Stored;
 use self::keeper::Keeper;
+pub(crate) use self::settings::ChosenHotLimit;
+use self::settings::FileValue;
 use super::error::NodeError;
 use super::options::{self, NodeOptions};
 use super::replica::stop_group;
@@ -79,6 +87,7 @@ const PROGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Partitions {
     pub replicas: Arc<Replicas>,
     factory: Factory,
+    file_values: Vec<FileValue>,
     /// The state of the comparison of replicas, for each group.
     comparisons: Box<[Comparisons; GROUPS_MAX]>,
     /// The group whose split this node has prepared.
@@ -114,6 +123,7 @@ impl Partitions {
         replicas.connect_evictor();
         let partitions = Arc::new(Self {
             replicas,
+            file_values: FileValue::all(&factory.file, factory.startup.identity.node_id),
             factory,
             comparisons: Box::new(std::array::from_fn(|_| Comparisons::default())),
             prepared: Mutex::default(),
@@ -149,17 +159,15 @@ impl Partitions {
     pub fn start_tasks(self: &Arc<Self>, Pending(keeper): Pending) {
         self.replicas.all().for_each(|replica| self.start_tasks_of(&replica));
         let root = &self.replicas.root().shared;
-        let spawn = |name: &str, task: fn(&Self)| {
+        let spawn = |name: &str, task: fn(&Arc<Self>)| {
             let partitions = self.clone();
             spawn_named(root.task_name(name), move || task(&partitions));
         };
-        spawn("splitter", splitter::run);
-        spawn("steward", steward::run);
-        spawn("balancer", balance::run);
-        if root.tier.is_some() {
-            spawn("cooler", cooler::run);
-        }
-        spawn("progress", Self::report_progress);
+        spawn("splitter", |all| splitter::run(all));
+        spawn("steward", |all| steward::run(all));
+        spawn("balancer", |all| balance::run(all));
+        spawn("settings", settings::follow);
+        spawn("progress", |all| all.report_progress());
         spawn_named(root.task_name("keeper"), move || keeper.run());
     }
 

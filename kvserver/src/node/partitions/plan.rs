@@ -1,6 +1,7 @@
 //! Checks an operator's request for a split, and records it in the root.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::features;
@@ -21,7 +22,29 @@ impl Partitions {
         self.try_plan(request).map_or_else(|refusal| refusal, SplitResponse::Planned)
     }
 
+    /// As [`Self::plan`], but the root's map stays as it is.
+    pub(super) fn preview_split(&self, request: SplitRequest) -> SplitResponse {
+        self.check(request).map_or_else(|refusal| refusal, |(_, new)| SplitResponse::Planned(new))
+    }
+
     fn try_plan(&self, request: SplitRequest) -> Result<PartitionMap, SplitResponse> {
+        use SplitResponse::NotNow;
+        let (old, new) = self.check(request)?;
+        if new == *old {
+            return Ok(new);
+        }
+        match self.remap(&old, &new) {
+            Ok(true) => Ok(new),
+            Ok(false) => Err(NotNow("another split has changed the partitions meanwhile".into())),
+            Err(failure) => Err(NotNow(failure.to_string())),
+        }
+    }
+
+    /// Returns the root's map, and the one with the split.
+    fn check(
+        &self,
+        request: SplitRequest,
+    ) -> Result<(Arc<PartitionMap>, PartitionMap), SplitResponse> {
         use SplitResponse::{NotNow, Refused};
         let root = self.replicas.root();
         let is_current = root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
@@ -35,18 +58,14 @@ impl Partitions {
             .plan(request.database, request.count)
             .map_err(|error| Refused(error.to_string()))?;
         if new == *old {
-            return Ok(new);
+            return Ok((old, new));
         }
         let reports = self.reports();
         check_disks(&reports).map_err(Refused)?;
         if !request.force {
             check_crossings(request, &old, &reports).map_err(Refused)?;
         }
-        match self.remap(&old, &new) {
-            Ok(true) => Ok(new),
-            Ok(false) => Err(NotNow("another split has changed the partitions meanwhile".into())),
-            Err(failure) => Err(NotNow(failure.to_string())),
-        }
+        Ok((old, new))
     }
 
     /// Replaces the root's map, and returns whether that was still `old`.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use squall_api::partitions::{DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport};
 use squall_raft::core::types::NodeId;
+use squall_raft::core::{PeerStatus, ProgressState};
 use squall_rpc::{Method, UNTRACED};
 
 use super::Partitions;
@@ -28,6 +29,13 @@ impl Partitions {
         let response = match (serde_json::from_slice(request)?, peer) {
             (PartitionsRequest::Report, _) => serde_json::to_vec(&self.report()),
             (PartitionsRequest::Split(split), _) => serde_json::to_vec(&self.plan(split)),
+            (PartitionsRequest::PreviewSplit(split), _) => {
+                serde_json::to_vec(&self.preview_split(split))
+            }
+            (PartitionsRequest::Preview(change), None) => serde_json::to_vec(&self.preview(change)),
+            (PartitionsRequest::Preview(change), Some(_)) => {
+                serde_json::to_vec(&self.preview_as_leader(&change))
+            }
             (PartitionsRequest::Overview, None) => serde_json::to_vec(&self.overview()),
             (PartitionsRequest::Overview, Some(_)) => serde_json::to_vec(&self.own_overview()),
             (PartitionsRequest::Operate(change), None) => serde_json::to_vec(&self.operate(change)),
@@ -57,6 +65,7 @@ impl Partitions {
             layout: (*layout).clone(),
             rack: own.rack,
             site: own.site,
+            settings: self.settings_of_file(),
             vacated,
             replicas: self.replicas.all().filter_map(|replica| self.describe(&replica)).collect(),
             crossings: root.front_state.crossings.report(),
@@ -86,6 +95,7 @@ impl Partitions {
             keys: stats.keys as u64,
             bytes,
         });
+        let needs_snapshot = |it: &&PeerStatus| matches!(it.state, ProgressState::Snapshot { .. });
         // Apart, so that the lock is not held while `is_saved` waits for the disk.
         let is_prepared = *self.prepared.lock() == Some(replica.group_id());
         Some(ReplicaReport {
@@ -107,6 +117,17 @@ impl Partitions {
             is_disk_full: status.disk_full,
             is_joining: shared.node_gauges.of(replica.group_id()).is_remote.load(Relaxed),
             transfers: shared.transport.copies.transfers(),
+            awaiting_snapshot: status
+                .raft
+                .peers
+                .iter()
+                .filter(needs_snapshot)
+                .map(|it| it.id)
+                .collect(),
+            last_write_ms: match shared.gauges.log_time_ms() {
+                0 => 0,
+                time_ms => time_ms.saturating_add_signed(shared.gauges.skew_ms().saturating_neg()),
+            },
         })
     }
 

@@ -32,7 +32,7 @@ pub(super) fn run(partitions: &Partitions) {
     let replicas = &partitions.replicas;
     let root = replicas.root();
     let (mut pause, mut checked_at) = (IDLE_INTERVAL, Instant::now());
-    let mut snapshots = FreshSnapshots::new(partitions.settings().move_bytes_per_second);
+    let mut snapshots = FreshSnapshots::new(partitions.factory.pace.clone());
     loop {
         std::thread::sleep(pause);
         let is_member = root.shared.is_running();

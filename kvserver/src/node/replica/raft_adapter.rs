@@ -28,7 +28,7 @@ use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine};
 use squall_raft::snapshot::StateFile;
 
 use super::gauges::Gauges;
-use super::tier::{ReplicaTier, Tier};
+use super::tier::{ReplicaTier, TierSlot};
 use super::traces::Traces;
 use crate::node::oneshot;
 
@@ -152,6 +152,7 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     observer: O,
     /// Random numbers for reads, which need not agree with other nodes.
     random: Random,
+    node_tier: TierSlot,
     /// Invariant: present exactly if the store has a tier.
     tier: Option<Box<ReplicaTier>>,
     /// A write has lacked a cold value. Nothing of this state may leave it from then on.
@@ -180,15 +181,29 @@ impl<O: Observer> ReplicatedMachine<O> {
             spent: 0,
             random: Random(seed),
             observer,
+            node_tier: TierSlot::default(),
             tier: None,
             is_broken: false,
         }
     }
 
-    /// Lets the values of a store with a tier leave memory.
-    pub fn with_tier(self, tier: Option<Arc<Tier>>) -> Self {
-        debug_assert_eq!(tier.is_some(), self.machine.store().has_tier());
-        Self { tier: tier.map(|tier| Box::new(ReplicaTier::new(tier))), ..self }
+    /// Lets the values leave memory once the node has a tier.
+    pub fn with_tier(mut self, node_tier: TierSlot) -> Self {
+        self.node_tier = node_tier;
+        self.adopt_tier();
+        self
+    }
+
+    /// Begins to use the node's tier, if there is one. That visits all records of the store.
+    #[cold]
+    fn adopt_tier(&mut self) {
+        let Some(tier) = self.node_tier.get().cloned() else { return };
+        let store = self.machine.store_mut();
+        if !store.has_tier() {
+            offload_if(store.stored_len() >= LONG_COST, || store.enable_tier(tier.rule()));
+        }
+        self.tier = Some(Box::new(ReplicaTier::new(tier)));
+        self.in_tier(|_, _| ());
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -226,6 +241,9 @@ impl<O: Observer> ReplicatedMachine<O> {
                 "every member has the features of level {}; they are used from now on",
                 self.machine.level()
             );
+        }
+        if self.machine.take_skip() {
+            self.change_feed.restart(self.machine.revision());
         }
         if let Some(number) = self.machine.take_check() {
             self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
@@ -483,6 +501,9 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn file_backed(&mut self) -> Option<&mut dyn FileBacked> {
+        if self.tier.is_none() && self.node_tier.get().is_some() {
+            self.adopt_tier();
+        }
         if self.tier.is_some() { Some(self) } else { None }
     }
 }

@@ -211,6 +211,9 @@ impl Handler for Service {
                 Ok(proto::encode(&committed::serve(shared, cluster_id, &request)?))
             }
             (Method::KV_INSPECT, _) => self.serve_inspect(&body),
+            (Method::KV_RECOVERY, None) => {
+                self.admin.partitions.serve_recovery(&body).map_err(failed)
+            }
             (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
             (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body, node).map_err(failed),
             (Method::RAFT_SNAPSHOT_CHUNK, _)

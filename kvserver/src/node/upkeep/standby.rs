@@ -11,21 +11,26 @@ use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, UNTRACED};
 
-use crate::node::cluster::{GroupProgress, Report, ReportResponse};
+use crate::node::cluster::{GroupProgress, Lag, Report, ReportResponse};
 use crate::node::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(100);
+const SITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reports while this node does not vote, until the group has stopped. Needs a site.
+/// Reports while this node does not vote, until the group has stopped. It needs a site,
+/// which an operator may set at any time.
 /// `shared` is the root's, and `progress` describes the root and then each partition.
 pub(crate) fn report_progress(
     shared: &Arc<Shared>,
     config: &ClusterConfig,
     progress: impl Fn() -> Vec<GroupProgress>,
 ) {
-    let Some(site) = shared.sites.of(shared.id) else { return };
     while shared.is_running() {
+        let Some(site) = shared.sites.of(shared.id) else {
+            std::thread::sleep(SITE_CHECK_INTERVAL);
+            continue;
+        };
         let members = shared.members.get();
         // Progress in another cluster's log must not count as a copy of theirs.
         let is_apart = !shared.origins.refused().is_empty();
@@ -53,8 +58,10 @@ fn send_report(shared: &Shared, to: NodeId, report: &Report) -> Option<()> {
     let client = shared.peers.client(to)?;
     let body = serde_json::to_vec(report).ok()?.into();
     let response = client.call_while(Method::KV_SITE_REPORT, body, TIMEOUT, UNTRACED, &|| true);
-    let ReportResponse { lag_ms } = serde_json::from_slice(&response.ok()?).ok()?;
-    shared.sites.record_own_lag(shared.id, Duration::from_millis(lag_ms?));
+    let ReportResponse { lag_ms, is_unbounded } = serde_json::from_slice(&response.ok()?).ok()?;
+    let lag =
+        if is_unbounded { Lag::Unbounded } else { Lag::AtMost(Duration::from_millis(lag_ms?)) };
+    shared.sites.record_own_lag(shared.id, lag);
     Some(())
 }
 
@@ -68,8 +75,7 @@ pub(crate) fn serve_report(
     let report: Report = serde_json::from_slice(request)?;
     let layout = shared.gauges.layout();
     // Another standby node may keep a partition. If none has it yet, all of them lag.
-    let is_expected = |own: &&GroupProgress| {
-        let Partition { group, parent, .. } = own.partition;
+    let is_expected = |Partition { group, parent, .. }| {
         let Some(seats) = layout.seats(group, parent).filter(|_| !group.is_root()) else {
             return true;
         };
@@ -78,8 +84,12 @@ pub(crate) fn serve_report(
         let keepers = Vec::from_iter(nodes.filter(|id| shared.sites.is_standby(*id)));
         keepers.is_empty() || keepers.contains(&from)
     };
-    let own = Vec::from_iter(own.iter().filter(is_expected).copied());
-    let lag = shared.sites.record_report(from, report, &own, |time_ms| shared.age_of(time_ms));
-    let lag_ms = lag.filter(|_| shared.is_leader()).map(|lag| lag.as_millis() as u64);
-    serde_json::to_vec(&ReportResponse { lag_ms }).map(Bytes::from)
+    let age_of = |time_ms| shared.age_of(time_ms);
+    let lag = shared.sites.record_report(from, report, own, is_expected, age_of);
+    let lag = lag.filter(|_| shared.is_leader());
+    let response = ReportResponse {
+        lag_ms: lag.and_then(Lag::bound).map(|lag| lag.as_millis() as u64),
+        is_unbounded: lag == Some(Lag::Unbounded),
+    };
+    serde_json::to_vec(&response).map(Bytes::from)
 }

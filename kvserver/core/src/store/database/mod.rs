@@ -459,6 +459,18 @@ impl Database {
         debug_assert!(replaced.is_some());
     }
 
+    /// Gives a database without a tier its rule, and counts the records that this admits.
+    pub(super) fn set_cold_rule(&mut self, rule: ColdRule) {
+        let mut sizes = TierSizes::default();
+        let all = self.records_from(0).map(|record| Indexed::of(record, self.counts_names));
+        for indexed in all.filter(|indexed| indexed.counts_in_tier(rule)) {
+            sizes.add(indexed.temperature, indexed.bytes);
+        }
+        (self.cold_rule, self.tier_sizes) = (rule, sizes);
+        // Its parts were counted by the earlier rule.
+        self.division = None;
+    }
+
     /// Makes all warm records cold, for when the tier loses track of them.
     pub(super) fn cool_all(&mut self) {
         if self.tier_sizes.warm_len > 0 {

@@ -70,10 +70,10 @@ pub(super) struct Tier {
 /// What the node controls and observes.
 #[doc(hidden)]
 impl Store {
-    /// Lets the values of an empty store leave memory. All of them stay until the first limit.
+    /// Lets the values leave memory. All of them stay until the first limit. It visits each record.
     pub fn enable_tier(&mut self, rule: ColdRule) {
-        debug_assert_eq!(self.stored_len(), 0);
-        self.databases.iter_mut().for_each(|database| database.cold_rule = rule);
+        debug_assert!(!self.has_tier());
+        self.databases.iter_mut().for_each(|database| database.set_cold_rule(rule));
         self.tier = Some(Box::new(Tier { warm_bytes_max: u64::MAX, ..Tier::default() }));
     }
 

@@ -63,6 +63,10 @@ impl Search<'_> {
     }
 
     fn check_voters(&mut self, file: &ConfigFile) {
+        if file.cluster.omits_nodes() {
+            // It creates no cluster, so its nodes are not the voters.
+            return;
+        }
         if file.sites().len() == 2 && file.server.standby_site.is_none() {
             self.warn(
                 "with voters at two sites, the loss of one can stop the cluster; use three sites, \

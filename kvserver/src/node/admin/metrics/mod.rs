@@ -313,7 +313,10 @@ fn register_sites(registry: &mut Registry, shared: &Shared) {
 
     let lags = members.ids().filter_map(|id| {
         let labels = vec![("node", id.to_string()), site_label(&sites.of(id).unwrap_or_default())];
-        Some((labels, shared.reported_lag(id)?.as_secs_f64()))
+        Some((
+            labels,
+            shared.reported_lag(id)?.bound().map_or(f64::INFINITY, |it| it.as_secs_f64()),
+        ))
     });
     register_family(registry, "standby_lag_seconds", "How far the standby node is behind", lags);
 }

@@ -10,11 +10,13 @@
 //! | `situation.rs`, `attendance.rs` | What a round knows; for how long nodes were up or silent. |
 //! | `settle.rs` | Records what has happened: nodes, new partitions, and moves that end. |
 //! | `steps.rs` | Begins the steps that `squall_balancer` has planned. |
+//! | `settings.rs` | The settings that are in effect. |
 //! | `operations.rs`, `overview.rs` | An operator's changes, and view. |
 
 mod attendance;
 mod operations;
 mod overview;
+mod settings;
 mod settle;
 mod situation;
 mod steps;

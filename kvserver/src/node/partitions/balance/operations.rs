@@ -5,14 +5,15 @@ use std::time::Duration;
 use squall_api::features;
 use squall_api::partitions::OperationResponse::{self, Done, NotNow, Refused};
 use squall_api::partitions::{
-    DATABASES, GroupId, NodeRecord, Operation, Partition, PartitionsRequest, RACK_BYTES_MAX,
-    REPLICAS_MAX, Seat, SeatState, WEIGHT_MAX,
+    DATABASES, GroupId, Layout, NodeRecord, Operation, Partition, PartitionsRequest, Preview,
+    REPLICAS_MAX, Rebuild, Seat, SeatState, WEIGHT_MAX,
 };
 use squall_balancer::Health;
 use squall_client::execute::needs_upgrade;
 use squall_raft::core::types::NodeId;
 
 use super::needs_layouts;
+use super::settings::check_name;
 use super::settle::settle;
 use super::situation::{Newcomers, Situation};
 use super::steps::{joining_seat, reseat};
@@ -23,7 +24,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The balancer may change the layout meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 
-type Checked<T = ()> = Result<T, OperationResponse>;
+pub(super) type Checked<T = ()> = Result<T, OperationResponse>;
 
 impl Partitions {
     /// Blocks until the root's leader has recorded or refused the change.
@@ -45,12 +46,30 @@ impl Partitions {
         }
     }
 
-    /// Returns the version that has the change; `None` if the layout has changed meanwhile.
-    fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
+    /// As [`Self::operate`], but only describes the result.
+    pub(in crate::node::partitions) fn preview(&self, operation: Operation) -> Preview {
+        let request = PartitionsRequest::Preview(operation.clone());
+        self.call_root_leader(&request, LEADER_TIMEOUT)
+            .unwrap_or_else(|| self.preview_as_leader(&operation))
+    }
+
+    pub(in crate::node::partitions) fn preview_as_leader(&self, operation: &Operation) -> Preview {
+        let (_, mut situation) = self.situation_after(operation)?;
+        situation.layout.version += 1;
+        Ok(self.describe_situation(&situation))
+    }
+
+    /// Returns the root's layout, and the situation with the change.
+    fn situation_after(&self, operation: &Operation) -> Checked<(Layout, Situation)> {
         let no_leader = |_| NotNow("the root group has no leader with a quorum".into());
         let mut situation = self.observe_as_leader().map_err(no_leader)?;
-        if self.replicas.root().shared.gauges.level() < features::LAYOUT {
-            return Err(NotNow(needs_upgrade(features::LAYOUT)));
+        let level = match operation {
+            Operation::Set { .. } | Operation::SetSite { .. } => features::SETTINGS,
+            Operation::Rebuild { .. } => features::RECOVERIES,
+            _ => features::LAYOUT,
+        };
+        if situation.level < level {
+            return Err(NotNow(needs_upgrade(level)));
         }
         if let Some(id) = situation.outdated_member() {
             return Err(NotNow(needs_layouts(id)));
@@ -61,6 +80,12 @@ impl Partitions {
         let before = situation.layout.clone();
         settle(&mut situation);
         situation.apply(operation)?;
+        Ok((before, situation))
+    }
+
+    /// Returns the version that has the change; `None` if the layout has changed meanwhile.
+    fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
+        let (before, mut situation) = self.situation_after(operation)?;
         if situation.layout != before {
             if !self.relayout(&mut situation).map_err(|it| NotNow(it.to_string()))? {
                 return Ok(None);
@@ -73,7 +98,7 @@ impl Partitions {
     }
 }
 
-fn ensure(holds: bool, reason: impl FnOnce() -> String) -> Checked {
+pub(super) fn ensure(holds: bool, reason: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Refused(reason())) }
 }
 
@@ -104,11 +129,14 @@ impl Situation {
             }
             Operation::Pause => self.layout.is_paused = true,
             Operation::Resume => self.layout.is_paused = false,
+            Operation::Set { setting, node, value } => self.set(setting, node, value)?,
+            Operation::SetSite { ref nodes, ref site } => self.set_site(nodes, site.as_deref())?,
+            Operation::Rebuild { group, node, index } => self.rebuild(group, node, index)?,
         }
         Ok(())
     }
 
-    fn record_mut(&mut self, id: NodeId) -> Checked<&mut NodeRecord> {
+    pub fn record_mut(&mut self, id: NodeId) -> Checked<&mut NodeRecord> {
         let unknown =
             || Refused(format!("node {id} is not a member; `kvctl node list` shows them"));
         self.layout.nodes.get_mut(&id).ok_or_else(unknown)
@@ -222,17 +250,36 @@ impl Situation {
                 if self.leader(group).is_some() {
                     continue;
                 }
-                let with_data = seats.iter().filter(|seat| self.has_data(seat.node, group));
-                ensure(2 * with_data.count() > seats.len(), || {
+                ensure(self.survey().redundancy(partition).has_quorum(), || {
                     format!(
                         "partition {group} has no quorum without node {id}; start its nodes, or \
-                         see `kvserver recover`"
+                         see `kvctl partition recover --help`"
                     )
                 })?;
                 return Err(NotNow(format!("partition {group} is electing a leader")));
             }
         }
         self.record_mut(id)?.is_lost = !is_up;
+        Ok(())
+    }
+
+    /// Gives the partition one new seat. The nodes of the other seats then delete their replicas.
+    fn rebuild(&mut self, group: GroupId, node: NodeId, index: u64) -> Checked {
+        let partition = self.find_partition(group)?;
+        if self.layout.rebuilds.get(&group).is_some_and(|last| last.index == index) {
+            return Ok(());
+        }
+        ensure(
+            self.leader(group).is_none() && !self.survey().redundancy(partition).has_quorum(),
+            || format!("partition {group} has a quorum, so it needs no recovery"),
+        )?;
+        self.record_mut(node)?;
+        ensure(self.reports.contains_key(&node) && !self.standbys.contains(&node), || {
+            format!("node {node} does not respond, or is a standby node")
+        })?;
+        let seat = Seat { state: SeatState::Settled, ..joining_seat(&self.layout, node) };
+        self.layout.rebuilds.insert(group, Rebuild { epoch: seat.epoch, index });
+        self.layout.groups.insert(group, vec![seat]);
         Ok(())
     }
 
@@ -266,11 +313,9 @@ fn set_node(record: &mut NodeRecord, rack: Option<&str>, weight: Option<u32>) ->
         record.weight = weight;
     }
     if let Some(rack) = rack {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        ensure(rack.len() <= RACK_BYTES_MAX && rack.bytes().all(is_plain), || {
-            format!("a rack's name has up to {RACK_BYTES_MAX} letters, digits, `.`, `-` and `_`")
-        })?;
-        record.rack = (!rack.is_empty()).then(|| rack.to_owned());
+        let rack = Some(rack).filter(|rack| !rack.is_empty());
+        rack.map(check_name).transpose()?;
+        record.rack = rack.map(str::to_owned);
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use squall_api::partitions::{
-    GroupId, NodeState, NodeView, Overview, Partition, PartitionView, PartitionsRequest, Seat,
-    SeatView, StepKind, StepView,
+    GroupId, NodeState, NodeView, Overview, Partition, PartitionView, PartitionsRequest,
+    Redundancy, Seat, SeatView, Setting, StepKind, StepView,
 };
 use squall_balancer::{Action, Health, Step};
 use squall_raft::core::types::NodeId;
@@ -64,14 +64,19 @@ impl Partitions {
 
 fn describe(situation: &Situation) -> Overview {
     let layout = &situation.layout;
-    let partitions = situation.partitions().into_iter();
-    let partitions = Vec::from_iter(partitions.map(|it| partition_view(situation, it)));
+    let survey = situation.survey();
+    let groups = [Partition::UNSPLIT].into_iter().chain(situation.partitions());
+    let redundancy = Vec::from_iter(groups.map(|partition| survey.redundancy(partition)));
+    let partitions = situation.partitions().into_iter().zip(&redundancy[1..]);
+    let partitions = Vec::from_iter(partitions.map(|(it, own)| partition_view(situation, it, own)));
     Overview {
         version: layout.version,
         is_paused: layout.is_paused,
         replicas: layout.replicas.into(),
         nodes: situation.members.ids().map(|id| node_view(situation, id, &partitions)).collect(),
         partitions,
+        redundancy,
+        settings: situation.setting_views(),
         ..Overview::default()
     }
 }
@@ -106,7 +111,11 @@ fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
     situation.partitions().into_iter().filter(is_changing).map(finish).collect()
 }
 
-fn partition_view(situation: &Situation, partition: Partition) -> PartitionView {
+fn partition_view(
+    situation: &Situation,
+    partition: Partition,
+    redundancy: &Redundancy,
+) -> PartitionView {
     let group = partition.group;
     let (leader, newest) = (situation.leader(group), situation.newest(group));
     let seat_view = |Seat { node, state, is_pinned, .. }| SeatView {
@@ -118,17 +127,14 @@ fn partition_view(situation: &Situation, partition: Partition) -> PartitionView 
         transfer: leader.and_then(|it| it.transfers.iter().copied().find(|it| it.to == node)),
     };
     let seats = Vec::from_iter(situation.seats(partition).into_iter().map(seat_view));
-    let takes_replicas =
-        |id: &NodeId| !situation.standbys.contains(id) && !situation.record(*id).is_draining;
-    let nodes = situation.members.ids().filter(takes_replicas).count();
     PartitionView {
         partition,
         leader: leader.and_then(|leader| leader.leader),
         keys: newest.map_or(0, |replica| replica.databases.iter().map(|it| it.keys).sum()),
         bytes: newest.map_or(0, |replica| replica.bytes),
         revision: newest.map_or(0, |replica| replica.revision),
-        replicas_wanted: nodes.min(situation.layout.replicas_of(partition.scope).into()),
-        replicas_up: seats.iter().filter(|seat| seat.is_voter && seat.is_up).count(),
+        replicas_wanted: redundancy.voters_wanted,
+        replicas_up: redundancy.voters_ready(),
         seats,
     }
 }
@@ -138,6 +144,8 @@ fn node_view(situation: &Situation, id: NodeId, partitions: &[PartitionView]) ->
     let held = || partitions.iter().filter(|view| view.seats.iter().any(|seat| seat.node == id));
     // Before the first split the root has the keys.
     let root_bytes = situation.replica(id, GroupId::ROOT).map_or(0, |root| root.bytes);
+    let lost_after = Duration::from_millis(situation.setting(Setting::LostAfterMs));
+    let silence = situation.silence(id).filter(|_| !record.is_lost && !partitions.is_empty());
     NodeView {
         id,
         state: match situation.health(id, Newcomers::Count) {
@@ -148,13 +156,14 @@ fn node_view(situation: &Situation, id: NodeId, partitions: &[PartitionView]) ->
         is_draining: record.is_draining,
         votes_in_root: situation.members.is_voter(id),
         rack: record.effective_rack().map(str::to_owned),
-        site: record.site,
+        site: record.site.or_else(|| situation.reports.get(&id)?.site.clone()),
         is_standby: situation.standbys.contains(&id),
         weight: record.weight,
         replicas: held().count(),
         leaders: partitions.iter().filter(|view| view.leader == Some(id)).count(),
         bytes: root_bytes + held().map(|view| view.bytes).sum::<u64>(),
         capacity_bytes: situation.reports.get(&id).and_then(|report| report.capacity_bytes),
+        lost_in_seconds: silence.map(|silence| lost_after.saturating_sub(silence).as_secs()),
     }
 }
 

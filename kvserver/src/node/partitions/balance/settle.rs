@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use squall_api::features;
 use squall_api::partitions::{
-    Layout, NodeRecord, Partition, ReplicaReport, Seat, SeatState, Stage,
+    Layout, NodeRecord, Partition, ReplicaReport, Seat, SeatState, Setting, Stage,
 };
 use squall_raft::core::types::NodeId;
 
@@ -15,7 +16,11 @@ const TARGET_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 pub(super) fn settle(situation: &mut Situation) {
     if !situation.layout.exists() {
-        situation.layout.replicas.fill(situation.settings.replicas as u8);
+        let replicas = situation.setting(Setting::Replicas) as u8;
+        situation.layout.replicas.fill(replicas);
+    }
+    if situation.level >= features::SETTINGS {
+        situation.record_files();
     }
     // A node that a later leader may keep must not lose its seats.
     if !situation.are_members_settled {
@@ -42,9 +47,12 @@ fn record(situation: &Situation, id: NodeId) -> NodeRecord {
     }
     record.incarnation = incarnation;
     if let Some(report) = situation.reports.get(&id) {
-        (record.configured_rack, record.site) = (report.rack.clone(), report.site.clone());
+        record.configured_rack.clone_from(&report.rack);
+        if !record.is_site_chosen {
+            record.site.clone_from(&report.site);
+        }
     }
-    let lost_after = Duration::from_millis(situation.settings.lost_after_ms);
+    let lost_after = Duration::from_millis(situation.setting(Setting::LostAfterMs));
     record.is_lost = situation.silence(id).is_some_and(|it| record.is_lost || it >= lost_after);
     record
 }

@@ -9,7 +9,6 @@ use squall_api::partitions::{
     ReplicaReport, Scope, Seat, Stage, Survey,
 };
 use squall_balancer::{self as balancer, Cluster, Health, Holder};
-use squall_client::config::ServerSettings;
 use squall_client::execute::ExecuteFailure;
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
@@ -43,7 +42,8 @@ pub(super) struct Situation {
     pub node_ages: BTreeMap<NodeId, Duration>,
     /// For how long each partition has had its leader, or none.
     pub leader_ages: BTreeMap<GroupId, Duration>,
-    pub settings: ServerSettings,
+    /// The cluster's feature level.
+    pub level: u32,
 }
 
 /// How a plan treats the nodes that have only just come up.
@@ -100,7 +100,7 @@ impl Partitions {
             reports,
             node_ages,
             leader_ages,
-            settings: self.settings().clone(),
+            level: root.gauges.level(),
         }
     }
 }
@@ -143,7 +143,7 @@ impl Situation {
     /// Returns the report of a group's leader, if a majority of its voters follows it. No later
     /// leader had then been elected when the round began.
     pub fn leader(&self, group: GroupId) -> Option<&ReplicaReport> {
-        let leader = Survey::of(self.reports.values()).leader(group)?;
+        let leader = self.survey().leader(group)?;
         let follows =
             |id: &&NodeId| self.replica(**id, group).is_some_and(|it| it.term == leader.term);
         (2 * leader.voters.iter().filter(follows).count() > leader.voters.len()).then_some(leader)
@@ -151,8 +151,11 @@ impl Situation {
 
     /// Returns the most recent report of a group, also without a leader.
     pub fn newest(&self, group: GroupId) -> Option<&ReplicaReport> {
-        let all = self.reports.values().filter_map(|report| report.replica(group));
-        all.filter(|replica| !replica.is_joining).max_by_key(|replica| replica.applied)
+        self.survey().furthest(group)
+    }
+
+    pub fn survey(&self) -> Survey<'_> {
+        Survey::of(self.reports.values())
     }
 
     /// Whether the partition is to split, or its parent has not retired. Its seats stay then.
@@ -190,7 +193,7 @@ impl Situation {
             nodes: self.members.ids().map(|id| self.node(id, newcomers)).collect(),
             partitions: self.partitions().into_iter().map(|it| self.partition(it)).collect(),
             root_voters_min: ROOT_VOTERS_MIN.max(replicas_max.into()),
-            partition_bytes_max: Some(self.settings.partition_bytes_max).filter(|max| *max > 0),
+            partition_bytes_max: self.partition_bytes_max(),
             partitions_max: PARTITIONS_MAX,
         }
     }
@@ -265,7 +268,7 @@ impl Situation {
             reports: BTreeMap::new(),
             node_ages: BTreeMap::new(),
             leader_ages: BTreeMap::new(),
-            settings: ServerSettings::default(),
+            level: squall_api::features::LEVEL,
         }
     }
 }

@@ -12,6 +12,7 @@ use squall_raft::bugs::{Bug, planted};
 use super::{Keeper, close_parents_feeds, start};
 use crate::node::error::NodeError;
 use crate::node::partitions::files::{self, Stored};
+use crate::node::partitions::rebuild::remove_staged;
 use crate::node::partitions::roster::{self, seats_of};
 use crate::node::replica::stop_group;
 use crate::node::request::Router;
@@ -71,7 +72,7 @@ impl Keeper {
         let mut result = Ok(());
         for partition in live.iter().filter(|partition| !partition.group.is_root()) {
             if let Some(seat) = self.seat_to_open(layout, *partition) {
-                result = result.and(self.take_seat(*partition, seat));
+                result = result.and(self.take_seat(layout, *partition, seat));
             }
         }
         let exists = |stored: &Stored| stored.has_run() || live.contains(&stored.partition);
@@ -93,8 +94,21 @@ impl Keeper {
 
     /// Opens the files of a seat. If they cannot be created, the node gives up a seat that joins:
     /// no replica could report the failure, and the move would never end.
-    fn take_seat(&mut self, partition: Partition, seat: Seat) -> Result<(), NodeError> {
+    fn take_seat(
+        &mut self,
+        layout: &Layout,
+        partition: Partition,
+        seat: Seat,
+    ) -> Result<(), NodeError> {
         let group = partition.group;
+        let rebuild = layout.rebuilds.get(&group).filter(|it| it.epoch == seat.epoch);
+        if let Some(rebuild) = rebuild.filter(|_| self.lacks(group, seat.epoch)) {
+            let partitions = self.partitions.clone();
+            let (factory, startup) = (&partitions.factory, &partitions.factory.startup);
+            factory.install_staged(group, *rebuild).map_err(|error| startup.system_error(error))?;
+            self.open(partition, seat.epoch)?;
+            return remove_staged(&startup.dir, group).map_err(|error| startup.system_error(error));
+        }
         let is_new = seat.state == SeatState::Joining && !self.epochs.contains_key(&group);
         self.open(partition, seat.epoch).inspect_err(|_| {
             if is_new {

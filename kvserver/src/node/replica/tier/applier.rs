@@ -21,6 +21,8 @@ const PREFETCHED_BYTES_MAX: u64 = 8 << 20;
 /// What a replica publishes of its tier.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TierState {
+    /// The replica uses the tier, and has counted its values.
+    pub is_known: bool,
     pub sizes: TierSizes,
     /// How many snapshots have begun.
     pub saves: u64,
@@ -51,7 +53,7 @@ struct Saving {
 
 impl ReplicaTier {
     pub fn new(tier: Arc<Tier>) -> Self {
-        let state = TierState::default();
+        let state = TierState { is_known: true, ..TierState::default() };
         Self { tier, state, saving: None, files: Vec::new(), fetched: Vec::new() }
     }
 

@@ -17,9 +17,9 @@ mod pace;
 mod source;
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use squall_kvserver_core::store::ColdRule;
 use squall_kvserver_frontend::sync::StdMutex;
@@ -34,9 +34,18 @@ pub(crate) use self::source::fetch_all;
 use self::source::{ReadLimit, SnapshotSource};
 use super::TierGauges;
 
+/// Stands for the limit of a node that no longer has one. Its values return when they are used.
+const UNLIMITED_BYTES: u64 = 1 << 56;
+
+/// A node's tier. It is empty until the node has a `hot_bytes_max`, at its start or later.
+pub(crate) type TierSlot = Arc<OnceLock<Arc<Tier>>>;
+
 /// What the replicas of a node share.
 pub(crate) struct Tier {
-    pub budget: Budget,
+    snapshot_log_bytes: u64,
+    /// The limit by which writes are slowed. It follows a lower `hot_bytes_max` only once snapshots
+    /// have made room, or all writes would stop until then.
+    paced_bytes_max: AtomicU64,
     pub pace: WritePace,
     pub reads: ReadLimit,
     pub gauges: Arc<TierGauges>,
@@ -55,7 +64,8 @@ impl Tier {
     ) -> Self {
         gauges.hot_bytes_max.store(hot_bytes_max.get(), Relaxed);
         Self {
-            budget: Budget::new(hot_bytes_max.get(), snapshot_log_bytes),
+            snapshot_log_bytes,
+            paced_bytes_max: AtomicU64::new(UNLIMITED_BYTES),
             pace: WritePace::default(),
             reads: ReadLimit::default(),
             gauges,
@@ -63,6 +73,40 @@ impl Tier {
             rule: ColdRule::within(hot_bytes_max.get()),
             files: StdMutex::default(),
         }
+    }
+
+    /// Returns the node's `hot_bytes_max`, unless an operator has removed it.
+    pub fn limit(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.gauges.hot_bytes_max.load(Relaxed))
+    }
+
+    pub fn set_limit(&self, limit: Option<NonZeroU64>) {
+        self.gauges.hot_bytes_max.store(limit.map_or(0, u64::from), Relaxed);
+    }
+
+    fn limit_bytes(&self) -> u64 {
+        self.limit().map_or(UNLIMITED_BYTES, u64::from)
+    }
+
+    /// Returns the thresholds for snapshots and warm values.
+    pub fn budget(&self) -> Budget {
+        Budget::new(self.limit_bytes(), self.snapshot_log_bytes)
+    }
+
+    /// Returns the thresholds for writes.
+    pub fn write_budget(&self) -> Budget {
+        let bytes_max = self.limit_bytes().max(self.paced_bytes_max.load(Relaxed));
+        Budget::new(bytes_max, self.snapshot_log_bytes)
+    }
+
+    /// Whether writes still have more room than the limit gives them.
+    pub fn is_shrinking(&self) -> bool {
+        self.paced_bytes_max.load(Relaxed) > self.limit_bytes()
+    }
+
+    /// Holds the writes to the present limit.
+    pub fn enforce_limit(&self) {
+        self.paced_bytes_max.store(self.limit_bytes(), Relaxed);
     }
 
     pub fn rule(&self) -> ColdRule {

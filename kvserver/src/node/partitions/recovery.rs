@@ -1,0 +1,94 @@
+//! Serves the RPC `KV_RECOVERY`. `rebuild.rs` and `takeover.rs` explain the two procedures.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use squall_api::features;
+use squall_api::partitions::{GroupId, LogEnd, LogEnds, RecoveryRequest, Takeover};
+use squall_archive::record_head;
+use squall_client::execute::needs_upgrade;
+use squall_raft::RaftError;
+use squall_raft::core::types::{Index, NodeId, Term};
+
+use super::{Partitions, rebuild, takeover};
+use crate::node::request::Replica;
+
+/// The data of the entries that share a response.
+const ENTRIES_BYTES_MAX: usize = 1 << 20;
+
+impl Partitions {
+    /// Blocks for the Raft loops, and for the disk.
+    pub fn serve_recovery(&self, body: &[u8]) -> io::Result<Bytes> {
+        let mut parts = body.splitn(2, |byte| *byte == b'\n');
+        let request = serde_json::from_slice(parts.next().unwrap_or_default())?;
+        let (root, dir) = (&self.replicas.root().shared, &self.factory.startup.dir);
+        match request {
+            RecoveryRequest::LogEnds => {}
+            RecoveryRequest::Entries { group, after } => return self.read_entries(group, after),
+            RecoveryRequest::Stage { group, index, offset, total_bytes } => {
+                let part = parts.next().unwrap_or_default();
+                rebuild::stage(dir, (group, index), offset, total_bytes, part)?;
+                return Ok(Bytes::new());
+            }
+            RecoveryRequest::Fence(_) if root.gauges.level() < features::RECOVERIES => {
+                return Err(io::Error::other(needs_upgrade(features::RECOVERIES)));
+            }
+            RecoveryRequest::Fence(takeover) => root.origins.fence(takeover)?,
+            RecoveryRequest::TakeOver { takeover, survivors, groups } => {
+                self.take_over(takeover, &survivors, &groups)?;
+                return Ok(Bytes::new());
+            }
+        }
+        Ok(serde_json::to_vec(&self.log_ends())?.into())
+    }
+
+    fn log_ends(&self) -> LogEnds {
+        let end_of = |replica: Arc<Replica>| {
+            let shared = &replica.shared;
+            let has_state = shared.gauges.placement().partition.group == replica.group_id();
+            let is_member = shared.members.get().contains(shared.id);
+            let last = shared.group.log_tail(None, 0).filter(|_| has_state && is_member)?.last;
+            let current_term = shared.group.soft_state().term;
+            Some((replica.group_id(), LogEnd { term: last.term, index: last.index, current_term }))
+        };
+        let takeovers = self.replicas.root().shared.origins.takeovers();
+        LogEnds { takeovers, groups: self.replicas.all().filter_map(end_of).collect() }
+    }
+
+    fn running(&self, group: GroupId) -> io::Result<Arc<Replica>> {
+        let replica = self.replicas.get(group);
+        replica.ok_or_else(|| io::Error::other(format!("the node has no replica of group {group}")))
+    }
+
+    fn read_entries(&self, group: GroupId, after: Index) -> io::Result<Bytes> {
+        let tail = self.running(group)?.shared.group.log_tail(Some(after), ENTRIES_BYTES_MAX);
+        let entries = tail.and_then(|tail| tail.entries);
+        let entries = entries.ok_or_else(|| io::Error::other("the log has been compacted"))?;
+        let record = |entry| [&record_head(entry)[..], &entry.data].concat();
+        Ok(Vec::from_iter(entries.iter().flat_map(record)).into())
+    }
+
+    fn take_over(
+        &self,
+        takeover: Takeover,
+        survivors: &[NodeId],
+        groups: &BTreeMap<GroupId, Term>,
+    ) -> io::Result<()> {
+        let root = &self.replicas.root().shared;
+        if !root.origins.is_fenced_by(takeover) {
+            return Err(io::Error::other("another takeover has begun meanwhile"));
+        }
+        for (&group, &term) in groups {
+            let replica = self.running(group)?;
+            let members = takeover::sole_voter(&replica.shared.members.get(), root.id, survivors);
+            let members = members.ok_or_else(|| io::Error::other("the node is no member"))?;
+            let log_time_ms = replica.shared.gauges.log_time_ms();
+            takeover::order(&self.factory.startup.dir, group, (term, log_time_ms), &members)?;
+        }
+        let reason = "it takes part in a takeover, which drops the lost nodes' writes".into();
+        self.fail(Arc::new(RaftError::StateLost { reason }));
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Applies the settings of the root's layout to this node, and reports those of the node's file.
+//!
+//! A node needs its `hot_bytes_max` before it can load the root. So it keeps a chosen value in the
+//! name of a marker too: `hot-<version of the layout>-<bytes>`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use squall_api::partitions::{Layout, Setting};
+use squall_client::config::ConfigFile;
+use squall_hook::spawn_named;
+use squall_raft::core::types::NodeId;
+
+use super::{Partitions, cooler};
+use crate::node::marker;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const HOT_MARKER: &str = "hot-";
+/// Each node applies these from its own file, although the members must agree in them.
+const KEYS_OUTSIDE_THE_LOG: [&str; 3] = ["key_bytes_max", "value_bytes_max", "election_timeout_ms"];
+
+/// A numeric key of the node's file.
+pub(super) struct FileValue {
+    name: &'static str,
+    value: u64,
+    /// It has its default, and the log has the value that counts.
+    may_be_omitted: bool,
+}
+
+impl FileValue {
+    pub fn all(file: &ConfigFile, id: NodeId) -> Vec<Self> {
+        let read = |name: &'static str| {
+            let (value, default) = file.number(name).expect("each is a numeric key");
+            Self { name, value, may_be_omitted: value == default }
+        };
+        let logged = Setting::ALL.map(|setting| match setting {
+            Setting::HotBytesMax => {
+                let value = file.server.hot_bytes_max_of(id).map_or(0, u64::from);
+                Self { name: setting.name(), value, may_be_omitted: false }
+            }
+            _ if setting.is_per_node() => Self { may_be_omitted: false, ..read(setting.name()) },
+            _ => read(setting.name()),
+        });
+        let others = KEYS_OUTSIDE_THE_LOG.map(|name| Self { may_be_omitted: false, ..read(name) });
+        logged.into_iter().chain(others).collect()
+    }
+}
+
+/// An operator's `hot_bytes_max` for a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChosenHotLimit {
+    /// A root that replays its log passes earlier layouts, which must not undo it.
+    version: u64,
+    bytes: u64,
+}
+
+impl ChosenHotLimit {
+    pub fn of(layout: &Layout, id: NodeId) -> Option<Self> {
+        let bytes = layout.chosen_for(id, Setting::HotBytesMax)?;
+        Some(Self { version: layout.version, bytes })
+    }
+
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let parse = |name: &String| {
+            let (version, bytes) = name[HOT_MARKER.len()..].split_once('-')?;
+            Some(Self { version: version.parse().ok()?, bytes: bytes.parse().ok()? })
+        };
+        Ok(marker::list(dir, HOT_MARKER)?.iter().filter_map(parse).max())
+    }
+
+    pub fn write(limit: Option<Self>, dir: &Path) -> io::Result<()> {
+        let wanted = limit.map(|Self { version, bytes }| format!("{HOT_MARKER}{version}-{bytes}"));
+        wanted.iter().try_for_each(|name| marker::create(dir, name))?;
+        let mut others = marker::list(dir, HOT_MARKER)?;
+        others.retain(|name| Some(name) != wanted.as_ref());
+        others.iter().try_for_each(|name| marker::remove(dir, name))
+    }
+
+    /// Returns the limit that applies; `None` keeps all values in memory.
+    pub(super) fn or_file(
+        limit: Option<Self>,
+        file: &ConfigFile,
+        id: NodeId,
+    ) -> Option<NonZeroU64> {
+        limit.map_or(file.server.hot_bytes_max_of(id), |limit| NonZeroU64::new(limit.bytes))
+    }
+}
+
+impl Partitions {
+    /// See [`NodeReport::settings`](squall_api::partitions::NodeReport::settings).
+    pub fn settings_of_file(&self) -> BTreeMap<String, u64> {
+        let is_listed = |id| self.factory.file.cluster.node(id).is_ok();
+        let lists_all = self.replicas.root().shared.members.get().ids().all(is_listed);
+        let stated = self.file_values.iter().filter(|it| lists_all || !it.may_be_omitted);
+        stated.map(|it| (it.name.to_owned(), it.value)).collect()
+    }
+}
+
+/// Runs until the root has stopped.
+pub(super) fn follow(partitions: &Arc<Partitions>) {
+    let (root, factory) = (&partitions.replicas.root().shared, &partitions.factory);
+    let mut hot_limit = factory.chosen_hot_limit;
+    let (mut version, mut has_cooler) = (0, false);
+    while root.is_running() {
+        let layout = root.gauges.layout();
+        if std::mem::replace(&mut version, layout.version) != layout.version {
+            root.sites.learn(&layout);
+            let rate = layout.chosen_for(root.id, Setting::MoveBytesPerSecond);
+            factory.pace.set_rate(rate.unwrap_or(factory.file.server.move_bytes_per_second));
+            follow_hot_limit(partitions, &layout, &mut hot_limit);
+        }
+        if root.tier.get().is_some() && !std::mem::replace(&mut has_cooler, true) {
+            let partitions = partitions.clone();
+            spawn_named(root.task_name("cooler"), move || cooler::run(&partitions));
+        }
+        std::thread::sleep(INTERVAL);
+    }
+}
+
+fn follow_hot_limit(partitions: &Partitions, layout: &Layout, own: &mut Option<ChosenHotLimit>) {
+    let (id, factory) = (partitions.replicas.root().shared.id, &partitions.factory);
+    let new = ChosenHotLimit::of(layout, id);
+    let is_earlier = own.is_some_and(|own| layout.version < own.version);
+    if is_earlier || new.map(|it| it.bytes) == own.map(|it| it.bytes) {
+        return;
+    }
+    *own = new;
+    if let Err(error) = ChosenHotLimit::write(new, &factory.startup.dir) {
+        log::warn!("node {id} cannot record its hot_bytes_max for the next start: {error}");
+    }
+    let limit = ChosenHotLimit::or_file(new, &factory.file, id);
+    log::info!("node {id} now has hot_bytes_max={}", limit.map_or(0, u64::from));
+    factory.set_hot_limit(limit);
+}
