@@ -25,6 +25,7 @@ pub mod node;
 #[doc(hidden)]
 pub mod recover;
 mod scratch;
+mod script_stack;
 pub mod supervisor;
 
 #[doc(hidden)]

@@ -374,7 +374,7 @@ mod tests {
         });
         let certificate = |expires_at_ms| Certificate { key: "tls_key".into(), expires_at_ms };
         let certificates = [0, 1, u64::MAX].map(certificate).into();
-        let recorded = Report { record: restarted(), ..Report::default() };
+        let mut recorded = Report { record: restarted(), ..Report::default() };
         let mut busy =
             Report { transitional_keys: vec!["tls_mode".into()], has_own_password: true, ..busy };
         busy.partitions =
@@ -389,6 +389,8 @@ mod tests {
         });
         let overview = json!({ "nodes": [lost], "partitions": [view], "stalled_seconds": 999 });
         busy.overview = serde_json::from_value(overview).unwrap();
+        busy.settings.insert("replicas".into(), 5);
+        recorded.settings.insert("replicas".into(), 3);
         busy.status["tiers"] = json!({});
         busy.workload.tiers.misses = 1_000_000;
         busy.status["read_only"] = json!(true);

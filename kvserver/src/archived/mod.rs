@@ -1,9 +1,10 @@
 //! Replays an archive's log in a state machine outside any cluster, for `kvctl backup`.
 //!
 //! `state.rs` loads a snapshot and applies entries. `restore.rs` and `verify.rs` decide which.
-//! `groups.rs` passes a parent's state to its children.
+//! `groups.rs` passes a parent's state to its children. `fork/` replays two histories, for an undo.
 
 mod commands;
+mod fork;
 mod groups;
 mod restore;
 mod state;
@@ -12,7 +13,9 @@ mod verify;
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_archive::{ArchiveError, Lineage, Point};
-use squall_client::kvctl::replayer::{Job, LoggedCommand, Rehearsal, Replayer, Restored};
+use squall_client::kvctl::replayer::{
+    Fork, Job, LoggedCommand, Omission, Rehearsal, Replayer, Restored,
+};
 use squall_kvserver_core::command::Spec;
 
 use self::groups::Groups;
@@ -22,7 +25,7 @@ pub struct StoreReplayer;
 
 impl Replayer for StoreReplayer {
     fn stack_bytes(&self) -> usize {
-        2 * squall_script::STACK_BYTES_MIN
+        crate::script_stack::BYTES
     }
 
     fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError> {
@@ -49,6 +52,18 @@ impl Replayer for StoreReplayer {
         since_ms: u64,
     ) -> Result<Rehearsal, ArchiveError> {
         verify::verify(Groups::new(&job, Some(lineage)), since_ms)
+    }
+
+    fn fork(
+        &self,
+        job: Job,
+        lineage: &Lineage,
+        (group, index): (GroupId, u64),
+        omissions: &[Omission],
+    ) -> Result<Box<dyn Fork>, ArchiveError> {
+        let before = Point::Before { index, request: None };
+        let load = || restore::load(&mut Groups::new(&job, Some(lineage)), group, before);
+        Ok(Box::new(fork::Fork::new([load()?, load()?], omissions, job.dir.into())))
     }
 
     fn has_command(&self, name: &str) -> bool {

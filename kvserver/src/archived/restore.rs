@@ -5,6 +5,7 @@ use squall_archive::{ArchiveError, LogName, Point, Utc};
 use squall_client::kvctl::replayer::{Restored, Step};
 
 use super::groups::Groups;
+use super::state::State;
 
 /// The times of log objects differ from their order by less than this, unless a clock was set.
 const CLOCK_TOLERANCE_MS: u64 = 2000;
@@ -28,6 +29,21 @@ pub(super) fn restore(
     group: GroupId,
     point: Point,
 ) -> Result<Restored, ArchiveError> {
+    let replayed_before = groups.replayed;
+    let state = load(groups, group, point)?;
+    (groups.job.progress)(Step::Writing);
+    let (index, time_ms, keys) = (state.last.index, state.time_ms(), state.machine.stats(0).keys);
+    let (replayed, has_split) = (groups.replayed - replayed_before, state.has_split());
+    let file = state.write(&groups.job.dir.join(format!("restored-{group}")))?;
+    Ok(Restored { file, index, time_ms, keys, replayed, has_split })
+}
+
+/// Returns the state at `point`.
+pub(super) fn load(
+    groups: &mut Groups,
+    group: GroupId,
+    point: Point,
+) -> Result<State, ArchiveError> {
     let period = groups.locate(group, point)?;
     let last = match point {
         Point::Latest | Point::At(_) => *period.entries.end(),
@@ -43,15 +59,9 @@ pub(super) fn restore(
             Utc(period.snapshots[0].name.time_ms)
         );
     }
-    let replayed_before = groups.replayed;
     let mut state = groups.load_newest(&period)?;
     groups.replay(&mut state, &log, point, last)?;
-
-    (groups.job.progress)(Step::Writing);
-    let (index, time_ms, keys) = (state.last.index, state.time_ms(), state.machine.stats(0).keys);
-    let (replayed, has_split) = (groups.replayed - replayed_before, state.has_split());
-    let file = state.write(&groups.job.dir.join(format!("restored-{group}")))?;
-    Ok(Restored { file, index, time_ms, keys, replayed, has_split })
+    Ok(state)
 }
 
 /// Refuses a time that the cluster's clock has passed twice, because it was set back.

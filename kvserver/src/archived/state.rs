@@ -115,6 +115,18 @@ impl State {
         state.check_level().map(|()| state)
     }
 
+    #[cfg(test)]
+    pub fn empty() -> Self {
+        let options = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
+        Self {
+            machine: KvStateMachine::new(options),
+            last: SnapshotMeta { index: 0, term: 0 },
+            cluster_id: 1,
+            identity: Identity { cluster_id: owner(1, GroupId::ROOT), node_id: 1 },
+            members: Membership::of_voters([1]),
+        }
+    }
+
     /// Returns whether the group has passed its keys to its children.
     pub fn has_split(&self) -> bool {
         self.machine.store().placement().is_sealed()
@@ -254,7 +266,7 @@ impl State {
         Ok(count)
     }
 
-    fn check_level(&self) -> Result<(), ArchiveError> {
+    pub fn check_level(&self) -> Result<(), ArchiveError> {
         let (index, level) = (self.last.index, self.machine.level());
         if level > LEVEL { Err(ArchiveError::NewerLevel { index, level }) } else { Ok(()) }
     }

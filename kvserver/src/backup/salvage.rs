@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::UNIX_EPOCH;
 
 use squall_api::partitions::{GroupId, LogEnd, Partition, Survey};
@@ -18,6 +17,7 @@ use super::parts::Part;
 use super::{BackupError, REVISIONS_SKIPPED, at};
 use crate::admin_client::{AdminClient, AdminError};
 use crate::node::files;
+use crate::script_stack;
 
 /// More entries than a lost leader can have had beyond those of a survivor.
 const ENTRIES_SKIPPED: Index = 1 << 32;
@@ -66,12 +66,7 @@ impl State {
             }
             Ok::<_, BackupError>(())
         };
-        // Scripts need the stack.
-        let builder = thread::Builder::new().stack_size(2 * squall_script::STACK_BYTES_MIN);
-        thread::scope(|scope| {
-            let replaying = builder.spawn_scoped(scope, replay).map_err(at("replay in", dir))?;
-            replaying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })?;
+        script_stack::run(replay).map_err(at("replay in", dir))??;
         fs::remove_file(&part.file).map_err(at("remove", &part.file))?;
         if is_sealed(&state) {
             let problem = format!("partition {group} has split; recover its new partitions");

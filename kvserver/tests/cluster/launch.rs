@@ -148,7 +148,7 @@ fn wrong_command_line_gets_a_remedy_and_creates_nothing() {
     for (line, remedy) in [
         ("-f tset.conf", "`kvserver -f tset.conf -n 3`"),
         ("-f tset.conf --id 1", "`kvserver -f tset.conf -n 3`"),
-        ("-f test.conf --id 0", "the configuration has nodes 1 to 3"),
+        ("-f test.conf --id 0", "no node 0 among the 3 of the configuration"),
         ("-f test.conf --join", "give --id"),
         ("--id 1 node -f test.conf", "before a subcommand"),
     ] {

@@ -89,7 +89,7 @@ pub enum ConfigError {
     Invalid { path: PathBuf, line: Option<usize>, key: Option<String>, problem: String },
     #[error("a cluster of {nodes} nodes is not possible; choose 1 to {NODES_MAX}")]
     NodeCount { nodes: usize },
-    #[error("there is no node {id} among the {nodes} of the configuration; its lines begin with node{}", id.saturating_sub(1))]
+    #[error("there is no node {id} among the {nodes} of the configuration, whose node0 is node 1")]
     NoSuchNode { id: u64, nodes: usize },
 }
 

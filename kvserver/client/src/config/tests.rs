@@ -31,7 +31,7 @@ fn the_form_of_lines_with_its_default_ports() {
     assert_eq!(config.node(2).unwrap().redis_address(), "127.0.0.1:30017".parse().unwrap());
     assert_eq!(
         config.node(0).unwrap_err().to_string(),
-        "there is no node 0; the configuration has nodes 1 to 2"
+        "there is no node 0 among the 2 of the configuration, whose node0 is node 1"
     );
 }
 
@@ -92,12 +92,9 @@ fn errors_name_the_file_the_line_the_key_and_the_remedy() {
             "node2ip=0.0.0.0",
             "test.conf:5: node2ip: an address at which the others reach the node is needed",
         ),
-        (
-            "node2ip=127.0.0.1",
-            "test.conf: node2port: missing; every node from 0 up needs an ip and a port",
-        ),
+        ("node2ip=127.0.0.1", "test.conf: node2port: missing; every node needs an ip and a port"),
         ("node2port=1", "test.conf: node2ip: missing"),
-        ("node3port=1", "test.conf: node2ip: missing"),
+        ("node3port=1", "test.conf: node3ip: missing"),
         ("node100port=1", "test.conf:5: node100port: a cluster has at most 100 nodes"),
         ("node0redisport=0", "test.conf:5: node0redisport: `0` is not a port from 1 to 65535"),
         (

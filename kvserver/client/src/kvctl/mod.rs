@@ -6,6 +6,8 @@
 #[doc(hidden)]
 pub mod replayer;
 mod server;
+#[allow(missing_docs, reason = "only the `kvctl` executable uses these")]
+mod undo;
 
 #[cfg(all(feature = "kvctl", fuzzing))]
 pub use crate::cli::follow_stream;

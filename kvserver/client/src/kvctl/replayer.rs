@@ -9,6 +9,8 @@ use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Point};
 
+pub use super::undo::{Doubt, Doubts, EntryName, Fork, Key, Omission, Repair, Value, parse_repair};
+
 /// Runs the log of an archive. Scripts in it need a stack of [`Replayer::stack_bytes`].
 pub trait Replayer: Sync {
     /// Returns the size of the stack that the other methods need.
@@ -32,6 +34,16 @@ pub trait Replayer: Sync {
         lineage: &Lineage,
         since_ms: u64,
     ) -> Result<Rehearsal, ArchiveError>;
+    /// Loads a group's state before an entry, from which its history forks.
+    fn fork(
+        &self,
+        _: Job,
+        _: &Lineage,
+        _before: (GroupId, u64),
+        _: &[Omission],
+    ) -> Result<Box<dyn Fork>, ArchiveError> {
+        Err(std::io::Error::other("this program cannot undo writes").into())
+    }
     /// Whether there is a command with this name, in the form of [`LoggedCommand::name`].
     fn has_command(&self, name: &str) -> bool;
     /// Passes the commands of one entry to `visit`, except those that only read. Fails with the

@@ -164,7 +164,7 @@ mod tests {
         (4, (312, 861940160)),
         (5, (28, 56820433)),
         (6, (112, 3661279400)),
-        (7, (1, 3441753247)),
+        (7, (2, 2021213113)),
     ];
 
     #[test]
@@ -191,7 +191,7 @@ mod tests {
         use Internal::*;
         for command in [
             Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop, Seal, Remap, Shared, Share,
-            Relayout, Settle,
+            Relayout, Settle, Skip,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

@@ -16,11 +16,13 @@
 //! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
 //! | `split.rs` | Passes the state to the children of a split. |
 //! | `tier.rs` | Keeps cold values on disk. |
+//! | `keys.rs` | Lets a tool compare single keys. |
 //! | `snapshot.rs`, `checksum.rs` | The format of a snapshot. |
 
 mod apply;
 mod checksum;
 mod entry;
+mod keys;
 mod observer;
 mod outcome;
 mod prefetch;
@@ -48,6 +50,8 @@ use crate::store::export::ExportView;
 
 pub use apply::{ApplyError, LogPosition};
 pub use entry::{Admission, EncodedBundle, Entry, LeaderMemory, ProposalError};
+#[doc(hidden)]
+pub use keys::Dump;
 pub use observer::{Notifications, Observer, RemovalCounts};
 pub use outcome::{BatchOutcome, Stop};
 pub use proposal::Proposal;

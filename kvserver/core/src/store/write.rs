@@ -218,6 +218,27 @@ impl Store {
         self.log_and_notify(change, Event::generic(event));
     }
 
+    /// Changes the version of a record, which counts as no change.
+    pub(crate) fn set_version(&mut self, database: usize, key: &[u8], version: u64) {
+        let database = &mut self.databases[database];
+        let Some(record) = database.stored(key).filter(|it| it.version() != version) else {
+            return;
+        };
+        let (position, expiry_ms) = (record.position(), record.expires_at_ms());
+        database.exchange(if record.is_saved() {
+            record.with_expiry(expiry_ms, version)
+        } else {
+            Record::new(
+                position,
+                key,
+                record.stored_value(),
+                expiry_ms,
+                version,
+                &mut alloc::vec![],
+            )
+        });
+    }
+
     /// Removes the record of `key`, and returns whether it was visible at `now_ms`.
     pub(crate) fn delete(&mut self, key: &[u8], now_ms: u64, event: Event) -> bool {
         let database = &mut self.databases[self.selected];

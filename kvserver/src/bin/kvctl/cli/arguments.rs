@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::admin::{compact, log_level, members, partitions, placement, site, snapshot, wal};
+use super::admin::{
+    compact, config, log_level, members, partitions, placement, site, snapshot, wal,
+};
 use super::data::{exec, keys, list, watch};
 use super::inspect::{doctor, slowlog, status, trace};
 use super::session::TargetOptions;
-use super::{backup, bench, export, import};
+use super::{backup, bench, export, import, restore};
 
 /// The headings in the list of subcommands, each with the first variant of [`Action`] below it.
 /// `packaging/manual` recognizes a heading by its first word.
@@ -22,18 +24,20 @@ const GROUPS: [(&str, &str); 5] = [
 
 const AFTER_HELP: &str = "\
 Tasks:
-  Add a node                  kvctl member add 4 10.0.0.4:7001
-  Decommission a node         kvctl node drain 2 --wait && kvctl node forget 2
-  Remove a dead node          kvctl node forget 2
+  Add a node                  kvctl node add 4 10.0.0.4:7001
+  Remove a node, dead or not  kvctl node remove 2
+  Restart a node safely       kvctl node ok-to-stop 2
+  Wait until all is well      kvctl wait
+  Change a setting            kvctl config set lost_after_ms 2min
   Shard or reshard            kvctl database split 0 --into 8
-  Watch rebalancing           kvctl balance wait
   Back up continuously        kvctl backup run --to s3://bucket/shop
-  Point-in-time recovery      kvctl backup --help
   Save a one-off backup       kvctl snapshot save monday.snap
-  Restore to a new cluster    kvctl snapshot restore --help
+  Undo a FLUSHALL             kvctl backup undo 4711
+  Point-in-time recovery      kvctl restore --at '10 min ago' --into-cluster
+  Restore to a new cluster    kvctl restore monday.snap --data-dir squall-new
   Migrate from Redis          kvctl import --from redis.example:6379
-  Recover from quorum loss    kvserver recover --help
-  Disaster recovery           kvserver recover --help
+  Recover a lost partition    kvctl partition recover 3
+  Disaster or quorum loss     kvctl site takeover west
 
 Examples:
   kvctl put greeting hello               kvctl get greeting
@@ -42,10 +46,9 @@ Examples:
   kvctl list user: --values              kvctl watch --prefix user:
   kvctl bench --clients 64 --seconds 10  kvctl -f test.conf status
   kvctl exec INCR counter                kvctl shell
-  kvctl member list                      kvctl node list
-  kvctl member promote 4                 kvctl transfer 4
+  kvctl node list                        kvctl transfer 4
   kvctl latency                          kvctl trace SET greeting hello
-  kvctl slowlog --count 20               kvctl status --wait
+  kvctl slowlog --count 20               kvctl config get
   kvctl doctor                           kvctl status --since 30d
   kvctl partition list                   kvctl partition move 3 --from 1 --to 4
   kvctl set logo < logo.png              kvctl --url redis://ann@10.0.0.1:6379/2 shell
@@ -55,6 +58,7 @@ Terms:
   replica       One node's copy of the data, or of a partition. The leader's copy counts, too.
   leader        The replica that accepts writes, like a Redis primary. The voters elect it.
   voter         A replica that votes in elections and acknowledges writes. A learner does neither.
+  standby       A replica at the second site. It votes only after a switch or a takeover.
   quorum        A majority of the voters, such as 2 of 3. Elections and writes need a quorum.
   Raft group    A leader and the other replicas of the same data. Each partition is one.
   root group    The first Raft group, number 0. After a split it has only the cluster's metadata.
@@ -120,6 +124,9 @@ pub enum Action {
 
     /// Show each node's role, election term and replication progress.
     Status(status::Status),
+    /// Wait until all nodes have caught up, and all partitions have their replicas.
+    #[command(after_help = placement::wait::HELP)]
+    Wait,
     /// Check the cluster's health, and suggest a fix for each problem.
     Doctor(doctor::Doctor),
     /// Check that replicas are consistent: compare their checksums at the same log entry.
@@ -133,33 +140,38 @@ pub enum Action {
     /// Run a benchmark: generate load, and measure throughput and latency.
     Bench(bench::Bench),
 
-    /// List nodes, set a node's rack or weight, or decommission (drain and remove) a node.
+    /// List, add or remove nodes, set a node's rack, or ask whether a node may stop.
     #[command(subcommand, after_help = placement::NODE_HELP)]
     Node(placement::Node),
-    /// Add a node to the cluster, promote it to a voter, or list or remove members.
-    #[command(subcommand, after_help = members::HELP)]
+    /// List, add, promote or remove members, in single steps.
+    #[command(subcommand, hide = true, after_help = members::HELP)]
     Member(members::Member),
+    /// Show or change the cluster's settings, without a restart.
+    #[command(subcommand, after_help = config::HELP)]
+    Config(config::Config),
     /// Transfer leadership to another node: a planned failover.
     Transfer(members::Transfer),
-    /// Show the sites (data centers), add a standby site, or switch over to it.
+    /// Show the sites (data centers), add a standby site, switch over to it, or take over.
     #[command(subcommand)]
     Site(site::Site),
     /// List databases, split (shard) one into partitions, or set the replication factor.
     #[command(subcommand)]
     Database(partitions::Database),
-    /// List partitions, find the partition of a key, or move a replica to another node.
+    /// List partitions, find the partition of a key, move a replica, or recover a partition.
     #[command(subcommand)]
     Partition(partitions::Partition),
-    /// Show, pause, resume or wait for automatic rebalancing and re-replication.
+    /// Show, pause or resume automatic rebalancing and re-replication.
     #[command(subcommand, after_help = placement::BALANCE_HELP)]
     Balance(placement::Balance),
 
-    /// Run continuous backups, and restore from them (point-in-time recovery).
+    /// Run continuous backups, search their log, and undo a write.
     #[command(subcommand, after_help = backup::HELP)]
     Backup(backup::Subcommands),
-    /// Save or verify a one-off backup file, or create a new cluster from a backup file.
+    /// Save or verify a one-off backup file.
     #[command(subcommand, after_help = snapshot::HELP)]
     Snapshot(snapshot::Snapshot),
+    /// Restore a point in time or a backup file: into this cluster, or to a new one.
+    Restore(restore::Restore),
     /// Migrate from Redis: load an RDB or AOF file, or replicate a live server.
     Import(import::Import),
     /// Migrate to Redis: write an RDB file, or replicate to a live server.
@@ -198,7 +210,8 @@ mod tests {
         let rows = groups.iter().flat_map(|group| group.lines().skip(1));
         let listed = rows.filter_map(|row| row.split_whitespace().next());
         let command = Arguments::command();
-        let names = command.get_subcommands().map(clap::Command::get_name);
+        let names =
+            command.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name);
         assert!(listed.eq(names.chain(["help"])), "{help}");
     }
 }

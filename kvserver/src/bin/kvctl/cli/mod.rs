@@ -27,6 +27,7 @@ mod output;
 mod refusal;
 mod remote;
 mod replies;
+mod restore;
 mod session;
 mod switch;
 mod words;
@@ -70,7 +71,7 @@ const LOG_FILTER: &str = concat!(
 );
 
 const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes to restore the quorum; if they \
-    are permanently lost, see `kvserver recover --help`";
+    are permanently lost, see `kvctl site takeover --help`";
 
 const NEEDS_FILE: &str = "this subcommand uses more than the Redis port, so it needs the cluster's \
     configuration file: pass that with -f instead of --url";
@@ -181,20 +182,27 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Database(database) => database.run(&running_cluster()?),
         Action::Partition(partition) => {
             ensure!(target.user.is_none(), "this subcommand takes no --user");
-            partition.run(&cluster_of_file()?, target.db)
+            partition.run(&cluster_of_file()?, &config(), target.db)
         }
+        Action::Wait => admin::placement::wait::run(&running_cluster()?),
+        Action::Config(settings) => settings.run(&running_cluster()?, &config()?),
         Action::Node(node) => node.run(&running_cluster()?),
         Action::Balance(balance) => balance.run(&running_cluster()?),
         Action::Check => inspect::check::run(&running_cluster()?),
-        Action::Snapshot(Snapshot::Save { output, node }) => {
-            snapshot::save(&running_cluster()?, &output, node)
+        Action::Snapshot(Snapshot::Save { output, node, partial }) => {
+            snapshot::save(&running_cluster()?, &output, node, partial)
         }
         Action::Snapshot(Snapshot::Status { input }) => snapshot::status(server, &input, format),
         // A restore makes a new cluster, which must not adopt the id of a running one.
         Action::Snapshot(Snapshot::Restore { input, data_dir, id }) => {
             snapshot::restore(server, &config()?, &input, &data_dir, id, format)
         }
-        Action::Backup(backup) => backup.run(server, &cluster_of_file, &target, format),
+        Action::Backup(backup) => {
+            backup.run(server, &cluster_of_file, (&config(), &target), format)
+        }
+        Action::Restore(restore) => {
+            restore.run(server, &cluster_of_file, (config(), &target), format)
+        }
         Action::Import(import) => import.run(&running_cluster()?, &target),
         Action::Export(export) => match target.remote()? {
             Some(remote) => export.download(&remote, timeout, format),

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use squall_api::partitions::NodeReport;
-use squall_client::AdminClient;
+use squall_api::partitions::{NodeReport, Survey};
 use squall_client::admin_client::MemberInfo;
 use squall_client::config::NodeConfig;
+use squall_client::{AdminClient, AdminError, explain};
 
 use crate::cli::Cluster;
 use crate::cli::output::{Column, OutputFormat, Table, say};
@@ -25,10 +25,7 @@ const MEMBERS: Table<7> = Table([
 ]);
 
 pub const HELP: &str = "\
-A member is a node that belongs to the cluster. To add a node, start it with `kvserver --join`, and
-run `kvctl member add`. In a cluster without partitions, also run `kvctl member promote`.
-
-To decommission a node or remove a dead one, use `kvctl node drain` and `kvctl node forget`.";
+These commands take single steps, and do not wait. Prefer `kvctl node add` and `kvctl node remove`.";
 
 #[derive(Subcommand)]
 pub enum Member {
@@ -37,7 +34,7 @@ pub enum Member {
     /// Add a node as a learner: it receives the data, but does not vote yet.
     ///
     /// If a database is split into partitions, no further command is needed: the cluster rebalances
-    /// replicas onto the new node, and chooses the voters itself. `kvctl balance wait` shows the
+    /// replicas onto the new node, and chooses the voters itself. `kvctl wait` shows the
     /// progress.
     Add {
         /// An unused node id.
@@ -54,20 +51,13 @@ pub enum Member {
         admin_port: Option<u16>,
     },
     /// Promote a learner to a voter, after waiting for it to catch up.
-    Promote {
-        /// The learner's id.
-        id: u64,
-        /// Promote it even if it is a standby node, or if the new set of voters has no quorum.
-        /// Without a quorum, the cluster is unavailable until a majority of the voters responds.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Remove a member at once, without draining it. Prefer `kvctl node drain` and `forget`.
+    Promote(Promote),
+    /// Remove a member at once, without draining it. Prefer `kvctl node remove`.
     ///
     /// Use this command if you need --force, or while some nodes run a release that is too old for
     /// `kvctl node`. The removed node shuts down. If it is the leader, it transfers leadership
     /// first. The cluster refuses if the remaining voters would have no quorum. If the quorum is
-    /// already lost, see `kvserver recover --help`.
+    /// already lost, see `kvctl site takeover --help`.
     ///
     /// If a database is split, first run `kvctl node drain ID --wait`. Otherwise each of the node's
     /// partitions is one replica short until re-replication has finished.
@@ -92,21 +82,55 @@ impl Member {
                     Some(address) => admin.add_at(id, &address, redis_port, admin_port)?,
                     None => admin.add(cluster.config.node(id)?)?,
                 };
-                explain_growth(&mut admin, id);
+                match admin.partition_report(id) {
+                    Err(error @ AdminError::Node { .. }) => eprintln!(
+                        "kvctl: node {id} is a member, but does not respond: {}",
+                        explain(&error)
+                    ),
+                    _ => explain_growth(&mut admin, id),
+                }
                 members
             }
-            Member::Promote { id, force } => admin.with_force(force).promote(id)?,
+            Member::Promote(promote) => return promote.run(cluster),
             Member::Remove { id, force } => {
                 let mut admin = admin.with_force(force);
                 let members = admin.remove(id)?;
                 if cluster.format == OutputFormat::Text {
                     eprintln!("removed {}", admin.describe(id));
                 }
+                warn_of_missing_replicas(&mut admin);
                 members
             }
         };
         print(cluster, &members);
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Promote {
+    /// The learner's id.
+    id: u64,
+    /// Promote it even if it is a standby node, or if the new set of voters has no quorum. Without
+    /// a quorum, the cluster is unavailable until a majority of the voters responds.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Promote {
+    pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let mut admin = cluster.admin().with_progress(show_progress).with_force(self.force);
+        print(cluster, &admin.promote(self.id)?);
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn warn_of_missing_replicas(admin: &mut AdminClient) {
+    let Ok(reports) = admin.partition_reports() else { return };
+    let groups = Survey::of(reports.values()).redundancies();
+    let short = groups.iter().skip(1).filter(|group| !group.is_full()).count();
+    if short > 0 {
+        eprintln!("kvctl: partitions that lack a replica now: {short}; see `kvctl wait`");
     }
 }
 
@@ -141,7 +165,7 @@ fn explain_growth(admin: &mut AdminClient, id: u64) {
     let when = if layout.is_paused { "after `kvctl balance resume`" } else { "automatically" };
     eprintln!(
         "kvctl: node {id} is a member, and needs no promotion. Replicas move to it {when}; `kvctl \
-         balance wait` shows the progress"
+         wait` shows the progress"
     );
 }
 

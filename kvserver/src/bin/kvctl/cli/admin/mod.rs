@@ -1,6 +1,7 @@
 //! The subcommands for members, partitions, backups and the nodes' files.
 
 pub mod compact;
+pub mod config;
 pub mod log_level;
 pub mod members;
 pub mod partitions;
@@ -8,6 +9,7 @@ pub mod placement;
 pub mod site;
 pub mod snapshot;
 pub mod staging;
+mod takeover;
 pub mod wal;
 
 use squall_client::admin_client::BackupProgress;

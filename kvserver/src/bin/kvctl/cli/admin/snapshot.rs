@@ -11,11 +11,12 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use squall_api::partitions::Partition;
 use squall_client::config::{self, ConfigFile};
+use squall_client::kvctl::INCOMPLETE_NAME;
 use squall_client::signals;
 
 use super::percent_received;
 use super::staging::StagingDir;
-use crate::cli::output::{Column, OutputFormat, Table, say};
+use crate::cli::output::{Column, OutputFormat, Table, plain, say};
 use crate::cli::{Backup, Cluster, Server};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,29 +25,19 @@ const PROPERTIES: Table<2> = Table([Column::left("property", 10), Column::last("
 
 pub const HELP: &str = "\
 For regular backups and point-in-time recovery, use `kvctl backup`. Use `snapshot save` for a
-one-off copy, like a Redis RDB file. Only `snapshot restore` creates a new cluster from a backup; to
-restore keys into a running cluster, use `kvctl backup bring-back`.";
+one-off copy, like a Redis RDB file. `kvctl restore` loads either into a running cluster, or creates a
+new cluster from it.";
 
 const SAVE_HELP: &str = "\
 The backup includes every write that was acknowledged before this command. It replaces an existing
 file only once it is complete, verified and durable.
 
 If the cluster has partitions, the backup is a directory with one file per partition. Each partition
-is saved at a different point in time.
+is saved at a different point in time. Of a partition that has no quorum, the backup has the state of
+its best replica, or no keys, and says so whenever it is read.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";
-
-const RESTORE_HELP: &str = "\
-The configuration file (-f) describes the new cluster. Its cluster_id must differ from the old
-cluster's, so that their nodes cannot mix. The new nodes must be stopped. Restore the same backup on
-every node. Keys that have expired are dropped. With partitions, a node gets only its share of them,
-so the configuration file must be the same on every host.
-
-Examples, for all nodes on this machine and for node 2 on its own:
-  kvctl -f new.conf snapshot restore monday.snap --data-dir squall-new
-  kvctl -f new.conf snapshot restore monday.snap --data-dir /var/lib/squall --id 2
-Then start the nodes: kvserver node --id 2 -f new.conf --data-dir /var/lib/squall";
 
 #[derive(Subcommand)]
 pub enum Snapshot {
@@ -59,14 +50,17 @@ pub enum Snapshot {
         /// Partitions that this node does not hold are read from other nodes.
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
+        /// Replace an existing backup even if a partition has no quorum.
+        #[arg(long)]
+        partial: bool,
     },
     /// Verify a backup file, and describe its contents. Exit code 1: it is damaged.
     Status {
         /// The backup's file or directory.
         input: PathBuf,
     },
-    /// Create the data directories of a new cluster from a backup file.
-    #[command(after_help = RESTORE_HELP)]
+    /// As `kvctl restore FILE --data-dir`.
+    #[command(hide = true)]
     Restore {
         /// The backup's file or directory.
         input: PathBuf,
@@ -80,11 +74,16 @@ pub enum Snapshot {
 }
 
 /// Saves the state of `node`, by default of the leader.
-pub fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<ExitCode> {
+pub fn save(
+    cluster: &Cluster,
+    output: &Path,
+    node: Option<u64>,
+    partial: bool,
+) -> Result<ExitCode> {
     let started = Instant::now();
-    let backup = replace_file(cluster, output, node)
+    let backup = replace_file(cluster, output, node, partial)
         .with_context(|| format!("cannot save to {}", output.display()))?;
-    print(&backup, &cluster.server.partitions(output)?, cluster.format);
+    print(&backup, &cluster.server.partitions(output)?, &warn_of_lacks(output), cluster.format);
     if cluster.format == OutputFormat::Text {
         say!("saved to {} in {}", output.display(), squall_hook::Rounded(started.elapsed()));
     }
@@ -92,11 +91,19 @@ pub fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<ExitC
 }
 
 /// Returns the backup that `output` then holds.
-fn replace_file(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<Backup> {
+fn replace_file(
+    cluster: &Cluster,
+    output: &Path,
+    node: Option<u64>,
+    partial: bool,
+) -> Result<Backup> {
     let staging = StagingDir::beside_backup(output)?;
     let staged = staging.path("backup");
     let modified_at_start = modified_at(output);
     let backup = download(cluster, &staged, node)?;
+    if lacks(output).is_empty() && !partial {
+        check_replaceable(output, &staged)?;
+    }
     // A job that began later may have finished first, and has reported writes as saved.
     if modified_at(output) != modified_at_start
         && let Ok(other) = cluster.server.verify(output)
@@ -110,6 +117,28 @@ fn replace_file(cluster: &Cluster, output: &Path, node: Option<u64>) -> Result<B
     Ok(backup)
 }
 
+/// Returns a line for each partition that had no quorum when the backup was saved.
+fn lacks(backup: &Path) -> Vec<String> {
+    let text = fs::read_to_string(backup.join(INCOMPLETE_NAME)).unwrap_or_default();
+    text.lines().map(|line| plain(line.as_bytes())).collect()
+}
+
+pub fn warn_of_lacks(backup: &Path) -> Vec<String> {
+    let lacks = lacks(backup);
+    lacks.iter().for_each(|line| eprintln!("kvctl: {line}"));
+    lacks
+}
+
+/// Refuses to replace a file by an incomplete backup: it may have the only copy of a partition.
+pub fn check_replaceable(file: &Path, backup: &Path) -> Result<()> {
+    match lacks(backup).first() {
+        Some(lack) if file.exists() => {
+            anyhow::bail!("{lack}, so the existing file is kept; use a new name, or add --partial")
+        }
+        _ => Ok(()),
+    }
+}
+
 fn modified_at(file: &Path) -> Option<SystemTime> {
     fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
 }
@@ -118,7 +147,7 @@ fn modified_at(file: &Path) -> Option<SystemTime> {
 fn download(cluster: &Cluster, file: &Path, node: Option<u64>) -> Result<Backup> {
     let shows_progress = std::io::stderr().is_terminal() && cluster.format == OutputFormat::Text;
     let mut shown_at: Option<Instant> = None;
-    let result = cluster.server.save(&mut cluster.admin(), node, file, &mut |now| {
+    let result = cluster.server.save_available(&mut cluster.admin(), node, file, &mut |now| {
         let is_due = shown_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL);
         if shows_progress && (is_due || now.bytes == now.total_bytes) {
             let percent = percent_received(&now);
@@ -137,7 +166,7 @@ fn download(cluster: &Cluster, file: &Path, node: Option<u64>) -> Result<Backup>
 
 /// Verifies a backup; needs no cluster.
 pub fn status(server: &dyn Server, input: &Path, format: OutputFormat) -> Result<ExitCode> {
-    print(&server.verify(input)?, &server.partitions(input)?, format);
+    print(&server.verify(input)?, &server.partitions(input)?, &warn_of_lacks(input), format);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -163,6 +192,7 @@ pub fn restore(
     };
     signals::remove_new_on_stop(ids.iter().map(|id| config::data_dir(data_dir, *id)))?;
     let backup = server.restore_as(input, file, &ids, data_dir)?;
+    warn_of_lacks(input);
     match format {
         OutputFormat::Text => {
             let names = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
@@ -192,7 +222,12 @@ fn to_json(backup: &Backup) -> Value {
     })
 }
 
-fn print(backup: &Backup, partitions: &[(Partition, Backup)], format: OutputFormat) {
+fn print(
+    backup: &Backup,
+    partitions: &[(Partition, Backup)],
+    lacks: &[String],
+    format: OutputFormat,
+) {
     if format == OutputFormat::Json {
         let describe = |(partition, part): &(Partition, Backup)| {
             let mut json = to_json(part);
@@ -203,6 +238,9 @@ fn print(backup: &Backup, partitions: &[(Partition, Backup)], format: OutputForm
         let mut json = to_json(backup);
         if !partitions.is_empty() {
             json["partitions"] = partitions.iter().map(describe).collect();
+        }
+        if !lacks.is_empty() {
+            json["lacks"] = json!(lacks);
         }
         return say!("{json:#}");
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use nix::fcntl::{AT_FDCWD, Flock, FlockArg, RenameFlags, renameat2};
+use squall_client::kvctl::INCOMPLETE_NAME;
 use squall_client::signals;
 use tempfile::TempDir;
 
@@ -39,6 +40,12 @@ impl StagingDir {
     /// As [`Self::beside`], but `target` may also be the directory of an earlier backup.
     pub fn beside_backup(target: &Path) -> Result<Self> {
         if is_backup_dir(target) { Self::create(target) } else { Self::beside(target) }
+    }
+
+    /// Creates a directory in `TMPDIR`, for files that replace none.
+    pub fn temporary() -> Result<Self> {
+        Self::create(&std::env::temp_dir().join("kvctl"))
+            .context("cannot create a temporary directory; set TMPDIR")
     }
 
     fn create(target: &Path) -> Result<Self> {
@@ -89,6 +96,7 @@ pub fn is_backup_dir(dir: &Path) -> bool {
         let name = entry.ok().and_then(|entry| entry.file_name().into_string().ok());
         let group = name.as_deref().and_then(|name| name.strip_prefix("group-"));
         group.and_then(|rest| rest.strip_suffix(".snap")?.parse::<u8>().ok()).is_some()
+            || name.as_deref() == Some(INCOMPLETE_NAME)
     };
     fs::read_dir(dir).is_ok_and(|entries| {
         let mut entries = entries.peekable();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use squall_archive::envelope::EnvelopeError::{NotEncrypted, WrongKey};
 use squall_archive::{ArchiveError, Catalog, Lineage, Period, StoredSnapshot, Utc};
 
-use super::location::Location;
+use super::location::{ConfigResult, Location};
 use crate::cli::output::{Column, OutputFormat, Table, mib, or_dash, say};
 
 const ROWS: Table<5> = Table([
@@ -40,8 +40,8 @@ struct Gap {
 }
 
 impl List {
-    pub fn run(self, format: OutputFormat) -> Result<ExitCode> {
-        let (archive, lineage) = self.location.open()?;
+    pub fn run(self, file: &ConfigResult, format: OutputFormat) -> Result<ExitCode> {
+        let (archive, lineage) = self.location.open(file)?;
         let catalog = lineage.root();
         // The names need neither a key nor intact objects.
         match archive.check_key(catalog) {

@@ -13,11 +13,10 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use squall_api::partitions::GroupId;
 use squall_archive::{Archive, ArchiveError, Catalog, Lineage, LogName, LogObject, Utc};
-use squall_client::kvctl::replayer::{LoggedCommand, Replayer};
+use squall_client::kvctl::replayer::{EntryName, LoggedCommand, Replayer};
 use squall_raft_core::types::EntryKind;
 
-use super::location::Location;
-use super::stops::EntryName;
+use super::location::{ConfigResult, Location};
 use super::time;
 use crate::cli::NOT_DONE;
 use crate::cli::output::{Column, OutputFormat, Progress, Table, bytes_json, or_dash, plain, say};
@@ -112,13 +111,14 @@ impl Log {
         mut self,
         replayer: &dyn Replayer,
         target: &TargetOptions,
+        file: &ConfigResult,
         format: OutputFormat,
     ) -> Result<ExitCode> {
         for name in &mut self.command {
             *name = name.trim().to_lowercase().replace(' ', "|");
             ensure!(replayer.has_command(name), "--command: there is no command {name}");
         }
-        let (archive, lineage) = self.location.open()?;
+        let (archive, lineage) = self.location.open(file)?;
         let mut search = Search {
             options: &self,
             target,
@@ -287,8 +287,8 @@ impl Search<'_> {
         }
         if changes_all_keys && !entry.group.is_root() {
             self.progress.warn(format_args!(
-                "such a command has an entry in each partition that it changes; restore before \
-                 the first of them"
+                "such a command has an entry in each partition that it changes; `undo` and \
+                 `restore --before` take any of them"
             ));
         }
     }

@@ -3,7 +3,8 @@
 //! `squall-archive` has the backup process and the formats. This folder has the options and the
 //! output.
 
-mod bring_back;
+pub mod bring_back;
+mod flushes;
 mod forget;
 mod list;
 mod location;
@@ -12,6 +13,7 @@ mod restore;
 mod run;
 mod stops;
 mod time;
+mod undo;
 mod verify;
 
 use std::process::ExitCode;
@@ -22,20 +24,21 @@ use clap::Subcommand;
 use squall_archive::Utc;
 use squall_client::kvctl::replayer::{Replayer, Step};
 
+pub use self::location::{ConfigResult, Keys, Location};
+pub use self::restore::{Moment, restore_to};
+pub use self::time::HELP as TIME_HELP;
 use super::output::{OutputFormat, Progress, mib};
 use super::session::TargetOptions;
 use super::{Cluster, Server};
 
 pub const HELP: &str = "\
 `backup run` continuously copies snapshots and the log of writes to an archive: an S3 bucket or a
-directory. `backup restore` turns any point in time in the archive into a backup file. Load that
-file into the running cluster with `backup bring-back`, or create a new cluster from it with `kvctl
-snapshot restore`.
+directory. `backup undo` takes back a wrong write, and `kvctl restore` restores any point in time.
+With the setting backup_url in the configuration file, no command needs the archive's address.
 
-For example, to undo a FLUSHALL, find its log entry (here 4711), and restore the state before it:
-  kvctl backup log --from s3://bucket/shop --command flushall
-  kvctl backup restore --from s3://bucket/shop --before 4711 --out before.snap
-  kvctl -f cluster.conf backup bring-back before.snap";
+For example, to undo a FLUSHALL, find its log entry (here 4711):
+  kvctl backup log --command flushall
+  kvctl backup undo 4711";
 
 #[derive(Subcommand)]
 pub enum Subcommands {
@@ -45,9 +48,13 @@ pub enum Subcommands {
     List(list::List),
     /// Find writes in an archive by time, command or key.
     Log(log::Log),
-    /// Point-in-time recovery: write the data as of a time or log entry to a backup file.
+    /// Take back a write, such as a FLUSHALL, and keep all writes before and after it.
+    Undo(undo::Undo),
+    /// As `kvctl restore --out`.
+    #[command(hide = true)]
     Restore(restore::Restore),
-    /// Restore all or selected keys from a backup file into the running cluster.
+    /// As `kvctl restore FILE --into-cluster`.
+    #[command(hide = true)]
     BringBack(bring_back::BringBack),
     /// Test that everything in an archive can be restored. Exit code 1: it is damaged.
     Verify(verify::Verify),
@@ -61,28 +68,31 @@ impl Subcommands {
         self,
         server: &dyn Server,
         cluster: &dyn Fn() -> Result<Cluster>,
-        target: &TargetOptions,
+        (file, target): (&ConfigResult, &TargetOptions),
         format: OutputFormat,
     ) -> Result<ExitCode> {
         match self {
-            Self::Run(run) => run.run(cluster()?),
-            Self::List(list) => list.run(format),
-            Self::Log(log) => log.run(server.replayer()?, target, format),
+            Self::Run(run) => run.run(cluster()?, file),
+            Self::List(list) => list.run(file, format),
+            Self::Log(log) => log.run(server.replayer()?, target, file, format),
+            Self::Undo(undo) => undo.run(&cluster()?, server.replayer()?, target, file),
             Self::Restore(restore) => {
                 anyhow::ensure!(target.db.is_none(), restore::WHOLE_STATE);
-                on_large_stack(server, |replayer| restore.run(replayer, format))
+                restore.run(server, file, format)
             }
             Self::BringBack(bring_back) => bring_back.run(&cluster()?, target),
-            Self::Verify(verify) => on_large_stack(server, |replayer| verify.run(replayer, format)),
+            Self::Verify(verify) => {
+                on_large_stack(server, |replayer| verify.run(replayer, file, format))
+            }
             Self::Forget(forget) => forget.run(&cluster()?),
         }
     }
 }
 
-fn on_large_stack(
+pub fn on_large_stack<T: Send>(
     server: &dyn Server,
-    work: impl FnOnce(&dyn Replayer) -> Result<ExitCode> + Send,
-) -> Result<ExitCode> {
+    work: impl FnOnce(&dyn Replayer) -> Result<T> + Send,
+) -> Result<T> {
     let replayer = server.replayer()?;
     thread::scope(|scope| {
         let builder = thread::Builder::new().stack_size(replayer.stack_bytes());
@@ -91,7 +101,7 @@ fn on_large_stack(
     })
 }
 
-fn show_step(progress: &Progress, step: Step) {
+pub fn show_step(progress: &Progress, step: Step) {
     // A signal ends the process, so there is no interruption to report.
     let _ = match step {
         Step::Downloading { bytes, total_bytes } => {

@@ -11,7 +11,7 @@ use squall_archive::{Archiver, Retention, Schedule, Status, Utc};
 use squall_client::ArchiveReport;
 use squall_client::admin_client::ClusterSource;
 
-use super::location::Keys;
+use super::location::{Access, ConfigResult, Keys};
 use super::time::parse_duration;
 use crate::cli::output::{OutputFormat, Progress};
 use crate::cli::{Cluster, is_refusal};
@@ -41,9 +41,10 @@ Examples:
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub struct Run {
-    /// The archive: s3://BUCKET/PREFIX or file:///PATH. Each cluster needs its own.
+    /// The archive: s3://BUCKET/PREFIX or file:///PATH. Each cluster needs its own. By default the
+    /// environment variable SQUALL_BACKUP_URL, or the setting backup_url.
     #[arg(long, value_name = "URL")]
-    to: String,
+    to: Option<String>,
     /// Upload the log this often. If all nodes are lost, at most this interval of writes is lost
     /// (the recovery point objective).
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
@@ -63,12 +64,13 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn run(self, mut cluster: Cluster) -> Result<ExitCode> {
+    pub fn run(self, mut cluster: Cluster, file: &ConfigResult) -> Result<ExitCode> {
         ensure!(self.log_every >= LOG_EVERY_MIN, "--log-every must be at least 10ms");
         ensure!(self.snapshot_every >= self.log_every, "--snapshot-every is below --log-every");
         let progress = Progress::interruptible(cluster.format)?;
-        let report = ArchiveReport::new(self.keys.open(&self.to)?.to_string(), self.log_every);
-        let Some(archiver) = self.open(&mut cluster, &progress, report.clone())? else {
+        let access = self.keys.access(self.to.as_deref(), file)?;
+        let report = ArchiveReport::new(access.open()?.to_string(), self.log_every);
+        let Some(archiver) = self.open(&access, &mut cluster, &progress, report.clone())? else {
             return Ok(ExitCode::SUCCESS);
         };
         log::info!("archiving to {}", report.location);
@@ -113,17 +115,17 @@ impl Run {
     /// Waits until the cluster and the bucket respond. Returns `None` after a signal.
     fn open(
         &self,
+        access: &Access,
         cluster: &mut Cluster,
         progress: &Progress,
         mut report: ArchiveReport,
     ) -> Result<Option<Archiver>> {
         while progress.check_interrupted().is_ok() {
             let mut source = ClusterSource::new(&cluster.config, cluster.timeout);
-            let error =
-                match Archiver::open(self.keys.open(&self.to)?, self.schedule(), &mut source) {
-                    Ok(archiver) => return Ok(Some(archiver)),
-                    Err(error) => error,
-                };
+            let error = match Archiver::open(access.open()?, self.schedule(), &mut source) {
+                Ok(archiver) => return Ok(Some(archiver)),
+                Err(error) => error,
+            };
             // The nodes may have started meanwhile, with an id that the file does not give.
             let id = cluster.config.settings.cluster_id;
             cluster.config.adopt_running_id();

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde_json::json;
 use squall_archive::{Point, Utc};
 use squall_client::kvctl::replayer::{Job, Rehearsal, Replayer};
 
-use super::location::Location;
+use super::location::{ConfigResult, Location};
 use super::{show_step, time};
 use crate::cli::NOT_DONE;
 use crate::cli::admin::staging::StagingDir;
@@ -32,10 +32,14 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub fn run(self, replayer: &dyn Replayer, format: OutputFormat) -> Result<ExitCode> {
-        let staging = StagingDir::beside(&std::env::temp_dir().join("kvctl-verify"))
-            .context("cannot create a temporary directory; set TMPDIR")?;
-        let (archive, lineage) = self.location.open()?;
+    pub fn run(
+        self,
+        replayer: &dyn Replayer,
+        file: &ConfigResult,
+        format: OutputFormat,
+    ) -> Result<ExitCode> {
+        let staging = StagingDir::temporary()?;
+        let (archive, lineage) = self.location.open(file)?;
         let line = Progress::new(format);
         let progress = &|step| show_step(&line, step);
         let job = Job { archive: &archive, catalog: lineage.root(), dir: staging.dir(), progress };

@@ -12,6 +12,7 @@ use squall_rdb::{Format, Reader};
 
 use crate::cli::Cluster;
 use crate::cli::admin::percent_received;
+use crate::cli::admin::snapshot::{check_replaceable, warn_of_lacks};
 use crate::cli::admin::staging::StagingDir;
 use crate::cli::output::Progress;
 
@@ -19,6 +20,8 @@ pub struct ExportFile {
     pub output: PathBuf,
     /// Whether the expiries of hash fields are written for Valkey instead of Redis.
     pub valkey: bool,
+    /// Whether it replaces a file even if a partition has no quorum.
+    pub partial: bool,
 }
 
 impl ExportFile {
@@ -32,9 +35,21 @@ impl ExportFile {
         let staging = StagingDir::beside(&self.output)?;
         let progress = &Progress::interruptible(cluster.format)?;
         let backup_path = staging.path("backup");
-        let backup = cluster.server.save(&mut cluster.admin(), None, &backup_path, &mut |now| {
-            progress.show(format_args!("copying the state: {} %", percent_received(&now))).is_ok()
-        })?;
+        let backup = cluster.server.save_available(
+            &mut cluster.admin(),
+            None,
+            &backup_path,
+            &mut |now| {
+                progress
+                    .show(format_args!("copying the state: {} %", percent_received(&now)))
+                    .is_ok()
+            },
+        )?;
+
+        if !self.partial {
+            check_replaceable(&self.output, &backup_path)?;
+        }
+        let lacks = warn_of_lacks(&backup_path);
 
         let rdb_path = staging.path("rdb");
         let file = File::options().write(true).create_new(true).mode(0o600).open(&rdb_path)?;
@@ -60,6 +75,7 @@ impl ExportFile {
                 "bytes": bytes,
                 "revision": backup.revision,
                 "rdb_version": version,
+                "lacks": lacks,
             }),
             format_args!("exported {keys} keys in {bytes} bytes, for {servers}"),
         );

@@ -88,6 +88,9 @@ pub struct Export {
     /// Write the expiry times of hash fields in Valkey's format instead of Redis's.
     #[arg(long, conflicts_with = "to")]
     valkey: bool,
+    /// Replace an existing FILE even if a partition has no quorum, so that its keys may be missing.
+    #[arg(long, conflicts_with = "to")]
+    partial: bool,
     /// Replicate to this running Redis or Valkey primary; also accepts a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", group = "destination")]
     to: Option<String>,
@@ -113,7 +116,7 @@ impl Export {
         let output = self.output.context(
             "--to must survive a failover, so it needs the cluster's configuration file",
         )?;
-        let export = file::ExportFile { output, valkey: self.valkey };
+        let export = file::ExportFile { output, valkey: self.valkey, partial: self.partial };
         download::run(&export, remote, timeout, &Progress::interruptible(format)?)
             .with_context(|| format!("cannot export to {}", export.output.display()))?;
         Ok(ExitCode::SUCCESS)
@@ -121,7 +124,8 @@ impl Export {
 
     pub fn run(self, cluster: &Cluster, login: &TargetOptions) -> Result<ExitCode> {
         if let Some(output) = self.output {
-            return file::ExportFile { output, valkey: self.valkey }.run(cluster);
+            return file::ExportFile { output, valkey: self.valkey, partial: self.partial }
+                .run(cluster);
         }
         let url = self.to.expect("clap requires one option of the group `destination`");
         let remote = &login.other_server(&url)?;

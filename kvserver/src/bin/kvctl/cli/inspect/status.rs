@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use squall_api::partitions::{Redundancy, Survey};
 use squall_client::admin_client::Seats;
 use squall_client::config::{NodeConfig, Settings};
 use squall_client::explain;
 use squall_client::http::{self, StatusError};
-use squall_client::status::{NodeStatus, RaftStatus};
+use squall_client::status::{NodeStatus, PeerRole, RaftStatus, Role};
 use squall_health::{latest_archives, rough_period, standby_lag_ms};
 
 use crate::cli::output::{Column, OutputFormat, Table, mib, or_dash, say, utc, warn_about_node};
@@ -60,9 +61,9 @@ const ARCHIVES: Table<4> = Table([
 
 #[derive(clap::Args)]
 pub struct Status {
-    /// Wait until every member has caught up with a leader, or fail after the timeout. Use it after
-    /// each step of a rolling restart.
-    #[arg(long)]
+    /// Wait until every member has caught up with a leader, or fail after the timeout. Prefer
+    /// `kvctl wait`.
+    #[arg(long, hide = true)]
     wait: bool,
     /// Show the cluster's availability over this period instead, such as 30d or 12h.
     #[arg(long, value_name = "PERIOD", conflicts_with = "wait")]
@@ -147,11 +148,17 @@ fn wait_until_caught_up(cluster: &Cluster) -> (Vec<Member>, BTreeSet<u8>, bool) 
                 |goal: &u64| members.iter().filter(holds).all(|own| own.follows_in(group, *goal));
             partition_goals.get(&group).is_some_and(follow)
         });
+        have_caught_up = have_caught_up && (partitions.is_empty() || has_all_voters(cluster));
         if have_caught_up || started.elapsed() >= cluster.timeout {
             return (members, partitions, have_caught_up);
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn has_all_voters(cluster: &Cluster) -> bool {
+    let reports = cluster.admin().partition_reports();
+    reports.is_ok_and(|all| Survey::of(all.values()).redundancies().iter().all(Redundancy::is_full))
 }
 
 /// Requests the pages in parallel, because each node of a site that is cut off takes a timeout.
@@ -250,7 +257,7 @@ impl Member {
         let raft = self.raft();
         NODES.row([
             &self.node.id,
-            &status.map_or(UNREACHABLE, |status| status.role.name()),
+            &status.map_or(UNREACHABLE, role_of),
             &or_dash(raft.map(|raft| raft.term)),
             &or_dash(raft.and_then(|raft| raft.leader)),
             &or_dash(raft.map(|raft| raft.commit)),
@@ -260,6 +267,16 @@ impl Member {
             &or_dash(raft.map(|raft| mib(raft.snapshot_bytes))),
             &self.node.redis_address(),
         ])
+    }
+}
+
+/// Uses the word that the other lists have for a follower that does not vote.
+fn role_of(status: &NodeStatus) -> &'static str {
+    match status.member(status.node_id) {
+        _ if status.role != Role::Follower => status.role.name(),
+        Some(own) if own.standby => "standby",
+        Some(own) if own.role() == PeerRole::Learner => "learner",
+        _ => status.role.name(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `kvctl database` and `kvctl partition`: show how the keys are divided, and divide them.
 
+mod recover;
 mod split;
 mod view;
 
@@ -16,6 +17,7 @@ use squall_api::partitions::{
 
 use self::view::{DatabaseRow, PartitionRow, View};
 use super::placement::{MOVE_HELP, Move, describe_change, operate, parse_group};
+use crate::cli::backup::ConfigResult;
 use crate::cli::output::{Column, OutputFormat, Table, bytes_json, mib, or_dash, say};
 use crate::cli::{Cluster, FAILED};
 
@@ -55,12 +57,13 @@ Each site gets the full number of replicas, if it has enough nodes. If several d
 partition, the highest of their numbers applies. Until the first split, every node has all data.
 
   kvctl database set 0 --replicas 5
-  kvctl database set --all --replicas 3 && kvctl balance wait";
+  kvctl config set replicas 3        for all databases";
 
 const LIST_HELP: &str = "\
-In the column `replicas`, 2/3 means that two of the three replicas respond and have the data. In the
-column `nodes`, +4 means that node 4 is receiving a replica, -1 that node 1 is giving up its
-replica, and 2* that `kvctl partition move` has pinned the replica to node 2.
+In the column `replicas`, 2/3 means that two voters respond and have caught up, of the three that
+the partition should have; +1/3 after it counts the standby site. In the column `nodes`, +4 means
+that node 4 is receiving a replica, -1 that node 1 is giving up its replica, and 2* that `kvctl
+partition move` has pinned the replica to node 2.
 
 Exit code 2: a partition has no leader.";
 
@@ -115,6 +118,9 @@ pub enum Partition {
         #[arg(value_name = "PARTITION", value_parser = parse_group)]
         group: GroupId,
     },
+    /// Start a partition again that has lost its quorum: from a replica, a backup, or empty.
+    #[command(after_help = recover::HELP)]
+    Recover(recover::Recover),
 }
 
 impl Database {
@@ -122,19 +128,17 @@ impl Database {
         match self {
             Database::List => list_databases(&View::read(cluster)?, cluster.format)?,
             Database::Split(split) => {
-                let view = split.run(cluster)?;
-                list_partitions(&view, cluster.format)?;
+                if let Some(view) = split.run(cluster)? {
+                    list_partitions(&view, cluster.format)?;
+                }
             }
             Database::Set { database, replicas, .. } => {
                 let which = database.map_or("Every database".into(), |n| format!("Database {n}"));
-                let warning = match replicas {
-                    1 => " If a node is lost, the data of its partitions is then lost permanently.",
-                    2 => " A partition is then unavailable while either of its two nodes is down.",
-                    _ => "",
-                };
+                let warning = replicas_warning(replicas.into()).map(|text| format!(" {text}"));
+                let warning = warning.unwrap_or_default();
                 let text = format!(
                     "{which} now has replicas={replicas}, or one replica per node if there are \
-                     fewer nodes; `kvctl balance wait` shows the progress.{warning}"
+                     fewer nodes; `kvctl wait` shows the progress.{warning}"
                 );
                 return operate(cluster, Operation::SetReplicas { database, replicas }, text);
             }
@@ -143,8 +147,21 @@ impl Database {
     }
 }
 
+pub fn replicas_warning(replicas: u64) -> Option<&'static str> {
+    match replicas {
+        1 => Some("If a node is lost, the data of its partitions is then lost permanently."),
+        2 => Some("A partition is then unavailable while either of its two nodes is down."),
+        _ => None,
+    }
+}
+
 impl Partition {
-    pub fn run(self, cluster: &Cluster, database: Option<u64>) -> Result<ExitCode> {
+    pub fn run(
+        self,
+        cluster: &Cluster,
+        file: &ConfigResult,
+        database: Option<u64>,
+    ) -> Result<ExitCode> {
         let takes_database = matches!(self, Partition::Where { .. });
         ensure!(takes_database || database.is_none(), "this subcommand takes no --db");
         match self {
@@ -159,6 +176,7 @@ impl Partition {
                 locate(&view, database.unwrap_or(0), key.as_bytes(), cluster.format)?;
                 Ok(ExitCode::SUCCESS)
             }
+            Partition::Recover(recover) => recover.run(cluster, file),
             Partition::Move(request) => request.run(cluster),
             Partition::Cancel { group } => {
                 let text = format!(
@@ -210,9 +228,13 @@ fn list_partitions(view: &View, format: OutputFormat) -> Result<()> {
     say!("{header}");
     for row in &rows {
         let PartitionRow { partition, keys, scope, .. } = row;
-        let members = row.voters.len() + row.learners.len();
-        let all = if row.seats.is_empty() { members } else { row.seats.len() };
-        let replicas = &format!("{}/{all}", row.responding.len());
+        let replicas = &match row.standbys_wanted {
+            0 => format!("{}/{}", row.voters_ready, row.voters_wanted),
+            wanted => format!(
+                "{}/{}+{}/{wanted}",
+                row.voters_ready, row.voters_wanted, row.standbys_ready
+            ),
+        };
         let (leader, size) = (&or_dash(row.leader), &mib(row.bytes));
         let line = if view.has_seats() {
             let nodes = &list_seats(&row.seats);
@@ -223,6 +245,9 @@ fn list_partitions(view: &View, format: OutputFormat) -> Result<()> {
         say!("{line}");
     }
     rows.iter().for_each(print_move);
+    if rows.iter().any(|row| row.leader.is_none() && 2 * row.voters_ready <= row.voters.len()) {
+        eprintln!("kvctl: start the nodes that are down, or see `kvctl partition recover --help`");
+    }
     if let Some(split) = split {
         say!("A split is in progress: {split}.");
     }

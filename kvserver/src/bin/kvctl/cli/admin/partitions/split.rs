@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::Args;
-use squall_api::partitions::{NodeReport, PartitionMap, SplitRequest, Stage};
+use serde_json::json;
+use squall_api::partitions::{NodeReport, Partition, PartitionMap, SplitRequest, Stage};
 use squall_client::AdminClient;
 
 use super::view::View;
@@ -25,7 +26,7 @@ cannot be undone: partitions never merge.
   kvctl database split 3             moves all of database 3 into one partition of its own.
 
 Before the first split, every node has all data. Afterwards each partition has 3 replicas, so more
-nodes add capacity. The setting `replicas` or `kvctl database set` changes that number.
+nodes add capacity. `kvctl config set replicas` changes that number.
 
 Clients stay connected, and their requests pause for less than a second. It is safe to interrupt the
 command, and to repeat it. Afterwards restart the nodes one by one, so that they start more worker
@@ -43,13 +44,20 @@ pub struct Split {
     /// split.
     #[arg(long)]
     force: bool,
+    /// Show the partitions that there would be, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Split {
-    /// Returns the view after the split.
-    pub fn run(self, cluster: &Cluster) -> Result<View> {
-        let Self { database, into: count, force } = self;
+    /// Returns the view after the split, unless that is a dry run.
+    pub fn run(self, cluster: &Cluster) -> Result<Option<View>> {
+        let Self { database, into: count, force, dry_run } = self;
         let mut admin = cluster.admin();
+        if dry_run {
+            print_plan(&admin.preview_split(SplitRequest { database, count, force })?, cluster);
+            return Ok(None);
+        }
         let planned = admin.split(SplitRequest { database, count, force })?;
         let progress = Progress::interruptible(cluster.format)?;
         let view = wait(&mut admin, &planned, &progress, cluster.timeout)?;
@@ -61,8 +69,18 @@ impl Split {
         }
         explain_replicas(&mut admin, database, &progress, cluster.timeout);
         // The layout comes a moment after the first split.
-        Ok(admin.partition_reports().map_or(view, View::of))
+        Ok(Some(admin.partition_reports().map_or(view, View::of)))
     }
+}
+
+fn print_plan(map: &PartitionMap, cluster: &Cluster) {
+    let partitions = map.planned_partitions();
+    let describe = |it: &Partition| json!({ "partition": it.group, "scope": it.scope.to_string() });
+    let lines = partitions.iter().map(|it| format!("partition {}: {}\n", it.group, it.scope));
+    Progress::new(cluster.format).report(
+        json!({ "dry_run": true, "partitions": Vec::from_iter(partitions.iter().map(describe)) }),
+        format_args!("{}Nothing was changed.", String::from_iter(lines)),
+    );
 }
 
 /// Waits for the layout, and says so if it keeps the database on only some of the nodes.
@@ -81,7 +99,7 @@ fn explain_replicas(admin: &mut AdminClient, database: u8, progress: &Progress, 
     {
         progress.warn(format_args!(
             "the partitions of database {database} keep {replicas} replicas on the {nodes} nodes, \
-             so each node has only a part of the data. `kvctl database set --all --replicas N` \
+             so each node has only a part of the data. `kvctl config set replicas N` \
              changes the number"
         ));
     }

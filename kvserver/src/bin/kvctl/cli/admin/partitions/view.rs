@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde::Serialize;
 use squall_api::partitions::{
     DATABASES, DatabaseSet, GroupId, Layout, NodeReport, Partition, PartitionMap, ReplicaReport,
-    Scope, Seat, Stage, Transfer,
+    Scope, Seat, Stage, Survey, Transfer,
 };
 
 use crate::cli::Cluster;
@@ -33,6 +33,11 @@ pub struct PartitionRow {
     pub learners: Vec<u64>,
     /// The nodes that have reported a replica with the data.
     pub responding: Vec<u64>,
+    /// As in `Redundancy`.
+    pub voters_ready: usize,
+    pub voters_wanted: usize,
+    pub standbys_ready: usize,
+    pub standbys_wanted: usize,
     /// By node. Empty if every node has every partition.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub seats: Vec<Seat>,
@@ -95,7 +100,9 @@ impl View {
     }
 
     pub fn partitions(&self) -> Vec<PartitionRow> {
-        let row = |Partition { group, parent, scope, .. }| {
+        let survey = Survey::of(self.reports.values());
+        let row = |partition @ Partition { group, parent, scope, .. }| {
+            let redundancy = survey.redundancy(partition);
             let leaders = self.replicas(group).filter(|(id, replica)| replica.leader == Some(*id));
             let leader = leaders.max_by_key(|(_, replica)| replica.term);
             let furthest = self.furthest(group);
@@ -115,6 +122,10 @@ impl View {
                 voters: furthest.map(|replica| replica.voters.clone()).unwrap_or_default(),
                 learners: furthest.map(|replica| replica.learners.clone()).unwrap_or_default(),
                 responding: with_data.map(|(id, _)| id).collect(),
+                voters_ready: redundancy.voters_ready(),
+                voters_wanted: redundancy.voters_wanted,
+                standbys_ready: redundancy.standbys_ready,
+                standbys_wanted: redundancy.standbys_wanted,
                 seats,
                 transfers: leader.map(|(_, own)| own.transfers.clone()).unwrap_or_default(),
                 keys: furthest

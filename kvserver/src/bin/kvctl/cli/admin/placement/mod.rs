@@ -1,9 +1,13 @@
 //! The subcommands that show and direct the balancer. They only change the layout and watch it:
 //! the cluster carries out each change by itself, so an interruption loses nothing.
 
+mod add;
 mod balance;
 mod moves;
 mod nodes;
+mod ok_to_stop;
+mod remove;
+pub mod wait;
 mod watch;
 
 use std::fmt::Display;
@@ -13,9 +17,12 @@ use anyhow::Result;
 use serde_json::json;
 use squall_api::partitions::{Operation, Overview};
 
-pub use self::balance::{Balance, HELP as BALANCE_HELP};
+pub use self::add::until_caught_up;
+pub use self::balance::{Balance, HELP as BALANCE_HELP, print_plan};
 pub use self::moves::{HELP as MOVE_HELP, Move, describe_change, parse_group};
 pub use self::nodes::{HELP as NODE_HELP, Node};
+pub use self::wait::{redundancy, until_whole};
+pub use self::watch::Watch;
 use crate::cli::output::{OutputFormat, say};
 use crate::cli::{Cluster, FAILED};
 
@@ -29,6 +36,12 @@ pub fn operate(cluster: &Cluster, operation: Operation, text: impl Display) -> R
         OutputFormat::Json => say!("{}", json!({ "version": version })),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Such as `node 4`, or `nodes 4, 5`.
+pub fn name_nodes(ids: &[u64]) -> String {
+    let noun = if ids.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", Vec::from_iter(ids.iter().map(u64::to_string)).join(", "))
 }
 
 /// Ends a subcommand that has printed an overview.

@@ -1,5 +1,6 @@
-//! `kvctl node`: shows what the nodes hold, sets rack and weight, and takes nodes out of service.
+//! `kvctl node`: shows what the nodes hold, sets rack and weight, and drains nodes.
 
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
@@ -7,15 +8,14 @@ use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Subcommand, value_parser};
 use serde_json::json;
 use squall_api::partitions::{NodeState, NodeView, Operation, Overview, PartitionView, WEIGHT_MAX};
-use squall_client::{AdminClient, AdminError};
 
 use super::watch::{Watch, describe_move};
-use super::{exit_code, operate};
+use super::{add, exit_code, ok_to_stop, operate, remove};
 use crate::cli::Cluster;
-use crate::cli::admin::members::show_progress;
+use crate::cli::admin::members::{self, show_progress};
 use crate::cli::output::{Column, OutputFormat, Progress, Table, mib, or_dash, say};
 
-const NODES: Table<10> = Table([
+const NODES: Table<11> = Table([
     Column::left("node", 5),
     Column::left("state", 13),
     Column::left("root", 8),
@@ -25,15 +25,18 @@ const NODES: Table<10> = Table([
     Column::right("MiB", 10),
     Column::right("of MiB", 10),
     Column::left("rack", 12).gap(2),
-    Column::last("site"),
+    Column::left("site", 12),
+    Column::last("address"),
 ]);
 
 pub const HELP: &str = "\
-Examples:
-  kvctl node drain 2 --wait && kvctl node forget 2    decommissions a running node
-  kvctl node forget 2                                 removes a node that is permanently down
+The cluster's log has the list of members, so none of these commands needs a change of the other
+nodes' files, or a restart.
 
-To add a node, see `kvctl member --help`.";
+Examples:
+  kvctl node add 4 10.0.0.4:7001    adds a node that has started with `kvserver node --id 4 --join`
+  kvctl node remove 2               decommissions a running node, or gives up a dead one
+  kvctl node ok-to-stop 3           waits until node 3 may be restarted";
 
 const LIST_HELP: &str = "\
 The column `root` shows the node's role in the root group, which holds the cluster's metadata.
@@ -58,26 +61,32 @@ another node takes over that role. Each partition keeps its full number of repli
 drain, and the node keeps serving its clients. The cluster refuses at once if there are too few
 other nodes, or if they lack the space.
 
-  kvctl node drain 2 --wait && kvctl node forget 2    decommissions node 2
-  kvctl node drain 2 --cancel                         lets the node hold replicas again
+  kvctl node drain 2 --wait      empties node 2
+  kvctl node drain 2 --cancel    lets the node hold replicas again
 
-It is safe to interrupt the command, and to repeat it. You need not drain a node to restart it. For
-a node that is permanently down, see `kvctl node forget --help`.";
-
-const FORGET_HELP: &str = "\
-When a node has been unreachable for the time in the setting lost_after_ms, the cluster
-re-replicates its partitions to other nodes, but keeps the node as a member. This command starts the
-re-replication at once, and removes the member. It also succeeds if the node is not a member.
-
-The cluster refuses if the node is running and still holds replicas: use `kvctl node drain` first.
-It also refuses if a partition would have no quorum without the node: see `kvserver recover
---help`.";
+It is safe to interrupt the command, and to repeat it. You need not drain a node to restart it, and
+`kvctl node remove` drains it by itself.";
 
 #[derive(Subcommand)]
 pub enum Node {
     /// List the nodes, each with its state, rack, weight, replicas and data size.
     #[command(after_help = LIST_HELP)]
     List,
+    /// Add a running node to the cluster, and wait until it has its data.
+    #[command(after_help = add::HELP)]
+    Add(add::Add),
+    /// Remove nodes, whether they run or are dead, and wait until the cluster is whole.
+    #[command(after_help = remove::HELP)]
+    Remove(remove::Remove),
+    /// Wait until these nodes can stop without making any key unavailable.
+    #[command(after_help = ok_to_stop::HELP)]
+    OkToStop {
+        /// The members' ids, as in `kvctl node list`.
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<u64>,
+    },
+    /// Make a learner a voter, in a cluster without partitions.
+    Promote(members::Promote),
     /// Set a node's rack (failure domain) or weight (share of the replicas).
     #[command(after_help = SET_HELP)]
     #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
@@ -92,7 +101,7 @@ pub enum Node {
         #[arg(value_parser = value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
         weight: Option<u32>,
     },
-    /// Move all replicas off a node: the first step of decommissioning it.
+    /// Move all replicas off a node, which stays a member.
     #[command(after_help = DRAIN_HELP)]
     Drain {
         /// The member's id, as in `kvctl node list`.
@@ -104,8 +113,8 @@ pub enum Node {
         #[arg(long, conflicts_with = "wait")]
         cancel: bool,
     },
-    /// Remove a drained or permanently dead node from the cluster.
-    #[command(after_help = FORGET_HELP)]
+    /// Remove a drained or dead node, without waiting. Prefer `kvctl node remove`.
+    #[command(hide = true)]
     Forget {
         /// The member's id, as in `kvctl node list`.
         id: u64,
@@ -116,6 +125,10 @@ impl Node {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         match self {
             Node::List => list(cluster),
+            Node::Add(add) => add.run(cluster),
+            Node::Remove(remove) => remove.run(cluster),
+            Node::OkToStop { ids } => ok_to_stop::run(cluster, &ids),
+            Node::Promote(promote) => promote.run(cluster),
             Node::Set { id, rack, weight } => {
                 let text = format!(
                     "Node {id} is updated; `kvctl balance plan` shows any resulting moves."
@@ -140,21 +153,32 @@ impl Node {
 
 fn list(cluster: &Cluster) -> Result<ExitCode> {
     let overview = cluster.admin().overview()?;
+    let members = cluster.members();
+    let address_of = |id| members.iter().find(|node| node.id == id).map(|node| node.rpc_address());
+    let cluster_id = format!("{:032x}", cluster.config.settings.cluster_id);
     if cluster.format == OutputFormat::Json {
-        say!("{:#}", json!({ "balancer": overview.balancer, "nodes": overview.nodes }));
+        let describe = |node: &NodeView| {
+            let mut json = json!(node);
+            json["rpc"] = json!(address_of(node.id));
+            json
+        };
+        let nodes = Vec::from_iter(overview.nodes.iter().map(describe));
+        let balancer = overview.balancer;
+        say!("{:#}", json!({ "cluster_id": cluster_id, "balancer": balancer, "nodes": nodes }));
         return Ok(exit_code(&overview));
     }
     say!("{}", NODES.header());
     for node in &overview.nodes {
-        say!("{}", to_row(node, overview.balancer));
+        say!("{}", to_row(node, overview.balancer, address_of(node.id)));
     }
     if overview.partitions.is_empty() {
         say!("No database is split, so every node has all data.");
     }
+    eprintln!("kvctl: cluster_id={cluster_id}");
     Ok(exit_code(&overview))
 }
 
-fn to_row(node: &NodeView, root_leader: Option<u64>) -> String {
+fn to_row(node: &NodeView, root_leader: Option<u64>, address: Option<SocketAddr>) -> String {
     let health = match node.state {
         NodeState::Up => "up",
         NodeState::Down => "down",
@@ -182,6 +206,7 @@ fn to_row(node: &NodeView, root_leader: Option<u64>) -> String {
         &or_dash(node.capacity_bytes.map(mib)),
         &or_dash(node.rack.as_ref()),
         &or_dash(node.site.as_ref()),
+        &or_dash(address),
     ])
 }
 
@@ -194,12 +219,12 @@ fn drain_and_wait(cluster: &Cluster, id: u64) -> Result<ExitCode> {
     watch.until(version, &afterwards, |overview| examine_drain(overview, id))?;
     watch.progress.report(
         json!({ "version": version, "node_id": id, "is_drained": true }),
-        format_args!("Node {id} is drained. Remove it with `kvctl node forget {id}`."),
+        format_args!("Node {id} is drained. Remove it with `kvctl node remove {id}`."),
     );
     Ok(ExitCode::SUCCESS)
 }
 
-fn examine_drain(overview: &Overview, id: u64) -> Result<ControlFlow<(), String>> {
+pub fn examine_drain(overview: &Overview, id: u64) -> Result<ControlFlow<(), String>> {
     let node = overview.node(id).with_context(|| format!("node {id} was removed meanwhile"))?;
     ensure!(node.is_draining, "the drain of node {id} was cancelled");
     if node.is_drained() {
@@ -217,26 +242,15 @@ fn examine_drain(overview: &Overview, id: u64) -> Result<ControlFlow<(), String>
 
 fn forget(cluster: &Cluster, id: u64) -> Result<ExitCode> {
     let mut admin = cluster.admin().with_progress(show_progress);
-    let was_member = is_member(&mut admin, id)?;
+    let was_member = remove::is_member(&mut admin, id)?;
     if was_member {
-        match admin.operate(Operation::Forget { node: id }).and_then(|_| admin.remove(id)) {
-            // Another command has removed it meanwhile.
-            Err(AdminError::Refused(_)) if !is_member(&mut admin, id)? => {}
-            result => drop(result?),
-        }
+        remove::forget(&mut admin, id)?;
     }
     let text = match was_member {
-        true => "is removed; `kvctl balance wait` shows the progress of any re-replication",
+        true => "is removed; `kvctl wait` shows the progress of any re-replication",
         false => "is not a member",
     };
     let json = json!({ "node_id": id, "was_member": was_member });
     Progress::new(cluster.format).report(json, format_args!("Node {id} {text}."));
     Ok(ExitCode::SUCCESS)
-}
-
-/// Only a leader's list proves that a node is not a member: another may be out of date.
-fn is_member(admin: &mut AdminClient, id: u64) -> Result<bool, AdminError> {
-    let members = admin.members()?;
-    let is_current = members.iter().any(|member| member.leads);
-    Ok(!is_current || members.iter().any(|member| member.id == id))
 }

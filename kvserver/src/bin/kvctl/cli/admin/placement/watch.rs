@@ -22,12 +22,18 @@ pub struct Watch {
     /// The latest warnings, and when they were shown.
     warnings: Vec<String>,
     warned_at: Option<Instant>,
+    /// For how long the balancer may be unreachable; `None` for ever.
+    patience: Option<Duration>,
 }
 
 impl Watch {
     pub fn new(cluster: &Cluster, admin: AdminClient) -> Result<Self> {
         let progress = Progress::interruptible(cluster.format)?;
-        Ok(Self { admin, progress, warnings: Vec::new(), warned_at: None })
+        Ok(Self { admin, progress, warnings: Vec::new(), warned_at: None, patience: None })
+    }
+
+    pub fn with_patience(self, patience: Duration) -> Self {
+        Self { patience: Some(patience), ..self }
     }
 
     /// Passes `examine` the balancer's overviews from `version` on, until it breaks or fails.
@@ -41,9 +47,16 @@ impl Watch {
         mut examine: impl FnMut(&Overview) -> Result<ControlFlow<T, String>>,
     ) -> Result<T> {
         let mut line = None;
+        let mut reached_at = Instant::now();
         loop {
-            match self.admin.overview() {
-                Ok(overview) if overview.balancer.is_none() => self.warn(vec![NO_BALANCER.into()]),
+            let overview = match self.admin.overview() {
+                Ok(overview) if overview.balancer.is_none() => Err(NO_BALANCER.to_owned()),
+                result => result.map_err(|error| explain(&error)),
+            };
+            if overview.is_ok() {
+                reached_at = Instant::now();
+            }
+            match overview {
                 Ok(overview) if overview.version < version => {}
                 Ok(overview) => match examine(&overview)? {
                     ControlFlow::Break(result) => return Ok(result),
@@ -56,7 +69,10 @@ impl Watch {
                         self.warn(obstacles(&overview));
                     }
                 },
-                Err(error) => self.warn(vec![explain(&error)]),
+                Err(reason) if self.patience.is_some_and(|time| reached_at.elapsed() >= time) => {
+                    bail!(reason)
+                }
+                Err(reason) => self.warn(vec![reason]),
             }
             let state = line.as_deref().unwrap_or("waiting for the balancer");
             if self.progress.show(format_args!("{state}")).is_err() {

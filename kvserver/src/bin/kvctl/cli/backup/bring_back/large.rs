@@ -8,16 +8,16 @@ use squall_api::partitions::key_slot;
 use squall_client::{KvClientError, Reply};
 use squall_rdb::Payload;
 
-use super::plan::{Key, Step};
+use super::plan::Step;
 use super::tally::Outcome;
-use super::{IfPresent, Job};
+use super::{IfPresent, Job, Sink};
 use crate::cli::Command;
 use crate::cli::import::Destination;
 use crate::cli::output::mib;
 use crate::cli::replies::integer;
 use crate::cli::words::excerpt;
 
-const NAME_PREFIX: &str = "squall:bring-back:";
+pub const NAME_PREFIX: &str = "squall:bring-back:";
 /// Longer than a batch may wait for a leader.
 const LIFETIME_MS: &str = "300000";
 /// A batch of this size is full.
@@ -29,11 +29,11 @@ const ATTEMPTS_MAX: usize = 3;
 struct Vanished;
 
 pub fn write(job: &Job, step: &Step, payload: &[u8], expiry_ms: Option<u64>) -> Result<Outcome> {
-    let payload = Payload::new(payload, u64::MAX)?;
     for _ in 0..ATTEMPTS_MAX {
-        job.check_room(step.bytes, 0)?;
-        let mut temporary = TemporaryKey::new(job, &step.key)?;
-        let result = temporary.fill(&payload).and_then(|()| temporary.publish(expiry_ms));
+        job.sink.check_room(step.bytes, 0)?;
+        let mut temporary = TemporaryKey::new(&job.sink, step.key.database, step.key.name)?;
+        let result =
+            temporary.fill(payload).and_then(|()| temporary.publish(expiry_ms, job.if_present));
         let Err(error) = result else { return result };
         // A cluster that has not answered would only delay the exit.
         if error.downcast_ref().is_none_or(|error| matches!(error, KvClientError::Refused(_))) {
@@ -46,10 +46,12 @@ pub fn write(job: &Job, step: &Step, payload: &[u8], expiry_ms: Option<u64>) -> 
     bail!(Vanished)
 }
 
-struct TemporaryKey<'a> {
-    job: &'a Job<'a>,
-    key: &'a Key<'a>,
-    name: String,
+pub struct TemporaryKey<'a> {
+    sink: &'a Sink<'a>,
+    database: u64,
+    /// The key that is to get the value.
+    key: &'a [u8],
+    pub name: String,
     /// The commands that are not sent yet.
     batch: Vec<Command>,
     batch_bytes: usize,
@@ -58,25 +60,26 @@ struct TemporaryKey<'a> {
 }
 
 impl<'a> TemporaryKey<'a> {
-    fn new(job: &'a Job, key: &'a Key) -> Result<Self> {
+    pub fn new(sink: &'a Sink, database: u64, key: &'a [u8]) -> Result<Self> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
         // In a divided database, `RENAME` stays within a slot.
-        let slot = key_slot(key.name);
+        let slot = key_slot(key);
         let mut tags = (0_u32..).map(|number| number.to_string());
         let tag =
             tags.find(|tag| key_slot(tag.as_bytes()) == slot).expect("numbers reach each slot");
         let name = format!("{NAME_PREFIX}{:016x}{{{tag}}}", u64::from_be_bytes(random));
-        Ok(Self { job, key, name, batch: Vec::new(), batch_bytes: 0, exists: false })
+        Ok(Self { sink, database, key, name, batch: Vec::new(), batch_bytes: 0, exists: false })
     }
 
-    fn fill(&mut self, payload: &Payload) -> Result<()> {
-        let (job, name, shown_name) = (self.job, self.name.clone(), excerpt(self.key.name));
+    pub fn fill(&mut self, payload: &[u8]) -> Result<()> {
+        let payload = &Payload::new(payload, u64::MAX)?;
+        let (sink, name, shown_name) = (self.sink, self.name.clone(), excerpt(self.key));
         let destination =
-            Destination { database: self.key.database, name: name.as_bytes(), expiry_ms: None };
+            Destination { database: self.database, name: name.as_bytes(), expiry_ms: None };
         let mut total_bytes = 0;
-        job.loader.load_payload(&destination, payload, &mut |_, command| {
-            job.progress
+        sink.loader.load_payload(&destination, payload, &mut |_, command| {
+            sink.progress
                 .show(format_args!("bringing back {shown_name}: {} MiB", mib(total_bytes)))?;
             let bytes: usize = command.iter().map(|word| word.len()).sum();
             total_bytes += bytes as u64;
@@ -101,21 +104,21 @@ impl<'a> TemporaryKey<'a> {
     }
 
     /// Gives the value its expiry and its name, in one log entry.
-    fn publish(&self, expiry_ms: Option<u64>) -> Result<Outcome> {
+    fn publish(&self, expiry_ms: Option<u64>, if_present: IfPresent) -> Result<Outcome> {
         if !self.exists {
             return Ok(Outcome::Expired);
         }
-        let Self { name, key, job, .. } = self;
+        let Self { name, key, .. } = self;
         let set_expiry = match expiry_ms {
             Some(at_ms) => command!["PEXPIREAT", name, at_ms.to_string()],
             None => command!["PERSIST", name],
         };
-        let rename = if job.if_present == IfPresent::Replace { "RENAME" } else { "RENAMENX" };
+        let rename = if if_present == IfPresent::Replace { "RENAME" } else { "RENAMENX" };
         let replies = self.execute(vec![
             set_expiry,
             command!["EXISTS", name],
-            command!["EXISTS", key.name],
-            command![rename, name, key.name],
+            command!["EXISTS", key],
+            command![rename, name, key],
             command!["UNLINK", name],
         ])?;
         self.check_accepted(&replies[..3])?;
@@ -125,7 +128,7 @@ impl<'a> TemporaryKey<'a> {
             return Ok(Outcome::Expired);
         }
         self.check_accepted(&replies)?;
-        Ok(match job.if_present {
+        Ok(match if_present {
             IfPresent::Keep if existed => Outcome::Kept,
             IfPresent::Replace if existed => Outcome::Replaced,
             _ => Outcome::Added,
@@ -133,17 +136,17 @@ impl<'a> TemporaryKey<'a> {
     }
 
     /// Ignores a failure, since the key expires anyway.
-    fn delete(&self) {
+    pub fn delete(&self) {
         let _ = self.execute(vec![command!["UNLINK", self.name]]);
     }
 
     fn execute(&self, commands: Vec<Command>) -> Result<Vec<Reply>> {
-        self.job.target.execute_in(self.key.database, commands)
+        self.sink.target.execute_in(self.database, commands)
     }
 
     fn check_accepted(&self, replies: &[Reply]) -> Result<()> {
         replies.iter().try_for_each(|reply| match reply {
-            Reply::Error(text) => Err(self.job.refusal(text)),
+            Reply::Error(text) => Err(self.sink.refusal(text)),
             _ => Ok(()),
         })
     }

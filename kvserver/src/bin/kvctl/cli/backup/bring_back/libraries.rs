@@ -20,7 +20,7 @@ pub fn plan(job: &Job, selection: &Selection) -> Result<Vec<Library>> {
     if !selection.is_everything() {
         return Ok(Vec::new());
     }
-    let [Reply::Bulk(dump)] = &job.target.execute(&[command!["FUNCTION", "DUMP"]])?[..] else {
+    let [Reply::Bulk(dump)] = &job.sink.target.execute(&[command!["FUNCTION", "DUMP"]])?[..] else {
         bail!("the cluster's reply to FUNCTION DUMP has an unknown form");
     };
     let present = parse(dump)?;
@@ -63,7 +63,7 @@ pub fn predict(job: &Job, libraries: &[Library], tally: &mut Tally) {
 
 pub fn load(job: &Job, libraries: &[Library], tally: &mut Tally) -> Result<()> {
     for library @ Library { name, source, .. } in libraries {
-        job.progress.check_interrupted()?;
+        job.sink.progress.check_interrupted()?;
         let mut outcome = outcome(job, library);
         let command = match outcome {
             Outcome::Added => Some(command!["FUNCTION", "LOAD", source]),
@@ -71,13 +71,13 @@ pub fn load(job: &Job, libraries: &[Library], tally: &mut Tally) -> Result<()> {
             Outcome::Kept | Outcome::Expired => None,
         };
         if let Some(command) = command
-            && let [Reply::Error(text)] = &job.target.execute_in(0, vec![command])?[..]
+            && let [Reply::Error(text)] = &job.sink.target.execute_in(0, vec![command])?[..]
         {
             // A newer library has its name, or that of one of its functions.
             if !text.ends_with("already exists") {
                 bail!("the cluster refuses library {name}: {text}");
             }
-            job.progress.warn(format_args!("library {name} is not loaded: {text}"));
+            job.sink.progress.warn(format_args!("library {name} is not loaded: {text}"));
             outcome = Outcome::Kept;
         }
         tally.count_library(name, outcome);

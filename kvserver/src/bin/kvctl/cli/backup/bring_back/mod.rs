@@ -1,4 +1,4 @@
-//! `kvctl backup bring-back`: copies keys from a backup into a cluster that keeps serving.
+//! `kvctl restore --into-cluster`: copies keys from a backup into a cluster that keeps serving.
 //!
 //! `plan.rs` compares the backup with the cluster, and changes nothing. `write.rs` then sends each
 //! key as one command, or leaves it to `large.rs`. `libraries.rs` does both for functions, and
@@ -21,41 +21,31 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use squall_archive::SnapshotName;
 use squall_client::Reply;
 
+use crate::cli::admin::snapshot::warn_of_lacks;
 use crate::cli::admin::staging::is_backup_dir;
 use crate::cli::import::{DATABASES, LoadOptions, Loader, Memory, Target, feature_level};
 use crate::cli::output::Progress;
 use crate::cli::session::TargetOptions;
 use crate::cli::words::number;
 use crate::cli::{BackupContent, Cluster, NOT_DONE};
+pub use large::{NAME_PREFIX as TEMPORARY_PREFIX, TemporaryKey};
 use plan::Selection;
 use tally::{Ending, Listing, Tally};
 
+const PAYLOAD_BYTES_MAX: u64 = 256 << 10;
 const UNCHANGED: &str = "nothing was written";
 
-const HELP: &str = "\
-FILE is a backup from `kvctl backup restore` or `kvctl snapshot save`. kvctl loads its keys into
-memory. --db N restores only that database, and --match only matching keys. With neither option,
-kvctl restores the keys of all databases, and the function libraries.
-
-The cluster keeps serving. A key that already exists keeps its current value, and is counted as
-kept, unless you add --replace. Other keys are never changed or evicted. Each key is restored
-atomically, with its expiry time. It is safe to repeat the command, for example after Ctrl-C.
-
-Examples:
-  kvctl backup bring-back before.snap
-  kvctl backup bring-back before.snap --db 2 --replace
-  kvctl backup bring-back before.snap --match 'cart:*' --match 'order:*' --dry-run --list
-  kvctl backup bring-back before.snap --db 0 --into-db 9
-
-Exit codes: 0 done; 1 nothing was written, because no key matches, the keys exceed the memory limit
-or the file is damaged; 2 failed or interrupted.";
-
 #[derive(clap::Args)]
-#[command(after_help = HELP)]
 pub struct BringBack {
     /// The backup file.
     #[arg(value_name = "FILE")]
     input: PathBuf,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(clap::Args)]
+pub struct Options {
     /// Restore only the keys that match this pattern, as in KEYS. May be repeated.
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<OsString>,
@@ -106,16 +96,36 @@ impl Clock {
 /// What all steps use.
 struct Job<'a> {
     backup: &'a dyn BackupContent,
-    target: Target,
-    loader: Loader<'a>,
-    progress: &'a Progress,
+    sink: Sink<'a>,
     clock: Clock,
     if_present: IfPresent,
 }
 
-impl Job<'_> {
+/// The cluster that receives the values.
+pub struct Sink<'a> {
+    pub target: Target,
+    loader: Loader<'a>,
+    pub progress: &'a Progress,
+}
+
+impl<'a> Sink<'a> {
+    pub fn new(cluster: &Cluster, progress: &'a Progress) -> Result<Self> {
+        let options = LoadOptions {
+            limits: cluster.config.settings.limits(),
+            holds_expiries: false,
+            skips_modules: false,
+            feature_level: feature_level(cluster)?,
+        };
+        Ok(Self { target: Target::new(cluster)?, loader: Loader::new(options, progress), progress })
+    }
+
+    /// Whether a payload is sent in pieces, so that no log entry delays the clients for long.
+    pub fn is_large(&self, payload: &[u8]) -> bool {
+        payload.len() as u64 > PAYLOAD_BYTES_MAX.min(self.loader.options.limits.value_bytes_max / 2)
+    }
+
     /// Fails if the cluster would refuse writes or evict keys after it has grown like this.
-    fn check_room(&self, added_bytes: u64, freed_bytes: u64) -> Result<()> {
+    pub fn check_room(&self, added_bytes: u64, freed_bytes: u64) -> Result<()> {
         let memory = Memory::of(&self.target)?;
         let bytes = memory.used_bytes.saturating_add(added_bytes).saturating_sub(freed_bytes);
         memory.check_fits(bytes).context(NoRoom)
@@ -137,22 +147,21 @@ struct NoRoom;
 
 impl BringBack {
     pub fn run(self, cluster: &Cluster, options: &TargetOptions) -> Result<ExitCode> {
+        self.options.run(cluster, &self.input, options)
+    }
+}
+
+impl Options {
+    pub fn run(self, cluster: &Cluster, input: &Path, options: &TargetOptions) -> Result<ExitCode> {
         let selection = self.selection(options)?;
         // First, so that a cluster without a leader fails within the user's timeout.
         let clock = Clock::of(cluster)?;
-        let backup = open(cluster, &self.input)?;
+        let backup = open(cluster, input)?;
+        warn_of_lacks(input);
         let progress = &Progress::interruptible(cluster.format)?;
-        let load_options = LoadOptions {
-            limits: cluster.config.settings.limits(),
-            holds_expiries: false,
-            skips_modules: false,
-            feature_level: feature_level(cluster)?,
-        };
         let job = Job {
             backup: &*backup,
-            target: Target::new(cluster)?,
-            loader: Loader::new(load_options, progress),
-            progress,
+            sink: Sink::new(cluster, progress)?,
             clock,
             if_present: if self.replace { IfPresent::Replace } else { IfPresent::Keep },
         };
@@ -174,18 +183,18 @@ impl BringBack {
 
     fn bring_back(&self, job: &Job, selection: &Selection) -> Result<ExitCode> {
         let listing = if self.list { Listing::All } else { Listing::FirstKept };
-        let mut tally = Tally::new(job.progress, listing);
+        let mut tally = Tally::new(job.sink.progress, listing);
         let libraries = libraries::plan(job, selection).context(UNCHANGED)?;
         let steps = plan::plan(job, selection, &mut tally).context(UNCHANGED)?;
         if steps.is_empty() && tally.is_empty() {
-            job.progress.warn(format_args!("{}", plan::explain_no_match(job.backup)));
+            job.sink.progress.warn(format_args!("{}", plan::explain_no_match(job.backup)));
             if libraries.is_empty() {
                 return Ok(NOT_DONE.into());
             }
         }
         match plan::check_room(job, &steps) {
             Err(error) if error.is::<NoRoom>() => {
-                job.progress.warn(format_args!("{UNCHANGED}: {error:#}"));
+                job.sink.progress.warn(format_args!("{UNCHANGED}: {error:#}"));
                 return Ok(NOT_DONE.into());
             }
             result => result.context(UNCHANGED)?,
@@ -213,8 +222,8 @@ fn open(cluster: &Cluster, file: &Path) -> Result<Box<dyn BackupContent>> {
         !is_object
             && (!file.is_dir() || is_backup_dir(file))
             && !file.to_string_lossy().contains("://"),
-        "this subcommand takes a backup file, not an archive; write the file with `kvctl backup \
-         restore`"
+        "this subcommand takes a backup file, not an archive; for that, use `kvctl restore --from \
+         URL --into-cluster`"
     );
     let progress = Progress::new(cluster.format);
     cluster.server.open_backup(file, &mut |bytes| {

@@ -65,7 +65,7 @@ impl Step<'_> {
 pub fn plan<'a>(job: &Job<'a>, selection: &Selection, tally: &mut Tally) -> Result<Vec<Step<'a>>> {
     let mut live = Vec::new();
     for (index, (source, name)) in job.backup.keys().enumerate() {
-        job.progress.show(format_args!("selecting: {index} keys"))?;
+        job.sink.progress.show(format_args!("selecting: {index} keys"))?;
         let Some(key) = selection.select(source, name) else { continue };
         match job.backup.store_bytes(source, name, job.clock.now_ms()) {
             Some(bytes) => live.push(Step { key, bytes, replaced_bytes: None }),
@@ -74,7 +74,7 @@ pub fn plan<'a>(job: &Job<'a>, selection: &Selection, tally: &mut Tally) -> Resu
     }
     let (mut done, total) = (0, live.len());
     while done < total {
-        job.progress.show(format_args!("comparing: {done} of {total} keys"))?;
+        job.sink.progress.show(format_args!("comparing: {done} of {total} keys"))?;
         done += look_up_some(job, &mut live[done..])?;
     }
     live.retain(|step| {
@@ -98,7 +98,7 @@ fn look_up_some(job: &Job, steps: &mut [Step]) -> Result<usize> {
         bytes += key.name.len();
         commands.push(command!["MEMORY", "USAGE", key.name]);
     }
-    let replies = job.target.execute_in(database, commands)?;
+    let replies = job.sink.target.execute_in(database, commands)?;
     for (step, reply) in steps.iter_mut().zip(&replies) {
         step.replaced_bytes = match reply {
             Reply::Integer(bytes) => Some(bytes.unsigned_abs()),
@@ -117,7 +117,7 @@ pub fn check_room(job: &Job, steps: &[Step]) -> Result<()> {
     let replaced = || steps.iter().filter_map(|step| step.replaced_bytes);
     // A large key exists twice until it is replaced.
     let freed_bytes = replaced().sum::<u64>() - replaced().max().unwrap_or(0);
-    job.check_room(steps.iter().map(|step| step.bytes).sum(), freed_bytes)
+    job.sink.check_room(steps.iter().map(|step| step.bytes).sum(), freed_bytes)
 }
 
 /// Says what the backup has instead.

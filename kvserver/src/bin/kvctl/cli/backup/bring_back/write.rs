@@ -12,24 +12,21 @@ use crate::cli::Command;
 use crate::cli::replies::{error_code, integer};
 use crate::cli::words::excerpt;
 
-/// A larger payload is sent in pieces, so that no log entry delays the clients for long.
-const PAYLOAD_BYTES_MAX: u64 = 256 << 10;
 /// A batch is full at either size.
 const BATCH_KEYS: usize = 1024;
 const BATCH_BYTES: usize = 512 << 10;
 
 pub fn write(job: &Job, steps: &[Step], tally: &mut Tally) -> Result<()> {
-    let payload_bytes_max = PAYLOAD_BYTES_MAX.min(job.loader.options.limits.value_bytes_max / 2);
     let mut batch = Batch::default();
     for (index, step) in steps.iter().enumerate() {
-        job.progress.show(format_args!("bringing back: {index} of {} keys", steps.len()))?;
+        job.sink.progress.show(format_args!("bringing back: {index} of {} keys", steps.len()))?;
         if !batch.admits(step) {
             std::mem::take(&mut batch).send(job, tally)?;
         }
         let key = &step.key;
         match job.backup.try_dump(key.source, key.name, job.clock.now_ms())? {
             None => tally.count_key(key, Outcome::Expired),
-            Some((payload, expiry_ms)) if payload.len() as u64 <= payload_bytes_max => {
+            Some((payload, expiry_ms)) if !job.sink.is_large(&payload) => {
                 batch.push(step, payload, expiry_ms, job.if_present);
             }
             Some((payload, expiry_ms)) => match large::write(job, step, &payload, expiry_ms) {
@@ -89,13 +86,14 @@ impl<'a> Batch<'a> {
         let Some(first) = steps.first() else { return Ok(()) };
         // Again, because clients may have filled the cluster since the plan.
         let added_bytes = steps.iter().map(|step| step.bytes).sum();
-        job.check_room(added_bytes, steps.iter().filter_map(|step| step.replaced_bytes).sum())?;
+        job.sink
+            .check_room(added_bytes, steps.iter().filter_map(|step| step.replaced_bytes).sum())?;
 
-        let replies = job.target.execute_in(first.key.database, commands)?;
+        let replies = job.sink.target.execute_in(first.key.database, commands)?;
         for (Step { key, .. }, [existed, restored]) in steps.iter().zip(replies.as_chunks().0) {
             match restored {
                 _ if error_code(restored) == Some("BUSYKEY") => tally.count_key(key, Outcome::Kept),
-                Reply::Error(text) => tally.count_refusal(key, &job.refusal(text)),
+                Reply::Error(text) => tally.count_refusal(key, &job.sink.refusal(text)),
                 _ if integer(existed) == Some(1) => tally.count_key(key, Outcome::Replaced),
                 _ => tally.count_key(key, Outcome::Added),
             }

@@ -1,0 +1,313 @@
+//! Two histories of one group, for `kvctl backup undo`: the *actual* one, and the *wanted* one,
+//! which omits some requests. Where they differ, the cluster needs a repair.
+//!
+//! The actual state applies the log as a node does, so it knows the version of each key in the
+//! cluster. The wanted state gets the calls that the actual one has run, and takes its versions. A
+//! repair that reaches the log makes a key equal in both, so the differences run out.
+//!
+//! `request.rs` derives the wanted request. `queues.rs` keeps old elements from consumers that
+//! never saw them.
+
+mod queues;
+mod request;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use squall_api::partitions::GroupId;
+use squall_archive::ArchiveError;
+use squall_client::kvctl::replayer::{
+    self, Doubt, Doubts, EntryName, Key, Omission, Repair, Value,
+};
+use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::state_machine::{
+    BatchOutcome, Dump, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal,
+};
+use squall_kvserver_core::store::Unreadable;
+use squall_raft::core::types::{self, EntryKind, Index};
+use squall_resp::Frame;
+
+use self::queues::Queues;
+use super::state::State;
+use crate::cold_load::Spiller;
+use crate::script_stack;
+
+/// Repairs are returned once they have either size.
+const REPAIRS_MAX: usize = 1024;
+const REPAIRS_BYTES: usize = 512 << 10;
+const DOUBTS_SHOWN_MAX: usize = 5;
+
+pub(super) struct Fork {
+    group: GroupId,
+    actual: State,
+    wanted: State,
+    queues: Queues,
+    /// Of all groups.
+    omissions: Vec<Omission>,
+    /// Those that this group and its ancestors have passed.
+    omitted: Vec<EntryName>,
+    /// Invariant: all other keys are equal in both states, or were returned as repairs that have
+    /// not reached the log.
+    unchecked: BTreeSet<Key>,
+    doubts: Doubts,
+    spillers: [Spiller; 2],
+    /// For values that exceed the memory.
+    dir: PathBuf,
+}
+
+impl Fork {
+    /// The two states are equal, and precede the first omission.
+    pub fn new([actual, wanted]: [State; 2], omissions: &[Omission], dir: PathBuf) -> Self {
+        Self {
+            group: actual.machine.store().placement().partition.group,
+            queues: Queues::beside(&actual.machine),
+            actual,
+            wanted,
+            omissions: omissions.into(),
+            omitted: Vec::new(),
+            unchecked: BTreeSet::new(),
+            doubts: Doubts::default(),
+            spillers: Default::default(),
+            dir,
+        }
+    }
+
+    fn apply_entry(&mut self, entry: &types::Entry) -> Result<(), ArchiveError> {
+        if entry.index != self.actual.last.index + 1 || self.actual.has_split() {
+            return Ok(());
+        }
+        if entry.kind == EntryKind::Command {
+            let position = LogPosition { index: entry.index, term: entry.term };
+            let malformed = |error| ArchiveError::damaged(format!("entry {}", entry.index), error);
+            for request in Entry::decode_all(&entry.data).map_err(malformed)? {
+                self.apply_request(&request, position).map_err(std::io::Error::from)?;
+            }
+        }
+        (self.actual.last, self.wanted.last) = (entry.position(), entry.position());
+        self.tidy()
+    }
+
+    fn apply_request(&mut self, request: &Entry, position: LogPosition) -> Result<(), Unreadable> {
+        let name = EntryName::of(self.group, position.index, request.position);
+        let omission = self.omissions.iter().find(|omission| omission.entry == name).cloned();
+        let batch = request.batch();
+        self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
+
+        let outcome = self.actual.machine.apply_entry(request, position, None).ok();
+        let mut changed = take_changed_keys(&mut self.actual.machine, Some(&mut self.queues));
+        let mut wanted = request::as_it_ran(request, outcome.as_ref());
+        let calls = &mut wanted.proposal.commands;
+        let mut is_altered = omission.is_some();
+        if let Some(omission) = omission {
+            request::omit(calls, &omission.commands);
+            self.omitted.push(name);
+        }
+        let replies = outcome.as_ref().map_or(&[][..], |outcome| &outcome.replies);
+        for ((database, call), reply) in request::with_databases(calls).zip(replies) {
+            if let Some(replacement) = self.follow_repair(database, call, reply)? {
+                (*call, is_altered) = (replacement, true);
+            }
+        }
+        changed.extend(self.queues.follow_removals(&wanted));
+        let other = self.wanted.machine.apply_entry(&wanted, position, None).ok();
+        changed.extend(take_changed_keys(&mut self.wanted.machine, None));
+        if let Some((outcome, other)) = outcome.zip(other).filter(|_| !is_altered) {
+            self.record_doubts(name, batch, &outcome, &other);
+        }
+        changed.into_iter().for_each(|change| self.mark(change));
+        Ok(())
+    }
+
+    /// Returns what the wanted state runs in the place of a repair of this undo. A repair has the
+    /// wanted value of an earlier moment, so the state restores its own. That serves the blocked
+    /// clients, as the repair has.
+    fn follow_repair(
+        &mut self,
+        database: u8,
+        call: &Call,
+        reply: &Frame,
+    ) -> Result<Option<Call>, Unreadable> {
+        let Some((name, undone)) = replayer::parse_repair(&call.args) else { return Ok(None) };
+        if !undone.iter().all(|entry| self.omitted.contains(entry)) {
+            return Ok(None);
+        }
+        let key = Key { database, name: Bytes::copy_from_slice(name) };
+        self.unchecked.insert(key.clone());
+        if *reply != Frame::Integer(1) {
+            return Ok(Some(request::nothing()));
+        }
+        let value = self.wanted_value(&key)?;
+        self.queues.forget(&key);
+        Ok(Some(restore(&key.name, value)))
+    }
+
+    fn wanted_value(&mut self, key: &Key) -> Result<Option<Dump>, Unreadable> {
+        self.queues.whole_value(key, &self.wanted.machine)
+    }
+
+    fn mark(&mut self, Changed { database, name }: Changed) {
+        let (actual, wanted) = (&self.actual.machine, &mut self.wanted.machine);
+        let names = match name {
+            Some(name) => vec![name],
+            None => {
+                let all = actual.keys_in(database).chain(wanted.keys_in(database));
+                all.chain(self.queues.keys_in(database)).map(Bytes::copy_from_slice).collect()
+            }
+        };
+        for name in names {
+            if let Some(version) = actual.version_of(database, &name) {
+                wanted.set_version(database, &name, version);
+            }
+            self.unchecked.insert(Key { database, name });
+        }
+    }
+
+    fn record_doubts(
+        &mut self,
+        entry: EntryName,
+        batch: &Batch,
+        actual: &BatchOutcome,
+        wanted: &BatchOutcome,
+    ) {
+        let replies = actual.replies.iter().zip(&wanted.replies);
+        for (call, (actual, wanted)) in batch.calls.iter().zip(replies) {
+            if request::is_flush(call) && self.doubts.later_flush.is_none() {
+                self.doubts.later_flush = Some(entry);
+            }
+            if actual == wanted || (call.is_transaction() && *actual == Frame::Nil) {
+                continue;
+            }
+            self.doubts.other_replies += 1;
+            let key = call.all().find_map(|call| call.keys().next());
+            let examples = &mut self.doubts.examples;
+            let is_new = examples.iter().all(|example| example.key.as_ref() != key);
+            if is_new && examples.len() < DOUBTS_SHOWN_MAX {
+                let key = key.map(|key| Bytes::copy_from_slice(key));
+                examples.push(Doubt { entry, command: call.spec.name, key });
+            }
+        }
+    }
+
+    fn tidy(&mut self) -> Result<(), ArchiveError> {
+        let states = [&mut self.actual, &mut self.wanted];
+        for (state, spiller) in states.into_iter().zip(&mut self.spillers) {
+            spiller.tidy(state.machine.store_mut(), &self.dir)?;
+        }
+        self.actual.check_level()
+    }
+}
+
+impl replayer::Fork for Fork {
+    fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn last_index(&self) -> Index {
+        self.actual.last.index
+    }
+
+    fn apply(&mut self, entries: &[types::Entry]) -> Result<(), ArchiveError> {
+        script_stack::run(|| entries.iter().try_for_each(|entry| self.apply_entry(entry)))?
+    }
+
+    fn has_split(&self) -> bool {
+        self.actual.has_split()
+    }
+
+    fn take_children(&mut self) -> Result<Vec<Box<dyn replayer::Fork>>, ArchiveError> {
+        let pairs = self.actual.take_children().into_iter().zip(self.wanted.take_children());
+        let mut children = Vec::<Box<dyn replayer::Fork>>::new();
+        for ((_, actual), (_, wanted)) in pairs {
+            let scope = actual.machine.store().placement().partition.scope;
+            let is_own =
+                |key: &Key| scope.has(key.database, squall_api::partitions::key_slot(&key.name));
+            children.push(Box::new(Self {
+                queues: self.queues.share(is_own).map_err(std::io::Error::from)?,
+                omitted: self.omitted.clone(),
+                unchecked: self.unchecked.iter().filter(|key| is_own(key)).cloned().collect(),
+                ..Self::new([actual, wanted], &self.omissions, self.dir.clone())
+            }));
+        }
+        Ok(children)
+    }
+
+    fn next_repairs(
+        &mut self,
+        is_selected: &dyn Fn(&Key) -> bool,
+    ) -> Result<Vec<Repair>, ArchiveError> {
+        let (mut repairs, mut bytes) = (Vec::<Repair>::new(), 0);
+        while repairs.len() < REPAIRS_MAX
+            && bytes < REPAIRS_BYTES
+            && let Some(key) = self.unchecked.pop_first()
+        {
+            if !is_selected(&key) {
+                continue;
+            }
+            let wanted = self.wanted_value(&key).map_err(std::io::Error::from)?;
+            let (actual, Key { database, name }) = (&self.actual.machine, &key);
+            if actual.dump(*database, name).map_err(std::io::Error::from)? == wanted {
+                continue;
+            }
+            bytes += name.len() + wanted.as_ref().map_or(0, |dump| dump.payload.len());
+            let wanted_bytes = self.wanted.machine.bytes_of(*database, name).unwrap_or(0);
+            repairs.push(Repair {
+                version: actual.version_of(*database, name),
+                added_bytes: (wanted_bytes + self.queues.bytes_of(&key))
+                    .saturating_sub(actual.bytes_of(*database, name).unwrap_or(0)),
+                value: wanted.map(|Dump { payload, expiry_ms }| Value { payload, expiry_ms }),
+                key,
+            });
+        }
+        self.tidy().map(|()| repairs)
+    }
+
+    fn omitted(&self) -> &[EntryName] {
+        &self.omitted
+    }
+
+    fn take_doubts(&mut self) -> Doubts {
+        std::mem::take(&mut self.doubts)
+    }
+}
+
+/// A key that has changed, or without a name all keys of a database.
+struct Changed {
+    database: u8,
+    name: Option<Bytes>,
+}
+
+fn take_changed_keys(machine: &mut KvStateMachine, queues: Option<&mut Queues>) -> Vec<Changed> {
+    let mut changed = Vec::new();
+    if let Some(queues) = queues {
+        queues.observe_pushes(machine.store().changes());
+    }
+    drop(machine.take_notifications());
+    machine.flush_changes(|changes| {
+        changed.extend(changes.iter().map(|change| Changed {
+            database: change.database,
+            name: change.key().map(Bytes::copy_from_slice),
+        }));
+    });
+    changed
+}
+
+/// Returns the call that gives a key a value, or deletes it.
+fn restore(name: &Bytes, value: Option<Dump>) -> Call {
+    let Some(Dump { payload, expiry_ms }) = value else {
+        return Call::of("del", std::slice::from_ref(name));
+    };
+    let expiry = expiry_ms.unwrap_or(0).to_string().into();
+    Call::of("restore", &[name.clone(), expiry, payload.into(), "ABSTTL".into(), "REPLACE".into()])
+}
+
+/// Runs a call that is not in the log, without limits, and returns its reply.
+fn run(machine: &mut KvStateMachine, database: u8, call: Call, position: LogPosition) -> Frame {
+    let batch = Batch { database, calls: vec![call], ..Batch::default() };
+    let proposal = Proposal { value_bytes_max: u64::MAX, ..Proposal::tick(0) }.map(|_| batch);
+    let outcome =
+        machine.apply_entry(&Entry::new(proposal, LeaderMemory::default(), 0), position, None);
+    outcome.ok().and_then(|mut outcome| outcome.replies.pop()).map_or(Frame::Nil, Frame::expand)
+}

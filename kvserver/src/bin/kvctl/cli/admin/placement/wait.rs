@@ -1,0 +1,124 @@
+//! `kvctl wait`: returns once the cluster is whole. Other subcommands end with the same wait.
+
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::{Result, bail};
+use serde_json::json;
+use squall_api::partitions::{NodeState, NodeView, Overview, Redundancy, Survey};
+use squall_client::{AdminClient, explain};
+
+use super::watch::{Watch, describe_move, obstacles};
+use crate::cli::output::mib;
+use crate::cli::{Cluster, is_refusal};
+
+pub const HELP: &str = "\
+The cluster is whole when every member responds and has caught up, every partition has a leader and
+all its replicas, also at the standby site, and the balancer has no step left. A node that is lost
+does not count once its replicas are made again. Run the command after a start, after any change,
+and before the next step of a script. To restart a node, `kvctl node ok-to-stop` is enough.
+
+--timeout does not limit the wait while data are being copied.
+Exit code 2: nothing has advanced for --timeout seconds; the message says what is missing.";
+
+pub fn run(cluster: &Cluster) -> Result<ExitCode> {
+    let mut admin = cluster.admin();
+    // The nodes may be starting, but a wrong file or password must fail at once.
+    match admin.overview() {
+        Err(error) if is_refusal(&explain(&error)) => return Err(error.into()),
+        _ => {}
+    }
+    let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
+    let whole = until_whole(cluster, &mut watch, 0)?;
+    let (nodes, partitions) = (whole.nodes.iter().filter(is_up).count(), whole.partitions.len());
+    let extent = match partitions {
+        0 => "each has all data".to_owned(),
+        _ => format!("all {partitions} partitions have their replicas"),
+    };
+    watch.progress.report(
+        json!({ "version": whole.version, "is_whole": true }),
+        format_args!("The cluster is whole: {nodes} nodes are up, and {extent}."),
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn is_up(node: &&NodeView) -> bool {
+    node.state == NodeState::Up
+}
+
+/// Waits for an overview from `version` on that lacks nothing.
+pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result<Overview> {
+    let mut admin = cluster.admin();
+    // Some obstacles pass within seconds, such as a node that has just started.
+    let (mut advanced_at, mut progress) = (Instant::now(), Vec::new());
+    let afterwards = "the cluster continues; see `kvctl balance plan`";
+    watch.until(version, afterwards, |overview| {
+        let groups = redundancy(&mut admin, overview);
+        let missing = [obstacles(overview), shortfalls(overview, &groups)].concat();
+        if overview.is_balanced() && missing.is_empty() && !groups.is_empty() {
+            return Ok(ControlFlow::Break(overview.clone()));
+        }
+        let is_working = overview.moving().next().is_some()
+            || (!overview.steps.is_empty() && !overview.is_paused);
+        let earlier =
+            std::mem::replace(&mut progress, groups.iter().map(|it| it.progress).collect());
+        if is_working || earlier != progress {
+            advanced_at = Instant::now();
+        } else if advanced_at.elapsed() >= cluster.timeout {
+            bail!("rebalancing is blocked: {}", missing.join("; "));
+        }
+        Ok(ControlFlow::Continue(match missing.first().filter(|_| !is_working) {
+            Some(first) => first.clone(),
+            None => describe_work(overview),
+        }))
+    })
+}
+
+/// Returns that of each group, the root first. An earlier release does not send it.
+pub fn redundancy(admin: &mut AdminClient, overview: &Overview) -> Vec<Redundancy> {
+    if !overview.redundancy.is_empty() {
+        return overview.redundancy.clone();
+    }
+    let reports = admin.partition_reports();
+    reports.map(|reports| Survey::of(reports.values()).redundancies()).unwrap_or_default()
+}
+
+/// Says what keeps the cluster from being whole, apart from the balancer's steps.
+pub fn shortfalls(overview: &Overview, groups: &[Redundancy]) -> Vec<String> {
+    let Some((root, partitions)) = groups.split_first() else { return Vec::new() };
+    let of_node = |node: &NodeView| {
+        let id = node.id;
+        Some(match (node.state, node.lost_in_seconds) {
+            _ if root.ready.contains(&id) || node.is_drained() => return None,
+            (NodeState::Lost, _) if !node.votes_in_root => return None,
+            (NodeState::Up, _) => format!("node {id} has not caught up"),
+            (NodeState::Down, Some(seconds)) if node.replicas > 0 => format!(
+                "node {id} does not respond; its replicas are made again in {seconds} s, or at \
+                 once after `kvctl node remove {id}`"
+            ),
+            _ => format!("node {id} does not respond; start it, or run `kvctl node remove {id}`"),
+        })
+    };
+    let of_partitions = |lack: &str, lacks: fn(&Redundancy) -> bool| {
+        let groups = partitions.iter().filter(|it| lacks(it)).map(|it| it.group.to_string());
+        let groups = Vec::from_iter(groups);
+        (!groups.is_empty()).then(|| format!("partitions {lack}: {}", groups.join(" ")))
+    };
+    let lacks = [
+        of_partitions("without a leader", |it| it.leader.is_none()),
+        of_partitions("that lack a replica", |it| it.leader.is_some() && !it.is_full()),
+        of_partitions("that lack a standby replica", |it| it.standbys_ready < it.standbys_wanted),
+    ];
+    overview.nodes.iter().filter_map(of_node).chain(lacks.into_iter().flatten()).collect()
+}
+
+fn describe_work(overview: &Overview) -> String {
+    let (steps, moving) = (overview.steps.len(), overview.moving().count());
+    let size = mib(overview.steps.iter().map(|step| step.bytes).sum());
+    let first = overview.moving().next().map(|view| format!("; {}", describe_move(view)));
+    format!(
+        "{moving} moves in progress, {steps} more steps planned with {size} MiB to copy{}",
+        first.unwrap_or_default()
+    )
+}

@@ -1,0 +1,300 @@
+//! `kvctl site takeover`: lets the nodes that respond continue without a lost quorum.
+//!
+//! The node's `takeover.rs` explains the steps. Each attempt treats the groups that have no quorum,
+//! so a repetition continues one that was interrupted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Args;
+use serde_json::json;
+use squall_api::partitions::{GroupId, NodeReport, Redundancy, Survey};
+use squall_api::sites::SwitchRequest;
+use squall_archive::Utc;
+use squall_client::AdminClient;
+
+use super::placement::{Watch, name_nodes, until_caught_up, until_whole};
+use super::site;
+use crate::cli::output::Progress;
+use crate::cli::{Cluster, NOT_DONE};
+
+/// The voters must stay silent for this long, so that an election is not taken for a disaster.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// A standby node with a lower lag still hears from a leader.
+const LAG_SECONDS_MIN: f64 = 2.0;
+/// A node may replay a long log when it restarts.
+const RESTART_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A log that is committed by a takeover may reveal a split, whose partitions need another.
+const ROUNDS_MAX: usize = 3;
+
+pub const HELP: &str = "\
+Use this when the active site, or a majority of the voters, is lost for good. Run it once, on any
+host that reaches the surviving nodes, while all of those are running. Each partition continues from
+its most recent surviving copy. The survivors restart by themselves, with the same files and
+addresses, and the lost nodes are no longer members. The command ends when the cluster is whole.
+
+  kvctl site takeover west --dry-run    shows what would be lost
+  kvctl site takeover west
+
+It cannot be undone, and loses the writes that have reached no survivor. Make sure that the lost
+nodes stay stopped: until they notice the takeover, they may accept writes that are then lost too.
+To bring them back, start them with empty directories, and run `kvctl site add`. It is safe to
+interrupt the command, and to repeat it.
+
+If both sites are up, use `kvctl site switch`. If the root group has a quorum, and only partitions
+are down, use `kvctl partition recover`.
+
+Exit codes: 0 done; 1 done, but a partition has no surviving copy; 2 failed or refused.";
+
+#[derive(Args)]
+pub struct Takeover {
+    /// The site that becomes active. Omit it only if the nodes have no sites.
+    name: Option<String>,
+    /// Show what would be lost, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Continue even if a partition has no surviving copy.
+    #[arg(long)]
+    force: bool,
+}
+
+type Reports = BTreeMap<u64, NodeReport>;
+
+/// What the nodes that respond show.
+struct Scene {
+    survivors: Vec<u64>,
+    lost: Vec<u64>,
+    /// The groups without a quorum that have a copy, and those that have none.
+    down: Vec<GroupId>,
+    without_copy: Vec<GroupId>,
+    root: Redundancy,
+    /// Whether a voter of a group that is down is silent, but still a member.
+    awaits_member: bool,
+}
+
+impl Scene {
+    fn of(reports: &Reports) -> Self {
+        let survey = Survey::of(reports.values());
+        let (groups, members) = (survey.redundancies(), survey.members());
+        let (survivors, lost): (Vec<_>, Vec<_>) =
+            members.iter().partition(|id| reports.contains_key(id));
+        let down = || groups.iter().filter(|it| it.leader.is_none() && !it.has_quorum());
+        let awaits_member = down().flat_map(|it| &it.voters).any(|id| lost.contains(id));
+        let (down, without_copy) =
+            down().map(|it| it.group).partition(|group| survey.furthest(*group).is_some());
+        Self { survivors, lost, down, without_copy, root: groups[0].clone(), awaits_member }
+    }
+}
+
+impl Takeover {
+    pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
+        let (mut admin, line) = (cluster.admin(), Progress::interruptible(cluster.format)?);
+        let reports = observe_silence(&mut admin, &line)?;
+        let scene = Scene::of(&reports);
+        self.check(&mut admin, &reports, &scene)?;
+        let loss =
+            (!scene.down.is_empty()).then(|| Loss::of(&mut admin, &reports, &scene)).transpose()?;
+        if !self.dry_run {
+            let no_copy = list(&scene.without_copy);
+            ensure!(
+                self.force || scene.without_copy.is_empty() || loss.is_none(),
+                "no node that responds has a copy of these partitions: {no_copy}. Start all \
+                 surviving nodes; or add --force, and then use `kvctl partition recover`"
+            );
+            take_over(cluster, &mut admin, reports, &line)?;
+        }
+        let (survivors, would) = (name_nodes(&scene.survivors), self.dry_run);
+        let without = if scene.lost.is_empty() {
+            "".into()
+        } else {
+            format!(", without {}", name_nodes(&scene.lost))
+        };
+        let mut text = match would {
+            true => format!("The cluster would continue on {survivors}{without}."),
+            false => format!("The cluster continues on {survivors}{without}."),
+        };
+        text.extend(loss.as_ref().map(|loss| format!("\n{}", loss.describe(&scene))));
+        let json = json!({
+            "dry_run": would,
+            "survivors": scene.survivors,
+            "lost_nodes": scene.lost,
+            "complete_until_unix_ms": loss.and_then(|loss| loss.complete_until_ms),
+            "partitions_without_copy": scene.without_copy,
+        });
+        line.report(json, format_args!("{text}"));
+        if would {
+            return Ok(ExitCode::SUCCESS);
+        }
+        self.restore_voters(cluster, &mut admin)
+            .context("the cluster serves, with too few replicas")?;
+        if !scene.without_copy.is_empty() {
+            let groups = list(&scene.without_copy);
+            line.warn(format_args!("now run `kvctl partition recover {groups}`"));
+            return Ok(NOT_DONE.into());
+        }
+        let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
+        until_whole(cluster, &mut watch, 0).context("the cluster serves, with too few replicas")?;
+        line.warn(format_args!("the cluster is whole"));
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Refuses what is surely a slip.
+    fn check(&self, admin: &mut AdminClient, reports: &Reports, scene: &Scene) -> Result<()> {
+        let survey = Survey::of(reports.values());
+        ensure!(!scene.survivors.is_empty(), "no node that responds has the cluster's data");
+        let sites =
+            BTreeSet::from_iter(scene.survivors.iter().filter_map(|id| survey.site_of(*id)));
+        ensure!(
+            self.name.as_deref().map_or(sites.is_empty(), |name| sites.contains(name)),
+            "name the site of the nodes that respond, which is {}",
+            if sites.is_empty() { "none".into() } else { Vec::from_iter(sites).join(" or ") }
+        );
+        if scene.root.leader.is_some() || scene.root.has_quorum() {
+            let mut ends = scene.survivors.iter().map(|id| admin.log_ends(*id));
+            let is_repeated = ends.any(|ends| ends.is_ok_and(|ends| ends.takeovers > 0))
+                && !scene.awaits_member
+                && scene.root.voters.iter().any(|id| survey.site_of(*id) == self.name.as_deref())
+                || scene.root.voters.len() == 1 && !scene.awaits_member && !scene.down.is_empty();
+            ensure!(
+                is_repeated,
+                "the voters have a quorum, so nothing was changed. `kvctl site switch` swaps two \
+                 sites that are up, and `kvctl partition recover` recovers single partitions"
+            );
+            return Ok(());
+        }
+        let members = admin.sites()?.members;
+        let lag_of = |id| members.iter().find(|member| member.node_id == id)?.lag_seconds;
+        let is_connected = |id: &&u64| lag_of(**id).is_some_and(|lag| lag < LAG_SECONDS_MIN);
+        if let Some(id) = scene.survivors.iter().find(is_connected) {
+            bail!(
+                "node {id} still hears from a leader, which this host cannot reach, so nothing was \
+                 changed"
+            );
+        }
+        Ok(())
+    }
+
+    /// Gives the root all the voters that it can have at the site.
+    fn restore_voters(&self, cluster: &Cluster, admin: &mut AdminClient) -> Result<()> {
+        let reports = admin.partition_reports()?;
+        let survey = Survey::of(reports.values());
+        let root = survey.redundancies().swap_remove(0);
+        let mut watch = Watch::new(cluster, cluster.admin())?.with_patience(cluster.timeout);
+        let is_there = |id: &&u64| survey.site_of(**id) == self.name.as_deref();
+        let learners = Vec::from_iter(root.learners.iter().filter(is_there));
+        for id in &learners {
+            until_caught_up(cluster, &mut watch, **id)?;
+        }
+        match &self.name {
+            Some(site) if !root.voters.iter().all(|id| is_there(&id)) => {
+                site::switch(cluster, &SwitchRequest { site: site.clone(), is_forced: true })?;
+            }
+            // The balancer chooses the voters.
+            _ if !survey.partitions().is_empty() => {}
+            _ => learners.into_iter().try_for_each(|id| admin.promote(*id).map(drop))?,
+        }
+        Ok(())
+    }
+}
+
+fn list(groups: &[GroupId]) -> String {
+    Vec::from_iter(groups.iter().map(ToString::to_string)).join(" ")
+}
+
+/// Returns the reports once the root has a quorum, or has had none for [`SILENCE_MIN`].
+fn observe_silence(admin: &mut AdminClient, line: &Progress) -> Result<Reports> {
+    let started = Instant::now();
+    loop {
+        let reports = admin.partition_reports()?;
+        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= SILENCE_MIN {
+            return Ok(reports);
+        }
+        line.show(format_args!("waiting for the voters to respond"))?;
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns once each group that has a copy has a leader.
+fn take_over(
+    cluster: &Cluster,
+    admin: &mut AdminClient,
+    mut reports: Reports,
+    line: &Progress,
+) -> Result<()> {
+    for _ in 0..ROUNDS_MAX {
+        let Scene { survivors, down, .. } = Scene::of(&reports);
+        if down.is_empty() {
+            return Ok(());
+        }
+        let mut number = 0;
+        for id in &survivors {
+            number = number.max(admin.log_ends(*id)?.takeovers);
+        }
+        let random = getrandom::u32().map_err(|error| anyhow!("no random numbers: {error}"))?;
+        let number = number.checked_add(1).context("the cluster has had too many takeovers")?;
+        let takeover = squall_api::partitions::Takeover { number, random };
+        let heirs = admin.take_over(takeover, &survivors, &down).context("repeat the command")?;
+        let started = Instant::now();
+        loop {
+            sleep(POLL_INTERVAL);
+            reports = admin.partition_reports().unwrap_or_default();
+            let survey = Survey::of(reports.values());
+            let is_led = |group: &GroupId| {
+                survey.leader(*group).is_some()
+                    || survey.partitions().iter().all(|it| it.group != *group) && !group.is_root()
+            };
+            if survivors.iter().all(|id| reports.contains_key(id)) && heirs.keys().all(is_led) {
+                break;
+            }
+            ensure!(
+                started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
+                "not all of {} have restarted; see their logs, and repeat the command",
+                name_nodes(&survivors)
+            );
+            line.show(format_args!("waiting for the nodes to restart"))?;
+        }
+    }
+    bail!("some partitions still have no quorum; repeat the command")
+}
+
+struct Loss {
+    /// The survivors have every write up to this Unix time, if one is known.
+    complete_until_ms: Option<u64>,
+}
+
+impl Loss {
+    /// A standby node's lag bounds the loss, and so does the last write of a copy.
+    fn of(admin: &mut AdminClient, reports: &Reports, scene: &Scene) -> Result<Self> {
+        let (survey, members) = (Survey::of(reports.values()), admin.sites()?.members);
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let complete_until_ms = |group: &GroupId| {
+            let bounds = members.iter().filter_map(|member| {
+                let replica = reports.get(&member.node_id)?.replica(*group)?;
+                let by_lag =
+                    member.lag_seconds.map(|lag| now_ms.saturating_sub((lag * 1e3) as u64));
+                by_lag.max(Some(replica.last_write_ms).filter(|ms| *ms > 0))
+            });
+            bounds.max()
+        };
+        // After a split the root has no keys.
+        let with_keys =
+            scene.down.iter().filter(|it| !it.is_root() || survey.partitions().is_empty());
+        let bound = with_keys.map(complete_until_ms).min();
+        Ok(Self { complete_until_ms: bound.unwrap_or(Some(now_ms)) })
+    }
+
+    fn describe(&self, scene: &Scene) -> String {
+        let writes = match self.complete_until_ms {
+            Some(time_ms) => format!("at most the writes after {}", Utc(time_ms)),
+            None => "the writes that have reached no survivor, of any age".into(),
+        };
+        match &scene.without_copy[..] {
+            [] => format!("Loss: {writes}."),
+            groups => format!("Loss: {writes}, and all keys of the partitions {}.", list(groups)),
+        }
+    }
+}
