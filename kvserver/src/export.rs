@@ -1,12 +1,12 @@
 //! Converts a backup to an RDB file for `kvctl export`, and to single keys for
-//! `kvctl backup bring-back`.
+//! `kvctl restore`.
 
 use std::io::{self, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use squall_client::kvctl::BackupContent;
-use squall_kvserver_core::store::export::{Content, ExportView};
+use squall_client::kvctl::{BackupContent, Exported};
+use squall_kvserver_core::store::export::{Caveats, Content, ExportView};
 use squall_rdb::Format;
 
 use crate::backup::{BackupError, Part, Parts};
@@ -34,9 +34,17 @@ pub fn write_rdb(
     newer: Format,
     out: &mut dyn Write,
 ) -> Result<(Format, u64), BackupError> {
-    load(file, &mut |_| ())?
-        .write_rdb(Content::Everything, newer, out)
-        .map_err(|source| BackupError::Io { action: "convert", path: file.to_owned(), source })
+    convert(file, newer, out).map(|exported| (exported.format, exported.keys))
+}
+
+/// As [`write_rdb`], and finds what only some servers load.
+#[doc(hidden)]
+pub fn convert(file: &Path, newer: Format, out: &mut dyn Write) -> Result<Exported, BackupError> {
+    let view = load(file, &mut |_| ())?;
+    let failed = |source| BackupError::Io { action: "convert", path: file.to_owned(), source };
+    let (format, keys) = view.write_rdb(Content::Everything, newer, out).map_err(failed)?;
+    let Caveats { valkey_libraries, disputed_streams } = view.caveats().map_err(failed)?;
+    Ok(Exported { format, keys, valkey_libraries, disputed_streams })
 }
 
 /// Loads the keys of a backup. `progress` receives the bytes loaded so far.

@@ -24,7 +24,8 @@ spec:
   # Without a result, the size stays. So it is without a leader, and in a cluster that was never
   # split, where each pod has all data.
   triggers:
-    # One pod for each 600 MiB of all replicas, which is 60% of `memory_bytes_max`. Unlike the sum
+    # One pod for each 450 MiB of all replicas, which is 45% of `memory_bytes_max`. With five pods
+    # in three zones, one pod has all data, and is full when the average is at 60%. Unlike the sum
     # of `squall_replica_bytes`, this neither rises during a move nor falls while a pod is down.
     - name: bytes
       type: prometheus
@@ -34,7 +35,7 @@ spec:
         query: >-
           sum(max by (group) (squall_partition_bytes{job="squall"})
           * max by (group) (squall_partition_replicas_wanted{job="squall"}))
-        threshold: "629145600"
+        threshold: "471859200"
         ignoreNullValues: "false"
     # 1 keeps the present size while replicas move or are missing. 0 has no effect.
     - name: busy

@@ -64,6 +64,12 @@ impl TimedStream {
         let Some(tls) = tls else { return Ok(()) };
         handshake(tls).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => CloseReason::HandshakeTimeout,
+            // The peer has left, perhaps because it was killed. One that objects sends an alert.
+            io::ErrorKind::UnexpectedEof => CloseReason::PeerClosed,
+            io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::BrokenPipe
+            | io::ErrorKind::NotConnected => io_reason(error),
             _ => {
                 let peer = self
                     .stream

@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
+use std::panic::resume_unwind;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
 use squall_api::partitions::{GroupId, SealPoint};
 use squall_raft_core::types::Index;
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, BucketError};
 use crate::envelope::{self, Key};
 use crate::log_object::{HEADER_BYTES, Header};
 use crate::name::{self, LogName, SnapshotName, SplitName};
 use crate::{ArchiveError, Catalog, Lineage, LogObject};
 
 /// Log objects that are read at once. Most are small, so their time is the bucket's latency.
-const READERS: usize = 4;
+const READERS: usize = 16;
+/// A running archiver replaces its last mark, perhaps just before it is read.
+const END_ATTEMPTS_MAX: usize = 3;
 
 /// An archive. It displays as its URL, and lists the objects of one group: at first the root.
 ///
@@ -63,9 +66,17 @@ impl Archive {
             if unlisted.is_empty() {
                 return Ok(Lineage::new(catalogs, &seals));
             }
-            for group in unlisted {
-                let mut of_clusters = self.of_group(group).settled_catalogs()?;
-                catalogs.insert(group, of_clusters.remove(&cluster_id).unwrap_or_default());
+            for groups in unlisted.chunks(READERS) {
+                thread::scope(|scope| {
+                    let list =
+                        |&group| scope.spawn(move || self.of_group(group).settled_catalogs());
+                    for (group, task) in groups.iter().zip(Vec::from_iter(groups.iter().map(list)))
+                    {
+                        let listed = task.join().unwrap_or_else(|panic| resume_unwind(panic));
+                        catalogs.insert(*group, listed?.remove(&cluster_id).unwrap_or_default());
+                    }
+                    Ok::<_, ArchiveError>(())
+                })?;
             }
         }
     }
@@ -173,6 +184,35 @@ impl Archive {
                 visit(name, reader.recv().expect("a reader sends each of its objects"))
             })
         })
+    }
+
+    /// Verifies an object which shows that no entry after `last` precedes `time_ms`. A catalog takes
+    /// that from the names alone, which anybody with access to the bucket can change.
+    pub fn confirm_end(
+        &self,
+        cluster_id: u128,
+        last: Index,
+        time_ms: u64,
+    ) -> Result<(), ArchiveError> {
+        let mut result = Err(ArchiveError::NoLog);
+        for _ in 0..END_ATTEMPTS_MAX {
+            let mut witnesses = Vec::new();
+            self.list_log(|name, _| {
+                let covers =
+                    name.cluster_id == cluster_id && name.last >= last && name.until_ms >= time_ms;
+                witnesses.extend((covers && witnesses.len() < READERS).then_some(name));
+            })?;
+            for name in witnesses {
+                result = self.read_header(name).map(drop);
+                if result.is_ok() {
+                    return result;
+                }
+            }
+            if !matches!(result, Err(ArchiveError::Bucket(BucketError::Missing { .. }))) {
+                break;
+            }
+        }
+        result
     }
 
     /// Only its end proves that an object is intact, so no entry is used before.

@@ -26,6 +26,8 @@ pub struct Catalog {
     /// The stored size of the log objects, and of those after the newest snapshot.
     log_bytes: u64,
     pub(crate) log_bytes_after_snapshot: u64,
+    /// It may include marks that were deleted since the listing.
+    pub(crate) log_objects: u64,
 }
 
 /// A snapshot in a catalog.
@@ -147,6 +149,7 @@ impl Catalog {
             self.begun_after = self.begun_after.max(after);
         }
         self.log_bytes += bytes;
+        self.log_objects += 1;
         if self.snapshots.last().is_some_and(|newest| newest.name.index < last) {
             self.log_bytes_after_snapshot += bytes;
         }
@@ -266,7 +269,9 @@ impl Catalog {
                     None if self.last_index() >= next => {
                         format!("it has a gap after {end}, and no later snapshot")
                     }
-                    None => format!("it ends with {end}"),
+                    None => {
+                        format!("it ends with {end}, and advances rarely while there are no writes")
+                    }
                 }
             }
         };

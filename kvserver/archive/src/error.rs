@@ -116,6 +116,10 @@ impl ArchiveError {
         )
     }
 
+    pub(crate) fn is_cold(&self) -> bool {
+        matches!(self.cause(), Self::Bucket(BucketError::Cold { .. }))
+    }
+
     /// Returns whether the same request may succeed later, without an operator.
     pub fn is_transient(&self) -> bool {
         matches!(

@@ -278,6 +278,12 @@ pub trait Cluster: Send + Sync {
         Err(BackendError::Refused("this server cannot copy its store".into()))
     }
 
+    /// As [`Self::export_view`], of some partitions. `None` if this node does not have them all.
+    #[doc(hidden)]
+    fn export_view_of(&self, _: &[GroupId]) -> Result<Option<ExportView>, BackendError> {
+        Ok(None)
+    }
+
     /// Returns all changes after `seen` in a group that an export view names, without waiting.
     fn changes_of_group(&self, _: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
         self.changes(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)

@@ -20,11 +20,13 @@ pub(super) struct Groups<'a> {
     /// The entries that all replays have applied.
     pub replayed: u64,
     inherited: BTreeMap<GroupId, State>,
+    /// The snapshot that is needed next, if another thread has fetched it.
+    pub prefetched: Option<Downloaded>,
 }
 
 impl<'a> Groups<'a> {
     pub fn new(job: &'a Job<'a>, lineage: Option<&'a Lineage>) -> Self {
-        Self { job, lineage, replayed: 0, inherited: BTreeMap::new() }
+        Self { job, lineage, replayed: 0, inherited: BTreeMap::new(), prefetched: None }
     }
 
     /// Returns all groups, each parent before its children.
@@ -63,7 +65,9 @@ impl<'a> Groups<'a> {
         let group = snapshot.name.group;
         if !snapshot.is_inherited {
             self.inherited.remove(&group);
-            return State::load(self.job, &Downloaded::fetch(self.job, snapshot)?);
+            let file = self.prefetched.take_if(|file| file.name == snapshot.name);
+            let file = file.map_or_else(|| Downloaded::fetch(self.job, snapshot), Ok)?;
+            return State::load(self.job, &file);
         }
         let origin = self.lineage.and_then(|lineage| lineage.origin_of(group));
         let seal = origin.expect("only a lineage has inherited snapshots");

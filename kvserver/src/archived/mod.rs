@@ -1,11 +1,13 @@
 //! Replays an archive's log in a state machine outside any cluster, for `kvctl backup`.
 //!
 //! `state.rs` loads a snapshot and applies entries. `restore.rs` and `verify.rs` decide which.
-//! `groups.rs` passes a parent's state to its children. `fork/` replays two histories, for an undo.
+//! `groups.rs` passes a parent's state to its children. `prefetch.rs` downloads ahead.
+//! `fork/` replays two histories, for an undo.
 
 mod commands;
 mod fork;
 mod groups;
+mod prefetch;
 mod restore;
 mod state;
 mod verify;

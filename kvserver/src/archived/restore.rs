@@ -5,6 +5,7 @@ use squall_archive::{ArchiveError, LogName, Point, Utc};
 use squall_client::kvctl::replayer::{Restored, Step};
 
 use super::groups::Groups;
+use super::prefetch::with_prefetch;
 use super::state::State;
 
 /// The times of log objects differ from their order by less than this, unless a clock was set.
@@ -15,13 +16,19 @@ pub(super) fn restore_all(
     stops: &[(GroupId, Point)],
 ) -> Result<Vec<Restored>, ArchiveError> {
     // First, because the replays take long.
+    let mut snapshots = Vec::new();
     for &(group, point) in stops {
-        groups.locate(group, point).map_err(|error| error.in_group(group))?;
+        let period = groups.locate(group, point).map_err(|error| error.in_group(group))?;
+        snapshots.push(period.snapshots.last().copied().filter(|it| !it.is_inherited));
     }
-    let restore_one = |&(group, point): &(GroupId, Point)| {
-        restore(&mut groups, group, point).map_err(|error| error.in_group(group))
-    };
-    stops.iter().map(restore_one).collect()
+    let job = groups.job;
+    with_prefetch(job, &snapshots, |next_snapshot| {
+        let restore_one = |&(group, point): &(GroupId, Point)| {
+            groups.prefetched = next_snapshot();
+            restore(&mut groups, group, point).map_err(|error| error.in_group(group))
+        };
+        stops.iter().map(restore_one).collect()
+    })
 }
 
 pub(super) fn restore(
@@ -61,6 +68,13 @@ pub(super) fn load(
     }
     let mut state = groups.load_newest(&period)?;
     groups.replay(&mut state, &log, point, last)?;
+    // Otherwise a later entry has shown that the time is reached.
+    if let Point::At(time_ms) = point
+        && state.last.index == last
+    {
+        let archive = groups.job.archive.of_group(group);
+        archive.confirm_end(period.snapshots[0].name.cluster_id, last, time_ms)?;
+    }
     Ok(state)
 }
 

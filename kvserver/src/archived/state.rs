@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
 use squall_api::partitions::GroupId;
-use squall_archive::{ArchiveError, LogName, Point, SnapshotName, StoredSnapshot};
+use squall_archive::{Archive, ArchiveError, LogName, Point, SnapshotName, StoredSnapshot};
 use squall_client::kvctl::replayer::{Job, Step};
 use squall_kvserver_core::state_machine::{
     EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Offspring, Proposal,
@@ -34,12 +34,22 @@ pub(super) struct Downloaded {
 
 impl Downloaded {
     pub fn fetch(job: &Job, snapshot: &StoredSnapshot) -> Result<Self, ArchiveError> {
-        let downloaded = Self { name: snapshot.name, file: job.dir.join("downloaded") };
-        let mut out = BufWriter::new(File::create(&downloaded.file)?);
-        job.archive.download(snapshot.name, &mut out, &mut |bytes| {
+        Self::fetch_to(job.dir, job.archive, snapshot.name, &mut |bytes| {
             (job.progress)(Step::Downloading { bytes, total_bytes: snapshot.bytes });
             Ok(())
-        })?;
+        })
+    }
+
+    pub fn fetch_to(
+        dir: &Path,
+        archive: &Archive,
+        name: SnapshotName,
+        progress: &mut dyn FnMut(u64) -> io::Result<()>,
+    ) -> Result<Self, ArchiveError> {
+        let file = dir.join(format!("downloaded-{}-{}", name.group, name.index));
+        let downloaded = Self { name, file };
+        let mut out = BufWriter::new(File::create(&downloaded.file)?);
+        archive.download(name, &mut out, progress)?;
         out.flush()?;
         Ok(downloaded)
     }

@@ -74,7 +74,13 @@ impl Verifier<'_> {
             state = self.unless_damaged(State::load(job, &file))?;
             self.result.snapshots += u64::from(state.is_some());
         }
-        self.advance(state, &log, *period.entries.end())
+        let (cluster_id, last) = (period.snapshots[0].name.cluster_id, *period.entries.end());
+        let state = self.advance(state, &log, last)?;
+        if let Some(times_ms) = period.times_ms.as_ref().filter(|_| state.is_some()) {
+            let archive = job.archive.of_group(self.group);
+            self.unless_damaged(archive.confirm_end(cluster_id, last, *times_ms.end()))?;
+        }
+        Ok(state)
     }
 
     fn advance(

@@ -90,7 +90,7 @@ impl Gateway {
         router.serving().ok_or_else(|| {
             BackendError::Refused(format!(
                 "a live copy needs a node with all partitions, and this one lacks partition {}: \
-                 export to a file with `kvctl export`, or give every node a replica",
+                 use `kvctl export` with the cluster's configuration file",
                 router.group_id()
             ))
         })
@@ -303,6 +303,17 @@ impl Cluster for Gateway {
             }
             std::thread::sleep(VIEW_RETRY_PAUSE);
         }
+    }
+
+    fn export_view_of(&self, groups: &[GroupId]) -> Result<Option<ExportView>, BackendError> {
+        let is_wanted = |router: &&Router| groups.contains(&router.group_id());
+        let routers = Vec::from_iter(self.replicas.serving().filter(is_wanted));
+        if routers.len() < groups.len() || routers.iter().any(|router| router.serving().is_none()) {
+            return Ok(None);
+        }
+        let views = in_parallel(routers, &|| true, |router, _| Self::view_of(router));
+        let views = views.into_iter().collect::<Result<Option<Vec<_>>, _>>()?;
+        Ok(views.and_then(|views| views.into_iter().reduce(ExportView::join)))
     }
 
     fn changes_of_group(&self, group: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {

@@ -32,7 +32,14 @@ impl Archiver {
     /// Until [`Archiver::stop`], or until the log of a partition has reached its split.
     pub fn follow_log(&self, source: &mut dyn Source) -> Result<(), ArchiveError> {
         let next = self.resumed.map(successor);
-        let mut follower = Follower { archiver: self, source, next, records: Vec::new() };
+        let mut follower = Follower {
+            archiver: self,
+            source,
+            next,
+            records: Vec::new(),
+            has_write: false,
+            sealed_at: None,
+        };
         let result = follower.run();
         self.update(|state| state.phase = Phase::Draining);
         result
@@ -46,6 +53,9 @@ struct Follower<'a> {
     next: Option<Header>,
     /// Invariant: these are the records of the entries that `next` names.
     records: Vec<u8>,
+    /// Whether one of them is a write.
+    has_write: bool,
+    sealed_at: Option<Instant>,
 }
 
 /// What a request has shown.
@@ -69,7 +79,7 @@ impl Follower<'_> {
             }
             let is_last = !archiver.is_running();
             if mem::take(&mut archiver.state().wants_log) {
-                due_at = Instant::now();
+                (due_at, self.sealed_at) = (Instant::now(), None);
             }
             let started = Instant::now();
             let is_due = is_last || started >= due_at;
@@ -87,7 +97,9 @@ impl Follower<'_> {
                 }
                 Ok(reached) => {
                     if is_due || self.records.len() >= RECORDS_BYTES_MAX {
-                        self.seal()?;
+                        if is_last || !self.postpone() {
+                            self.seal()?;
+                        }
                         due_at = started + archiver.schedule.log_every;
                     }
                     let poll = if reached == Reached::End { POLL_BUSY } else { POLL_IDLE };
@@ -95,7 +107,7 @@ impl Follower<'_> {
                 }
                 Err(error) => {
                     // These entries may be all that is left of the cluster.
-                    if !self.records.is_empty() {
+                    if !self.records.is_empty() || archiver.state().postponed.is_some() {
                         self.seal()?;
                     }
                     let is_replaced = matches!(
@@ -113,6 +125,17 @@ impl Follower<'_> {
             }
             archiver.pause(pause, |state| state.wants_log);
         }
+    }
+
+    /// Returns whether the object that is due can wait, because the cluster is idle.
+    fn postpone(&mut self) -> bool {
+        let archiver = self.archiver;
+        let pause = archiver.idleness.pause(archiver.schedule.log_every);
+        let can_wait = self.sealed_at.zip(pause).is_some_and(|(at, pause)| at.elapsed() < pause)
+            && !self.has_write
+            && self.records.len() < RECORDS_BYTES_MAX;
+        archiver.state().postponed = self.next.map(|next| next.name).filter(|_| can_wait);
+        can_wait
     }
 
     fn has_reached_split(&self) -> bool {
@@ -183,10 +206,12 @@ impl Follower<'_> {
             self.seal()?;
             next = successor(next);
         }
+        let has_write = self.archiver.idleness.observe(after, &piece.records);
         if is_large {
             self.store_large(next, piece)?;
         } else {
             self.records.extend_from_slice(&piece.records);
+            self.has_write |= has_write;
             self.next = Some(extended(next, &piece));
         }
         Ok(reached)
@@ -240,7 +265,9 @@ impl Follower<'_> {
         let content = out.finish()?.into_boxed_slice();
         self.wait_for_uploads(|state| state.has_room_for(header.name.group, content.len()));
         self.archiver.update(|state| state.enqueue(header.name, content));
+        self.archiver.state().postponed = None;
         self.records.clear();
+        (self.has_write, self.sealed_at) = (false, Some(Instant::now()));
         self.next = Some(successor(header));
         Ok(())
     }

@@ -9,13 +9,17 @@
 //! | `uploader.rs` | Stores the queued objects, in order. |
 //! | `snapshots.rs`, `retention.rs` | Stores snapshots that are due, and deletes old objects. |
 //!
+//! The third also runs `check.rs`. `idle.rs` spaces the uploads of an idle cluster.
+//!
 //! Each group has an archiver. The root's archiver runs the partitions' archivers, in
 //! `partitions.rs`.
 //!
 //! It has no state outside the archive, and takes no lock. So it may be killed at any time, and two
 //! may run at once.
 
+mod check;
 mod follower;
+mod idle;
 mod partitions;
 mod retention;
 mod snapshots;
@@ -32,11 +36,12 @@ use squall_api::partitions::{GroupId, SealPoint};
 pub use retention::Retention;
 pub use source::{LogPiece, LogRequest, Snapshot, Source, Stored};
 
+use self::idle::{Idleness, WriteTest};
 use self::partitions::Child;
 use self::splits::Splits;
 use self::uploader::Queued;
 use crate::log_object::Header;
-use crate::name::LogName;
+use crate::name::{LogName, SnapshotName};
 use crate::{Archive, ArchiveError, Catalog};
 
 /// The pause before a task repeats what has failed.
@@ -45,7 +50,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// When the archiver stores and deletes objects.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// The longest time between two log objects.
+    /// The longest time between two log objects; see also [`Archiver::with_idle_pauses`].
     pub log_every: Duration,
     /// The longest time between two snapshots.
     pub snapshot_every: Duration,
@@ -57,7 +62,7 @@ pub struct Schedule {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The latest time that can be restored, in milliseconds since the Unix epoch.
+    /// The latest time whose state can be restored, in milliseconds since the Unix epoch.
     pub newest_ms: Option<u64>,
     /// Why a task is repeating its work.
     pub failure: Option<String>,
@@ -76,6 +81,7 @@ pub struct Archiver {
     state: Mutex<State>,
     changed: Condvar,
     splits: Arc<Splits>,
+    idleness: Arc<Idleness>,
     /// Held for a snapshot of any group. A node serves only a few at once, and each takes memory.
     snapshot_turn: Arc<Mutex<()>>,
     /// Empty except in the root's archiver.
@@ -93,6 +99,12 @@ struct State {
     stored_meanwhile: Option<Vec<(LogName, u64)>>,
     /// A log object is due at once.
     wants_log: bool,
+    /// The object that is due, but waits because it has no write.
+    postponed: Option<LogName>,
+    /// From then on, a catalog without one has lost it.
+    has_had_snapshot: bool,
+    /// A snapshot that cannot be read, so that the next one is due.
+    unusable_snapshot: Option<SnapshotName>,
     failures: BTreeMap<Work, String>,
 }
 
@@ -112,6 +124,7 @@ enum Work {
     Upload,
     Follow,
     Snapshot,
+    Check,
     Retention,
 }
 
@@ -121,6 +134,7 @@ impl Work {
             Self::Upload => "the upload of the log",
             Self::Follow => "the reading of the log",
             Self::Snapshot => "the snapshot",
+            Self::Check => "the check that the archive can be restored",
             Self::Retention => "the removal of old objects",
         }
     }
@@ -158,17 +172,27 @@ impl Archiver {
         catalog: Catalog,
         resumed: Option<Header>,
     ) -> Self {
+        let has_had_snapshot = !catalog.snapshots().is_empty();
         Self {
             archive,
             schedule,
             cluster_id,
             resumed,
-            state: Mutex::new(State { catalog, ..State::default() }),
+            state: Mutex::new(State { catalog, has_had_snapshot, ..State::default() }),
             changed: Condvar::new(),
             splits: Arc::default(),
+            idleness: Arc::new(Idleness::new(None)),
             snapshot_turn: Arc::default(),
             children: Mutex::default(),
         }
+    }
+
+    /// Makes log objects rare while the cluster takes no writes: up to 60 times `log_every` apart.
+    /// `is_write` receives the data of an entry. Does not block.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_idle_pauses(self, is_write: WriteTest) -> Self {
+        Self { idleness: Arc::new(Idleness::new(Some(is_write))), ..self }
     }
 
     /// Makes the tasks store the remaining entries, and end. Does not block.
@@ -273,13 +297,14 @@ fn continues(header: &Header, piece: &LogPiece) -> bool {
 
 /// Reads the newest log object; `None` if there is none to continue. Fails for a wrong key.
 fn read_tip(archive: &Archive, catalog: &Catalog) -> Result<Option<Header>, ArchiveError> {
+    let is_lost = |error: &ArchiveError| error.is_damage() || error.is_cold();
     match catalog.tip.map(|tip| archive.read_header(tip)) {
-        Some(Err(error)) if error.is_damage() => log::warn!("{error}; taking a new snapshot"),
+        Some(Err(error)) if is_lost(&error) => log::warn!("{error}; taking a new snapshot"),
         Some(header) => return header.map(Some),
         None => {}
     }
     match catalog.snapshots().last().map(|snapshot| archive.open(&snapshot.name)) {
-        Some(Err(error)) if !error.is_damage() => Err(error),
+        Some(Err(error)) if !is_lost(&error) => Err(error),
         _ => Ok(None),
     }
 }

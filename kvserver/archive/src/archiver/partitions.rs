@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use squall_api::partitions::GroupId;
 
-use super::{Archiver, Phase, RETRY_PAUSE, Source, Status, Work, check_history, lock, read_tip};
-use crate::{ArchiveError, Lineage};
+use super::{
+    Archiver, Phase, RETRY_PAUSE, Source, State, Status, Work, check_history, lock, read_tip,
+};
+use crate::{ArchiveError, Catalog, Lineage, LogName};
 
 /// How often the task looks for new partitions, and passes a stop on.
 const TICK: Duration = Duration::from_millis(50);
@@ -129,13 +131,18 @@ impl Archiver {
     ) -> Result<Arc<Archiver>, ArchiveError> {
         let archive = self.archive.of_group(group);
         let catalog = archive.catalog_of(self.cluster_id)?;
-        let resumed = read_tip(&archive, &catalog)?;
+        // Its objects may be old enough for cold storage.
+        let is_complete = self.splits.seal_of(group).zip(catalog.tip);
+        let is_complete = is_complete
+            .is_some_and(|(seal, tip)| tip.last >= seal.index && tip.until_ms >= seal.unix_ms);
+        let resumed = if is_complete { None } else { read_tip(&archive, &catalog)? };
         // The nodes may have deleted a group that has split. Its follower compares what they have.
         if catalog.cluster_id().is_some() && self.splits.seal_of(group).is_none() {
             check_history(&archive, &catalog, resumed, source)?;
         }
         let mut child = Self::new(archive, self.schedule, self.cluster_id, catalog, resumed);
         child.splits = Arc::clone(&self.splits);
+        child.idleness = Arc::clone(&self.idleness);
         child.snapshot_turn = Arc::clone(&self.snapshot_turn);
         Ok(Arc::new(child))
     }
@@ -167,15 +174,31 @@ impl Archiver {
             Child::Failing(failure) => Some(failure.clone()),
         };
         let failure = self.failure().or_else(|| lock(&self.children).values().find_map(of_child));
+        let with_postponed = |state: &State| {
+            let mut catalog = state.catalog.clone();
+            let continues = |name: &LogName| catalog.tip.is_some_and(|tip| tip.last == name.after);
+            if let Some(name) = state.postponed.filter(continues) {
+                catalog.add_log(name, 0);
+            }
+            catalog
+        };
+        Status { newest_ms: self.newest_ms_of(with_postponed), failure }
+    }
+
+    /// Returns the latest time that the stored objects of all groups reach.
+    pub(super) fn stored_newest_ms(&self) -> Option<u64> {
+        self.newest_ms_of(|state| state.catalog.clone())
+    }
+
+    fn newest_ms_of(&self, catalog_of: impl Fn(&State) -> Catalog) -> Option<u64> {
         let children = self.open_children();
         let all = children.iter().map(Arc::as_ref).chain([self]);
-        let catalogs = all.map(|own| (own.archive.group, own.state().catalog.clone()));
+        let catalogs = all.map(|own| (own.archive.group, catalog_of(&own.state())));
         let catalogs = BTreeMap::from_iter(catalogs);
         let seals = self.splits.all();
         let mut partitions = seals.iter().flat_map(|seal| seal.children());
         let is_known = partitions.all(|group| catalogs.contains_key(&group));
-        let newest_ms = Lineage::new(catalogs, &seals).newest_ms().filter(|_| is_known);
-        Status { newest_ms, failure }
+        Lineage::new(catalogs, &seals).newest_ms().filter(|_| is_known)
     }
 
     fn failure(&self) -> Option<String> {

@@ -85,9 +85,10 @@ fn now_ms(newest_ms: Option<u64>) -> u64 {
 }
 
 impl Archiver {
+    /// Works on the catalog, which must just have been listed.
     pub(super) fn apply_retention(&self, root: &Archiver) -> Result<Pass, ArchiveError> {
         let bucket = &self.archive.bucket;
-        let mut catalog = self.reload_catalog()?;
+        let mut catalog = self.state().catalog.clone();
         if self.end().is_some() {
             return Ok(Pass::Complete);
         }
@@ -97,7 +98,7 @@ impl Archiver {
         let snapshots = catalog.snapshots();
         let expired_at = |newest_ms| self.schedule.retention.expired(snapshots, now_ms(newest_ms));
         let expired_alone = expired_at(catalog.newest_ms());
-        let mut expired = expired_alone.min(expired_at(root.status().newest_ms));
+        let mut expired = expired_alone.min(expired_at(root.stored_newest_ms()));
         let pass = if expired < expired_alone { Pass::HeldBack } else { Pass::Complete };
         if let Some(seal) = self.splits.seal_of(self.archive.group)
             && !snapshots.is_empty()
@@ -136,7 +137,11 @@ impl Archiver {
 
     /// Precedes the deletion of older snapshots, which may be the only ones that restore.
     fn read_back(&self, snapshot: SnapshotName) -> Result<(), ArchiveError> {
-        self.archive.download(snapshot, &mut io::sink(), &mut |_| self.check_running())
+        match self.archive.download(snapshot, &mut io::sink(), &mut |_| self.check_running()) {
+            // It exists, and no later attempt could read it either.
+            Err(error) if error.is_cold() => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns whether intact snapshots of its descendants make the keys of `parent` needless.
@@ -171,7 +176,7 @@ impl Archiver {
     }
 
     /// Lists the archive again, which reveals objects that others have added or deleted.
-    fn reload_catalog(&self) -> Result<Catalog, ArchiveError> {
+    pub(super) fn reload_catalog(&self) -> Result<Catalog, ArchiveError> {
         self.state().stored_meanwhile = Some(Vec::new());
         let listed = self.archive.catalog_of(self.cluster_id);
         let mut state = self.state();

@@ -1,4 +1,5 @@
-//! The task that stores a snapshot when one is due, and then applies the retention.
+//! The task that stores a snapshot when one is due, and then checks the archive and applies the
+//! retention.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -32,12 +33,17 @@ impl Archiver {
     pub(super) fn keep_snapshots_under(&self, root: &Archiver, source: &mut dyn Source) {
         // The earliest times of the next attempts.
         let (mut snapshot_at, mut retention_at) = (Instant::now(), Instant::now());
+        let mut checked_at = Instant::now();
         let mut backoff = RETRY_PAUSE;
         // Grows while another group holds the retention back, because each pass lists the log.
         let mut held_pause = RETRY_PAUSE;
         while self.is_running() {
             let now = Instant::now();
             let due = self.snapshot_due(&self.state());
+            let has_failed = self.state().failures.contains_key(&Work::Check);
+            let interval = self.check_interval();
+            let check_at =
+                checked_at + if has_failed { interval.min(RETENTION_RETRY) } else { interval };
             if let Some(index_min) = due.filter(|_| now >= snapshot_at) {
                 let result = self.store_snapshot(source, index_min);
                 self.record(Work::Snapshot, &result);
@@ -50,7 +56,8 @@ impl Archiver {
                 // Also after a failure, which may be for lack of space.
                 (retention_at, held_pause) = (now, RETRY_PAUSE);
             } else if now >= retention_at {
-                let result = self.apply_retention(root);
+                checked_at = now;
+                let result = self.list_and_check().and_then(|()| self.apply_retention(root));
                 self.record(Work::Retention, &result);
                 let pause = match result {
                     Ok(Pass::HeldBack) => {
@@ -61,12 +68,27 @@ impl Archiver {
                     Ok(Pass::Complete) | Err(_) => RETENTION_INTERVAL,
                 };
                 retention_at = now + pause;
+            } else if now >= check_at {
+                checked_at = now;
+                let listed = self.list_and_check();
+                if listed.is_err() {
+                    self.record(Work::Check, &listed);
+                }
             } else if due.is_some() {
                 self.pause(snapshot_at.min(retention_at) - now, |_| false);
             } else {
-                self.pause(retention_at - now, |state| self.snapshot_due(state).is_some());
+                self.pause(retention_at.min(check_at) - now, |state| {
+                    self.snapshot_due(state).is_some()
+                });
             }
         }
+    }
+
+    /// Fails only if the listing does.
+    fn list_and_check(&self) -> Result<(), ArchiveError> {
+        self.reload_catalog()?;
+        self.record(Work::Check, &self.check());
+        Ok(())
     }
 
     /// If a snapshot is due, returns the entry that it must include.
@@ -78,6 +100,7 @@ impl Archiver {
             let age = Duration::from_millis(newest.name.time_ms.abs_diff(now_ms));
             let is_passed = catalog.tip.is_some_and(|tip| tip.last >= newest.name.index);
             newest.name.index < index_min
+                || state.unusable_snapshot == Some(newest.name)
                 || (is_passed && age >= self.schedule.snapshot_every)
                 || catalog.log_bytes_after_snapshot > newest.bytes.max(LOG_BYTES_MIN)
         });
@@ -106,7 +129,14 @@ impl Archiver {
         log::info!(
             "{prefix}stored the snapshot at entry {index}: {stored_bytes} bytes, from {bytes}"
         );
-        self.update(|state| state.catalog.add_snapshot(name, stored_bytes));
+        self.update(|state| {
+            state.catalog.add_snapshot(name, stored_bytes);
+            state.has_had_snapshot = true;
+        });
+        // A lifecycle rule counts an object's age from its last upload.
+        if group.is_root() {
+            self.splits.keep_stored(&[]);
+        }
         Ok(())
     }
 }

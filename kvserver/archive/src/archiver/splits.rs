@@ -49,6 +49,11 @@ impl Splits {
         lock(&self.known).get(&group).copied()
     }
 
+    /// Makes [`Self::store`] store all splits but these again.
+    pub fn keep_stored(&self, seals: &[SealPoint]) {
+        lock(&self.stored).retain(|seal| seals.contains(seal));
+    }
+
     /// Stores the splits that the archive lacks. That precedes each log object: without its split,
     /// a parent's log would seem to cover later times.
     pub fn store(&self, archive: &Archive, cluster_id: u128) -> Result<(), ArchiveError> {

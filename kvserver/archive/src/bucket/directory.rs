@@ -111,15 +111,15 @@ fn list_files(folder: &Path, mut visit: impl FnMut(&str, u64)) -> io::Result<()>
         if last <= listed {
             return Ok(());
         }
-        let scan = |found: &mut dyn FnMut(&str, ())| {
+        let scan = |found: &mut dyn FnMut(&str, u64)| {
             for_each_name(folder, |name| {
                 if listed < name && name <= last {
-                    found(&name, ());
+                    found(&name, 0);
                 }
             })
         };
         let mut result = Ok(());
-        order::ascending(scan, |name, ()| match if_present(fs::metadata(folder.join(name))) {
+        order::ascending(scan, |name, _| match if_present(fs::metadata(folder.join(name))) {
             Ok(Some(metadata)) if metadata.is_file() => visit(name, metadata.len()),
             Ok(_) => {}
             Err(error) => result = Err(error),

@@ -22,9 +22,10 @@ const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b
 /// Returns the bucket at `s3://bucket/prefix`, `file:///path` or `/path`. It sends no request and
 /// creates nothing.
 ///
-/// S3 takes the options `?endpoint=URL&region=NAME&style=path|host&timeout=10s`, and AWS's
-/// environment variables. Its keys come from `credentials_file`, or else from the environment. A
-/// request to S3 lowers the process's [`log::max_level`] to DEBUG, because ureq traces secrets.
+/// S3 takes the options `?endpoint=URL&region=NAME&style=path|host&timeout=10s`, for new objects
+/// also `sse=AES256|aws:kms`, `kms-key=ID` and `storage-class=NAME`, and AWS's environment
+/// variables. Its keys come from `credentials_file`, or else from the environment. A request to S3
+/// lowers the process's [`log::max_level`] to DEBUG, because ureq traces secrets.
 ///
 /// # Errors
 /// [`BucketError::Credentials`] or [`BucketError::Address`]. Neither repeats the URL, which may
@@ -111,6 +112,9 @@ pub enum BucketError {
     /// The operator must act: the keys, the permissions or the address are wrong.
     #[error("cannot {action} {object}: {reason}")]
     Refused { action: &'static str, object: String, reason: String },
+    /// The object exists, but a lifecycle rule has moved it to where it cannot be read at once.
+    #[error("cannot read {object}: {reason}")]
+    Cold { object: String, reason: String },
     /// The disk, the network or the service failed. A later attempt may succeed.
     #[error("cannot {action} {object}: {source}")]
     Unavailable { action: &'static str, object: String, source: io::Error },

@@ -1,47 +1,127 @@
 //! Sorts a listing in bounded memory, by reading it several times if it is long.
 //!
 //! A directory has no order, and not every S3 service has the right one: rclone sorts by time.
+//! All groups list their logs at once, so the process has only one large buffer. A listing that
+//! finds it in use needs none if its source is sorted, and waits for it otherwise.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
-/// About 10 MB of names, or 11 days of the log.
-const NAMES_PER_PASS: usize = if cfg!(test) { 4 } else { 100_000 };
+use parking_lot::{Mutex, MutexGuard};
+
+const SMALL_NAMES_MAX: usize = if cfg!(test) { 2 } else { 4000 };
+/// About 12 MB of names, or 11 days of the log.
+const LARGE_NAMES_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
+
+static LARGE: Mutex<Names> = Mutex::new(Names::EMPTY);
+
+/// Names with their sizes, in two allocations.
+struct Names {
+    text: String,
+    items: Vec<(Range<usize>, u64)>,
+}
+
+impl Names {
+    const EMPTY: Self = Self { text: String::new(), items: Vec::new() };
+
+    fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, u64)> {
+        self.items.iter().map(|(place, bytes)| (&self.text[place.clone()], *bytes))
+    }
+
+    fn push(&mut self, name: &str, bytes: u64) {
+        self.items.push((self.text.len()..self.text.len() + name.len(), bytes));
+        self.text.push_str(name);
+    }
+
+    fn clear(&mut self) {
+        self.text.clear();
+        self.items.clear();
+    }
+
+    fn sort(&mut self) {
+        let Self { text, items } = self;
+        items.sort_unstable_by_key(|(place, _)| &text[place.clone()]);
+        items.dedup_by_key(|(place, _)| &text[place.clone()]);
+    }
+
+    /// Keeps the lower half, and returns its last name.
+    fn halve(&mut self) -> String {
+        self.sort();
+        let mut lower = Self::EMPTY;
+        self.iter()
+            .take(self.items.len().div_ceil(2))
+            .for_each(|(name, bytes)| lower.push(name, bytes));
+        self.clear();
+        lower.iter().for_each(|(name, bytes)| self.push(name, bytes));
+        lower.iter().next_back().map(|(name, _)| name.into()).unwrap_or_default()
+    }
+}
+
+/// The lowest names of one pass.
+struct Lowest {
+    small: Names,
+    large: Option<MutexGuard<'static, Names>>,
+    /// Once names were dropped: all that are kept are at most this.
+    bound: Option<String>,
+}
+
+impl Lowest {
+    fn names(&mut self) -> &mut Names {
+        self.large.as_deref_mut().unwrap_or(&mut self.small)
+    }
+
+    fn insert(&mut self, name: &str, bytes: u64) {
+        if self.large.is_none() && self.bound.is_none() && self.small.items.len() == SMALL_NAMES_MAX
+        {
+            self.large = LARGE.try_lock();
+            if let Some(large) = &mut self.large {
+                large.clear();
+                self.small.iter().for_each(|(name, bytes)| large.push(name, bytes));
+            }
+        }
+        let names_max = if self.large.is_some() { LARGE_NAMES_MAX } else { SMALL_NAMES_MAX };
+        if self.names().items.len() == names_max {
+            self.bound = Some(self.names().halve());
+        }
+        if self.bound.as_deref().is_none_or(|bound| name <= bound) {
+            self.names().push(name, bytes);
+        }
+    }
+}
 
 /// Calls `visit` once for each name that `scan` yields, in ascending order.
-pub(super) fn ascending<T, E>(
-    scan: impl Fn(&mut dyn FnMut(&str, T)) -> Result<(), E>,
-    mut visit: impl FnMut(&str, T),
+pub(super) fn ascending<E>(
+    scan: impl Fn(&mut dyn FnMut(&str, u64)) -> Result<(), E>,
+    mut visit: impl FnMut(&str, u64),
 ) -> Result<(), E> {
     let mut visited = String::new();
+    let mut lowest = Lowest { small: Names::EMPTY, large: None, bound: None };
     loop {
-        let mut lowest = BTreeMap::<Box<str>, T>::new();
-        let (mut previous, mut is_sorted, mut has_more) = (String::new(), true, false);
-        scan(&mut |name, value| {
+        let (mut previous, mut is_sorted) = (String::new(), true);
+        scan(&mut |name, bytes| {
             is_sorted &= name > previous.as_str();
             name.clone_into(&mut previous);
             if name > visited.as_str() {
-                lowest.insert(name.into(), value);
-            }
-            if lowest.len() > NAMES_PER_PASS {
-                lowest.pop_last();
-                has_more = true;
+                lowest.insert(name, bytes);
             }
         })?;
-        for (name, value) in lowest {
-            visit(&name, value);
-            visited = name.into();
+        lowest.names().sort();
+        for (name, bytes) in lowest.names().iter() {
+            visit(name, bytes);
+            name.clone_into(&mut visited);
         }
-        if !has_more {
+        if lowest.bound.take().is_none() {
             return Ok(());
         }
         if is_sorted {
-            return scan(&mut |name, value| {
+            drop(lowest);
+            return scan(&mut |name, bytes| {
                 if name > visited.as_str() {
-                    visit(name, value);
+                    visit(name, bytes);
                     name.clone_into(&mut visited);
                 }
             });
         }
+        lowest.large.get_or_insert_with(|| LARGE.lock()).clear();
     }
 }
 
@@ -54,12 +134,12 @@ mod tests {
     /// Returns the visited names, and the number of passes.
     fn sort(names: &[String]) -> (Vec<String>, usize) {
         let (mut visited, passes) = (Vec::new(), Cell::new(0));
-        let scan = |found: &mut dyn FnMut(&str, ())| {
+        let scan = |found: &mut dyn FnMut(&str, u64)| {
             passes.set(passes.get() + 1);
-            names.iter().for_each(|name| found(name, ()));
+            names.iter().for_each(|name| found(name, 0));
             Ok::<_, ()>(())
         };
-        ascending(scan, |name, ()| visited.push(name.to_owned())).unwrap();
+        ascending(scan, |name, _| visited.push(name.to_owned())).unwrap();
         (visited, passes.get())
     }
 
@@ -71,7 +151,14 @@ mod tests {
             sorted.sort();
             sorted.dedup();
             assert_eq!(sort(&names).0, sorted);
-            assert_eq!(sort(&sorted), (sorted.clone(), if count > NAMES_PER_PASS { 2 } else { 1 }));
+            let (visited, passes) = sort(&sorted);
+            assert!(visited == sorted && passes <= 2);
+            let in_use = LARGE.lock();
+            assert_eq!(
+                sort(&sorted),
+                (sorted.clone(), if count > SMALL_NAMES_MAX { 2 } else { 1 })
+            );
+            drop(in_use);
         }
     }
 }

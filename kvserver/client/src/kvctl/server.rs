@@ -79,6 +79,12 @@ pub trait Server {
     fn is_damage(&self, error: &Error) -> bool;
     /// Converts a backup to RDB, in `newer` if fields expire. Returns format and number of keys.
     fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)>;
+    /// As [`Self::export`], and finds what only some servers load.
+    #[doc(hidden)]
+    fn convert(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<Exported> {
+        let (format, keys) = self.export(backup, newer, out)?;
+        Ok(Exported { format, keys, valkey_libraries: Vec::new(), disputed_streams: Vec::new() })
+    }
     /// Returns an empty store at a feature level, whose time stays at a Unix time.
     fn scratch_store(&self, _level: u32, _: Limits, _now_ms: u64) -> Result<Box<dyn ScratchStore>> {
         anyhow::bail!("this program has no store to verify an import in")
@@ -96,6 +102,18 @@ pub trait Server {
     ) -> Result<Box<dyn BackupContent>> {
         anyhow::bail!("this program has no store to load a backup into")
     }
+}
+
+/// What an RDB file has.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Exported {
+    pub format: Format,
+    pub keys: u64,
+    /// The names of the libraries that Redis does not load.
+    pub valkey_libraries: Vec<Vec<u8>>,
+    /// The keys of the streams that the latest servers cannot read.
+    pub disputed_streams: Vec<Vec<u8>>,
 }
 
 /// Where the state of a recovered partition comes from.

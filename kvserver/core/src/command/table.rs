@@ -605,7 +605,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         read(expiry::ttl, EXAT)
         => "key" "Reads when a key expires, in seconds.";
     490 @6 "export" -2 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Export)
-        => "<CHANGES|RESUME revision|CHECKS>" "Serves `kvctl export --to`.";
+        => "<CHANGES|RESUME revision|CHECKS|GROUPS list>" "Serves `kvctl export --to`.";
     17 @1 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";

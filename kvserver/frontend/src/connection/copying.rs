@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::net::Shutdown;
 use std::time::Duration;
 
+use squall_api::partitions::GroupId;
 use squall_hook::Rounded;
 use squall_kvserver_core::store::export::{Content, ExportView};
 
@@ -26,6 +27,10 @@ pub(crate) struct Copying {
     pub is_replica: bool,
     /// What `REPLCONF` has chosen for the file.
     pub content: Content,
+    /// The client takes a file that ends with a mark, instead of following its length.
+    pub takes_mark: bool,
+    /// The partitions that `EXPORT GROUPS` has chosen.
+    pub groups: Option<Vec<GroupId>>,
     /// The view up to which `EXPORT CHANGES` has sent the commands.
     pub sent: Option<ExportView>,
     /// The view up to which `EXPORT CHECKS` has sent the checks.

@@ -44,7 +44,7 @@ use squall_kvserver_core::command::{Call, Spec};
 use squall_resp::{Frame, Protocol};
 
 pub(super) use self::caching::{Caching, TrackingMode};
-use self::copying::Copying;
+pub(crate) use self::copying::Copying;
 #[cfg(test)]
 pub(super) use self::pipeline::BATCH_COMMANDS_MAX;
 use self::pipeline::Pipeline;

@@ -9,6 +9,8 @@
 //! | `RESUME revision` | a new one | The commands that replace each key that changed since. |
 //! | `CHECKS` | the last one | A check of each key that changed since the previous `CHECKS`. |
 //!
+//! `GROUPS 1,2` replies `OK`, and limits the later views to those partitions.
+//!
 //! The connection retains its views, and with them the values that have since been overwritten.
 //! `RESUME` works at any node whose change feed reaches back to the revision.
 //!
@@ -28,18 +30,28 @@ use squall_kvserver_core::store::export::{ExportView, Output};
 use squall_resp::{Frame, error};
 
 use crate::Connection;
+use crate::connection::Copying;
 
-/// `EXPORT CHANGES | RESUME revision | CHECKS`
+/// `EXPORT CHANGES | RESUME revision | CHECKS | GROUPS list`
 pub fn export(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let view = match &args[1..] {
         [step] if is(step, "CHANGES") => changes(connection),
         [step, revisions] if is(step, "RESUME") => resume(connection, &parse_revisions(revisions)?),
         [step] if is(step, "CHECKS") => checks(connection),
+        [step, list] if is(step, "GROUPS") => {
+            let group = |number| {
+                u8::try_from(integer(number)?).ok().and_then(GroupId::new).ok_or(SYNTAX_ERROR)
+            };
+            let groups = list.split(|byte| *byte == b',').map(group).collect::<Parsed<_>>()?;
+            *connection.copying() = Copying { groups: Some(groups), ..Copying::default() };
+            return Ok(Frame::OK);
+        }
         _ => Err(SYNTAX_ERROR),
     }?;
     let lens = Frame::array(view.lens().map(Frame::from));
     let mut reply = vec![view.revision().into(), view.function_dump().into(), lens];
-    if let partitions @ [_, _, ..] = view.revisions() {
+    let partitions = view.revisions();
+    if partitions.len() > 1 || connection.copying().groups.is_some() {
         let pairs = partitions.iter().map(|(own, revision)| format!("{}:{revision}", own.group));
         reply.push(Frame::bulk(Vec::from_iter(pairs).join(",").as_bytes()));
     }
@@ -63,6 +75,11 @@ fn parse_revisions(list: &[u8]) -> Parsed<BTreeMap<GroupId, u64>> {
 
 /// Returns a view with every write that was acknowledged before this call.
 pub(super) fn current_view(connection: &mut Connection) -> Parsed<ExportView> {
+    let cluster = &connection.front.cluster;
+    if let Some(groups) = &connection.copying().groups {
+        let view = cluster.export_view_of(groups)?;
+        return view.ok_or(Frame::error("TRYAGAIN a partition has moved or split"));
+    }
     // As any read, this waits for a leader. The view itself waits for those of partitions.
     if !connection.front.cluster.is_split() {
         connection.execute_call(Call::of("revision", &[]))?;

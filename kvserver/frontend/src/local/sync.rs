@@ -20,6 +20,7 @@ const NO_REPLICAS: Frame = Frame::error(
     "ERR this server streams no commands to replicas: keep a Redis current with `kvctl export \
      --to`, or save a file with `redis-cli --rdb`",
 );
+const MARK_BYTES: usize = 40;
 /// How often the client gets an empty line while the file is measured, as from Redis.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,6 +44,7 @@ pub fn replconf(connection: &mut Connection, args: &[Bytes]) -> Outcome {
                     return Err(error!("ERR Unrecognized rdb-filter-only option: {}", text(value)));
                 }
             },
+            "CAPA" if &*keyword(value) == "EOF" => connection.copying().takes_mark = true,
             "CAPA" | "IP-ADDRESS" | "RDB-ONLY" | "RDB-NO-COMPRESS" | "RDB-NO-CHECKSUM"
             | "VERSION" => {}
             // These have no reply.
@@ -56,7 +58,7 @@ pub fn replconf(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::OK)
 }
 
-/// `SYNC` sends the length and the file, without a line end, and closes the connection.
+/// `SYNC` sends the file after its length or between two marks, and closes the connection.
 pub fn sync(connection: &mut Connection) -> Outcome {
     ensure!(!connection.copying().is_replica, NO_REPLICAS);
     let view = current_view(connection)?;
@@ -72,18 +74,43 @@ pub fn sync(connection: &mut Connection) -> Outcome {
     Ok(Frame::OK)
 }
 
-/// Encodes the file twice, since every client takes a file that follows its length.
+/// Without a mark it encodes the file twice. `redis-cli` cuts a longer old file only after a mark.
 fn send_file(connection: &mut Connection, view: &ExportView) -> io::Result<u64> {
-    let content = connection.copying().content;
+    let (content, takes_mark) = (connection.copying().content, connection.copying().takes_mark);
     // Nothing tells `valkey-cli` from `redis-cli`.
     let newer = Format::Redis74;
     let out = &mut connection.paced_writer();
+    if takes_mark {
+        let mut random = [0; MARK_BYTES / 2];
+        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+        let mark = String::from_iter(random.map(|byte| format!("{byte:02x}")));
+        write!(out, "$EOF:{mark}\r\n")?;
+        let mut counted = Counted { out, bytes: 0 };
+        view.write_rdb(content, newer, &mut counted)?;
+        let bytes = counted.bytes;
+        return out.write_all(mark.as_bytes()).map(|()| bytes);
+    }
     let mut meter = Meter { client: out, bytes: 0, signalled_at: Instant::now() };
     view.write_rdb(content, newer, &mut meter)?;
     let bytes = meter.bytes;
     write!(out, "${bytes}\r\n")?;
     view.write_rdb(content, newer, out)?;
     Ok(bytes)
+}
+
+struct Counted<'a> {
+    out: &'a mut dyn Write,
+    bytes: u64,
+}
+
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).inspect(|count| self.bytes += *count as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }
 
 /// Counts bytes. It keeps the client waiting meanwhile, and fails if that has left.

@@ -14,7 +14,7 @@ use squall_client::admin_client::BackupProgress;
 use squall_client::config::ConfigFile;
 use squall_client::kvctl::replayer::Replayer;
 use squall_client::kvctl::{
-    self, Backup, BackupContent, CommandKind, Salvage, Salvaged, ScratchStore,
+    self, Backup, BackupContent, CommandKind, Exported, Salvage, Salvaged, ScratchStore,
 };
 use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
@@ -93,6 +93,10 @@ impl kvctl::Server for Server {
 
     fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)> {
         Ok(squall_kvserver::export::write_rdb(backup, newer, out)?)
+    }
+
+    fn convert(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<Exported> {
+        Ok(squall_kvserver::export::convert(backup, newer, out)?)
     }
 
     fn scratch_store(

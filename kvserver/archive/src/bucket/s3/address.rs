@@ -19,6 +19,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 const PREFIX_BYTES_MAX: usize = 800;
 const NO_KEYS: &str = "the URL must not contain credentials; put them in a credentials file, or in \
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+const OPTIONS: &str =
+    "the options are endpoint=, region=, style=, timeout=, sse=, kms-key= and storage-class=";
 
 pub(super) struct Address {
     bucket: String,
@@ -32,6 +34,8 @@ pub(super) struct Address {
     style: UrlStyle,
     /// How long the service may be silent.
     pub(super) timeout: Duration,
+    /// The encryption and the storage class of new objects, sorted by name.
+    pub(super) object_headers: Vec<(&'static str, String)>,
 }
 
 impl Address {
@@ -58,18 +62,24 @@ impl Address {
             );
         }
         // As a part of the prefix, a misplaced endpoint would send the archive to AWS.
-        if ["endpoint=", "region=", "style=", "timeout="].iter().any(|name| prefix.contains(name)) {
+        let names =
+            ["endpoint=", "region=", "style=", "timeout=", "kms-key=", "storage-class=", "&sse="];
+        if names.iter().any(|name| prefix.contains(name)) {
             return Err("the first option follows a ?; write = in a prefix as %3D");
         }
 
         let (mut endpoint, mut region, mut style, mut timeout) = (None, None, None, None);
+        let (mut sse, mut kms_key, mut class) = (None, None, None);
         for option in options.split('&').filter(|option| !option.is_empty()) {
             let (slot, value) = match option.split_once('=') {
                 Some(("endpoint", value)) => (&mut endpoint, value),
                 Some(("region", value)) => (&mut region, value),
                 Some(("style", value)) => (&mut style, value),
                 Some(("timeout", value)) => (&mut timeout, value),
-                _ => return Err("the options are endpoint=, region=, style= and timeout="),
+                Some(("sse", value)) => (&mut sse, value),
+                Some(("kms-key", value)) => (&mut kms_key, value),
+                Some(("storage-class", value)) => (&mut class, value),
+                _ => return Err(OPTIONS),
             };
             if slot.replace(decode(value)?).is_some() {
                 return Err("an option occurs twice");
@@ -90,7 +100,8 @@ impl Address {
         };
         let timeout = timeout.map_or(Ok(DEFAULT_TIMEOUT), |text| parse_timeout(&text))?;
         let (bucket, prefix, options) = (bucket.into(), parse_prefix(prefix)?, options.into());
-        Ok(Self { bucket, prefix, options, endpoint, region, style, timeout })
+        let object_headers = object_headers(sse, kms_key, class)?;
+        Ok(Self { bucket, prefix, options, endpoint, region, style, timeout, object_headers })
     }
 
     /// Returns where the requests go if the bucket is in `region`.
@@ -134,6 +145,39 @@ impl fmt::Display for Address {
             self.options
         )
     }
+}
+
+fn object_headers(
+    sse: Option<String>,
+    kms_key: Option<String>,
+    class: Option<String>,
+) -> Result<Vec<(&'static str, String)>, &'static str> {
+    let sse = match (sse.map(|sse| sse.to_lowercase()).as_deref(), &kms_key) {
+        (None, None) => None,
+        (Some("aes256"), None) => Some("AES256"),
+        (None | Some("aws:kms" | "kms"), _) => Some("aws:kms"),
+        (Some("aws:kms:dsse"), _) => Some("aws:kms:dsse"),
+        _ => return Err("sse= is AES256, aws:kms or aws:kms:dsse, and kms-key= needs one of KMS"),
+    };
+    if kms_key.as_ref().is_some_and(|key| !is_word(key, b":/-_")) {
+        return Err("kms-key= is the id, the ARN or the alias of a key");
+    }
+    let class = class.map(|class| class.to_uppercase().replace('-', "_"));
+    match class.as_deref() {
+        Some("GLACIER" | "DEEP_ARCHIVE") => {
+            return Err("an archive must be readable at once; use GLACIER_IR, or a lifecycle rule");
+        }
+        Some(class) if !is_word(class, b"_") => {
+            return Err("storage-class= is such as STANDARD_IA");
+        }
+        _ => {}
+    }
+    let headers = [
+        ("x-amz-server-side-encryption", sse.map(String::from)),
+        ("x-amz-server-side-encryption-aws-kms-key-id", kms_key),
+        ("x-amz-storage-class", class),
+    ];
+    Ok(headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
 }
 
 fn is_word(text: &str, punctuation: &[u8]) -> bool {

@@ -30,7 +30,7 @@ const EXPECT_BYTES_MIN: usize = 256 << 10;
 /// AWS closes a connection after 20 s without a request.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 /// A restore reads several objects at a time.
-const IDLE_CONNECTIONS_MAX: usize = 8;
+const IDLE_CONNECTIONS_MAX: usize = 32;
 
 pub(super) type Response = ureq::http::Response<ureq::Body>;
 
@@ -44,11 +44,13 @@ pub(super) struct Request<'a> {
     pub(super) offset: u64,
     /// How many timeouts the response may take.
     pub(super) timeouts: u32,
+    /// It carries the address's options for new objects.
+    pub(super) creates_object: bool,
 }
 
 impl<'a> Request<'a> {
     pub(super) fn new(method: Method, key: &'a str, query: &'a [(&'a str, &'a str)]) -> Self {
-        Self { method, key, query, body: &[], offset: 0, timeouts: 1 }
+        Self { method, key, query, body: &[], offset: 0, timeouts: 1, creates_object: false }
     }
 }
 
@@ -172,7 +174,10 @@ impl Client {
     ) -> Result<Response, Failure> {
         let Request { method, body, .. } = *request;
         let md5 = (method == Method::Put).then(|| STANDARD.encode(Md5::digest(body)));
+        let of_object = self.address.object_headers.iter().filter(|_| request.creates_object);
+        // The signature needs them sorted by name.
         let signed_headers = md5.iter().map(|md5| ("content-md5", md5.as_str()));
+        let signed_headers = signed_headers.chain(of_object.map(|(name, value)| (*name, &**value)));
         let mut query = request.query.to_vec();
         query.sort_unstable();
         let url = rusty_s3::signing::sign(

@@ -19,6 +19,7 @@ pub(super) enum Kind {
     NoSuchKey,
     NoSuchUpload,
     NotImplemented,
+    Cold,
     Refused,
 }
 
@@ -45,6 +46,7 @@ impl Failure {
         let kind = match (status, code) {
             (_, "NoSuchKey") => Kind::NoSuchKey,
             (_, "NoSuchUpload") => Kind::NoSuchUpload,
+            (_, "InvalidObjectState") => Kind::Cold,
             (501, _) => Kind::NotImplemented,
             (307 | 408 | 429 | 500.., _)
             | (_, "InternalError" | "ServiceUnavailable" | "SlowDown" | "OperationAborted")
@@ -87,6 +89,7 @@ impl Failure {
     pub(super) fn into_error(self, action: &'static str, object: String) -> BucketError {
         match self.kind {
             Kind::NoSuchKey => BucketError::Missing { object },
+            Kind::Cold => BucketError::Cold { object, reason: self.reason },
             // After `NoSuchUpload`, a new upload can succeed.
             Kind::Passing | Kind::NoSuchUpload => {
                 BucketError::Unavailable { action, object, source: io::Error::other(self.reason) }

@@ -59,6 +59,7 @@ impl<'a> PartedUpload<'a> {
     /// Sends the buffer, and returns its `ETag`.
     fn put(&self, query: &[(&str, &str)]) -> Result<String, Failure> {
         let put = Request::new(Method::Put, &self.key, query);
+        let put = Request { creates_object: query.is_empty(), ..put };
         self.client.send(&Request { body: &self.part, timeouts: PUT_TIMEOUTS, ..put }, |response| {
             header(&response, "etag")
                 .map(String::from)
@@ -82,13 +83,14 @@ impl<'a> PartedUpload<'a> {
 
     fn initiate(&self) -> Result<String, Failure> {
         let request = Request::new(Method::Post, &self.key, &[("uploads", "")]);
+        let request = Request { creates_object: true, ..request };
         self.client.send_for_xml(&request, "InitiateMultipartUploadResult", |result, _| {
             result.text("UploadId").map(String::from)
         })
     }
 
     fn complete(&mut self) -> Result<(), Failure> {
-        let Some(id) = self.id.clone() else { return self.put(&[]).map(drop) };
+        let Some(id) = self.id.clone() else { return self.unless_stored(self.put(&[]).map(drop)) };
         self.send_part()?;
         let mut parts = String::new();
         for (etag, number) in self.etags.iter().map(|etag| xml::escape(etag)).zip(1..) {
@@ -99,13 +101,20 @@ impl<'a> PartedUpload<'a> {
         let query = [("uploadId", id.as_str())];
         let post = Request::new(Method::Post, &self.key, &query);
         let request = Request { body: body.as_bytes(), timeouts: COMPLETE_TIMEOUTS, ..post };
-        match self.client.send_for_xml(&request, "CompleteMultipartUploadResult", |_, _| Some(())) {
-            // An earlier attempt succeeded, and its response was lost.
-            Err(failure) if failure.kind == Kind::NoSuchUpload && self.is_stored()? => {}
-            result => result?,
-        }
+        let root = "CompleteMultipartUploadResult";
+        self.unless_stored(self.client.send_for_xml(&request, root, |_, _| Some(())))?;
         self.id = None;
         Ok(())
+    }
+
+    /// An earlier attempt may have succeeded, and lost its response. The upload is then unknown, or
+    /// a locked bucket refuses to replace the object.
+    fn unless_stored(&self, result: Result<(), Failure>) -> Result<(), Failure> {
+        result.or_else(|failure| match failure.kind {
+            Kind::NoSuchUpload if self.is_stored()? => Ok(()),
+            Kind::Refused if self.is_stored().unwrap_or(false) => Ok(()),
+            _ => Err(failure),
+        })
     }
 
     fn is_stored(&self) -> Result<bool, Failure> {

@@ -7,12 +7,14 @@
 //! | file | job |
 //! |---|---|
 //! | `file.rs` | Writes a view as an RDB file. |
+//! | `caveats.rs` | Finds what only some servers load. |
 //! | `keys.rs` | Finds the keys in which two views differ; writes commands or checks for them. |
 //! | `values.rs`, `lists.rs`, `streams.rs` | The commands that turn one value into another. |
 //! | `payloads.rs` | Offers single keys as `DUMP` does. |
 //! | `join.rs` | Makes one view of those of all partitions. |
 //! | `commands.rs` | Forms those commands. |
 
+mod caveats;
 mod commands;
 mod file;
 mod join;
@@ -29,6 +31,8 @@ use squall_api::partitions::Partition;
 use squall_resp::Frame;
 use squall_script::Catalog;
 
+#[doc(hidden)]
+pub use self::caveats::Caveats;
 pub use self::commands::Output;
 pub use self::file::Content;
 use super::database::{BEFORE_EXPIRIES_MS, DatabaseView};

@@ -107,7 +107,7 @@ impl ExportView {
         self.replace(new, out)
     }
 
-    fn open<'a, T: Typed>(&self, record: &'a Record) -> io::Result<Cow<'a, T>> {
+    pub(super) fn open<'a, T: Typed>(&self, record: &'a Record) -> io::Result<Cow<'a, T>> {
         record.collection(self.dumper.seed()).map_err(|_| io::ErrorKind::InvalidData.into())
     }
 

@@ -50,6 +50,9 @@ impl Archives {
             newest_ms: report.newest_unix_ms.or(earlier.and_then(|earlier| earlier.newest_ms)),
             failure: report.failure.as_deref().map(one_line),
         };
+        if record.newest_ms.is_some() && record.failure.is_none() {
+            self.0.retain(|_, other| !other.was_mistake(&record));
+        }
         self.0.insert(location, record);
         dropped
     }
@@ -74,6 +77,13 @@ impl Archives {
 }
 
 impl Record {
+    /// Whether this archive has never worked, and its process has ended while another one works.
+    fn was_mistake(&self, working: &Record) -> bool {
+        let has_ended = self.last_report_ms < working.first_report_ms
+            || self.status("", working.last_report_ms).state == ArchiveState::Silent;
+        self.newest_ms.is_none() && self.failure.is_some() && has_ended
+    }
+
     fn status(&self, location: &str, now_ms: u64) -> ArchiveStatus {
         let report_age_ms = now_ms.saturating_sub(self.last_report_ms);
         // A time in the future must not hide that the reports have ended.
@@ -146,6 +156,17 @@ mod tests {
             archives.record(&report("s3://b", newest_ms, failure), reported_ms);
             assert_eq!(state_and_age(&archives, now_ms), expected);
         }
+    }
+
+    #[test]
+    fn wrong_address_is_forgotten_once_another_works_unless_it_keeps_failing() {
+        let mut archives = Archives::default();
+        archives.record(&report("s3://wrong", None, Some("refused")), 1000);
+        archives.record(&report("s3://right", Some(2000), None), 2000);
+        assert_eq!(archives.statuses(2000).len(), 1);
+        archives.record(&report("s3://second", None, Some("refused")), 3000);
+        archives.record(&report("s3://right", Some(4000), None), 4000);
+        assert_eq!(archives.statuses(4000).len(), 2);
     }
 
     #[test]

@@ -6,10 +6,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
 use serde_json::json;
 use squall_archive::{Archiver, Retention, Schedule, Status, Utc};
 use squall_client::ArchiveReport;
 use squall_client::admin_client::ClusterSource;
+use squall_client::kvctl::replayer::Replayer;
 
 use super::location::{Access, ConfigResult, Keys};
 use super::time::parse_duration;
@@ -31,12 +33,13 @@ const DISCARD_GRACE: Duration = Duration::from_secs(2);
 const HELP: &str = "\
 The command resumes where the archive ends, even after it was killed. On SIGTERM or Ctrl-C it
 uploads the latest writes before it exits. It deletes old backups once neither --keep nor
---keep-snapshots needs them.
+--keep-snapshots needs them. While the cluster takes no writes, uploads become up to 60 times rarer.
 
 Examples:
   kvctl -f cluster.conf backup run --to file:///backup/shop
   kvctl -f cluster.conf backup run --to s3://bucket/shop --keep 30d --key-file backup.key
-  kvctl -f cluster.conf backup run --to 's3://bucket/shop?endpoint=https://s3.example:9000'";
+  kvctl -f cluster.conf backup run --to 's3://bucket/shop?endpoint=https://s3.example:9000'
+  kvctl -f cluster.conf backup run --to 's3://bucket/shop?sse=aws:kms&storage-class=STANDARD_IA'";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
@@ -74,6 +77,8 @@ impl Run {
             return Ok(ExitCode::SUCCESS);
         };
         log::info!("archiving to {}", report.location);
+        let replayer = cluster.server.replayer()?;
+        let archiver = archiver.with_idle_pauses(Box::new(|entry| is_write(replayer, entry)));
         let tasks = Tasks::start(Arc::new(archiver), &cluster)?;
         let mut reporter = Reporter::new(&cluster, report);
         let mut accepted_at = Instant::now();
@@ -147,6 +152,13 @@ impl Run {
         }
         Ok(None)
     }
+}
+
+/// The comparison of the replicas has entries in an idle cluster too.
+fn is_write(replayer: &dyn Replayer, entry: &Bytes) -> bool {
+    let mut has_write = false;
+    let listed = replayer.commands(entry, &mut |command| has_write |= command.name != "check");
+    has_write || listed.is_err()
 }
 
 struct Tasks {

@@ -1,46 +1,70 @@
-//! Chooses the node of an export to a running server: `EXPORT` needs one with every partition.
+//! Chooses the nodes of an export to a running server, which together have every partition.
 
-use anyhow::{Result, bail};
-use squall_api::partitions::{NodeReport, SeatState};
-use squall_client::config::NodeConfig;
+use std::io;
 
-use super::Unfit;
+use anyhow::Result;
+use squall_api::partitions::{GroupId, NodeReport, Partition, Seat, SeatState, Survey};
+
+use super::Setback;
 use super::node::Node;
 use crate::cli::Cluster;
 use crate::cli::cluster::RoundRobin;
 
-const NO_NODE: &str = "no node has every partition, which --to needs; export to a file, or first \
-    raise the replicas to the number of nodes with `kvctl database set`";
+/// A node, and the partitions that it exports.
+type Share = (u64, Vec<GroupId>);
 
-/// Connects to a node that can export. The count of earlier `attempts` varies the first choice.
+/// Connects to nodes that can export. The count of earlier `attempts` varies the choice.
 pub fn connect(cluster: &Cluster, any_node: &mut RoundRobin, attempts: usize) -> Result<Node> {
-    let Some(mut nodes) = nodes_with_everything(cluster) else {
+    let Some(shares) = choose(cluster, attempts)? else {
         return Node::connect_to_follower(cluster, any_node);
     };
-    let Some(first) = attempts.checked_rem(nodes.len()) else { bail!(Unfit(NO_NODE.into())) };
-    nodes.rotate_left(first);
-    let connected = Node::connect_to(cluster, &nodes[0]);
-    nodes[1..]
-        .iter()
-        .fold(connected, |so_far, node| so_far.or_else(|_| Node::connect_to(cluster, node)))
+    let members = cluster.members();
+    let locate = |(id, groups): Share| {
+        let node = members.iter().find(|node| node.id == id);
+        Ok((node.ok_or_else(|| setback(format!("node {id} is no longer a member")))?, groups))
+    };
+    Node::connect_to_all(cluster, &shares.into_iter().map(locate).collect::<Result<Vec<_>>>()?)
 }
 
-/// Returns `None` if all nodes of the file have every partition, or if no node reports.
-fn nodes_with_everything(cluster: &Cluster) -> Option<Vec<NodeConfig>> {
+fn setback(reason: String) -> Setback {
+    Setback::Cluster(io::Error::other(reason))
+}
+
+/// Returns `None` if the cluster was never split, or if no node reports.
+fn choose(cluster: &Cluster, attempts: usize) -> Result<Option<Vec<Share>>> {
     let mut admin = cluster.admin();
-    if !admin.any_node_knows_split().ok()? {
-        return None;
-    }
-    let reports = admin.partition_reports().ok()?.into_values();
-    let NodeReport { map, layout, .. } = reports.max_by_key(|report| report.layout.version)?;
-    let has_everything = |node: &NodeConfig| {
-        let partitions = map.partitions().into_iter();
-        partitions.filter_map(|it| layout.seats(it.group, it.parent)).all(|seats| {
-            seats.iter().any(|seat| seat.node == node.id && seat.state == SeatState::Settled)
-        })
+    let is_split = admin.any_node_knows_split().unwrap_or(false);
+    let Some(reports) = is_split.then(|| admin.partition_reports().ok()).flatten() else {
+        return Ok(None);
     };
-    if cluster.config.nodes.iter().all(has_everything) {
-        return None;
+    let survey = Survey::of(reports.values());
+    let (mut left, standbys) = (survey.partitions(), survey.standbys());
+    let Some(NodeReport { layout, .. }) = survey.newest().filter(|_| !left.is_empty()) else {
+        return Ok(None);
+    };
+    let mut nodes = Vec::from_iter(reports.values());
+    nodes.rotate_left(attempts % reports.len());
+    let mut shares = Vec::new();
+    while let Some(first) = left.first() {
+        let share_of = |report: &&NodeReport| {
+            let id = report.node_id;
+            let has = |it: &&Partition| {
+                let seats = layout.seats(it.group, it.parent);
+                let stays = |seats: &[_]| is_settled(seats, id);
+                seats.is_none_or(stays)
+                    && report.replica(it.group).is_some_and(|own| !own.is_joining)
+            };
+            (id, Vec::from_iter(left.iter().filter(has).map(|partition| partition.group)))
+        };
+        let useful = nodes.iter().map(share_of).filter(|(_, groups)| !groups.is_empty());
+        let best = useful.max_by_key(|(id, groups)| (!standbys.contains(id), groups.len()));
+        let best = best.ok_or_else(|| setback(format!("no node has partition {}", first.group)))?;
+        left.retain(|partition| !best.1.contains(&partition.group));
+        shares.push(best);
     }
-    Some(cluster.members().into_iter().filter(has_everything).collect())
+    Ok(Some(shares))
+}
+
+fn is_settled(seats: &[Seat], id: u64) -> bool {
+    seats.iter().any(|seat| seat.node == id && seat.state == SeatState::Settled)
 }

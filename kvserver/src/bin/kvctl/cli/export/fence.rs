@@ -32,6 +32,10 @@ impl Fence {
         }
     }
 
+    pub fn is_closed(node: &mut Node) -> Result<bool> {
+        Ok(node.setting(SETTING)?.is_some_and(|value| value == "yes"))
+    }
+
     pub fn close(&mut self, cluster: &Cluster, node: &mut Node) -> Result<()> {
         self.value_before = Some(node.setting(SETTING)?.context(NEEDS_UPGRADE)?);
         node.call(&["CLIENT", "PAUSE", &cluster.timeout.as_millis().to_string(), "WRITE"])?;

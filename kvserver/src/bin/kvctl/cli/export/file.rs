@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use serde_json::json;
+use squall_client::kvctl::Exported;
 use squall_rdb::{Format, Reader};
 
 use crate::cli::Cluster;
@@ -15,6 +16,7 @@ use crate::cli::admin::percent_received;
 use crate::cli::admin::snapshot::{check_replaceable, warn_of_lacks};
 use crate::cli::admin::staging::StagingDir;
 use crate::cli::output::Progress;
+use crate::cli::words::excerpt;
 
 pub struct ExportFile {
     pub output: PathBuf,
@@ -55,8 +57,8 @@ impl ExportFile {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&rdb_path)?;
         let mut out = BufWriter::new(ProgressWriter { file, bytes: 0, progress });
         let format_if_fields_expire = if self.valkey { Format::Valkey9 } else { Format::Redis74 };
-        let (format, keys) =
-            cluster.server.export(&backup_path, format_if_fields_expire, &mut out)?;
+        let exported = cluster.server.convert(&backup_path, format_if_fields_expire, &mut out)?;
+        let Exported { format, keys, .. } = exported;
         out.flush()?;
         let ProgressWriter { file, bytes, .. } = out.get_ref();
         file.sync_all()?;
@@ -69,6 +71,9 @@ impl ExportFile {
             Format::Redis74 => "Redis 7.4 or later, because hash fields expire",
             Format::Valkey9 => "Valkey 9 or later, because hash fields expire",
         };
+        let caveats = caveats(&exported);
+        caveats.iter().for_each(|caveat| progress.warn(format_args!("{caveat}")));
+        let servers = if caveats.is_empty() { servers } else { "some servers only" };
         progress.report(
             json!({
                 "keys": keys,
@@ -76,11 +81,38 @@ impl ExportFile {
                 "revision": backup.revision,
                 "rdb_version": version,
                 "lacks": lacks,
+                "caveats": caveats,
             }),
             format_args!("exported {keys} keys in {bytes} bytes, for {servers}"),
         );
         Ok(())
     }
+}
+
+/// Says which of the servers that know the file's format cannot load it.
+fn caveats(exported: &Exported) -> Vec<String> {
+    const NAMES_MAX: usize = 5;
+    let list = |names: &[Vec<u8>]| {
+        let shown =
+            Vec::from_iter(names.iter().take(NAMES_MAX).map(|name| excerpt(name))).join(", ");
+        let more = names.len().saturating_sub(NAMES_MAX);
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        (!names.is_empty()).then(|| shown + &more)
+    };
+    let of_libraries = list(&exported.valkey_libraries).map(|names| {
+        format!(
+            "only Valkey loads the file. For Redis, replace `server.` by `redis.` in these function \
+             libraries: {names}"
+        )
+    });
+    let of_streams = list(&exported.disputed_streams).map(|names| {
+        format!(
+            "only Redis before 8.8 and Valkey before 9.1 read the file; later ones crash. For \
+             those, use `kvctl export --to`. The cause is the length of a string in these streams: \
+             {names}"
+        )
+    });
+    of_libraries.into_iter().chain(of_streams).collect()
 }
 
 /// A file that shows how much is written to it. A write fails after an interruption.

@@ -39,6 +39,7 @@ pub struct Options {
     /// Whether the target's own keys and functions may be deleted.
     pub may_flush: bool,
     pub verifies: bool,
+    pub is_dry_run: bool,
 }
 
 /// What the export knows of the target, once it has written to it.
@@ -136,6 +137,9 @@ impl Follower<'_> {
         self.attempts += 1;
         let target = Target::connect(self.remote, self.cluster.timeout)?;
         let link = &mut Link { node, target, functions: None };
+        if self.options.is_dry_run {
+            return self.rehearse(link);
+        }
         let view = match self.claim_target(link)? {
             Some(position) => self.round(link, &["RESUME", &position])?,
             None => self.copy_all(link)?,
@@ -167,14 +171,7 @@ impl Follower<'_> {
                 return Ok(copy.position.clone());
             }
         } else {
-            let restarted = if self.copy.is_some() { "has restarted, and " } else { "" };
-            ensure!(
-                self.options.may_flush || (keys, libraries) == (0, 0),
-                Unfit(format!(
-                    "the target {restarted}has {keys} keys and {libraries} function libraries; \
-                     add --flush to delete them"
-                ))
-            );
+            self.check_may_empty(node, keys, libraries)?;
             Fence::check_possible(node)?;
             self.warn_about_memory(&info, &cluster_info);
             self.warn_about_what_stays(node)?;
@@ -186,6 +183,46 @@ impl Follower<'_> {
             target.execute(&[command!["FLUSHALL", "ASYNC"]])?;
         }
         Ok(None)
+    }
+
+    fn check_may_empty(&self, node: &mut Node, keys: u64, libraries: usize) -> Result<()> {
+        if (keys, libraries) == (0, 0) {
+            return Ok(());
+        }
+        ensure!(
+            self.copy.is_some() || !Fence::is_closed(node)?,
+            Unfit(format!(
+                "the cluster is read-only, as after a switch-over, so the target's {keys} keys may \
+                 be the live ones. To delete them and start again, first send the cluster `{UNDO}`"
+            ))
+        );
+        let restarted = if self.copy.is_some() { "has restarted, and " } else { "" };
+        ensure!(
+            self.options.may_flush,
+            Unfit(format!(
+                "the target {restarted}has {keys} keys and {libraries} function libraries; add \
+                 --flush to delete them"
+            ))
+        );
+        Ok(())
+    }
+
+    fn rehearse(&self, Link { node, target, .. }: &mut Link) -> Result<()> {
+        let (libraries, info, cluster_info) =
+            (target.libraries()?.len(), target.info()?, node.info()?);
+        check_fit(&info, &cluster_info)?;
+        let keys: u64 = info.keys_by_database().map(|(_, keys)| keys).sum();
+        self.check_may_empty(node, keys, libraries)?;
+        self.warn_about_memory(&info, &cluster_info);
+        self.warn_about_what_stays(node)?;
+        self.progress.report(
+            json!({ "event": "dry_run", "deleted_keys": keys, "deleted_functions": libraries }),
+            format_args!(
+                "the export would delete {keys} keys and {libraries} function libraries at the \
+                 target, and copy all of the cluster's; nothing was written"
+            ),
+        );
+        Ok(())
     }
 
     /// The two servers count differently, so only a refused write or an eviction is a failure.

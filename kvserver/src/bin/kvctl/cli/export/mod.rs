@@ -2,8 +2,8 @@
 //!
 //! `file.rs` writes an RDB file; with `--url`, `download.rs` receives one.
 //!
-//! `follow.rs` directs the export to a running server: `choice.rs` selects a node, `node.rs`
-//! receives commands from it, and `target.rs` sends them on. `verify.rs` compares both sides, and
+//! `follow.rs` directs the export to a running server: `choice.rs` selects nodes, `node.rs`
+//! receives commands from them, and `target.rs` sends them on. `verify.rs` compares both sides, and
 //! `fence.rs` stops the cluster's writes.
 
 mod choice;
@@ -75,7 +75,7 @@ Examples:
   kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
 
 Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, or is a replica,
-a shard or this cluster, or because no node has every partition; 2 failed or interrupted. A data
+a shard or this cluster, or because the cluster has switched over; 2 failed or interrupted. A data
 type that the target does not support is detected only during the copy, after --flush has emptied
 the target, and gives exit code 2.";
 
@@ -103,6 +103,9 @@ pub struct Export {
     /// Switch over without comparing both sides.
     #[arg(long, conflicts_with = "output")]
     no_verify: bool,
+    /// Check the target and show what would be deleted there, but change nothing.
+    #[arg(long, conflicts_with = "output")]
+    dry_run: bool,
 }
 
 impl Export {
@@ -134,6 +137,7 @@ impl Export {
             when: if self.switch_over { SwitchOver::AtOnce } else { SwitchOver::OnRequest },
             may_flush: self.flush,
             verifies: !self.no_verify,
+            is_dry_run: self.dry_run,
         };
         match follow::run(cluster, remote, options, progress) {
             Err(error) if error.is::<Unfit>() => {

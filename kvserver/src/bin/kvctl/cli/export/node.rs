@@ -1,9 +1,10 @@
-//! The connection on which an export receives the cluster's data, by the command `EXPORT`.
+//! The connections on which an export receives the cluster's data, by the command `EXPORT`.
 
 use std::io;
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_client::config::NodeConfig;
 use squall_client::{Reply, RespClient};
 
@@ -24,7 +25,11 @@ pub struct View {
     pub keys: Vec<u64>,
 }
 
-pub struct Node(RespClient);
+pub struct Node {
+    client: RespClient,
+    /// The nodes with the partitions that this one lacks.
+    others: Vec<Node>,
+}
 
 /// Turns the error reply to the command `name` into an error.
 fn refusal(name: &str, text: &str) -> anyhow::Error {
@@ -45,13 +50,27 @@ impl Node {
         Self::new(client)
     }
 
-    pub fn connect_to(cluster: &Cluster, node: &NodeConfig) -> Result<Self> {
-        Self::new(cluster.connect(node, cluster.timeout.max(TIMEOUT_MIN)))
+    /// Connects to nodes that each export some partitions.
+    pub fn connect_to_all(
+        cluster: &Cluster,
+        shares: &[(&NodeConfig, Vec<GroupId>)],
+    ) -> Result<Self> {
+        let mut all = Vec::new();
+        for (node, groups) in shares {
+            let mut node = Self::new(cluster.connect(node, cluster.timeout.max(TIMEOUT_MIN)))?;
+            if shares.len() > 1 {
+                let groups = Vec::from_iter(groups.iter().map(ToString::to_string)).join(",");
+                node.call(&["EXPORT", "GROUPS", &groups])
+                    .context("no node has every partition, which needs the latest release")?;
+            }
+            all.push(node);
+        }
+        Ok(Self { client: all.pop().context("no node has a partition")?.client, others: all })
     }
 
     fn new(client: Result<RespClient>) -> Result<Self> {
         let failed = |error| Setback::Cluster(io::Error::other(format!("{error:#}")));
-        Ok(Self(client.map_err(failed)?))
+        Ok(Self { client: client.map_err(failed)?, others: Vec::new() })
     }
 
     /// Prefers a follower: it has less work, and its views outlast a change of the leader.
@@ -64,12 +83,12 @@ impl Node {
     }
 
     fn send(&mut self, command: &[&str]) -> Result<()> {
-        self.0.push(&Vec::from_iter(command.iter().map(|word| word.as_bytes())));
-        Ok(self.0.flush().map_err(Setback::Cluster)?)
+        self.client.push(&Vec::from_iter(command.iter().map(|word| word.as_bytes())));
+        Ok(self.client.flush().map_err(Setback::Cluster)?)
     }
 
     fn receive(&mut self, name: &str) -> Result<Reply> {
-        match self.0.receive().map_err(Setback::Cluster)? {
+        match self.client.receive().map_err(Setback::Cluster)? {
             Reply::Error(text) => Err(refusal(name, &text)),
             reply => Ok(reply),
         }
@@ -96,6 +115,21 @@ impl Node {
         &mut self,
         arguments: &[&str],
         mut visit: impl FnMut(Command) -> Result<()>,
+    ) -> Result<View> {
+        let mut view = self.export_own(arguments, &mut visit)?;
+        for other in &mut self.others {
+            let part = other.export_own(arguments, &mut visit)?;
+            view.revision = view.revision.saturating_add(part.revision);
+            view.position = format!("{},{}", view.position, part.position);
+            view.keys.iter_mut().zip(part.keys).for_each(|(sum, keys)| *sum += keys);
+        }
+        Ok(view)
+    }
+
+    fn export_own(
+        &mut self,
+        arguments: &[&str],
+        visit: &mut dyn FnMut(Command) -> Result<()>,
     ) -> Result<View> {
         const UNKNOWN_FORM: &str = "the cluster's reply to EXPORT has an unknown form";
         self.send(&[&["EXPORT"], arguments].concat())?;

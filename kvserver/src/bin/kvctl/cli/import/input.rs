@@ -83,7 +83,7 @@ impl Content<'_> {
         let is_mark = rest.len() == MARK_DIGITS && rest.iter().all(u8::is_ascii_hexdigit);
         ensure!(
             rest.is_empty() || is_mark,
-            "unknown bytes follow the RDB data; copy or save it again"
+            "unknown bytes follow the RDB data; copy or save it again, to a new file"
         );
         Ok(())
     }

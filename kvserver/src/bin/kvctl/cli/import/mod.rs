@@ -6,7 +6,7 @@
 //! `scan.rs` follows a server that allows no replicas. `commands.rs` reads the commands that follow
 //! RDB data, and `translate/` adapts them. `partitions.rs` divides those of several keys.
 //! `settings/` imports a `redis.conf` or an ACL file instead of data.
-//! `kvctl backup bring-back` uses `load.rs` and `target.rs` too.
+//! `kvctl restore` uses `load.rs` and `target.rs` too.
 
 mod append_only;
 mod commands;
@@ -43,7 +43,7 @@ pub(super) use load::{Destination, LoadOptions, Loader};
 pub(super) use memory::Memory;
 pub(super) use metrics::feature_level;
 use settings::Effect;
-use source::{Endpoint, NoReplicas};
+use source::{Control, Endpoint, Fence, NoReplicas};
 use target::ExistingKeys;
 pub(super) use target::{DATABASES, Target};
 
@@ -113,8 +113,8 @@ pub struct Import {
     /// Keep the cluster's existing keys; the file overwrites keys with the same name.
     #[arg(long, conflicts_with_all = ["from", "flush"])]
     merge: bool,
-    /// Verify the file and show what it would change, but change nothing.
-    #[arg(long, requires = "input", conflicts_with_all = ["from", "release_expiries"])]
+    /// Verify the file or reach the source, and show what would change, but change nothing.
+    #[arg(long, conflicts_with = "release_expiries")]
     dry_run: bool,
     /// Omit the keys of modules, such as RedisJSON, instead of failing.
     #[arg(long)]
@@ -182,6 +182,21 @@ impl Import {
         }
         if let Some(url) = &self.from {
             let endpoint = Endpoint { remote: login.other_server(url)?, timeout: cluster.timeout };
+            let keys = Target::count_keys(cluster)?;
+            if keys > 0 {
+                refuse_after_switch_over(&endpoint, keys)?;
+            }
+            if self.dry_run {
+                Control::connect(&endpoint)?.check_is_primary()?;
+                progress.report(
+                    json!({ "event": "dry_run", "deleted_keys": keys }),
+                    format_args!(
+                        "the import would delete the cluster's {keys} keys, and copy all of the \
+                         source's; nothing was written"
+                    ),
+                );
+                return Ok(());
+            }
             return self.follow(&endpoint, cluster, loader, &mut target);
         }
         debug_assert!(self.release_expiries, "clap requires one option of the group `source`");
@@ -214,4 +229,16 @@ impl Import {
         scan::run(endpoint, cluster, &Loader::new(options, loader.progress), target, switch)
             .with_context(|| format!("cannot import from {}", endpoint.remote.url))
     }
+}
+
+/// The applications have then moved, and the cluster's `keys` are the live ones.
+fn refuse_after_switch_over(endpoint: &Endpoint, keys: i64) -> Result<()> {
+    // The import explains why a source cannot be reached.
+    let Ok(mut control) = Control::connect(endpoint) else { return Ok(()) };
+    let Some(undo) = Fence::undo_if_closed(&mut control)? else { return Ok(()) };
+    Err(anyhow::anyhow!(
+        "the source refuses writes, as after a switch-over, so the cluster's {keys} keys may be \
+         the live ones. To delete them and start again, first send the source `{undo}`"
+    )
+    .context(Unusable))
 }

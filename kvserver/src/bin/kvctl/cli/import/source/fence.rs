@@ -47,6 +47,16 @@ impl Fence {
         control.accepts(&["CONFIG", "SET", LAG_SETTING, &value])
     }
 
+    /// Returns the command that would let a source accept writes, if a switch-over has stopped them.
+    pub fn undo_if_closed(control: &mut Control) -> Result<Option<String>> {
+        for ((name, closed), open) in [(SQUALL_SETTING, "no"), (SETTINGS[1], "0")] {
+            if control.setting(name)?.is_some_and(|value| value == closed) {
+                return Ok(Some(format!("CONFIG SET {name} {open}")));
+            }
+        }
+        Ok(None)
+    }
+
     /// Delays the source's writes for up to `duration`, if the source can do that.
     pub fn pause(&mut self, control: &mut Control, duration: Duration) -> Result<()> {
         let duration_ms = duration.as_millis().to_string();
