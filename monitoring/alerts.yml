@@ -211,7 +211,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Partition {{ $labels.group }} lacks {{ $value }} of its replicas"
-          description: "Start the stopped nodes. If one is gone for good, run `kvctl node forget`."
+          description: "Start the stopped nodes. If one is gone for good, run `kvctl node remove`."
       - alert: SquallBalanceStuck
         expr: max by (job) (squall_balance_stalled_seconds unless squall_balance_paused == 1) > 600
         for: 1m
@@ -232,7 +232,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} still has {{ $labels.state }} members: {{ $value }}"
-          description: "`kvctl doctor` names them. Remove each with `kvctl node forget`."
+          description: "`kvctl doctor` names them. Remove each with `kvctl node remove`."
       - alert: SquallPartitionsDependOnOneRack
         expr: max by (job) (squall_rack_dependent_partitions) > 0
         for: 15m

@@ -67,25 +67,28 @@ impl Display for Obstacle {
             Obstacle::Outage { site, missing, nodes } => {
                 match site {
                     None => f.write_str("rebalancing is suspended")?,
+                    Some(site) if site.is_empty() => {
+                        f.write_str("rebalancing is suspended at the standby site")?;
+                    }
                     Some(site) => write!(f, "rebalancing is suspended at site {site}")?,
                 }
                 write!(
                     f,
                     ", because a third or more of the nodes are missing ({} of {nodes}): start {}, \
-                     add nodes, or remove dead ones with `kvctl node forget`",
+                     add nodes, or remove dead ones with `kvctl node remove`",
                     missing.len(),
                     Nodes(missing)
                 )
             }
             Obstacle::NoMajority { partition, missing } if missing.is_empty() => write!(
                 f,
-                "partition {partition} has no replica at the active site: see `kvserver recover \
-                 --help`"
+                "partition {partition} has no replica at the active site: see `kvctl partition \
+                 recover --help`"
             ),
             Obstacle::NoMajority { partition, missing } => write!(
                 f,
                 "partition {partition} has no quorum, so its replicas cannot change: start {}, or \
-                 see `kvserver recover --help` if the quorum is permanently lost",
+                 see `kvctl partition recover --help` if the quorum is permanently lost",
                 Nodes(missing)
             ),
             Obstacle::NoRootMajority { missing } => write!(
@@ -110,22 +113,22 @@ impl Display for Obstacle {
             Obstacle::NeededForDrain { node, other } => write!(
                 f,
                 "node {node} cannot be drained, because the drain of node {other} needs it: add a \
-                 node to that site with `kvctl member add` first"
+                 node to that site with `kvctl node add` first"
             ),
             Obstacle::IrreplaceableRootVoter { node } => write!(
                 f,
                 "no node can replace node {node} as a voter in the root group: start the nodes \
-                 that are down, or add one with `kvctl member add`"
+                 that are down, or add one with `kvctl node add`"
             ),
             Obstacle::LastRootVoter { node } => write!(
                 f,
                 "node {node} cannot be drained, because it is the only voter of the root group: \
-                 add another with `kvctl member add` and `kvctl member promote` first"
+                 add another with `kvctl node add` first"
             ),
             Obstacle::TooFewNodesForRoot { node, remaining, wanted } => write!(
                 f,
                 "node {node} cannot be drained, because the root group needs {wanted} voters and \
-                 only {remaining} would remain: add a node with `kvctl member add` first"
+                 only {remaining} would remain: add a node with `kvctl node add` first"
             ),
             Obstacle::TooManyPartitions { database, partitions_max } => write!(
                 f,
@@ -143,7 +146,7 @@ impl Display for Obstacle {
 impl Display for Shortage {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match *self {
-            Shortage::Nodes => f.write_str(": add a node to that site with `kvctl member add`"),
+            Shortage::Nodes => f.write_str(": add a node to that site with `kvctl node add`"),
             Shortage::Space { bytes } => {
                 write!(f, " ({}) for lack of space: free some, or add a node", Size(bytes))
             }

@@ -230,8 +230,8 @@ mod tests {
             (vec![state("down")], "Node 4 sends no report"),
             (vec![state("down"), draining(), replicas()], "Node 4 sends no report"),
             (vec![state("down"), draining()], "Node 4 is drained"),
-            (vec![state("lost"), replicas()], "kvctl member add"),
-            (vec![state("lost")], "kvctl node forget 4"),
+            (vec![state("lost"), replicas()], "kvctl node add"),
+            (vec![state("lost")], "kvctl node remove 4"),
         ] {
             let reports = [(1, Ok(report(&changes))), (4, Err(InspectError::UnknownAddress))];
             assert_findings(reports.into(), &[expected]);

@@ -51,8 +51,7 @@ pub(super) fn start(
     let admin_listener = startup.listen(startup.node.admin_port, "administration")?;
     let unix_socket = listen_on_unix_socket(&config.server, id)?;
     // Only voters bootstrap. The leader sends a standby node all that it needs.
-    let join = options.join || config.starts_as_standby(id) || config.cluster.omits_nodes();
-    let options = NodeOptions { join, ..options };
+    let options = NodeOptions { join: options.join || config.starts_as_standby(id), ..options };
     let (partitions, pending) = Partitions::start(startup.for_groups(), options)?;
     let admin = Arc::new(startup.build_upper_parts(&partitions));
     let rpc = startup.start_rpc_server(&admin).inspect_err(|_| partitions.stop())?;

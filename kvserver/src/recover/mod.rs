@@ -54,7 +54,7 @@ pub enum RecoverError {
     #[error("the data in {} differ from those of the majority; use another node", .0.display())]
     Diverged(PathBuf),
     #[error(
-        "{0}; use another node, or give a file in its snapshots/ to `kvctl snapshot restore`, \
+        "{0}; use another node, or give a file in its snapshots/ to `kvctl restore`, \
          which loses the writes after that snapshot"
     )]
     Unreadable(RaftError),

@@ -6,6 +6,8 @@ mod restores;
 mod running;
 mod split;
 mod stored;
+mod undo;
+mod upkeep;
 
 use std::fs::{self, File};
 use std::io::Read;

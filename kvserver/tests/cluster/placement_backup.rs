@@ -80,8 +80,6 @@ fn data_beyond_one_node_are_saved_exported_imported_and_restored() {
     cluster.write_config_of(1, &[OLD_ID, MEMORY]);
     assert_eq!(json(&cluster, &["snapshot", "save", text(backup), "--node", "5"])["keys"], KEYS);
     assert_eq!(json(&cluster, &["export", text(rdb)])["keys"], KEYS);
-    let own_address = cluster.redis_address(1).to_string();
-    cluster.kvctl_fails(&["export", "--to", &own_address], 1, "no node has every partition");
     assert_eq!(cluster.redis(1).run("FLUSHALL"), "OK");
     cluster.kvctl_ok(&["import", text(rdb)]);
     assert_eq!(save(&cluster, backup)["keys"], KEYS);

@@ -441,7 +441,7 @@ impl<M: StateMachine> RaftLoop<M> {
         if let Some(members) = ready.membership {
             // Binding an incarnation changes the configuration, but not its text.
             let text = members.to_string();
-            if text != self.logged_members {
+            if text != self.logged_members && !members.is_empty() {
                 log::info!("{}: the members are {text}", self.shared.name);
                 self.logged_members = text;
             }

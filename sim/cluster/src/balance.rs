@@ -3,7 +3,7 @@
 
 use crate::checker::Checker;
 use crate::cluster::{Cluster, Member};
-use crate::{lock, members, placement};
+use crate::{lock, members, placement, slips};
 use squall_api::partitions::{GroupId, NodeState, NodeView, Operation, Overview, PartitionView};
 use squall_kvserver::admin_client::AdminClient;
 use std::cell::LazyCell;
@@ -67,7 +67,9 @@ fn wait(
     loop {
         let rest = match operator.overview() {
             Ok(overview) => {
-                let Err(rest) = check(cluster, &overview) else {
+                let checked = check(cluster, &overview)
+                    .and_then(|()| slips::check_end(cluster, &mut operator, &overview));
+                let Err(rest) = checked else {
                     let loads = overview.nodes.iter().map(|node| (node.replicas, node.leaders));
                     let loads = Vec::from_iter(loads);
                     cluster.world.note(format!("balanced, with replicas and leaders {loads:?}"));

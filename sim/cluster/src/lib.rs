@@ -36,6 +36,7 @@ mod replicas;
 pub mod run;
 pub mod shrink;
 mod sites;
+mod slips;
 mod splits;
 mod tiers;
 mod workloads;

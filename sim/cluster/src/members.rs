@@ -170,6 +170,22 @@ pub(crate) fn grow(cluster: &Arc<Cluster>, last: NodeId) {
     });
 }
 
+/// Adds a spare host that never starts, if there is one.
+pub(crate) fn add_absent(cluster: &Arc<Cluster>) {
+    later(cluster, move |work| {
+        let cluster = work.cluster;
+        let is_spare = |member: &&Arc<Member>| {
+            member.starts.load(Relaxed) == 0 && member.start() == Start::Not && !member.is_lost()
+        };
+        let Some(member) = cluster.members.iter().rfind(is_spare) else { return };
+        let Ok(node) = cluster.traffic.config.node(member.id) else { return };
+        cluster.world.count_fault("absent node added");
+        [&member.is_gone, &member.retired].iter().for_each(|flag| flag.store(true, Relaxed));
+        member.host.power_off();
+        work.change("add the absent", member.id, |operator| operator.add(node));
+    });
+}
+
 /// Removes a member if it is lost for good.
 pub(crate) fn forget(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     let member = Arc::clone(member);

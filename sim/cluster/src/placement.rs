@@ -2,14 +2,14 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::plan::{PlacementFault, Target, Victims};
-use crate::{balance, lock, members};
+use crate::{balance, lock, members, slips};
 use squall_api::partitions::{GroupId, NodeState, Operation, Overview, PartitionView};
 use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::config::ConfigFile;
 use squall_raft::core::types::NodeId;
 use squall_sim::Random;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,6 +18,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Placement {
     pub racks: Option<u64>,
+    /// The node whose file is out of date.
+    stale: Option<NodeId>,
+    /// `kvctl config set` has succeeded.
+    pub has_chosen: AtomicBool,
     lost_after_ms: u64,
     move_bytes_per_second: u64,
 }
@@ -31,9 +35,11 @@ pub struct Parties {
 }
 
 impl Placement {
-    pub fn draw(racks: Option<u64>, random: &mut Random) -> Self {
+    pub fn draw(racks: Option<u64>, stale: Option<NodeId>, random: &mut Random) -> Self {
         Self {
             racks,
+            stale,
+            has_chosen: AtomicBool::new(false),
             lost_after_ms: *random.choice(&[2_000, 4_000, 8_000]),
             // A partition has a few KiB, so the lower rates make a copy last seconds.
             move_bytes_per_second: *random.choice(&[2 << 10, 16 << 10, 64 << 20, 64 << 20]),
@@ -47,6 +53,9 @@ pub fn configure(cluster: &Cluster, id: NodeId, file: &mut ConfigFile) {
     file.server.lost_after_ms = placement.lost_after_ms;
     file.server.move_bytes_per_second = placement.move_bytes_per_second;
     file.server.nodes.entry(id).or_default().rack = cluster.rack_of(id).map(|n| format!("rack{n}"));
+    if placement.stale == Some(id) {
+        slips::make_stale(file);
+    }
 }
 
 pub fn inject(cluster: &Arc<Cluster>, fault: PlacementFault) {
@@ -54,6 +63,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: PlacementFault) {
     let id = |target| cluster.find(target).id;
     match fault {
         StartRacks(_) => {}
+        Slip(slip) => slips::inject(cluster, slip),
         Grow(count) => members::grow(cluster, count),
         Move(database) | MoveLeader(database) => {
             in_background(cluster, move |cluster, operator| {
@@ -95,9 +105,9 @@ pub fn operate(cluster: &Cluster, operator: &mut AdminClient, operation: Operati
     result.is_ok()
 }
 
-fn in_background(
+pub fn in_background(
     cluster: &Arc<Cluster>,
-    act: impl FnOnce(&Cluster, &mut AdminClient) + Send + 'static,
+    act: impl FnOnce(&Arc<Cluster>, &mut AdminClient) + Send + 'static,
 ) {
     let cluster = Arc::clone(cluster);
     squall_hook::spawn(move || {

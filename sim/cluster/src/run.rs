@@ -8,8 +8,8 @@ use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
 use crate::placement::Placement;
 use crate::plan::{
-    Expectation, Fault, NODES, PlacementFault, Profile, SPARES, Step, Target, add_tiers,
-    add_wrong_clocks, draw, sweep,
+    Expectation, Fault, NODES, PlacementFault, Profile, SPARES, Slip, Step, Target, add_slips,
+    add_tiers, add_wrong_clocks, draw, sweep,
 };
 use crate::tiers::{self, Limits};
 use crate::workloads::{Kind, Running};
@@ -95,6 +95,7 @@ pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
         let mut steps = draw(profile, nodes, length, &mut Random::new(seed, "plan"));
         add_tiers(&mut steps, profile, nodes, length, &mut Random::new(seed, "tiers"));
         add_wrong_clocks(&mut steps, profile, length, &mut Random::new(seed, "clocks"));
+        add_slips(&mut steps, profile, length, &mut Random::new(seed, "slips"));
         steps
     };
     options.steps.clone().unwrap_or_else(drawn)
@@ -190,8 +191,13 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let has_spares = !has_standby && steps.iter().any(|step| step.fault.changes_members());
     let initial = if has_standby { 2 * nodes } else { nodes };
     let (mut machines, mut racks) = (if has_spares { initial + SPARES } else { initial }, None);
+    let mut stale = None;
     for step in steps {
         match step.fault {
+            Fault::Placement(PlacementFault::Slip(Slip::StaleFile(id))) => stale = Some(id),
+            Fault::Placement(PlacementFault::Slip(Slip::AbsentNode)) => {
+                machines = machines.max(initial + 1);
+            }
             Fault::Placement(PlacementFault::Grow(count)) => machines = machines.max(count),
             Fault::Placement(PlacementFault::StartRacks(count)) => racks = Some(count),
             _ => {}
@@ -212,7 +218,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     });
     let has_layout =
         has_splits || steps.iter().any(|step| matches!(step.fault, Fault::Placement(_)));
-    let placement = has_layout.then(|| Placement::draw(racks, &mut world.random("placement")));
+    let placement =
+        has_layout.then(|| Placement::draw(racks, stale, &mut world.random("placement")));
     placement.iter().for_each(|placement| world.note(format!("{placement:?}")));
     let limits = Limits::of(steps);
     let sets_clocks =

@@ -1,6 +1,7 @@
 //! A standby site in the runs whose plan switches sites. It has as many nodes as the active one.
 
 use crate::cluster::Cluster;
+use crate::plan::REPLICAS;
 use squall_api::sites::SwitchRequest;
 use squall_kvserver::admin_client::{AdminClient, AdminError};
 use squall_kvserver::config::ConfigFile;
@@ -39,7 +40,16 @@ pub fn switch(cluster: &Cluster, operator: &mut AdminClient) -> Result<(), Admin
         return Ok(());
     };
     let request = SwitchRequest { site: SITES[1 - active].into(), is_forced: false };
-    operator.switch_site(&request, |_| ()).map(drop)
+    operator.switch_site(&request, |_| ())?;
+    for group in cluster.checker.partitions() {
+        let members = group.membership().unwrap_or_default();
+        if (1..usize::from(REPLICAS))
+            .contains(&members.ids().filter(|id| members.is_voter(*id)).count())
+        {
+            cluster.fail(format!("a switch has left a partition with ({members})"));
+        }
+    }
+    Ok(())
 }
 
 /// Requires one more switch after the faults. The final reads then show what it has lost.

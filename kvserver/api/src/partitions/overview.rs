@@ -229,6 +229,39 @@ impl Overview {
         self.balancer.is_some() && self.steps.is_empty() && self.moving().next().is_none()
     }
 
+    /// Says what keeps the cluster from being whole, apart from the balancer's steps.
+    pub fn shortfalls(&self) -> Vec<String> {
+        let Some((root, partitions)) = self.redundancy.split_first() else { return Vec::new() };
+        let of_node = |node: &NodeView| {
+            let id = node.id;
+            Some(match (node.state, node.lost_in_seconds) {
+                _ if root.ready.contains(&id) || node.is_drained() => return None,
+                (NodeState::Lost, _) if !node.votes_in_root => return None,
+                (NodeState::Up, _) => format!("node {id} has not caught up"),
+                (NodeState::Down, Some(seconds)) if node.replicas > 0 => format!(
+                    "node {id} does not respond; its replicas are made again in {seconds} s, or at \
+                 once after `kvctl node remove {id}`"
+                ),
+                _ => {
+                    format!("node {id} does not respond; start it, or run `kvctl node remove {id}`")
+                }
+            })
+        };
+        let of_partitions = |lack: &str, lacks: fn(&Redundancy) -> bool| {
+            let groups = partitions.iter().filter(|it| lacks(it)).map(|it| it.group.to_string());
+            let groups = Vec::from_iter(groups);
+            (!groups.is_empty()).then(|| format!("partitions {lack}: {}", groups.join(" ")))
+        };
+        let lacks = [
+            of_partitions("without a leader", |it| it.leader.is_none()),
+            of_partitions("that lack a replica", |it| it.leader.is_some() && !it.is_full()),
+            of_partitions("that lack a standby replica", |it| {
+                it.standbys_ready < it.standbys_wanted
+            }),
+        ];
+        self.nodes.iter().filter_map(of_node).chain(lacks.into_iter().flatten()).collect()
+    }
+
     /// Counts the replicas that the partitions lack.
     pub fn missing_replicas(&self) -> usize {
         let missing = |view: &PartitionView| view.replicas_wanted.saturating_sub(view.replicas_up);

@@ -234,3 +234,30 @@ fn abandoned_uploads_are_found_on_every_page_by_the_clock_of_the_service() {
     assert!(page.contains("key-marker=p%2Flog%2F2") && page.contains("upload-id-marker=U8"));
     assert!(second.starts_with("DELETE /b/p/log/2?") && second.contains("uploadId=U2"));
 }
+
+#[test]
+fn refusal_to_replace_an_object_counts_as_stored_if_it_is_there() {
+    let listed = |bytes| {
+        let object = format!("<Contents><Key>p/log/1</Key><Size>{bytes}</Size></Contents>");
+        ok(&format!("<ListBucketResult>{object}</ListBucketResult>"))
+    };
+    let locked = || error(409, "ObjectLockedByBucketPolicy", "");
+    put(&*Mock::new([hang_up(), locked(), listed(4)]).bucket(), "log/1", b"data").unwrap();
+    assert_refused(put(&*Mock::new([locked(), listed(3)]).bucket(), "log/1", b"data"), "Locked");
+}
+
+#[test]
+fn encryption_and_storage_class_go_with_each_new_object() {
+    let mock =
+        Mock::new([ok(""), initiated(), ok(""), ok(""), ok("<CompleteMultipartUploadResult/>")]);
+    let bucket = mock.open("p", "10s&kms-key=alias/backup&storage-class=standard-ia");
+    put(&*bucket, "log/1", b"data").unwrap();
+    put(&*bucket, "log/2", &vec![0; PART_BYTES + 1]).unwrap();
+    let headers = [
+        "x-amz-server-side-encryption: aws:kms",
+        "x-amz-server-side-encryption-aws-kms-key-id: alias/backup",
+        "x-amz-storage-class: STANDARD_IA",
+    ];
+    let count = |request: &String| headers.iter().filter(|it| request.contains(*it)).count();
+    assert_eq!(Vec::from_iter(mock.requests().iter().map(count)), [3, 3, 0, 0, 0]);
+}

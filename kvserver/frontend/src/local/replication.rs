@@ -163,6 +163,6 @@ fn responding_replicas(front: &FrontEnd) -> usize {
 pub fn replicaof(args: &[Bytes]) -> Outcome {
     let is_port = matches!(integer(&args[2]), Ok(0..=65_535));
     ensure!(is_port || (is(&args[1], "NO") && is(&args[2], "ONE")), "ERR Invalid master port");
-    ensure!(!is_port, "ERR Raft replicates this store: add a node with `kvctl member add`");
+    ensure!(!is_port, "ERR Raft replicates this store: add a node with `kvctl node add`");
     Ok(Frame::OK)
 }

@@ -14,10 +14,10 @@ Examples:
   kvserver -f test.conf                      the nodes of test.conf that are on this machine
   kvserver -f test.conf -n 5                 the same; creates a missing test.conf with five nodes
   kvserver -f test.conf --id 1               only node 1 (node0 in the file)
-  kvserver -f test.conf --id 4 --join        a new node; then run `kvctl member add 4`
+  kvserver -f test.conf --id 4 --join        a new node; then run `kvctl node add 4`
   kvserver check-config test.conf            the effective settings, and any errors
   kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
-  kvserver recover --help                    disaster recovery after a permanent loss of quorum
+  kvserver recover --help                    recovery from the directories of stopped nodes
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
   kvctl status                               each node's role and progress
@@ -59,7 +59,7 @@ pub struct NodeArguments {
     /// the node whose address belongs to this host.
     #[arg(long)]
     pub id: Option<u64>,
-    /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
+    /// Join an existing cluster: a node without data waits for `kvctl node add` instead of
     /// bootstrapping a new one. The cluster's id comes from the configuration file or a running
     /// node.
     #[arg(long)]

@@ -25,7 +25,7 @@ pub fn check(id: Option<u64>, must_vote: bool, file: &Path) -> anyhow::Result<()
     let own = status(&config, id, address)?;
     let leader_id = own.leader().with_context(|| format!("node {id} has no leader"))?;
     let votes = own.member(id).is_some_and(|member| member.role() != PeerRole::Learner);
-    ensure!(votes || !must_vote, "node {id} does not vote; run `kvctl member promote {id}`");
+    ensure!(votes || !must_vote, "node {id} does not vote; run `kvctl node promote {id}`");
     match http::get_text(&config.settings, address, "/readyz?exclude=non_learner") {
         Ok(_) => {}
         Err(StatusError::Refused(page)) => match failures(&page) {

@@ -74,8 +74,7 @@ pub fn run(
         std::process::id(),
         std::path::absolute(&dir).unwrap_or(dir).display()
     );
-    let joins = arguments.join || config.cluster.omits_nodes();
-    let join = find_cluster(&mut config.cluster, id, files, joins)?
+    let join = find_cluster(&mut config.cluster, id, files, arguments.join)?
         || newcomer::must_join(&config.cluster, id, &files.data);
     let default_workers = || default_workers(&config, id, &files.data, arguments.supervised);
     squall_hook::set_workers(arguments.workers.map_or_else(default_workers, usize::from));
@@ -172,7 +171,7 @@ fn find_cluster(
     let is_found = config.adopt_stored_id(&files.data, id)
         || ids.into_iter().any(|other| config.adopt_stored_id(&files.data, other))
         || config.adopt_running_id();
-    if join && config.settings.cluster_id_is_derived && !is_found {
+    if (join || config.omits_nodes()) && config.settings.cluster_id_is_derived && !is_found {
         // Not a `ConfigError`, which prevents restarts: the network may still be starting.
         anyhow::bail!(
             "{}: no node of the file answers with the cluster's id; add cluster_id=… as \

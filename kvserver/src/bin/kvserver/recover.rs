@@ -35,7 +35,7 @@ that the surviving node had not received, and may have writes whose clients got 
   4. Create the new node of this host; without --id, all nodes of new.conf:
        kvserver recover /var/lib/squall/node-1 -f new.conf --data-dir /srv/new --id 1
   5. Copy /srv/new/recovered.snap to each other host, and restore it there:
-       kvctl -f new.conf snapshot restore recovered.snap --data-dir /srv/new --id 2
+       kvctl -f new.conf restore recovered.snap --data-dir /srv/new --id 2
   6. Start the nodes: kvserver -f new.conf --data-dir /srv/new
 
 If the cluster has partitions, each is recovered up to the end of its own log, and recovered.snap is
@@ -178,7 +178,7 @@ impl Recover {
                 say!("Copy {} and {path} to the other hosts, and run there:", backup.display());
             }
             let id = node.id;
-            say!("  kvctl -f {path} snapshot restore {BACKUP_NAME} --data-dir {data} --id {id}");
+            say!("  kvctl -f {path} restore {BACKUP_NAME} --data-dir {data} --id {id}");
         }
         say!("Keep the old nodes stopped, and start the new ones:");
         say!("  kvserver -f {path} --data-dir {data}");

@@ -120,13 +120,17 @@ impl Factory {
     /// Opens the root's files. The appliers send the results of seals to `offspring`.
     pub fn open(
         startup: Startup,
-        options: NodeOptions,
+        mut options: NodeOptions,
         offspring: mpsc::Sender<Offspring>,
     ) -> Result<(Self, Stored), NodeError> {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
         let root_peers = Arc::new(startup.create_peers(GroupId::ROOT)?);
         let mut storage = startup.open_storage(GroupId::ROOT, 1)?;
+        // Such a file never creates a cluster. But a restored node must vote before it is bound.
+        let is_empty = storage.recovered.entries.is_empty()
+            && storage.snapshots.list().is_ok_and(|all| all.is_empty());
+        options.join |= is_empty && file.cluster.omits_nodes();
         let origins = Origins::load(id, &startup.dir, &storage, options.join)
             .map_err(|source| startup.system_error(source))?;
         let repair = Repair::start(id, &startup.dir, &mut storage)?;

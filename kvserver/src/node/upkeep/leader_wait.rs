@@ -95,7 +95,7 @@ impl Cause {
         let members = &raft.membership;
         match self {
             Cause::NotAdded => {
-                log::info!("node {id} is not a member, and waits for `kvctl member add {id}`");
+                log::info!("node {id} is not a member, and waits for `kvctl node add {id}`");
             }
             Cause::MembersUnknown => {
                 log::info!(
@@ -111,7 +111,7 @@ impl Cause {
                 log::warn!(
                     "node {id} waits for a majority of the {voters} voters: no message from {}; no \
                      quorum and no leader for {waited}; if those nodes are permanently lost, see \
-                     `kvserver recover --help`",
+                     `kvctl site takeover --help`",
                     missing.iter().map(with_address).collect::<Vec<_>>().join(", ")
                 );
             }

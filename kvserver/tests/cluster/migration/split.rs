@@ -99,3 +99,63 @@ fn export_uses_the_only_node_with_every_partition() {
     cluster.kvctl_ok(&["export", "--to", &target.address.to_string(), "--switch-over"]);
     assert_eq!(target.client.run("MGET a b;SELECT 7;GET c"), "[1 2], OK, 3");
 }
+
+#[test]
+fn export_takes_each_partition_from_a_node_that_has_it_and_is_not_repeated() {
+    let cluster = Cluster::start(&["partitions=4", "replicas=1"]);
+    let overview = cluster.wait_for_balance();
+    cluster.admin().operate(Operation::Pause).unwrap();
+    let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());
+    let mut write_and_wait = |target: &mut RedisServer| {
+        let keys = || (0..20).map(|key| format!("key:{key}"));
+        let expected =
+            redis.run(&Vec::from_iter(keys().map(|key| format!("INCR {key}"))).join(";"));
+        let all = Vec::from_iter(keys().map(|key| format!("GET {key}"))).join(";");
+        eventually("the target follows", || (target.client.run(&all) == expected).then_some(()));
+    };
+    let address = &target.address.to_string();
+    assert!(cluster.kvctl_ok(&["export", "--to", address, "--dry-run"]).contains("delete 0 keys"));
+    let mut export = start_export(&cluster, target.address, &[]);
+    write_and_wait(&mut target);
+    let (group, from) =
+        (overview.partitions[0].partition.group, overview.partitions[0].seats[0].node);
+    cluster.admin().operate(Operation::Move { group, from, to: from % 3 + 1 }).unwrap();
+    eventually("the replica has left", || {
+        (!cluster.groups_on_disk(from).contains(&group.into())).then_some(())
+    });
+    write_and_wait(&mut target);
+    export.signal(Signal::SIGUSR1);
+    while export.next_event()["event"] != "switched" {}
+    assert_eq!(export.exit_code(), Some(0));
+
+    target.client.run("SET live 1");
+    cluster.kvctl_fails(
+        &["export", "--to", address, "--flush", "--switch-over"],
+        1,
+        "is read-only",
+    );
+    assert_eq!(target.client.run("DBSIZE"), "21");
+}
+
+#[test]
+fn import_is_not_repeated_after_its_switch_over() {
+    let (cluster, mut source) = (Cluster::single_node(&[]), RedisServer::start());
+    source.client.run("SET old 1");
+    let import = ["import", "--from", &source.address.to_string(), "--flush", "--switch-over"];
+    cluster.kvctl_ok(&import);
+    cluster.redis(1).run("SET live 1");
+    cluster.kvctl_fails(&import, 1, "the source refuses writes");
+    assert_eq!(cluster.redis(1).run("DBSIZE"), "2");
+}
+
+#[test]
+fn export_names_what_some_servers_cannot_load() {
+    let (cluster, dir) = (Cluster::single_node(&[]), tempfile::tempdir().unwrap());
+    let library = "#!lua name=shop\nserver.register_function('one', function() return 1 end)";
+    cluster.redis(1).call(&["FUNCTION", "LOAD", library]);
+    cluster.redis(1).call(&["XADD", "orders", "*", "body", &"x".repeat(16_378)]);
+    cluster.redis(1).call(&["XADD", "other", "*", "body", &"x".repeat(16_379)]);
+    let said = cluster.kvctl_ok(&["export", dir.path().join("dump.rdb").to_str().unwrap()]);
+    let names = ["\"shop\"", "\"orders\"", "\"other\"", "7.0 or later"];
+    assert_eq!(names.map(|name| said.contains(name)), [true, true, false, false], "{said}");
+}

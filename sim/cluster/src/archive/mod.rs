@@ -258,6 +258,7 @@ impl Backups {
                 opened => break opened?,
             }
         };
+        let archiver = archiver.with_idle_pauses(Box::new(|_| true));
         thread::scope(|scope| {
             scope.spawn(|| archiver.upload_log());
             scope.spawn(|| archiver.keep_snapshots(&mut source()));

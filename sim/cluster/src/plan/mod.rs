@@ -5,7 +5,8 @@
 mod placement;
 mod tiers;
 
-pub use self::placement::{PlacementFault, REPLICAS, Victims};
+pub(crate) use self::placement::add_slips;
+pub use self::placement::{PlacementFault, REPLICAS, Slip, Victims};
 pub use self::tiers::TierFault;
 pub(crate) use self::tiers::add_tiers;
 use core::fmt;

@@ -39,6 +39,81 @@ pub enum PlacementFault {
     Forget(Target),
     /// `expect balance within TIME`: the balancer must come to an end, with no replica missing.
     ExpectBalance(Duration),
+    /// `slip with SLIP`.
+    Slip(Slip),
+}
+
+/// What an operator does carelessly. `crate::slips` says what must hold nevertheless.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Slip {
+    /// `a stale file on nodeN`: it has other settings of the whole cluster, whatever the time is.
+    StaleFile(u64),
+    /// `a chosen setting`: `kvctl config set`, while the files stay as they are.
+    ChooseSetting,
+    /// `a size without a unit`: as `partition_bytes_max`.
+    SizeWithoutUnit,
+    /// `an absent node`: adds one that never starts.
+    AbsentNode,
+    /// `a hasty wait`: asks once whether the cluster is whole.
+    HastyWait,
+    /// `a hasty stop of NODE`: asks once whether it may stop, and then restarts it.
+    HastyStop(Target),
+}
+
+impl fmt::Display for Slip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Slip::StaleFile(id) => write!(f, "a stale file on {}", Target::Node(*id)),
+            Slip::ChooseSetting => f.write_str("a chosen setting"),
+            Slip::SizeWithoutUnit => f.write_str("a size without a unit"),
+            Slip::AbsentNode => f.write_str("an absent node"),
+            Slip::HastyWait => f.write_str("a hasty wait"),
+            Slip::HastyStop(node) => write!(f, "a hasty stop of {node}"),
+        }
+    }
+}
+
+fn parse_slip(words: &[&str]) -> Option<Slip> {
+    Some(match *words {
+        ["a", "stale", "file", "on", node] => {
+            Slip::StaleFile(node.strip_prefix("node")?.parse().ok()?)
+        }
+        ["a", "chosen", "setting"] => Slip::ChooseSetting,
+        ["a", "size", "without", "a", "unit"] => Slip::SizeWithoutUnit,
+        ["an", "absent", "node"] => Slip::AbsentNode,
+        ["a", "hasty", "wait"] => Slip::HastyWait,
+        ["a", "hasty", "stop", "of", node] => Slip::HastyStop(parse_target(node)?),
+        _ => return None,
+    })
+}
+
+/// Adds slips to half the plans of the profile `placement`.
+pub(crate) fn add_slips(
+    steps: &mut Vec<Step>,
+    profile: Profile,
+    length: Duration,
+    random: &mut Random,
+) {
+    if profile != Profile::Placement || random.chance(0.5) {
+        return;
+    }
+    let stale = random.chance(0.5).then(|| Slip::StaleFile(random.below(3) + 1));
+    steps.extend(stale.map(|slip| Step {
+        at: Duration::ZERO,
+        fault: Fault::Placement(PlacementFault::Slip(slip)),
+    }));
+    for _ in 0..10 {
+        let slip = match random.below(12) {
+            0 => Slip::ChooseSetting,
+            1 => Slip::SizeWithoutUnit,
+            2 => Slip::AbsentNode,
+            3..8 => Slip::HastyWait,
+            _ => Slip::HastyStop(Target::Node(random.below(4) + 1)),
+        };
+        let at = Duration::from_millis(random.below(length.as_millis() as u64));
+        steps.push(Step { at, fault: Fault::Placement(PlacementFault::Slip(slip)) });
+    }
+    steps.sort_by_key(|step| step.at);
 }
 
 /// The nodes that are lost together.
@@ -78,6 +153,7 @@ impl fmt::Display for PlacementFault {
             LoseFor(victims, span) => write!(f, "lose {victims} for {}", time(span)),
             Forget(node) => write!(f, "forget {node}"),
             ExpectBalance(limit) => write!(f, "expect balance within {}", time(limit)),
+            Self::Slip(slip) => write!(f, "slip with {slip}"),
         }
     }
 }
@@ -105,6 +181,7 @@ pub(super) fn parse(words: &[&str]) -> Option<PlacementFault> {
         }
         ["lose", victims] => Lose(parse_victims(victims)?),
         ["lose", victims, "for", time] => LoseFor(parse_victims(victims)?, parse_time(time)?),
+        ["slip", "with", ref rest @ ..] => PlacementFault::Slip(parse_slip(rest)?),
         ["forget", node] => Forget(parse_target(node)?),
         ["expect", "balance", "within", time] => ExpectBalance(parse_time(time)?),
         _ => return None,

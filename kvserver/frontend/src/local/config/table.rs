@@ -19,7 +19,7 @@ pub mod remedy {
     pub const FILES: &str = "`kvctl backup` and `kvctl export` write files";
     pub const IMPORT: &str = "use `kvctl import`";
     pub const LOG: &str = "logs go to standard error, in the log_format of the configuration file";
-    pub const MEMBERS: &str = "add a node with `kvctl member add`";
+    pub const MEMBERS: &str = "add a node with `kvctl node add`";
     pub const PROCESS: &str = "use OOMScoreAdjust of the service manager";
     pub const PROTECTED: &str = "other hosts can connect once a password is set";
     pub const TLS: &str =

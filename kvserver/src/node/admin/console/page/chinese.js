@@ -290,6 +290,8 @@ const CHINESE = {
   "The balancer is paused": "均衡器已暂停",
   "The balance is stuck": "均衡停滞",
   "The cluster is balancing": "集群正在均衡",
+  "Partitions are down": "有分区不可用",
+  "Partitions lack replicas": "有分区缺少副本",
   "The balancer has no step to take": "均衡器没有可执行的步骤",
   "The cluster is balanced": "集群已均衡",
   "Every node has all data. `kvctl database split` lets nodes share them.":

@@ -229,14 +229,16 @@ function stepTable(steps) {
 
 /** Returns the text and its class. @type {(overview: any, findings: any[]) => string[]} */
 function balanceVerdict({ balancer, is_paused, partitions, steps, obstacles }, findings) {
+  const down = partitions.filter((/** @type {any} */ { leader }) => leader === null).length;
+  if (down > 0) return [`${t("Partitions are down")}: ${down} / ${partitions.length}`, "critical"];
   if (balancer === null) return [t("The balancer does not run"), "critical"];
+  if (partitions.some(partitionTone)) return [t("Partitions lack replicas"), "warning"];
   if (is_paused) return [t("The balancer is paused"), "warning"];
   if (findings.some(({ kind }) => kind === "balance"))
     return [t("The balance is stuck"), "warning"];
   if (steps.length > 0 || movingPartitions(partitions).length > 0)
     return [t("The cluster is balancing"), ""];
-  if (obstacles.length > 0 || partitions.some(partitionTone))
-    return [t("The balancer has no step to take"), "warning"];
+  if (obstacles.length > 0) return [t("The balancer has no step to take"), "warning"];
   return [t("The cluster is balanced"), "good"];
 }
 

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use serde_json::json;
 use squall_api::partitions::{Operation, Overview};
 
-use super::wait::{redundancy, shortfalls, until_whole};
+use super::wait::{redundancy, until_whole};
 use super::watch::{Watch, describe_move};
 use super::{exit_code, operate};
 use crate::cli::Cluster;
@@ -67,7 +67,7 @@ fn plan(cluster: &Cluster) -> Result<ExitCode> {
     let mut admin = cluster.admin();
     let mut overview = admin.overview()?;
     overview.redundancy = redundancy(&mut admin, &overview);
-    let shortfalls = shortfalls(&overview, &overview.redundancy);
+    let shortfalls = overview.shortfalls();
     match cluster.format {
         OutputFormat::Text => print_plan(&overview),
         OutputFormat::Json => say!(
@@ -96,7 +96,7 @@ pub fn print_plan(overview: &Overview) {
     print_section("In progress:", overview.moving().map(describe_move));
     print_section("Steps:", steps);
     print_section("Obstacles:", overview.obstacles.iter().cloned());
-    let shortfalls = shortfalls(overview, &overview.redundancy);
+    let shortfalls = overview.shortfalls();
     print_section("Missing:", shortfalls.iter().cloned());
     if overview.is_balanced() && overview.obstacles.is_empty() && shortfalls.is_empty() {
         say!("{}", summary(overview));

@@ -55,7 +55,8 @@ pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result
     let afterwards = "the cluster continues; see `kvctl balance plan`";
     watch.until(version, afterwards, |overview| {
         let groups = redundancy(&mut admin, overview);
-        let missing = [obstacles(overview), shortfalls(overview, &groups)].concat();
+        let shortfalls = Overview { redundancy: groups.clone(), ..overview.clone() }.shortfalls();
+        let missing = [obstacles(overview), shortfalls].concat();
         if overview.is_balanced() && missing.is_empty() && !groups.is_empty() {
             return Ok(ControlFlow::Break(overview.clone()));
         }
@@ -66,7 +67,7 @@ pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result
         if is_working || earlier != progress {
             advanced_at = Instant::now();
         } else if advanced_at.elapsed() >= cluster.timeout {
-            bail!("rebalancing is blocked: {}", missing.join("; "));
+            bail!("the cluster is not whole: {}", missing.join("; "));
         }
         Ok(ControlFlow::Continue(match missing.first().filter(|_| !is_working) {
             Some(first) => first.clone(),
@@ -82,35 +83,6 @@ pub fn redundancy(admin: &mut AdminClient, overview: &Overview) -> Vec<Redundanc
     }
     let reports = admin.partition_reports();
     reports.map(|reports| Survey::of(reports.values()).redundancies()).unwrap_or_default()
-}
-
-/// Says what keeps the cluster from being whole, apart from the balancer's steps.
-pub fn shortfalls(overview: &Overview, groups: &[Redundancy]) -> Vec<String> {
-    let Some((root, partitions)) = groups.split_first() else { return Vec::new() };
-    let of_node = |node: &NodeView| {
-        let id = node.id;
-        Some(match (node.state, node.lost_in_seconds) {
-            _ if root.ready.contains(&id) || node.is_drained() => return None,
-            (NodeState::Lost, _) if !node.votes_in_root => return None,
-            (NodeState::Up, _) => format!("node {id} has not caught up"),
-            (NodeState::Down, Some(seconds)) if node.replicas > 0 => format!(
-                "node {id} does not respond; its replicas are made again in {seconds} s, or at \
-                 once after `kvctl node remove {id}`"
-            ),
-            _ => format!("node {id} does not respond; start it, or run `kvctl node remove {id}`"),
-        })
-    };
-    let of_partitions = |lack: &str, lacks: fn(&Redundancy) -> bool| {
-        let groups = partitions.iter().filter(|it| lacks(it)).map(|it| it.group.to_string());
-        let groups = Vec::from_iter(groups);
-        (!groups.is_empty()).then(|| format!("partitions {lack}: {}", groups.join(" ")))
-    };
-    let lacks = [
-        of_partitions("without a leader", |it| it.leader.is_none()),
-        of_partitions("that lack a replica", |it| it.leader.is_some() && !it.is_full()),
-        of_partitions("that lack a standby replica", |it| it.standbys_ready < it.standbys_wanted),
-    ];
-    overview.nodes.iter().filter_map(of_node).chain(lacks.into_iter().flatten()).collect()
 }
 
 fn describe_work(overview: &Overview) -> String {

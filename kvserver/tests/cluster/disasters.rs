@@ -1,0 +1,168 @@
+//! `kvctl site takeover` and `kvctl partition recover`, which work while the survivors run.
+
+use std::fs;
+
+use crate::harness::{Cluster, Redis, eventually};
+use crate::operator::json;
+use crate::split_backup::{assert_filled, beside, fill, text};
+
+const SITES: &str = "standby_site=west\nelection_timeout_ms=1000\n\
+    node0site=east\nnode1site=east\nnode2site=east\nnode3site=west\nnode4site=west\nnode5site=west";
+
+/// Waits until a node that has restarted by itself answers.
+fn connect(cluster: &Cluster, id: u64) -> Redis {
+    eventually("the node accepts clients", || Redis::connect(cluster.redis_address(id)).ok())
+}
+
+fn take_over_and_bring_the_lost_site_back(partitions: &str) {
+    let mut cluster = Cluster::prepare_to_grow(6, 6, &[SITES, partitions]);
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    fill(&cluster, "value");
+    let mut redis = cluster.redis(1);
+    let version: u64 = redis.run("EXSET lock 1 WITHVERSION").parse().unwrap();
+    // The survivors differ: one lacks the last write.
+    cluster.kill_node(6);
+    assert_eq!(redis.run("SET last 1;WAIT 4 0"), "OK, 4");
+    cluster.kvctl_fails(&["site", "takeover", "west"], 2, "have a quorum");
+    [1, 2, 3].into_iter().for_each(|id| cluster.kill_node(id));
+    cluster.start_node(6);
+    connect(&cluster, 6);
+
+    cluster.kvctl_fails(&["site", "takeover", "east"], 2, "which is west");
+    assert!(cluster.kvctl_ok(&["site", "takeover", "west", "--dry-run"]).contains("Loss: at most"));
+    assert_eq!(json(&cluster, &["site", "takeover", "west"])["lost_nodes"].to_string(), "[1,2,3]");
+    cluster.kvctl_ok(&["site", "takeover", "west"]);
+    cluster.kill_node(4);
+    assert_filled(cluster.redis(6), "value");
+    let mut redis = cluster.redis(6);
+    assert_eq!(redis.run("GET last"), "1");
+    let later: u64 = redis.run("EXSET lock 2 WITHVERSION").parse().unwrap();
+    assert!(later > version + 1_000_000, "lost writes may have had the versions between");
+    cluster.start_node(4);
+
+    // An old node that returns finds out, and changes nothing.
+    cluster.start_node(1);
+    assert!(!cluster.wait_for_node(1).success());
+    for id in [1, 2, 3] {
+        fs::remove_dir_all(cluster.node_dir(id)).unwrap();
+        cluster.start_node(id);
+    }
+    eventually("the nodes run", || (1..=3).try_for_each(|id| cluster.status(id).map(drop)));
+    cluster.kvctl_ok(&["site", "add", "east"]);
+    cluster.kvctl_ok(&["site", "switch", "east"]);
+    assert_eq!(cluster.redis(1).run("GET lock"), "2");
+    cluster.kvctl_ok(&["check"]);
+}
+
+#[test]
+fn standby_takes_over_with_one_command() {
+    take_over_and_bring_the_lost_site_back("partitions=1");
+}
+
+#[test]
+fn standby_takes_over_all_partitions() {
+    take_over_and_bring_the_lost_site_back("partitions=3");
+}
+
+#[test]
+fn last_voter_takes_over_from_a_lost_majority() {
+    let mut cluster = Cluster::start_with_all_features();
+    fill(&cluster, "value");
+    cluster.wait_until_replicas_agree();
+    [1, 3].into_iter().for_each(|id| cluster.kill_node(id));
+    cluster.kvctl_ok(&["site", "takeover"]);
+    assert_filled(connect(&cluster, 2), "value");
+    cluster.kill_node(2);
+    cluster.start_node(2);
+    assert_eq!(connect(&cluster, 2).run("SET again 1"), "OK");
+}
+
+/// Five nodes. Database 1 is a partition of its own, whose number and nodes are returned.
+fn start_with_partition(replicas: &str) -> (Cluster, String, Vec<u64>) {
+    let mut cluster = Cluster::prepare_to_grow(5, 5, &["leader_wait_timeout_ms=3000"]);
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    fill(&cluster, "value");
+    cluster.split("1", "1");
+    cluster.kvctl_ok(&["config", "set", "replicas", "5"]);
+    cluster.kvctl_ok(&["database", "set", "1", "--replicas", replicas]);
+    cluster.kvctl_ok(&["wait"]);
+    let place = json(&cluster, &["partition", "where", "page", "--db", "1"]);
+    let nodes = place["nodes"].as_array().unwrap().iter().map(|id| id.as_u64().unwrap());
+    let (group, nodes) = (place["partition"].to_string(), nodes.collect());
+    (cluster, group, nodes)
+}
+
+fn wait_until_down(cluster: &Cluster) {
+    cluster.wait_for_overview("only one partition is down", |overview| {
+        let down = overview.partitions.iter().filter(|view| view.leader.is_none());
+        overview.balancer.is_some()
+            && down.count() == 1
+            && overview.redundancy.iter().any(|it| !it.has_quorum())
+    });
+}
+
+#[test]
+fn partition_continues_from_its_surviving_replica_and_old_ones_give_way() {
+    let (mut cluster, group, nodes) = start_with_partition("3");
+    let mut redis = cluster.redis(nodes[0]);
+    assert_eq!(redis.run("SELECT 1;SET page 1;WAIT 2 0"), "OK, OK, 2");
+    assert!(cluster.kvctl_ok(&["partition", "recover", &group]).contains("has a quorum"));
+    nodes[1..].iter().for_each(|id| cluster.kill_node(*id));
+    wait_until_down(&cluster);
+
+    let backup = beside(&cluster, "backup");
+    cluster.kvctl_fails(
+        &["snapshot", "save", text(&backup), "--timeout", "3"],
+        0,
+        "may lack its writes",
+    );
+    cluster.kvctl_fails(&["partition", "recover", &group, "--empty"], 2, "has later writes");
+    assert_eq!(json(&cluster, &["partition", "recover", &group, "--dry-run"])["keys"], 1);
+    cluster.kvctl_ok(&["partition", "recover", &group]);
+    for id in cluster.running() {
+        assert_eq!(cluster.redis(id).run("SELECT 1;GET page;SCAN 0"), "OK, 1, [0 [page]]");
+    }
+    assert_eq!(cluster.redis(nodes[0]).run("SELECT 1;INCR page"), "OK, 2");
+
+    // These two were a majority of the old partition.
+    nodes[1..].iter().for_each(|id| cluster.start_node(*id));
+    cluster.kvctl_ok(&["wait"]);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    for id in cluster.ids() {
+        assert_eq!(cluster.redis(id).run("SELECT 1;GET page"), "OK, 2");
+    }
+    cluster.kvctl_ok(&["check"]);
+}
+
+#[test]
+fn partition_without_a_replica_is_given_up_or_taken_from_a_backup() {
+    for (source, expected) in [("--empty", "1"), ("--from", "2")] {
+        let (mut cluster, group, nodes) = start_with_partition("1");
+        let (lost, other) = (nodes[0], cluster.others(nodes[0])[0]);
+        let mut redis = cluster.redis(other);
+        assert_eq!(redis.run("SELECT 1;SET page 1"), "OK, OK");
+        let (whole, partial) = (beside(&cluster, "whole"), beside(&cluster, "partial"));
+        cluster.kvctl_ok(&["snapshot", "save", text(&whole)]);
+        cluster.kill_node(lost);
+        wait_until_down(&cluster);
+
+        cluster.kvctl_fails(&["snapshot", "save", text(&whole), "--timeout", "3"], 2, "is kept");
+        cluster.kvctl_fails(
+            &["snapshot", "save", text(&partial), "--timeout", "3"],
+            0,
+            "lacks all",
+        );
+        cluster.kvctl_fails(&["snapshot", "status", text(&partial)], 0, "lacks all");
+        cluster.kvctl_fails(&["node", "remove", &lost.to_string()], 2, "partition recover");
+        cluster.kvctl_fails(&["partition", "recover", &group], 2, "--empty");
+        let arguments = ["partition", "recover", &group, source, text(&whole)];
+        cluster.kvctl_ok(&arguments[..if source == "--from" { 5 } else { 4 }]);
+        assert_eq!(cluster.redis(other).run("SELECT 1;INCR page"), format!("OK, {expected}"));
+        cluster.kvctl_ok(&["node", "remove", &lost.to_string()]);
+        assert_filled(cluster.redis(other), "value");
+    }
+}
