@@ -23,7 +23,7 @@ use crate::cli::{Cluster, NOT_DONE};
 
 /// The voters must stay silent for this long, so that an election is not taken for a disaster.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
-/// A standby node with a lower lag still hears from a leader.
+/// A standby node with a lower lag still receives the log of a leader.
 const LAG_SECONDS_MIN: f64 = 2.0;
 /// A node may replay a long log when it restarts.
 const RESTART_TIMEOUT_MIN: Duration = Duration::from_secs(120);
@@ -171,7 +171,7 @@ impl Takeover {
         let is_connected = |id: &&u64| lag_of(**id).is_some_and(|lag| lag < LAG_SECONDS_MIN);
         if let Some(id) = scene.survivors.iter().find(is_connected) {
             bail!(
-                "node {id} still hears from a leader, which this host cannot reach, so nothing was \
+                "node {id} still receives the log of a leader, which this host cannot reach, so nothing was \
                  changed"
             );
         }
