@@ -186,6 +186,7 @@ scenarios! {
     moves_and_splits;
     nodes_without_replicas;
     one_way_links;
+    operator_slips;
     orderly_stops;
     partial_restore;
     paused_leader;
@@ -206,6 +207,7 @@ scenarios! {
     stale_hints;
     stale_suffix;
     stop_while_cut_off;
+    switch_without_copies;
     total_power_loss;
     unreadable_values;
     wrong_minority;

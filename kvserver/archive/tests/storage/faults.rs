@@ -71,10 +71,11 @@ fn lasting_failures_are_explained_at_once() {
         (web_page, "an S3 service?"),
         (status(200, "<ListAllMyBucketsResult/>"), "an S3 service?"),
     ] {
-        let mock = Mock::new([response.clone(), response]);
+        let mock = Mock::new(vec![response; 3]);
         assert_refused(list(&*mock.bucket(), "log"), text);
         assert_refused(put(&*mock.bucket(), "log/1", b""), text);
-        assert_eq!(mock.requests().len(), 2);
+        // The third looks whether a locked bucket has the object already.
+        assert_eq!(mock.requests().len(), 3);
     }
 }
 
@@ -177,10 +178,10 @@ fn completion_is_repeated_after_an_error_with_status_200() {
     assert_eq!(requests.len(), 3);
     assert!(requests[2].contains("<PartNumber>2</PartNumber><ETag>\"e\"</ETag>"));
 
-    let (result, requests) = complete(&[error(200, "InvalidPart", ""), status(204, "")]);
+    let (result, requests) = complete(&[error(200, "InvalidPart", ""), page(&[], ""), status(204, "")]);
     assert_refused(result, "InvalidPart");
     assert!(
-        requests[1].starts_with("DELETE /b/p/log/1?") && requests[1].contains("uploadId=U%2B1")
+        requests[2].starts_with("DELETE /b/p/log/1?") && requests[2].contains("uploadId=U%2B1")
     );
 }
 
