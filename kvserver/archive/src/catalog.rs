@@ -12,6 +12,9 @@ use squall_raft_core::types::Index;
 use crate::name::{LogName, SnapshotName};
 use crate::{ArchiveError, Utc};
 
+/// By default, a lifecycle rule of S3 leaves smaller objects in their storage class.
+const AGING_BYTES_MIN: u64 = 128 << 10;
+
 /// The objects of one group of one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
@@ -28,6 +31,9 @@ pub struct Catalog {
     pub(crate) log_bytes_after_snapshot: u64,
     /// It may include marks that were deleted since the listing.
     pub(crate) log_objects: u64,
+    /// Of the log objects after the newest snapshot, the one that a lifecycle rule would move
+    /// first: the oldest, unless it is small and a later one is not.
+    pub(crate) first_to_age: Option<(LogName, u64)>,
 }
 
 /// A snapshot in a catalog.
@@ -152,6 +158,9 @@ impl Catalog {
         self.log_objects += 1;
         if self.snapshots.last().is_some_and(|newest| newest.name.index < last) {
             self.log_bytes_after_snapshot += bytes;
+            let rank = |(name, bytes): &(LogName, u64)| (*bytes < AGING_BYTES_MIN, name.after);
+            let new = (last > after).then_some((name, bytes));
+            self.first_to_age = self.first_to_age.into_iter().chain(new).min_by_key(rank);
         }
     }
 

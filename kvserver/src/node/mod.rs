@@ -143,18 +143,27 @@ impl Node {
         log::info!("node {id} has stopped");
     }
 
-    /// Returns the members at other sites than this node's.
+    /// Returns the members that may have left this node behind in a takeover: those at other sites,
+    /// those that do not answer this leader, and all while there is no leader.
     #[doc(hidden)]
-    pub fn members_elsewhere(&self) -> Vec<MemberAddress> {
-        let Shared { id, sites, members, peers, .. } = self.root();
-        let is_elsewhere = |other: &NodeId| sites.of(*other) != sites.of(*id);
-        members.get().ids().filter(is_elsewhere).filter_map(|other| peers.address(other)).collect()
+    pub fn members_out_of_sight(&self) -> Vec<MemberAddress> {
+        let root @ Shared { id, sites, members, peers, group, .. } = self.root();
+        let has_leader = root.unless_lost(root.leader()).is_some();
+        let followers = group.status().map(|status| status.raft.peers).unwrap_or_default();
+        let is_silent =
+            |other| followers.iter().any(|peer| peer.id == other && !peer.recent_active);
+        let is_out_of_sight = |other: &NodeId| {
+            other != id && (!has_leader || is_silent(*other) || sites.of(*other) != sites.of(*id))
+        };
+        let members = members.get();
+        members.ids().filter(is_out_of_sight).filter_map(|other| peers.address(other)).collect()
     }
 
-    /// Returns the number of the last takeover in which the node has taken part, or 0.
+    /// Whether the node has data from before the takeover with this number, and took no part in it.
     #[doc(hidden)]
-    pub fn takeovers(&self) -> u16 {
-        self.root().origins.takeovers()
+    pub fn has_missed_takeover(&self, number: u16) -> bool {
+        let Shared { origins, group, .. } = self.root();
+        origins.takeovers() < number && !cluster::has_no_data(group)
     }
 
     fn root(&self) -> &Shared {

@@ -124,10 +124,11 @@ fn initial_members(file: &ConfigFile) -> Membership {
 }
 
 /// Whether the other voters can supply what this node's disk has lost. They are at its site, if
-/// the other one is a standby.
+/// the other one is a standby. A file with gaps omits some of them.
 pub(super) fn peers_have_quorum(file: &ConfigFile, id: NodeId) -> bool {
     let is_near = |other| file.starts_as_standby(other) == file.starts_as_standby(id);
-    file.cluster.nodes.iter().filter(|node| is_near(node.id)).count() > 2
+    file.cluster.omits_nodes()
+        || file.cluster.nodes.iter().filter(|node| is_near(node.id)).count() > 2
 }
 
 /// Returns the limit on all proposals in flight.

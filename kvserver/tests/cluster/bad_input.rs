@@ -54,7 +54,7 @@ fn invalid_configuration_is_refused_with_file_line_and_key() {
             &["test.conf:2", "heartbeat_interval_ms", "third of election_timeout_ms"],
         ),
         ("election_timeout_ms=soon", &["test.conf:2", "election_timeout_ms", "soon"]),
-        ("node7ip=127.0.0.1", &["test.conf", "node3ip", "missing"]),
+        ("node7ip=127.0.0.1", &["test.conf", "node7port", "missing"]),
         ("node0ip=127.0.0.2", &["test.conf:3", "node0ip", "line 2"]),
         ("node0fax=1", &["test.conf:2", "node0fax"]),
         ("what is this", &["test.conf:2", "key=value"]),
@@ -68,7 +68,7 @@ fn invalid_configuration_is_refused_with_file_line_and_key() {
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
     }
     cluster.write_config("127.0.0.1", &[]);
-    assert_refuses(&cluster, 4, &["no node 4", "nodes 1 to 3"]);
+    assert_refuses(&cluster, 4, &["no node 4", "among the 3"]);
     assert!(!cluster.data_dir().exists(), "a wrong configuration creates nothing");
 }
 

@@ -76,6 +76,10 @@ fn last_voter_takes_over_from_a_lost_majority() {
     cluster.kill_node(2);
     cluster.start_node(2);
     assert_eq!(connect(&cluster, 2).run("SET again 1"), "OK");
+
+    // The old majority could serve its old data.
+    [1, 3].into_iter().for_each(|id| cluster.start_node(id));
+    assert_eq!([1, 3].map(|id| cluster.wait_for_node(id).code()), [Some(3); 2]);
 }
 
 /// Five nodes. Database 1 is a partition of its own, whose number and nodes are returned.

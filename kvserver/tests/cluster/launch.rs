@@ -106,7 +106,7 @@ fn log_explains_start_wait_failover_and_restart() {
 fn joining_node_says_what_it_waits_for() {
     let cluster = Cluster::prepare(&["cluster_id=5e0c9a5235b04b2c9c2e8a4f6d1b7c33"]);
     let launch = Launch::start(&cluster, "-f test.conf --id 3 --join");
-    let log = launch.stop_at("waits for `kvctl member add 3`");
+    let log = launch.stop_at("waits for `kvctl node add 3`");
     assert!(log.contains("node 3 has no data, and joins an existing cluster"), "{log}");
 }
 

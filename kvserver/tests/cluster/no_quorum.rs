@@ -26,7 +26,7 @@ fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
     for line in ["get a", "member remove 2", "status", "doctor"] {
         let output = cluster.kvctl(&Vec::from_iter(line.split(' ').chain(["--timeout", "1"])));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(text.contains("`kvserver recover --help`"), "{line}: {text}");
+        assert!(text.contains("`kvctl site takeover --help`"), "{line}: {text}");
     }
 
     cluster.start_node(others[0]);

@@ -26,8 +26,9 @@ fn voters(cluster: &Cluster) -> Vec<u64> {
     cluster.admin().overview().unwrap().redundancy.remove(0).voters
 }
 
-/// Starts a node from a file that has only its own lines and those of node 1.
-fn start_with_one_peer(cluster: &mut Cluster, id: u64, settings: &[&str]) {
+/// Starts a node from a file that has only its own lines and those of node 1. Returns the
+/// arguments that add it.
+fn start_with_one_peer(cluster: &mut Cluster, id: u64, settings: &[&str]) -> Vec<String> {
     let own_file = fs::read_to_string(cluster.config_file()).unwrap();
     cluster.write_config("127.0.0.1", settings);
     let prefix = format!("node{}", id - 1);
@@ -39,7 +40,9 @@ fn start_with_one_peer(cluster: &mut Cluster, id: u64, settings: &[&str]) {
         .unwrap();
     cluster.start_node(id);
     eventually("the node runs", || cluster.status(id));
+    let arguments = add(cluster, id);
     fs::write(cluster.config_file(), own_file).unwrap();
+    arguments
 }
 
 fn add(cluster: &Cluster, id: u64) -> Vec<String> {
@@ -57,18 +60,20 @@ fn words(line: &[String]) -> Vec<&str> {
 
 #[test]
 fn nodes_come_and_go_while_no_other_file_changes() {
-    let mut cluster = Cluster::prepare_to_grow(5, 3, &[ID]);
+    let mut cluster = Cluster::prepare_to_grow(5, 5, &[ID]);
+    let add_fourth = add(&cluster, 4);
+    cluster.write_config_of(3, &[ID]);
     cluster.start_all();
     cluster.kvctl_ok(&["wait"]);
     fill(&cluster, "value");
-    let impatient = [&words(&add(&cluster, 4))[..], &["--timeout", "1"]].concat().join(" ");
+    let impatient = [&words(&add_fourth)[..], &["--timeout", "1"]].concat().join(" ");
     cluster.kvctl_fails(&Vec::from_iter(impatient.split(' ')), 2, "so it was not added");
     assert_eq!(cluster.admin().members().unwrap().len(), 3);
     cluster.kvctl_fails(&["node", "remove", "3", "--timeout", "50"], 2, "--no-drain");
 
     start_with_one_peer(&mut cluster, 4, &[ID]);
     for _ in 0..2 {
-        assert!(cluster.kvctl_ok(&words(&add(&cluster, 4))).contains("Node 4 is a voter"));
+        assert!(cluster.kvctl_ok(&words(&add_fourth)).contains("Node 4 is a voter"));
     }
     cluster.kvctl_ok(&["node", "remove", "2", "--dry-run"]);
     assert_eq!(voters(&cluster), [1, 2, 3, 4]);
@@ -76,13 +81,14 @@ fn nodes_come_and_go_while_no_other_file_changes() {
     assert_eq!((voters(&cluster), cluster.wait_for_node(2).code()), (vec![1, 3, 4], Some(3)));
 
     cluster.split("0", "4");
-    start_with_one_peer(&mut cluster, 5, &[ID]);
-    cluster.kvctl_ok(&words(&add(&cluster, 5)));
+    let add_fifth = start_with_one_peer(&mut cluster, 5, &[ID]);
+    cluster.kvctl_ok(&words(&add_fifth));
     assert!(!cluster.groups_on_disk(5).is_empty());
     cluster.kill_node(3);
     cluster.kvctl_ok(&["node", "remove", "3"]);
     // The command has returned, so one more node may die at once.
     cluster.kill_node(1);
+    cluster.write_config("127.0.0.1", &[ID]);
     assert_filled(cluster.redis(5), "value");
 }
 
@@ -123,8 +129,9 @@ fn stale_file_never_wins_and_chosen_settings_outlast_restarts() {
     cluster.split("0", "2");
     assert_eq!(setting(&cluster, "lost_after_ms", 1), 2_400_000);
     assert_eq!(setting(&cluster, "replicas", 1), 3);
-    start_with_one_peer(&mut cluster, 4, &[ID]);
-    cluster.kvctl_ok(&words(&add(&cluster, 4)));
+    let add_fourth = start_with_one_peer(&mut cluster, 4, &[ID]);
+    cluster.kvctl_ok(&words(&add_fourth));
+    assert_eq!(setting(&cluster, "lost_after_ms", 1), 2_400_000);
 
     for (slip, problem) in [
         (&["partition_bytes_max", "8"][..], "without a unit"),
@@ -149,6 +156,20 @@ fn stale_file_never_wins_and_chosen_settings_outlast_restarts() {
     assert_eq!(setting(&cluster, "move_bytes_per_second", 2), 32 << 20);
     cluster.kvctl_ok(&["config", "unset", "lost_after_ms"]);
     assert_eq!(setting(&cluster, "lost_after_ms", 1), 2_400_000);
+}
+
+#[test]
+fn stale_file_does_not_win_against_defaults_once_a_node_is_added() {
+    let mut cluster = Cluster::prepare_to_grow(4, 3, &[ID, "lost_after_ms=1h"]);
+    cluster.start_node(1);
+    eventually("node 1 has read its file", || cluster.status(1));
+    cluster.write_config_of(3, &[ID]);
+    [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+    cluster.kvctl_ok(&["wait"]);
+    cluster.split("0", "2");
+    let add_fourth = start_with_one_peer(&mut cluster, 4, &[ID]);
+    cluster.kvctl_ok(&words(&add_fourth));
+    assert_eq!(setting(&cluster, "lost_after_ms", 1), 600_000);
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn cluster_grows_and_shrinks_by_command() {
         steps.as_array()?.iter().any(is_move).then_some(())
     });
     operator.says("balance plan", "to node 4");
-    operator.fails("balance wait --timeout 1", "is blocked: the balancer is paused");
+    operator.fails("balance wait --timeout 1", "is not whole: the balancer is paused");
     assert_eq!(operator.nodes("replicas"), json!([4, 4, 4, 0]));
     operator.assert_replicas(3);
 
@@ -174,7 +174,7 @@ fn cluster_grows_and_shrinks_by_command() {
     // The balancer's own node leaves, so the wait outlasts a change of the root's leader.
     let leaving = cluster.wait_for_leader();
     operator.fails(&format!("node forget {leaving}"), "drain");
-    operator.says(&format!("node drain {leaving} --wait"), &format!("node forget {leaving}`"));
+    operator.says(&format!("node drain {leaving} --wait"), &format!("node remove {leaving}`"));
     operator.says("node list", "up,drained");
     operator.ok("member promote 4");
     operator.ok(&format!("member remove {leaving}"));

@@ -93,7 +93,7 @@ fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
     assert!(metric(&cluster, "squall_balance_steps") > Some(0));
 
     cluster.admin().operate(Operation::Resume).unwrap();
-    wait_for_findings(&cluster, &["kvctl node forget 4"]);
+    wait_for_findings(&cluster, &["kvctl node remove 4"]);
     cluster.kvctl_ok(&["node", "forget", "4"]);
     wait_for_findings(&cluster, &[]);
 

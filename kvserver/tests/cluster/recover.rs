@@ -75,7 +75,7 @@ fn survivor_becomes_a_new_cluster_that_rejects_the_old_nodes() {
     fs::copy(&old_config, cluster.config_file()).unwrap();
     cluster.start_node(3);
     eventually("the old node finds no peer", || {
-        cluster.log("node-3").contains("kvserver recover").then_some(())
+        cluster.log("node-3").contains("site takeover").then_some(())
     });
     assert_eq!(redis.run("LRANGE jobs 0 -1"), "[in-snapshot in-log new]");
     cluster.kill_node(3);

@@ -147,11 +147,12 @@ fn running_cluster_adds_a_standby_that_is_never_promoted_or_awaited() {
     sites.cluster.start_node(2);
     sites.cluster.kvctl_ok(&["site", "add", "west"]);
     sites.cluster.kvctl_ok(&["site", "add", "west"]);
-    // Node 1 still runs with a file that has no sites.
+    // Node 1 still runs with a file that has no sites, so the log has its site.
     sites.wait_for_lag(2, |lag| lag == 0.0);
     assert!(sites.refusal(&["member", "promote", "2"]).contains("at the standby site west"));
     assert!(sites.refusal(&["site", "switch", "north"]).contains("no member is at site north"));
-    assert!(sites.refusal(&["site", "switch", "west"]).contains("not switch back"));
+    sites.cluster.kvctl_ok(&["site", "switch", "west"]);
+    sites.cluster.kvctl_ok(&["site", "switch", "east"]);
 
     let (mut client, mut subscriber) = (sites.cluster.redis(1), sites.cluster.redis(2));
     assert_eq!(subscriber.run("SUBSCRIBE news"), "[subscribe news 1]");

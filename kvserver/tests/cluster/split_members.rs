@@ -167,7 +167,10 @@ fn standby_that_waits_for_its_first_copy_lags_and_is_no_replica() {
     cluster.write_config_of(2, &[&settings[..], &["standby_site=west", "node1site=west"]].concat());
     cluster.start_node(2);
     cluster.kvctl_ok(&["site", "add", "west"]);
-    let lag_ms = || cluster.status(1)?["members"][1]["lag_ms"].as_u64();
-    eventually("the lag grows in an idle cluster", || lag_ms().filter(|ms| *ms > 3000));
+    let status = || Some(cluster.status(1)?["members"][1].take());
+    eventually("the standby has no copy", || status().filter(|it| it["is_lag_unbounded"] == true));
+    // Its root has caught up by now.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert_eq!(status().unwrap()["lag_ms"].as_u64(), None);
     assert_eq!(cluster.redis(1).run("SET key 1;WAIT 1 500"), "OK, 0");
 }

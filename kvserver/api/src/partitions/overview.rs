@@ -231,12 +231,20 @@ impl Overview {
 
     /// Says what keeps the cluster from being whole, apart from the balancer's steps.
     pub fn shortfalls(&self) -> Vec<String> {
-        let Some((root, partitions)) = self.redundancy.split_first() else { return Vec::new() };
+        self.shortfalls_by(&self.redundancy)
+    }
+
+    /// As [`Self::shortfalls`], for the overview of an earlier release, which lacks the `groups`.
+    pub fn shortfalls_by(&self, groups: &[Redundancy]) -> Vec<String> {
+        let Some((root, partitions)) = groups.split_first() else { return Vec::new() };
         let of_node = |node: &NodeView| {
             let id = node.id;
             Some(match (node.state, node.lost_in_seconds) {
                 _ if root.ready.contains(&id) || node.is_drained() => return None,
-                (NodeState::Lost, _) if !node.votes_in_root => return None,
+                // Only the replicas of partitions are made again.
+                (NodeState::Lost, _) if !node.votes_in_root && !partitions.is_empty() => {
+                    return None;
+                }
                 (NodeState::Up, _) => format!("node {id} has not caught up"),
                 (NodeState::Down, Some(seconds)) if node.replicas > 0 => format!(
                     "node {id} does not respond; its replicas are made again in {seconds} s, or at \

@@ -7,6 +7,8 @@ use super::{GroupId, NodeReport, Partition, ReplicaReport, Survey};
 /// A replica that is further behind its leader has not caught up. The reports of two nodes are not
 /// of the same instant, so the limit is generous.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 10_000;
+/// The same for its size, since entries may be large.
+const CAUGHT_UP_BYTES_MAX: u64 = 64 << 20;
 
 /// The replicas that a group can rely on, and those that it should have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +60,8 @@ impl Redundancy {
     /// Returns why a stop of `nodes` would stop the group, or keep it from recovering.
     pub fn objection_to_stop(&self, nodes: &[u64]) -> Option<String> {
         let name = self.name();
-        if !self.voters.iter().any(|id| nodes.contains(id) && self.ready.contains(id)) {
+        // A voter that is not ready at this instant may still be a part of the quorum.
+        if !self.voters.iter().any(|id| nodes.contains(id)) {
             return None;
         }
         if self.is_changing_members {
@@ -147,6 +150,7 @@ fn is_ready(node: &NodeReport, group: GroupId, leader: Option<&ReplicaReport>) -
     let follows = |own: &ReplicaReport, leader: &ReplicaReport| {
         own.leader.is_some()
             && own.applied + CAUGHT_UP_ENTRIES_MAX >= leader.applied
+            && own.bytes.abs_diff(leader.bytes) <= CAUGHT_UP_BYTES_MAX
             && !leader.awaiting_snapshot.contains(&node.node_id)
     };
     node.replica(group).is_some_and(|own| {
@@ -191,6 +195,7 @@ mod tests {
     fn voter_that_could_not_acknowledge_an_entry_does_not_count() {
         for (field, value) in [
             ("applied", json!(9)),
+            ("bytes", json!(1 << 30)),
             ("leader", json!(null)),
             ("is_joining", json!(true)),
             ("is_disk_full", json!(true)),
@@ -201,5 +206,12 @@ mod tests {
             assert_eq!(short.objection_to_stop(&[3, 4]), None, "{field}");
         }
         assert!(!redundancy(|report| report["is_stopping"] = json!(true)).is_full());
+    }
+
+    #[test]
+    fn voter_that_is_not_ready_may_not_stop_while_another_one_is_missing() {
+        let group = Redundancy { ready: vec![1], ..redundancy(|_| {}) };
+        assert!(group.objection_to_stop(&[2]).is_some());
+        assert_eq!(group.objection_to_stop(&[4]), None);
     }
 }

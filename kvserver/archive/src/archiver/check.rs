@@ -44,10 +44,16 @@ impl Archiver {
             Err(error) if !error.is_damage() && !catalog.snapshots().is_empty() => return Ok(()),
             Err(error) => return Err(error),
         };
-        let result = self.archive.open(&newest).and_then(|mut it| Ok(it.read_exact(&mut [0])?));
+        let log = catalog.first_to_age.map(|(name, _)| name).filter(|it| it.last > newest.index);
+        let result = read_start(self.archive.open(&newest))
+            .and_then(|()| log.map_or(Ok(()), |name| read_start(self.archive.open(&name))));
         if result.as_ref().is_err_and(|error| error.is_damage() || error.is_cold()) {
             self.update(|state| state.unusable_snapshot = Some(newest));
         }
         result
     }
+}
+
+fn read_start(object: Result<impl Read, ArchiveError>) -> Result<(), ArchiveError> {
+    Ok(object?.read_exact(&mut [0])?)
 }

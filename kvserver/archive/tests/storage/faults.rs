@@ -178,7 +178,8 @@ fn completion_is_repeated_after_an_error_with_status_200() {
     assert_eq!(requests.len(), 3);
     assert!(requests[2].contains("<PartNumber>2</PartNumber><ETag>\"e\"</ETag>"));
 
-    let (result, requests) = complete(&[error(200, "InvalidPart", ""), page(&[], ""), status(204, "")]);
+    let (result, requests) =
+        complete(&[error(200, "InvalidPart", ""), page(&[], ""), status(204, "")]);
     assert_refused(result, "InvalidPart");
     assert!(
         requests[2].starts_with("DELETE /b/p/log/1?") && requests[2].contains("uploadId=U%2B1")

@@ -37,6 +37,8 @@ pub trait Fork: Send {
     ) -> Result<Vec<Repair>, ArchiveError>;
     /// Returns the requests that it has omitted so far.
     fn omitted(&self) -> &[EntryName];
+    /// Returns a request that is not omitted, although a repair in the log has undone it.
+    fn other_undo(&self) -> Option<EntryName>;
     fn take_doubts(&mut self) -> Doubts;
 }
 

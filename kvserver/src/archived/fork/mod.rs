@@ -30,7 +30,7 @@ use squall_kvserver_core::store::Unreadable;
 use squall_raft::core::types::{self, EntryKind, Index};
 use squall_resp::Frame;
 
-use self::queues::Queues;
+use self::queues::{Observed, Queues};
 use super::state::State;
 use crate::cold_load::Spiller;
 use crate::script_stack;
@@ -49,6 +49,7 @@ pub(super) struct Fork {
     omissions: Vec<Omission>,
     /// Those that this group and its ancestors have passed.
     omitted: Vec<EntryName>,
+    other_undo: Option<EntryName>,
     /// Invariant: all other keys are equal in both states, or were returned as repairs that have
     /// not reached the log.
     unchecked: BTreeSet<Key>,
@@ -68,6 +69,7 @@ impl Fork {
             wanted,
             omissions: omissions.into(),
             omitted: Vec::new(),
+            other_undo: None,
             unchecked: BTreeSet::new(),
             doubts: Doubts::default(),
             spillers: Default::default(),
@@ -94,15 +96,21 @@ impl Fork {
         let name = EntryName::of(self.group, position.index, request.position);
         let omission = self.omissions.iter().find(|omission| omission.entry == name).cloned();
         let batch = request.batch();
-        self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
+        let own_pops =
+            self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
 
         let outcome = self.actual.machine.apply_entry(request, position, None).ok();
-        let mut changed = take_changed_keys(&mut self.actual.machine, Some(&mut self.queues));
+        let Observed { popped, replaced } =
+            self.queues.observe(self.actual.machine.store().changes());
+        let mut changed = take_changed_keys(&mut self.actual.machine);
         let mut wanted = request::as_it_ran(request, outcome.as_ref());
         let calls = &mut wanted.proposal.commands;
         let mut is_altered = omission.is_some();
         if let Some(omission) = omission {
-            request::omit(calls, &omission.commands);
+            // A blocked client has received its element, and must not get a later one instead.
+            let is_awaited = |key: &Bytes| popped.contains(key) && !own_pops.contains(key);
+            let is_delivered = |call: &Call| queues::is_push(call) && call.keys().any(is_awaited);
+            request::omit(calls, &omission.commands, is_delivered);
             self.omitted.push(name);
         }
         let replies = outcome.as_ref().map_or(&[][..], |outcome| &outcome.replies);
@@ -111,13 +119,28 @@ impl Fork {
                 (*call, is_altered) = (replacement, true);
             }
         }
+        // Only now, because a repair replaces its key too, with a value that has the surplus.
+        replaced.iter().for_each(|key| self.queues.forget(key));
         changed.extend(self.queues.follow_removals(&wanted));
         let other = self.wanted.machine.apply_entry(&wanted, position, None).ok();
-        changed.extend(take_changed_keys(&mut self.wanted.machine, None));
-        if let Some((outcome, other)) = outcome.zip(other).filter(|_| !is_altered) {
-            self.record_doubts(name, batch, &outcome, &other);
+        if let Some((outcome, other)) = outcome.zip(other) {
+            for key in request::keys_of_failures(wanted.batch(), &outcome.replies, &other.replies) {
+                self.adopt(&key, position)?;
+            }
+            if !is_altered {
+                self.record_doubts(name, batch, &outcome, &other);
+            }
         }
+        changed.extend(take_changed_keys(&mut self.wanted.machine));
         changed.into_iter().for_each(|change| self.mark(change));
+        Ok(())
+    }
+
+    /// Gives a wanted key its actual value, as if the application had set it anew.
+    fn adopt(&mut self, key: &Key, position: LogPosition) -> Result<(), Unreadable> {
+        let value = self.actual.machine.dump(key.database, &key.name)?;
+        self.queues.forget(key);
+        run(&mut self.wanted.machine, key.database, restore(&key.name, value), position);
         Ok(())
     }
 
@@ -131,7 +154,8 @@ impl Fork {
         reply: &Frame,
     ) -> Result<Option<Call>, Unreadable> {
         let Some((name, undone)) = replayer::parse_repair(&call.args) else { return Ok(None) };
-        if !undone.iter().all(|entry| self.omitted.contains(entry)) {
+        if let Some(other) = undone.iter().find(|entry| !self.omitted.contains(entry)) {
+            self.other_undo = Some(*other);
             return Ok(None);
         }
         let key = Key { database, name: Bytes::copy_from_slice(name) };
@@ -268,6 +292,10 @@ impl replayer::Fork for Fork {
         &self.omitted
     }
 
+    fn other_undo(&self) -> Option<EntryName> {
+        self.other_undo
+    }
+
     fn take_doubts(&mut self) -> Doubts {
         std::mem::take(&mut self.doubts)
     }
@@ -279,11 +307,8 @@ struct Changed {
     name: Option<Bytes>,
 }
 
-fn take_changed_keys(machine: &mut KvStateMachine, queues: Option<&mut Queues>) -> Vec<Changed> {
+fn take_changed_keys(machine: &mut KvStateMachine) -> Vec<Changed> {
     let mut changed = Vec::new();
-    if let Some(queues) = queues {
-        queues.observe_pushes(machine.store().changes());
-    }
     drop(machine.take_notifications());
     machine.flush_changes(|changes| {
         changed.extend(changes.iter().map(|change| Changed {

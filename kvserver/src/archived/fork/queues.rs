@@ -3,8 +3,10 @@
 //! A consumer that has popped a new job would pop an old one in the wanted state. The old job would
 //! be lost, and the new one would run twice. So before a key's first pop, its *surplus* moves to a
 //! third state machine, and the wanted key becomes the actual one. A repair joins them again.
+//! Elements that an omitted request has added are *unwanted*; the repair removes those that are left.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use bytes::Bytes;
 use squall_client::kvctl::replayer::Key;
@@ -33,6 +35,20 @@ const REMOVALS: [&str; 15] = [
     "pexpireat",
     "persist",
 ];
+/// The events that give a key a value which does not depend on its old one.
+const REPLACEMENTS: [&str; 11] = [
+    "rename_to",
+    "copy_to",
+    "restore",
+    "sortstore",
+    "sunionstore",
+    "sinterstore",
+    "sdiffstore",
+    "zunionstore",
+    "zinterstore",
+    "zdiffstore",
+    "zrangestore",
+];
 /// The elements that one command reads.
 const PAGE_LENGTH: usize = 1000;
 
@@ -50,10 +66,20 @@ enum End {
     Tail,
 }
 
+/// What a request has done to the actual keys.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub popped: Vec<Bytes>,
+    /// Their surplus is void.
+    pub replaced: Vec<Key>,
+}
+
 pub(super) struct Queues {
     surplus: KvStateMachine,
     /// Invariant: it has each key of `surplus`.
     shapes: BTreeMap<Key, Shape>,
+    /// Counts each element. Invariant: its keys are in `shapes`.
+    unwanted: BTreeMap<Key, BTreeMap<Bytes, usize>>,
 }
 
 impl Queues {
@@ -67,7 +93,7 @@ impl Queues {
             let entry = Entry::new(proposal.map(Batch::from), Default::default(), 0);
             let _ = surplus.apply_entry(&entry, LogPosition::default(), None);
         }
-        Self { surplus, shapes: BTreeMap::new() }
+        Self { surplus, shapes: BTreeMap::new(), unwanted: BTreeMap::new() }
     }
 
     /// Returns those of some keys, for a new partition.
@@ -76,6 +102,7 @@ impl Queues {
         for (key, shape) in self.shapes.iter().filter(|(key, _)| is_own(key)) {
             share.run(key, restore(&key.name, self.surplus.dump(key.database, &key.name)?));
             share.shapes.insert(key.clone(), *shape);
+            share.unwanted.extend(self.unwanted.get(key).map(|it| (key.clone(), it.clone())));
         }
         Ok(share)
     }
@@ -88,38 +115,39 @@ impl Queues {
         self.surplus.bytes_of(key.database, &key.name).unwrap_or(0)
     }
 
-    fn run(&mut self, key: &Key, call: Call) {
-        run(&mut self.surplus, key.database, call, LogPosition::default());
+    fn run(&mut self, key: &Key, call: Call) -> Frame {
+        let reply = run(&mut self.surplus, key.database, call, LogPosition::default());
         self.surplus.store_mut().discard_output();
+        reply
     }
 
     /// Sets the surplus aside for each key that `batch` may pop. A script may pop any of its lists.
+    /// Returns the names of those keys.
     pub fn prepare(
         &mut self,
         batch: &Batch,
         actual: &KvStateMachine,
         wanted: &mut KvStateMachine,
         position: LogPosition,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<Vec<Bytes>, Unreadable> {
         let mut popped = Vec::new();
         request::for_each_call(batch, |database, call| {
-            let name = call.spec.name;
-            let is_move = name.ends_with("poplpush") || name.ends_with("lmove");
+            self.confirm(database, call);
             let is_script = call.spec.has(flag::LUA);
-            if is_move || is_script || (name.contains("pop") && !name.starts_with("un")) {
-                let keys = call.keys().take(if is_move { 1 } else { usize::MAX });
-                popped.extend(keys.map(|name| (Key { database, name: name.clone() }, is_script)));
-            }
+            let keys = call.keys().take(if is_script { usize::MAX } else { count_popped(call) });
+            popped.extend(keys.map(|name| (Key { database, name: name.clone() }, is_script)));
         });
+        let names = popped.iter().map(|(key, _)| key.name.clone()).collect();
         for (key, is_script) in popped {
-            let Some(shape) = self.shape_of(&key, wanted) else { continue };
+            let shape = self.shape_of(&key, wanted).or_else(|| self.shape_of(&key, actual));
+            let Some(shape) = shape else { continue };
             let lengths = length(wanted, &key, shape).zip(length(actual, &key, shape));
-            let has_surplus = lengths.is_some_and(|(wanted, actual)| wanted > actual);
-            if has_surplus && (!is_script || matches!(shape, Shape::List(_))) {
+            let differs = lengths.is_some_and(|(wanted, actual)| wanted != actual);
+            if differs && (!is_script || matches!(shape, Shape::List(_))) {
                 self.set_aside(&key, shape, actual, wanted, position)?;
             }
         }
-        Ok(())
+        Ok(names)
     }
 
     fn shape_of(&self, key: &Key, wanted: &KvStateMachine) -> Option<Shape> {
@@ -142,32 +170,50 @@ impl Queues {
         position: LogPosition,
     ) -> Result<(), Unreadable> {
         let new = elements(actual, key, shape);
+        // If the actual elements are the first of the wanted ones, they were pushed at the head.
         let head = |machine| query(machine, key, "lindex", &["0".into()]);
         if shape == Shape::List(End::Tail) && !new.is_empty() && head(actual) == head(wanted) {
             shape = Shape::List(End::Head);
         }
         let whole = self.whole_value(key, wanted)?;
         self.run(key, restore(&key.name, whole));
-        for element in new {
+        let mut unwanted = BTreeMap::new();
+        for Element { value, .. } in new {
             let (command, words) = match shape {
-                Shape::List(End::Head) => ("lrem", vec!["1".into(), element.value]),
-                Shape::List(End::Tail) => ("lrem", vec!["-1".into(), element.value]),
-                Shape::Set => ("srem", vec![element.value]),
-                Shape::SortedSet => ("zrem", vec![element.value]),
+                Shape::List(End::Head) => ("lrem", vec!["1".into(), value.clone()]),
+                Shape::List(End::Tail) => ("lrem", vec!["-1".into(), value.clone()]),
+                Shape::Set => ("srem", vec![value.clone()]),
+                Shape::SortedSet => ("zrem", vec![value.clone()]),
             };
-            self.run(key, call(command, key, &words));
+            if self.run(key, call(command, key, &words)) == Frame::Integer(0) {
+                *unwanted.entry(value).or_default() += 1;
+            }
         }
-        self.shapes.insert(Key { name: Bytes::copy_from_slice(&key.name), ..*key }, shape);
+        // The name must not keep its whole entry in memory.
+        let own = Key { name: Bytes::copy_from_slice(&key.name), ..*key };
+        self.unwanted.remove(key);
+        self.unwanted.extend((!unwanted.is_empty()).then(|| (own.clone(), unwanted)));
+        self.shapes.insert(own, shape);
         let value = actual.dump(key.database, &key.name)?;
         run(wanted, key.database, restore(&key.name, value), position);
         Ok(())
     }
 
-    /// Learns at which end new elements arrive.
-    pub fn observe_pushes(&mut self, changes: &ChangeLog) {
-        if self.shapes.is_empty() {
+    /// A write that names an unwanted element may add it on purpose.
+    fn confirm(&mut self, database: u8, call: &Call) {
+        if self.unwanted.is_empty() || call.spec.has(flag::READONLY) {
             return;
         }
+        for name in call.keys() {
+            if let Some(unwanted) = self.unwanted.get_mut(&Key { database, name: name.clone() }) {
+                call.args.iter().for_each(|word| _ = unwanted.remove(word));
+            }
+        }
+    }
+
+    /// Follows the actual `changes`: it learns at which end new elements arrive.
+    pub fn observe(&mut self, changes: &ChangeLog) -> Observed {
+        let mut observed = Observed::default();
         for change in changes.iter() {
             let kind = match change.to_kind() {
                 ChangeKind::InDatabase(_, kind) => *kind,
@@ -178,9 +224,12 @@ impl Queues {
             match (self.shapes.get_mut(&key), &*event) {
                 (Some(Shape::List(end)), "lpush") => *end = End::Head,
                 (Some(Shape::List(end)), "rpush") => *end = End::Tail,
+                (Some(_), event) if REPLACEMENTS.contains(&event) => observed.replaced.push(key),
+                (_, "lpop" | "rpop" | "zpopmin" | "zpopmax") => observed.popped.push(key.name),
                 _ => {}
             }
         }
+        observed
     }
 
     /// Applies a request's [`REMOVALS`]. Returns the keys whose surplus has changed.
@@ -203,20 +252,22 @@ impl Queues {
             }
             run(&mut self.surplus, database, call, LogPosition::default());
         }
-        super::take_changed_keys(&mut self.surplus, None)
+        super::take_changed_keys(&mut self.surplus)
     }
 
     fn swap_shapes(&mut self, databases: [Option<i64>; 2]) {
         let [Some(one @ 0..16), Some(other @ 0..16)] = databases else { return };
-        let swapped = |(key, shape): (Key, Shape)| match i64::from(key.database) {
-            database if database == one => (Key { database: other as u8, ..key }, shape),
-            database if database == other => (Key { database: one as u8, ..key }, shape),
-            _ => (key, shape),
+        let swapped = |key: Key| match i64::from(key.database) {
+            database if database == one => Key { database: other as u8, ..key },
+            database if database == other => Key { database: one as u8, ..key },
+            _ => key,
         };
-        self.shapes = std::mem::take(&mut self.shapes).into_iter().map(swapped).collect();
+        let (shapes, unwanted) = (take(&mut self.shapes), take(&mut self.unwanted));
+        self.shapes = shapes.into_iter().map(|(key, it)| (swapped(key), it)).collect();
+        self.unwanted = unwanted.into_iter().map(|(key, it)| (swapped(key), it)).collect();
     }
 
-    /// Returns the wanted value with its surplus.
+    /// Returns the wanted value with its surplus, and without the unwanted elements.
     pub fn whole_value(
         &mut self,
         key: &Key,
@@ -224,11 +275,20 @@ impl Queues {
     ) -> Result<Option<Dump>, Unreadable> {
         let value = wanted.dump(key.database, &key.name)?;
         let Some(&shape) = self.shapes.get(key) else { return Ok(value) };
-        let Some(surplus) = self.surplus.dump(key.database, &key.name)? else { return Ok(value) };
-        if value.is_some() && self.shape_of(key, wanted) != Some(shape) {
+        let surplus = self.surplus.dump(key.database, &key.name)?;
+        let mut unwanted = self.unwanted.get(key).cloned().unwrap_or_default();
+        let has_other_type = value.is_some() && self.shape_of(key, wanted) != Some(shape);
+        if has_other_type || (surplus.is_none() && unwanted.is_empty()) {
             return Ok(value);
         }
         let mut elements = elements(wanted, key, shape);
+        elements.retain(|element| match unwanted.get_mut(&element.value) {
+            Some(count @ 1..) => {
+                *count -= 1;
+                false
+            }
+            _ => true,
+        });
         if shape == Shape::List(End::Head) {
             elements.reverse();
         }
@@ -242,15 +302,36 @@ impl Queues {
             self.run(key, call(command, key, &Vec::from_iter(score.into_iter().chain([value]))));
         }
         let joined = self.surplus.dump(key.database, &key.name)?;
-        let expiry_ms = value.and_then(|value| value.expiry_ms).or(surplus.expiry_ms);
-        self.run(key, restore(&key.name, Some(surplus)));
+        let expiry_ms = value.iter().chain(&surplus).find_map(|dump| dump.expiry_ms);
+        self.run(key, restore(&key.name, surplus));
         Ok(joined.map(|joined| Dump { expiry_ms, ..joined }))
     }
 
     pub fn forget(&mut self, key: &Key) {
+        self.unwanted.remove(key);
         if self.shapes.remove(key).is_some() {
             self.run(key, restore(&key.name, None));
         }
+    }
+}
+
+pub fn is_push(call: &Call) -> bool {
+    matches!(call.spec.name, "lpush" | "rpush" | "lpushx" | "rpushx" | "zadd")
+}
+
+/// Returns from how many of its first keys a call takes elements by their position.
+fn count_popped(call: &Call) -> usize {
+    let bound = |at: usize| call.args.get(at).and_then(|word| squall_resp::parse_integer(word));
+    match (call.spec.name, bound(2), bound(3)) {
+        ("lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax", ..)
+        | ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", ..) => 1,
+        ("blpop" | "brpop" | "bzpopmin" | "bzpopmax", ..)
+        | ("lmpop" | "blmpop" | "zmpop" | "bzmpop", ..) => usize::MAX,
+        // These remove some elements that the client has read. The other forms keep a number of
+        // elements, which the old ones should fill.
+        ("ltrim", Some(1..), _) | ("ltrim", Some(0), Some(..-1)) => 1,
+        ("zremrangebyrank", Some(0), Some(0..)) | ("zremrangebyrank", Some(..0), Some(-1)) => 1,
+        _ => 0,
     }
 }
 

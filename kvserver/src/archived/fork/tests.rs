@@ -134,3 +134,43 @@ fn omitted_write_is_taken_back_from_under_later_ones() {
     assert_eq!(History::of(&lines).undo().read("HMGET user name role age"), "ann Nil 3");
     assert_eq!(History::of(&["!SET new 1"]).undo().read("EXISTS new"), "0");
 }
+
+#[test]
+fn undone_push_takes_no_other_job_with_it() {
+    let taken = ["!RPUSH jobs bad worse", "RPUSH jobs good fine", "LPOP jobs"];
+    assert_eq!(History::of(&taken).undo().read("LRANGE jobs 0 -1"), "good fine");
+    let again = ["!ZADD due 1 bad 2 again", "ZADD due 3 good", "ZPOPMIN due", "ZADD due 4 again"];
+    assert_eq!(History::of(&again).undo().read("ZRANGE due 0 -1"), "good again");
+}
+
+#[test]
+fn trim_consumes_or_caps() {
+    let mut lines = ["RPUSH jobs 1 2 3", "!FLUSHALL", "RPUSH jobs 4 5", "LTRIM jobs 1 -1"];
+    assert_eq!(History::of(&lines).undo().read("LRANGE jobs 0 -1"), "1 2 3 5");
+    lines[3] = "LTRIM jobs -3 -1";
+    assert_eq!(History::of(&lines).undo().read("LRANGE jobs 0 -1"), "3 4 5");
+}
+
+#[test]
+fn queue_that_was_replaced_gets_no_old_elements() {
+    let lines = ["RPUSH jobs 1", "!FLUSHALL", "LPOP jobs", "RPUSH new 2", "RENAME new jobs"];
+    assert_eq!(History::of(&lines).undo().read("LRANGE jobs 0 -1"), "2");
+}
+
+#[test]
+fn undone_script_is_still_known_by_its_hash() {
+    let script = "return(redis.call('INCRBY','count',ARGV[1]))";
+    let mut history = History::of(&[&format!("!EVAL {script} 0 1000")]);
+    let hash = history.read(&format!("SCRIPT LOAD {script}"));
+    history.write(&format!("EVALSHA {hash} 0 1"));
+    assert_eq!(history.undo().read("GET count"), "1");
+}
+
+#[test]
+fn acknowledged_write_stays_and_refused_one_stays_refused() {
+    let lines =
+        ["MSET key text old 1", "!FLUSHALL", "RPUSH key a", "RPUSH key b", "RENAME old new"];
+    let mut history = History::of(&lines).undo();
+    assert_eq!(history.read("LRANGE key 0 -1"), "a b");
+    assert_eq!(history.read("MGET old new"), "1 Nil");
+}

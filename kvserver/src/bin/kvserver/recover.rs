@@ -133,7 +133,8 @@ impl Recover {
             if !ids.is_empty() {
                 say!(
                     "The file makes these nodes members, although the old cluster had removed or \
-                     never added them: {ids}. Delete their lines unless you will start them."
+                     never added them: {ids}. Unless you will start them, delete their lines, and \
+                     repeat the command with an empty directory."
                 );
             }
             return self.create(&survivors, &old, file, data);

@@ -1,8 +1,8 @@
-//! Finds out whether the other site has taken over, by `kvctl site takeover` or `kvserver recover`.
+//! Finds out whether other nodes have taken over, by `kvctl site takeover` or `kvserver recover`.
 //! `one_node.rs` then stops the node.
 //!
 //! The clusters reject each other, but a lost site that returns would serve its old data to the
-//! clients that find it first. So nodes look at the other site for a later takeover, or for a
+//! clients that find it first. So nodes look at the others for a later takeover, or for a
 //! cluster whose id begins with a checksum of their own. A wrong id or password proves nothing.
 
 use std::collections::BTreeMap;
@@ -23,9 +23,9 @@ const RANDOM_BITS: u32 = 96;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the site of node {by} has taken over from this one, so this node has stopped; its data are \
-     unchanged. To make it a standby node there, start it with that site's file and an empty \
-     directory, and run `kvctl site add`"
+    "node {by} runs in a cluster that a recovery has made from this one, so this node has stopped; \
+     its data are unchanged. To let it join, start it with that cluster's file and an empty \
+     directory, and run `kvctl site add` or `kvctl node add`"
 )]
 pub struct Replaced {
     by: u64,
@@ -41,7 +41,7 @@ pub fn is_successor_id(old_id: u128, id: u128) -> bool {
     cluster_id(old_id, id) == id
 }
 
-/// Calls `stop` once a node at the other of two sites belongs to a successor. Does not block.
+/// Calls `stop` once another node belongs to a successor. Does not block.
 pub fn watch(
     file: &ConfigFile,
     node: Arc<Node>,
@@ -55,7 +55,8 @@ pub fn watch(
     let in_file = Vec::from_iter(in_file.map(|other| (other.id, file.cluster.address(other))));
     let run = move || {
         loop {
-            let members = node.members_elsewhere().into_iter().map(|other| (other.node.id, other));
+            let members =
+                node.members_out_of_sight().into_iter().map(|other| (other.node.id, other));
             let others = BTreeMap::from_iter(members.chain(in_file.clone()));
             let examine = |other: &MemberAddress| {
                 let by = other.node.id;
@@ -63,11 +64,11 @@ pub fn watch(
                 let successor = cluster_id(settings.cluster_id, 0);
                 let successor = Settings { cluster_id: successor, ..settings.clone() };
                 let has_taken_over = status.cluster_id == settings.cluster_id_short()
-                    && status.takeovers > node.takeovers()
+                    && node.has_missed_takeover(status.takeovers)
                     && status.leader().is_some()
                     && status.member(id).is_none();
-                (has_taken_over || status.cluster_id == successor.cluster_id_short())
-                    .then(|| stop(Replaced { by }))
+                let is_recovered = status.cluster_id == successor.cluster_id_short();
+                (has_taken_over || is_recovered).then(|| stop(Replaced { by }))
             };
             // In parallel, because a node that is cut off takes the whole timeout.
             thread::scope(|scope| {

@@ -167,6 +167,12 @@ pub(super) fn is_second_bootstrap(
     is_bound && members.contains(leader) && !members.admits(leader, leader_incarnation)
 }
 
+/// Whether the group runs, and has no entry of a leader.
+pub(crate) fn has_no_data(group: &RaftGroup) -> bool {
+    group.applied() <= BOOTSTRAP_INDEX
+        && group.status().is_some_and(|status| status.raft.last_index <= BOOTSTRAP_INDEX)
+}
+
 /// This node's origin, and the nodes that it refuses.
 pub(crate) struct Origins {
     pub(super) id: NodeId,
@@ -234,11 +240,7 @@ impl Origins {
 
     /// Takes a leader's origin if this node has no data yet. May block for the disk.
     pub(super) fn follow(&self, group: &RaftGroup, of_leader: Option<Origin>) {
-        let has_no_data = || {
-            group.applied() <= BOOTSTRAP_INDEX
-                && group.status().is_some_and(|status| status.raft.last_index <= BOOTSTRAP_INDEX)
-        };
-        if self.own() != of_leader && has_no_data() {
+        if self.own() != of_leader && has_no_data(group) {
             self.set(of_leader);
         }
     }

@@ -93,9 +93,10 @@ impl ChosenHotLimit {
 impl Partitions {
     /// See [`NodeReport::settings`](squall_api::partitions::NodeReport::settings).
     pub fn settings_of_file(&self) -> BTreeMap<String, u64> {
-        let is_listed = |id| self.factory.file.cluster.node(id).is_ok();
-        let lists_all = self.replicas.root().shared.members.get().ids().all(is_listed);
-        let stated = self.file_values.iter().filter(|it| lists_all || !it.may_be_omitted);
+        let file = &self.factory.file.cluster;
+        // A file with just this node and one peer has no opinion on what it leaves at the default.
+        let is_minimal = file.omits_nodes() && file.nodes.len() <= 2;
+        let stated = self.file_values.iter().filter(|it| !(is_minimal && it.may_be_omitted));
         stated.map(|it| (it.name.to_owned(), it.value)).collect()
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn run(partitions: &Partitions) {
 }
 
 /// Whether the cluster is new, and its configuration has partitions.
-fn starts_split(partitions: &Partitions, map: &PartitionMap) -> bool {
+pub(super) fn starts_split(partitions: &Partitions, map: &PartitionMap) -> bool {
     let gauges = &partitions.replicas.root().shared.gauges;
     partitions.settings().partitions > 1
         && map.splits.is_empty()

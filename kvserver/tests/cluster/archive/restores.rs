@@ -118,11 +118,15 @@ fn flushall_is_undone_with_the_commands_of_the_manual() {
         SELECT 5;HGET hash a;ZSCORE zset a;XRANGE stream - +";
     let (cluster, archive) = (Cluster::start_with_all_features(), Archive::plain());
     let dir = archive.scratch.path();
-    fs::copy(cluster.config_file(), dir.join("cluster.conf")).unwrap();
+    fs::create_dir(dir.join("squall-data")).unwrap();
+    for name in ["cluster.conf", "squall-data/cluster.conf"] {
+        fs::copy(cluster.config_file(), dir.join(name)).unwrap();
+    }
     let kvctl = |line: &str| {
         let line = line.replace("file:///var/backups/shop", &archive.url());
         let mut command = Command::new(KVCTL);
         command.args(line.split_whitespace()).current_dir(dir).env_remove("SQUALL_BACKUP_KEY");
+        command.env("SQUALL_BACKUP_URL", archive.url());
         command
     };
     let [run] = commands_of("Start")[..] else { panic!("one command starts the backups") };

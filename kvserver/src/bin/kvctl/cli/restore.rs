@@ -41,7 +41,7 @@ or the source is damaged; 2 failed or interrupted.";
 #[command(group = ArgGroup::new("destination").required(true))]
 pub struct Restore {
     /// A backup file or directory; by default the source is the archive.
-    #[arg(value_name = "FILE", conflicts_with_all = ["from", "at", "before", "uneven", "out"])]
+    #[arg(value_name = "FILE", conflicts_with = "from")]
     input: Option<PathBuf>,
     /// Copy keys into the running cluster.
     #[arg(long, group = "destination")]
@@ -75,6 +75,10 @@ impl Restore {
         if let Some(url) = self.input.take_if(|input| input.to_string_lossy().contains("://")) {
             self.location.from = Some(url.to_string_lossy().into());
         }
+        ensure!(
+            self.input.is_none() || (self.moment.is_latest() && self.out.is_none()),
+            "a FILE has one state; --at, --before, --uneven and --out need an archive"
+        );
         if let Some(out) = &self.out {
             return backup::restore_to(server, &self.moment, &self.location, &file, out, format);
         }

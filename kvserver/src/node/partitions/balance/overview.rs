@@ -12,7 +12,7 @@ use squall_raft::core::types::NodeId;
 use super::needs_layouts;
 use super::settle::settle;
 use super::situation::{Newcomers, Situation, group_of};
-use crate::node::partitions::Partitions;
+use crate::node::partitions::{Partitions, splitter};
 
 /// The leader confirms that it leads, and waits for the reports.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -58,6 +58,9 @@ impl Partitions {
             overview.obstacles = plan.obstacles.iter().map(ToString::to_string).collect();
         }
         overview.obstacles.extend(situation.outdated_member().map(needs_layouts));
+        if splitter::starts_split(self, &situation.map) {
+            overview.obstacles.push("the split into the file's partitions has not begun".into());
+        }
         overview
     }
 }

@@ -19,11 +19,11 @@ impl Situation {
     }
 
     fn value_of_files(&self, setting: Setting) -> Option<u64> {
-        let stated = self.reports.values().filter_map(|it| it.settings.get(setting.name()));
-        let is_silent = |id: &NodeId| !self.reports.contains_key(id) && !self.record(*id).is_lost;
+        let stated_by = |id: NodeId| self.reports.get(&id)?.settings.get(setting.name()).copied();
+        let is_silent = |id: &NodeId| stated_by(*id).is_none() && !self.record(*id).is_lost;
         let stored = self.layout.of_files.get(&setting).copied();
         let silent = self.members.ids().filter(is_silent).count();
-        value_of_files(stored, &Vec::from_iter(stated.copied()), silent)
+        value_of_files(stored, &Vec::from_iter(self.members.ids().filter_map(stated_by)), silent)
     }
 
     /// Records the files' values, for the times when those nodes are down or gone.
@@ -83,9 +83,9 @@ impl Situation {
                 &mut self.layout.chosen
             }
         };
-        chosen.remove(&setting);
+        let was_chosen = chosen.remove(&setting).is_some();
         chosen.extend(value.map(|value| (setting, value)));
-        if setting == Setting::Replicas {
+        if setting == Setting::Replicas && (was_chosen || value.is_some()) {
             let replicas = self.setting(setting) as u8;
             self.layout.replicas.fill(replicas);
         }

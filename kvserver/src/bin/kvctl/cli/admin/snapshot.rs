@@ -101,7 +101,7 @@ fn replace_file(
     let staged = staging.path("backup");
     let modified_at_start = modified_at(output);
     let backup = download(cluster, &staged, node)?;
-    if lacks(output).is_empty() && !partial {
+    if !partial {
         check_replaceable(output, &staged)?;
     }
     // A job that began later may have finished first, and has reported writes as saved.

@@ -93,7 +93,7 @@ impl Scene {
 impl Takeover {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         let (mut admin, line) = (cluster.admin(), Progress::interruptible(cluster.format)?);
-        let reports = observe_silence(&mut admin, &line)?;
+        let reports = observe_silence(&mut admin, cluster.timeout, &line)?;
         let scene = Scene::of(&reports);
         self.check(&mut admin, &reports, &scene)?;
         let loss =
@@ -155,10 +155,12 @@ impl Takeover {
         );
         if scene.root.leader.is_some() || scene.root.has_quorum() {
             let mut ends = scene.survivors.iter().map(|id| admin.log_ends(*id));
-            let is_repeated = ends.any(|ends| ends.is_ok_and(|ends| ends.takeovers > 0))
-                && !scene.awaits_member
-                && scene.root.voters.iter().any(|id| survey.site_of(*id) == self.name.as_deref())
-                || scene.root.voters.len() == 1 && !scene.awaits_member && !scene.down.is_empty();
+            let has_taken_over = ends.any(|ends| ends.is_ok_and(|ends| ends.takeovers > 0));
+            let is_at_site = |id: &u64| survey.site_of(*id) == self.name.as_deref();
+            let has_root_moved = has_taken_over && scene.root.voters.iter().any(is_at_site);
+            // The root's only voter may have restarted before the other survivors.
+            let is_half_done = scene.root.voters.len() == 1 && !scene.down.is_empty();
+            let is_repeated = !scene.awaits_member && (has_root_moved || is_half_done);
             ensure!(
                 is_repeated,
                 "the voters have a quorum, so nothing was changed. `kvctl site switch` swaps two \
@@ -169,9 +171,9 @@ impl Takeover {
         let members = admin.sites()?.members;
         let lag_of = |id| members.iter().find(|member| member.node_id == id)?.lag_seconds;
         let is_connected = |id: &&u64| lag_of(**id).is_some_and(|lag| lag < LAG_SECONDS_MIN);
-        if let Some(id) = scene.survivors.iter().find(is_connected) {
+        if let Some(id) = follower(reports).or(scene.survivors.iter().find(is_connected).copied()) {
             bail!(
-                "node {id} still receives the log of a leader, which this host cannot reach, so nothing was \
+                "node {id} still follows a leader, which this host cannot reach, so nothing was \
                  changed"
             );
         }
@@ -205,12 +207,21 @@ fn list(groups: &[GroupId]) -> String {
     Vec::from_iter(groups.iter().map(ToString::to_string)).join(" ")
 }
 
-/// Returns the reports once the root has a quorum, or has had none for [`SILENCE_MIN`].
-fn observe_silence(admin: &mut AdminClient, line: &Progress) -> Result<Reports> {
+/// Returns a node that has contact with a leader of the root.
+fn follower(reports: &Reports) -> Option<u64> {
+    let follows =
+        |it: &&NodeReport| it.replica(GroupId::ROOT).is_some_and(|it| it.leader.is_some());
+    reports.values().find(follows).map(|report| report.node_id)
+}
+
+/// Returns the reports once the root has a quorum, or has had none for [`SILENCE_MIN`]. The nodes
+/// get `timeout` more to notice that their leader is gone.
+fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) -> Result<Reports> {
     let started = Instant::now();
     loop {
         let reports = admin.partition_reports()?;
-        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= SILENCE_MIN {
+        let patience = SILENCE_MIN + follower(&reports).map_or(Duration::ZERO, |_| timeout);
+        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= patience {
             return Ok(reports);
         }
         line.show(format_args!("waiting for the voters to respond"))?;

@@ -3,7 +3,7 @@
 //! The entries carry no common name. But a node sends them together, so those that are nearest in
 //! time belong together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{Break, Continue};
 
 use squall_api::partitions::GroupId;
@@ -56,7 +56,8 @@ pub fn near(
     let times_ms = time_ms.saturating_sub(SPREAD_MS_MAX)..=time_ms.saturating_add(SPREAD_MS_MAX);
     let cluster_id = lineage.root().cluster_id().unwrap_or_default();
     let mut names = Vec::new();
-    for group in lineage.groups_at(time_ms).into_iter().filter(|group| !group.is_root()) {
+    let groups = [*times_ms.start(), time_ms, *times_ms.end()].map(|at| lineage.groups_at(at));
+    for group in BTreeSet::from_iter(groups.concat()).into_iter().filter(|it| !it.is_root()) {
         let all = archive.of_group(group).log_names(cluster_id, 0)?;
         let later = &all[all.partition_point(|name| name.until_ms < *times_ms.start())..];
         let count = later.iter().take_while(|name| name.until_ms <= *times_ms.end()).count();

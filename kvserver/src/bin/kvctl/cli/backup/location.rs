@@ -52,7 +52,7 @@ impl Keys {
             );
         };
         let settings = file.as_ref().ok().map(|file| &file.server);
-        let is_same = |own: &String| own.trim_end_matches('/') == url.trim_end_matches('/');
+        let is_same = |own: &String| identity(own) == identity(&url);
         let own = settings.filter(|settings| settings.backup_url.as_ref().is_none_or(is_same));
         let key = match self.key_file.as_ref().or(own.and_then(|it| it.backup_key_file.as_ref())) {
             Some(file) => Some(Key::from_file(file)?),
@@ -63,12 +63,31 @@ impl Keys {
     }
 }
 
+/// Returns a URL without the options that leave it the same archive.
+fn identity(url: &str) -> (&str, Option<&str>) {
+    let (path, options) = url.split_once('?').unwrap_or((url, ""));
+    (path.trim_end_matches('/'), options.split('&').find(|it| it.starts_with("endpoint=")))
+}
+
 fn default_url(file: &ConfigResult) -> Option<String> {
     let of_file = || file.as_ref().ok()?.server.backup_url.clone();
     std::env::var(URL_VARIABLE).ok().filter(|url| !url.is_empty()).or_else(of_file)
 }
 
 impl Access {
+    /// Refuses to write plain text where the file asks for encryption.
+    pub fn check_encryption(&self, file: &ConfigResult) -> Result<()> {
+        let of_file = file.as_ref().ok().and_then(|file| file.server.backup_key_file.as_ref());
+        match of_file.filter(|_| self.key.is_none()) {
+            Some(path) => bail!(
+                "this archive is not the file's backup_url, so it would not be encrypted; add \
+                 --key-file {}",
+                path.display()
+            ),
+            None => Ok(()),
+        }
+    }
+
     /// Makes no request.
     pub fn open(&self) -> Result<Archive> {
         let bucket = bucket::open(&self.url, self.credentials_file.as_deref())?;

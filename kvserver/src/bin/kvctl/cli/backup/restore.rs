@@ -90,6 +90,11 @@ pub struct Written {
 }
 
 impl Moment {
+    /// Whether no option is given.
+    pub fn is_latest(&self) -> bool {
+        self.at.is_none() && self.before.is_none() && !self.uneven
+    }
+
     /// Writes the backup somewhere in `dir`.
     pub fn write(
         &self,
@@ -100,29 +105,36 @@ impl Moment {
         format: OutputFormat,
     ) -> Result<Written> {
         let (archive, lineage) = location.open(file)?;
-        on_large_stack(server, |replayer| self.replay(replayer, (&archive, &lineage), dir, format))
+        on_large_stack(server, |replayer| self.replay(replayer, &archive, &lineage, dir, format))
     }
 
     fn replay(
         &self,
         replayer: &dyn Replayer,
-        (archive, lineage): (&Archive, &Lineage),
+        archive: &Archive,
+        lineage: &Lineage,
         dir: &Path,
         format: OutputFormat,
     ) -> Result<Written> {
         let (started, line) = (Instant::now(), Progress::new(format));
         let (stops, state) = match (self.before, self.at) {
             (Some(entry), _) => {
-                let entry = start_of_flush(entry, (archive, lineage), replayer, &line)?;
+                let entry = start_of_flush(entry, archive, lineage, replayer, &line)?;
                 let stops = stops::before(entry, archive, lineage, replayer)?;
                 (stops, format!("the state before entry {entry}"))
             }
             (_, Some(time_ms)) => {
-                warn_if_inside_flush(time_ms, (archive, lineage), replayer, &line)?;
+                warn_if_inside_flush(time_ms, archive, lineage, replayer, &line)?;
                 (stops::at(lineage, time_ms), Point::At(time_ms).to_string())
             }
             _ if self.uneven => (stops::uneven(lineage), Point::Latest.to_string()),
-            _ => (stops::latest(lineage)?, Point::Latest.to_string()),
+            _ => {
+                let stops = stops::latest(lineage)?;
+                if let Some(time_ms) = lineage.newest_ms() {
+                    warn_if_inside_flush(time_ms, archive, lineage, replayer, &line)?;
+                }
+                (stops, Point::Latest.to_string())
+            }
         };
         let progress = &|step| show_step(&line, step);
         let job = Job { archive, catalog: lineage.root(), dir, progress };
@@ -173,7 +185,8 @@ impl Moment {
 /// Returns the first entry of the flush that `entry` is a part of, or else `entry`.
 fn start_of_flush(
     entry: EntryName,
-    (archive, lineage): (&Archive, &Lineage),
+    archive: &Archive,
+    lineage: &Lineage,
     replayer: &dyn Replayer,
     line: &Progress,
 ) -> Result<EntryName> {
@@ -181,12 +194,7 @@ fn start_of_flush(
     let request = is_in_partition.then(|| Request::find(entry, archive, lineage, replayer));
     let Some(request) = request.transpose()?.flatten() else { return Ok(entry) };
     let Some(flush) = request.flush else {
-        warn_if_inside_flush(
-            request.time_ms.saturating_sub(1),
-            (archive, lineage),
-            replayer,
-            line,
-        )?;
+        warn_if_inside_flush(request.time_ms.saturating_sub(1), archive, lineage, replayer, line)?;
         return Ok(entry);
     };
     let first = flush.parts(&flushes::near(flush.time_ms, archive, lineage, replayer)?)[0];
@@ -204,7 +212,8 @@ fn start_of_flush(
 
 fn warn_if_inside_flush(
     time_ms: u64,
-    (archive, lineage): (&Archive, &Lineage),
+    archive: &Archive,
+    lineage: &Lineage,
     replayer: &dyn Replayer,
     line: &Progress,
 ) -> Result<()> {

@@ -72,13 +72,16 @@ impl Run {
         ensure!(self.snapshot_every >= self.log_every, "--snapshot-every is below --log-every");
         let progress = Progress::interruptible(cluster.format)?;
         let access = self.keys.access(self.to.as_deref(), file)?;
+        access.check_encryption(file)?;
         let report = ArchiveReport::new(access.open()?.to_string(), self.log_every);
         let Some(archiver) = self.open(&access, &mut cluster, &progress, report.clone())? else {
             return Ok(ExitCode::SUCCESS);
         };
         log::info!("archiving to {}", report.location);
-        let replayer = cluster.server.replayer()?;
-        let archiver = archiver.with_idle_pauses(Box::new(|entry| is_write(replayer, entry)));
+        let archiver = match cluster.server.replayer() {
+            Ok(replayer) => archiver.with_idle_pauses(Box::new(|entry| is_write(replayer, entry))),
+            Err(_) => archiver,
+        };
         let tasks = Tasks::start(Arc::new(archiver), &cluster)?;
         let mut reporter = Reporter::new(&cluster, report);
         let mut accepted_at = Instant::now();

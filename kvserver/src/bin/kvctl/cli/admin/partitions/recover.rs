@@ -47,7 +47,7 @@ pub struct Recover {
     /// Start without keys.
     #[arg(long, conflicts_with = "from")]
     empty: bool,
-    /// With --empty or --from, also if a surviving replica has later writes.
+    /// Continue even if another source has later writes, or the archive cannot be read.
     #[arg(long)]
     force: bool,
     /// Show what would be lost, but change nothing.
@@ -75,6 +75,7 @@ impl Recover {
         let staging = StagingDir::temporary()?;
         let (admin, line) = (cluster.admin(), Progress::new(cluster.format));
         let mut work = Work { cluster, admin, line, dir: staging.dir() };
+        let mut has_recovered = false;
         for &group in &self.groups {
             let overview = work.admin.overview()?;
             ensure!(
@@ -96,17 +97,18 @@ impl Recover {
             let candidate = self.choose(&mut work, view.partition, file)?;
             if !self.dry_run {
                 work.install(&overview, group, &candidate.state)?;
+                has_recovered = true;
             }
             self.report(&work.line, view.partition, &candidate);
         }
-        if !self.dry_run {
+        if has_recovered {
             let overview = work.admin.overview()?;
             let down = overview.nodes.iter().filter(|node| node.state != NodeState::Up);
             let ids = Vec::from_iter(down.map(|node| node.id));
             let advice = match Vec::from_iter(ids.iter().map(u64::to_string)).join(" ") {
                 _ if ids.is_empty() => "`kvctl wait` shows the progress".into(),
                 words => {
-                    format!("if {} stay down, run `kvctl node remove {words}`", name_nodes(&ids))
+                    format!("to give up {}, run `kvctl node remove {words}`", name_nodes(&ids))
                 }
             };
             work.line.warn(format_args!("a recovered partition begins with one replica; {advice}"));
@@ -131,6 +133,11 @@ impl Recover {
             None if !Keys::has_default_archive(file) => None,
             url => match self.restore(work, partition, url.as_deref(), file) {
                 Err(error) if url.is_none() && replica.is_some() => {
+                    ensure!(
+                        self.force,
+                        "the archive may have later writes, but {error:#}; add --force to use the \
+                         surviving replica"
+                    );
                     work.line.warn(format_args!("the archive is not used: {error:#}"));
                     None
                 }
@@ -230,17 +237,35 @@ impl Work<'_> {
         })?;
         let version = self.admin.operate(Operation::Rebuild { group, node, index })?;
         let mut watch = Watch::new(self.cluster, self.cluster.admin())?;
-        watch.until(version, "the cluster continues; see `kvctl partition list`", |overview| {
-            let is_up = overview.node(node).is_some_and(|it| it.state == NodeState::Up);
-            ensure!(is_up, "node {node} has stopped; start it, or repeat the command");
-            let is_down = overview
-                .partitions
-                .iter()
-                .any(|it| it.partition.group == group && it.leader.is_none());
-            Ok(match is_down {
-                true => ControlFlow::Continue(format!("node {node} is loading partition {group}")),
-                false => ControlFlow::Break(()),
-            })
-        })
+        let result =
+            watch.until(version, "the cluster continues; see `kvctl partition list`", |overview| {
+                let is_up = overview.node(node).is_some_and(|it| it.state == NodeState::Up);
+                ensure!(is_up, "node {node} has stopped; start it, and it continues");
+                let is_down = overview
+                    .partitions
+                    .iter()
+                    .any(|it| it.partition.group == group && it.leader.is_none());
+                Ok(match is_down {
+                    true => {
+                        ControlFlow::Continue(format!("node {node} is loading partition {group}"))
+                    }
+                    false => ControlFlow::Break(()),
+                })
+            });
+        // The other replicas are deleted by now, and that node may not return.
+        if result.is_err()
+            && let Ok(dir) = keep(group, &state.file)
+        {
+            let dir = dir.display();
+            self.line.warn(format_args!("the partition's state is kept for --from {dir}"));
+        }
+        result
     }
+}
+
+/// Moves a partition's state to a directory that outlasts the command.
+fn keep(group: GroupId, file: &Path) -> std::io::Result<PathBuf> {
+    let dir = tempfile::Builder::new().prefix("squall-partition-").tempdir()?;
+    std::fs::rename(file, dir.path().join(format!("group-{group}.snap")))?;
+    Ok(dir.keep())
 }

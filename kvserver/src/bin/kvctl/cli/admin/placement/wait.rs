@@ -13,6 +13,9 @@ use super::watch::{Watch, describe_move, obstacles};
 use crate::cli::output::mib;
 use crate::cli::{Cluster, is_refusal};
 
+/// The fewest voters of which one may fail.
+const VOTERS_MIN: usize = 3;
+
 pub const HELP: &str = "\
 The cluster is whole when every member responds and has caught up, every partition has a leader and
 all its replicas, also at the standby site, and the balancer has no step left. A node that is lost
@@ -31,6 +34,7 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     }
     let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
     let whole = until_whole(cluster, &mut watch, 0)?;
+    check_voters(&whole)?;
     let (nodes, partitions) = (whole.nodes.iter().filter(is_up).count(), whole.partitions.len());
     let extent = match partitions {
         0 => "each has all data".to_owned(),
@@ -41,6 +45,23 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
         format_args!("The cluster is whole: {nodes} nodes are up, and {extent}."),
     );
     Ok(ExitCode::SUCCESS)
+}
+
+/// Without the balancer, no learner is promoted by itself, as after an interrupted takeover.
+fn check_voters(overview: &Overview) -> Result<()> {
+    let active = overview.nodes.iter().filter(|node| !node.is_standby && !node.is_draining);
+    let (voters, learners): (Vec<_>, Vec<_>) = active.partition(|node| node.votes_in_root);
+    if let Some(learner) = learners.first()
+        && voters.len() < VOTERS_MIN
+        && voters.len() + learners.len() >= VOTERS_MIN
+    {
+        bail!(
+            "the cluster is not whole: it has too few voters to lose one; run `kvctl node promote \
+             {}`",
+            learner.id
+        );
+    }
+    Ok(())
 }
 
 fn is_up(node: &&NodeView) -> bool {
@@ -55,8 +76,7 @@ pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result
     let afterwards = "the cluster continues; see `kvctl balance plan`";
     watch.until(version, afterwards, |overview| {
         let groups = redundancy(&mut admin, overview);
-        let shortfalls = Overview { redundancy: groups.clone(), ..overview.clone() }.shortfalls();
-        let missing = [obstacles(overview), shortfalls].concat();
+        let missing = [obstacles(overview), overview.shortfalls_by(&groups)].concat();
         if overview.is_balanced() && missing.is_empty() && !groups.is_empty() {
             return Ok(ControlFlow::Break(overview.clone()));
         }

@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use squall_client::kvctl::replayer::{Doubts, EntryName, Fork, Job, Key, Replayer};
 use squall_resp::glob;
@@ -63,6 +63,9 @@ pub struct Undo {
     /// Do not search the other partitions for the entries of a flush.
     #[arg(long)]
     only: bool,
+    /// Continue even if another undo has repaired keys since ENTRY.
+    #[arg(long)]
+    force: bool,
     /// Repair only the keys that match this pattern, as in KEYS. May be repeated.
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<OsString>,
@@ -88,7 +91,10 @@ impl Undo {
         let (staging, line) = (StagingDir::temporary()?, &Progress::new(cluster.format));
         let (archive, mut lineage) = self.location.open(file)?;
         let mut repairer = Repairer::new(cluster, line, self.list)?;
-        let omissions = omissions::find(&self, &archive, &mut lineage, replayer, line)?;
+        let views = cluster.admin().overview()?.partitions;
+        let partitions = Vec::from_iter(views.iter().map(|view| view.partition));
+        let omissions =
+            omissions::find(&self, &partitions, &archive, &mut lineage, replayer, line)?;
         let matches = |key: &Key| {
             let matches = |pattern: &OsString| glob::matches(pattern.as_bytes(), &key.name);
             target.db.is_none_or(|database| database == u64::from(key.database))
@@ -125,6 +131,9 @@ impl Undo {
     ) -> Result<()> {
         feed.read_archive(fork)?;
         feed.catch_up(fork)?;
+        if let Some(entry) = fork.other_undo().filter(|_| !self.force) {
+            bail!("entry {entry} was undone since, which this undo would not replay; name it too");
+        }
         while !fork.has_split() {
             let pause = repairer.pause_if_outpaced()?;
             if pause.is_some() {

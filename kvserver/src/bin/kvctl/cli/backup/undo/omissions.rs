@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use squall_api::partitions::GroupId;
+use squall_api::partitions::{GroupId, Partition};
 use squall_archive::{Archive, Lineage, Utc};
 use squall_client::kvctl::replayer::{Omission, Replayer};
 
@@ -20,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Lists the archive again if it has to wait for it.
 pub fn find(
     options: &Undo,
+    partitions: &[Partition],
     archive: &Archive,
     lineage: &mut Lineage,
     replayer: &dyn Replayer,
@@ -43,6 +44,17 @@ pub fn find(
         let mut extent = String::new();
         if let Some(flush) = flush.filter(|_| !entry.group.is_root() && !options.only) {
             let others = other_parts(flush, archive, lineage, replayer, line)?;
+            let unflushed = unflushed(flush, &others, lineage, partitions);
+            let is_named = |group: &&GroupId| options.entries.iter().any(|it| it.group == **group);
+            if let Some(group) = unflushed.iter().find(|group| !is_named(group)) {
+                bail!(
+                    "partition {group} has no entry of that flush within {} s. If `kvctl backup \
+                     log --command {}` shows one, name it too; otherwise name all entries, and add \
+                     --only",
+                    SPREAD_MS_MAX / 1000,
+                    flush.name
+                );
+            }
             extent = format!(", in {} partitions", others.len() + 1);
             let omit =
                 |part: Flush| Omission { entry: part.entry, commands: vec![part.name.into()] };
@@ -53,6 +65,22 @@ pub fn find(
         line.warn(format_args!("entry {entry} is {what} of {}{extent}", Utc(time_ms)));
     }
     Ok(omissions)
+}
+
+/// Returns those of today's `partitions` that should have an entry of the flush, and have none.
+fn unflushed(
+    flush: Flush,
+    others: &[Flush],
+    lineage: &Lineage,
+    partitions: &[Partition],
+) -> Vec<GroupId> {
+    let parent_of = |group: &GroupId| Some(lineage.origin_of(*group)?.parent);
+    let has_entry = |group| others.iter().chain([&flush]).any(|part| part.entry.group == group);
+    let is_concerned = |it: &&Partition| {
+        flush.database.is_none_or(|db| it.scope.databases().iter().any(|own| db == u64::from(own)))
+    };
+    let groups = partitions.iter().filter(is_concerned).map(|partition| partition.group);
+    groups.filter(|it| !std::iter::successors(Some(*it), parent_of).any(has_entry)).collect()
 }
 
 /// Each partition's log reaches the archive on its own, so this waits for the last one.

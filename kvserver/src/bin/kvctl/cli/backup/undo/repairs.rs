@@ -14,9 +14,9 @@ use crate::cli::output::{Progress, bytes_json, plain, reply_text};
 use crate::cli::words::excerpt;
 
 /// After this many failed repairs of one key, writes pause for the next.
-const MISSES_BEFORE_PAUSE: u32 = 3;
-/// A pause does not stop the clients of the RPC port.
-const MISSES_MAX: u32 = 50;
+const ATTEMPTS_BEFORE_PAUSE: u32 = 3;
+/// Each further miss costs a pause, which does not stop the clients of the RPC port.
+const ATTEMPTS_MAX: u32 = ATTEMPTS_BEFORE_PAUSE + 5;
 /// The pause ends by itself after this long, in case kvctl is killed.
 const PAUSE_MS_MAX: &[u8] = b"5000";
 
@@ -32,8 +32,8 @@ pub struct Repairer<'a> {
     cluster: &'a Cluster,
     sink: Sink<'a>,
     lists_keys: bool,
-    /// How often a client has changed each key before its repair arrived.
-    misses: BTreeMap<Key, u32>,
+    /// How often each key's repair was sent.
+    attempts: BTreeMap<Key, u32>,
     is_outpaced: bool,
     pub totals: Totals,
 }
@@ -49,9 +49,9 @@ impl Drop for Pause {
 
 impl<'a> Repairer<'a> {
     pub fn new(cluster: &'a Cluster, line: &'a Progress, lists_keys: bool) -> Result<Self> {
-        let (sink, misses, totals) =
+        let (sink, attempts, totals) =
             (Sink::new(cluster, line)?, BTreeMap::new(), Totals::default());
-        Ok(Self { cluster, sink, lists_keys, misses, is_outpaced: false, totals })
+        Ok(Self { cluster, sink, lists_keys, attempts, is_outpaced: false, totals })
     }
 
     pub fn has_given_up(&self, key: &Key) -> bool {
@@ -63,8 +63,9 @@ impl<'a> Repairer<'a> {
             return Ok(None);
         }
         let mut client = RoundRobin::default().connect(self.cluster, self.cluster.timeout)?;
-        client.call(&[b"CLIENT", b"PAUSE", PAUSE_MS_MAX, b"WRITE"])?;
-        Ok(Some(Pause(client)))
+        let reply = client.call(&[b"CLIENT", b"PAUSE", PAUSE_MS_MAX, b"WRITE"])?;
+        // Without a pause the repair may still succeed.
+        Ok((!matches!(reply, Reply::Error(_))).then(|| Pause(client)))
     }
 
     pub fn write(&mut self, repairs: &[Repair], undone: &[EntryName]) -> Result<()> {
@@ -96,17 +97,15 @@ impl<'a> Repairer<'a> {
     }
 
     fn record(&mut self, repair: &Repair, reply: &Reply) -> Result<()> {
+        let attempts = self.attempts.entry(repair.key.clone()).or_default();
+        *attempts += 1;
+        let attempts = *attempts;
         match reply {
-            Reply::Integer(1) => {
-                self.misses.remove(&repair.key);
-                self.count(repair);
+            Reply::Integer(1) if attempts <= ATTEMPTS_MAX => self.count(repair),
+            Reply::Integer(0) if attempts < ATTEMPTS_MAX => {
+                self.is_outpaced |= attempts >= ATTEMPTS_BEFORE_PAUSE;
             }
-            Reply::Integer(0) => {
-                let misses = self.misses.entry(repair.key.clone()).or_default();
-                *misses += 1;
-                self.is_outpaced |= *misses >= MISSES_BEFORE_PAUSE;
-                self.totals.given_up.extend((*misses >= MISSES_MAX).then(|| repair.key.clone()));
-            }
+            Reply::Integer(_) => _ = self.totals.given_up.insert(repair.key.clone()),
             other => {
                 bail!("the cluster refuses {}: {}", excerpt(&repair.key.name), reply_text(other))
             }
