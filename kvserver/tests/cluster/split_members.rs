@@ -111,17 +111,14 @@ fn node_that_cannot_store_a_partition_serves_it_and_does_not_vote_in_it() {
     cluster.start_node_to_join(2);
     cluster.kvctl_ok(&["member", "add", "2"]);
 
-    let is_stuck = || {
-        let reports = reports(&cluster);
-        let leader = Survey::of(reports.values()).leader(GroupId::new(2)?)?;
-        assert_eq!(leader.voters, [1]);
-        (leader.learners == [2]).then_some(())
-    };
-    eventually("the partition has the learner", is_stuck);
+    eventually("the node gives up its seat", || {
+        cluster.log("node-1").contains("partition 2 to node 2 was cancelled").then_some(())
+    });
     let probe = || http_get(cluster.admin_address(2), "/readyz/linearizable_read").unwrap().0;
     eventually("the node is ready", || (probe() == 200).then_some(()));
     assert_keys(&cluster, 2);
-    assert!(is_stuck().is_some());
+    let reports = reports(&cluster);
+    assert_eq!(Survey::of(reports.values()).leader(GroupId::new(2).unwrap()).unwrap().voters, [1]);
 
     fs::remove_file(obstacle).unwrap();
     wait_for_voters(&cluster, &[1, 2]);
