@@ -24,6 +24,7 @@ const LAYERS: [(&str, &[&str]); 3] = [
             "export",
             "backup",
             "cold_load",
+            "script_stack",
             "node",
         ],
     ),

@@ -186,8 +186,8 @@ impl Archive {
         })
     }
 
-    /// Verifies an object which shows that no entry after `last` precedes `time_ms`. A catalog takes
-    /// that from the names alone, which anybody with access to the bucket can change.
+    /// Verifies an object which shows that no entry after `last` precedes `time_ms`. A catalog
+    /// takes that from the names alone, which any writer of the bucket can change.
     pub fn confirm_end(
         &self,
         cluster_id: u128,

@@ -18,8 +18,8 @@
 //! - **Replicas** keep their number, and are placed again. A node gets only its own.
 
 mod parts;
+mod rebuild_state;
 mod restore;
-mod salvage;
 mod save;
 mod seats;
 
@@ -34,9 +34,9 @@ use squall_raft::snapshot::SnapshotError;
 
 use self::parts::Inconsistent;
 pub(crate) use self::parts::{Part, Parts};
-pub use self::restore::{restore, restore_as};
 #[doc(hidden)]
-pub use self::salvage::salvage;
+pub use self::rebuild_state::rebuild_state;
+pub use self::restore::{restore, restore_as};
 #[doc(hidden)]
 pub use self::save::save_available;
 pub use self::save::{save, save_all};

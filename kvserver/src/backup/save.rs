@@ -16,7 +16,7 @@ use squall_client::kvctl::INCOMPLETE_NAME;
 use squall_raft::core::types::NodeId;
 
 use super::parts::{Part, Parts};
-use super::salvage::State;
+use super::rebuild_state::State;
 use super::{BackupError, BackupInfo, at};
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::node::files::part_path;
@@ -76,14 +76,14 @@ pub fn save_available(
     backup: &Path,
     progress: &mut dyn FnMut(BackupProgress) -> bool,
 ) -> Result<BackupInfo, BackupError> {
-    save_groups(admin, node, backup, IfDown::Salvage, progress)
+    save_groups(admin, node, backup, IfDown::TakeBestReplica, progress)
 }
 
 /// What a backup does about a partition without a quorum.
 #[derive(Clone, Copy, PartialEq)]
 enum IfDown {
     Fail,
-    Salvage,
+    TakeBestReplica,
 }
 
 fn save_groups(
@@ -106,8 +106,10 @@ fn save_groups(
         sealed: BTreeSet::new(),
     };
     let root = match download.run() {
-        Err(error @ BackupError::Operator(AdminError::NotNow(_))) if if_down == IfDown::Salvage => {
-            if download.salvage()? {
+        Err(error @ BackupError::Operator(AdminError::NotNow(_)))
+            if if_down == IfDown::TakeBestReplica =>
+        {
+            if download.take_best_replica()? {
                 download.run()?
             } else {
                 return Err(error);
@@ -182,7 +184,7 @@ impl Download<'_> {
     }
 
     /// Fills in the partitions that have no quorum. Returns whether there are any.
-    fn salvage(&mut self) -> Result<bool, BackupError> {
+    fn take_best_replica(&mut self) -> Result<bool, BackupError> {
         let reports = self.admin.partition_reports()?;
         let survey = Survey::of(reports.values());
         let mut down = survey.partitions();

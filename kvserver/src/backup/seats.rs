@@ -13,7 +13,8 @@ use crate::config::ConfigFile;
 const PLANS_MAX: usize = 64;
 
 /// Returns the first layout for `partitions`, each with its size. Of the `old` one, only the
-/// numbers of replicas and the chosen settings stay. The nodes of a standby site get their seats when they join.
+/// numbers of replicas and the chosen settings stay. The nodes of a standby site get their seats
+/// when they join.
 pub(super) fn plan_layout(
     file: &ConfigFile,
     old: &Layout,

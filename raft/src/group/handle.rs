@@ -704,8 +704,8 @@ impl<M: StateMachine> GroupHandle<M> {
         self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
     }
 
-    /// Reads the entries after `after`, or none, whether they are committed or not. Only the recovery
-    /// of a group without a quorum may use them. `None` if the group has stopped.
+    /// Reads the entries after `after`, or none, whether they are committed or not. Only the
+    /// recovery of a group without a quorum may use them. `None` if the group has stopped.
     ///
     /// # Blocking
     /// For the Raft loop.

@@ -151,7 +151,7 @@ fn is_ready(node: &NodeReport, group: GroupId, leader: Option<&ReplicaReport>) -
         own.leader.is_some()
             && own.applied + CAUGHT_UP_ENTRIES_MAX >= leader.applied
             && own.bytes.abs_diff(leader.bytes) <= CAUGHT_UP_BYTES_MAX
-            && !leader.awaiting_snapshot.contains(&node.node_id)
+            && !leader.need_snapshot.contains(&node.node_id)
     };
     node.replica(group).is_some_and(|own| {
         let is_well = !node.is_stopping && !own.is_joining && !own.is_disk_full && own.applied > 0;

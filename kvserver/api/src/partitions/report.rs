@@ -113,7 +113,7 @@ pub struct ReplicaReport {
     pub transfers: Vec<Transfer>,
     /// Of a leader: the members that need a snapshot before they can take entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub awaiting_snapshot: Vec<u64>,
+    pub need_snapshot: Vec<u64>,
     /// The Unix time of the last write that it has applied; 0 before the first.
     #[serde(default)]
     pub last_write_ms: u64,

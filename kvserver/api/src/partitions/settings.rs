@@ -1,4 +1,4 @@
-//! The settings that the root's log holds, and that `kvctl config` changes while the cluster serves.
+//! The settings that the root's log holds, and that `kvctl config` changes without a restart.
 //!
 //! An operator's value comes first. Without one, a setting of the whole cluster has the value of
 //! most members' files, so it does not depend on which node leads.

@@ -62,7 +62,7 @@ mod tests {
     fn idle_day_has_few_uploads() {
         let (log_every, day) = (Duration::from_secs(10), Duration::from_secs(86_400));
         let next = |idle: &Duration| Some(*idle + pause(*idle, log_every).unwrap_or(log_every));
-        let uploads = Vec::from_iter(std::iter::successors(Some(day * 0), next).take(1000));
+        let uploads = Vec::from_iter(std::iter::successors(Some(Duration::ZERO), next).take(1000));
         let in_day =
             |nth| uploads.iter().filter(|at| (day * nth..day * (nth + 1)).contains(at)).count();
         assert_eq!((uploads[8], in_day(1)), (8 * log_every, 144));

@@ -20,12 +20,13 @@ use super::{
 const TEMPORARY_PREFIX: &str = ".upload_";
 
 pub(super) struct Directory {
+    buffer: order::Buffer,
     root: PathBuf,
 }
 
 impl Directory {
     pub(super) fn new(root: &Path) -> Self {
-        Self { root: root.components().collect() }
+        Self { buffer: order::Buffer::default(), root: root.components().collect() }
     }
 
     /// Parses what follows `file:`.
@@ -56,7 +57,7 @@ impl Bucket for Directory {
     fn list(&self, folder: &str, visit: &mut dyn FnMut(&str, u64)) -> Result<(), BucketError> {
         check_folder(folder)?;
         let path = self.root.join(folder);
-        list_files(&path, |file, bytes| visit(&format!("{folder}/{file}"), bytes))
+        list_files(&self.buffer, &path, |file, bytes| visit(&format!("{folder}/{file}"), bytes))
             .map_err(|error| failure("list", &path, error))
     }
 
@@ -104,7 +105,11 @@ impl Bucket for Directory {
 
 /// A scan during writes may see a new file and miss the one before it, which would look like a gap.
 /// So the listing ends at a file that existed before the scan.
-fn list_files(folder: &Path, mut visit: impl FnMut(&str, u64)) -> io::Result<()> {
+fn list_files(
+    buffer: &order::Buffer,
+    folder: &Path,
+    mut visit: impl FnMut(&str, u64),
+) -> io::Result<()> {
     let mut listed = String::new();
     loop {
         let last = highest_name(folder)?;
@@ -119,10 +124,12 @@ fn list_files(folder: &Path, mut visit: impl FnMut(&str, u64)) -> io::Result<()>
             })
         };
         let mut result = Ok(());
-        order::ascending(scan, |name, _| match if_present(fs::metadata(folder.join(name))) {
-            Ok(Some(metadata)) if metadata.is_file() => visit(name, metadata.len()),
-            Ok(_) => {}
-            Err(error) => result = Err(error),
+        order::ascending(buffer, scan, |name, _| {
+            match if_present(fs::metadata(folder.join(name))) {
+                Ok(Some(metadata)) if metadata.is_file() => visit(name, metadata.len()),
+                Ok(_) => {}
+                Err(error) => result = Err(error),
+            }
         })?;
         // Otherwise a newer file may have replaced the last one.
         if result.is_err() || folder.join(&last).exists() {

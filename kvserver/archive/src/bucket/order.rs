@@ -1,7 +1,7 @@
 //! Sorts a listing in bounded memory, by reading it several times if it is long.
 //!
 //! A directory has no order, and not every S3 service has the right one: rclone sorts by time.
-//! All groups list their logs at once, so the process has only one large buffer. A listing that
+//! All groups list their logs at once, so they share one large buffer. A listing that
 //! finds it in use needs none if its source is sorted, and waits for it otherwise.
 
 use std::ops::Range;
@@ -12,9 +12,12 @@ const SMALL_NAMES_MAX: usize = if cfg!(test) { 2 } else { 4000 };
 /// About 12 MB of names, or 11 days of the log.
 const LARGE_NAMES_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
-static LARGE: Mutex<Names> = Mutex::new(Names::EMPTY);
+/// The large buffer of one bucket.
+#[derive(Default)]
+pub(super) struct Buffer(Mutex<Names>);
 
 /// Names with their sizes, in two allocations.
+#[derive(Default)]
 struct Names {
     text: String,
     items: Vec<(Range<usize>, u64)>,
@@ -57,14 +60,15 @@ impl Names {
 }
 
 /// The lowest names of one pass.
-struct Lowest {
+struct Lowest<'a> {
+    buffer: &'a Buffer,
     small: Names,
-    large: Option<MutexGuard<'static, Names>>,
+    large: Option<MutexGuard<'a, Names>>,
     /// Once names were dropped: all that are kept are at most this.
     bound: Option<String>,
 }
 
-impl Lowest {
+impl Lowest<'_> {
     fn names(&mut self) -> &mut Names {
         self.large.as_deref_mut().unwrap_or(&mut self.small)
     }
@@ -72,7 +76,7 @@ impl Lowest {
     fn insert(&mut self, name: &str, bytes: u64) {
         if self.large.is_none() && self.bound.is_none() && self.small.items.len() == SMALL_NAMES_MAX
         {
-            self.large = LARGE.try_lock();
+            self.large = self.buffer.0.try_lock();
             if let Some(large) = &mut self.large {
                 large.clear();
                 self.small.iter().for_each(|(name, bytes)| large.push(name, bytes));
@@ -90,11 +94,12 @@ impl Lowest {
 
 /// Calls `visit` once for each name that `scan` yields, in ascending order.
 pub(super) fn ascending<E>(
+    buffer: &Buffer,
     scan: impl Fn(&mut dyn FnMut(&str, u64)) -> Result<(), E>,
     mut visit: impl FnMut(&str, u64),
 ) -> Result<(), E> {
     let mut visited = String::new();
-    let mut lowest = Lowest { small: Names::EMPTY, large: None, bound: None };
+    let mut lowest = Lowest { buffer, small: Names::EMPTY, large: None, bound: None };
     loop {
         let (mut previous, mut is_sorted) = (String::new(), true);
         scan(&mut |name, bytes| {
@@ -121,7 +126,7 @@ pub(super) fn ascending<E>(
                 }
             });
         }
-        lowest.large.get_or_insert_with(|| LARGE.lock()).clear();
+        lowest.large.get_or_insert_with(|| buffer.0.lock()).clear();
     }
 }
 
@@ -132,30 +137,31 @@ mod tests {
     use super::*;
 
     /// Returns the visited names, and the number of passes.
-    fn sort(names: &[String]) -> (Vec<String>, usize) {
+    fn sort(buffer: &Buffer, names: &[String]) -> (Vec<String>, usize) {
         let (mut visited, passes) = (Vec::new(), Cell::new(0));
         let scan = |found: &mut dyn FnMut(&str, u64)| {
             passes.set(passes.get() + 1);
             names.iter().for_each(|name| found(name, 0));
             Ok::<_, ()>(())
         };
-        ascending(scan, |name, _| visited.push(name.to_owned())).unwrap();
+        ascending(buffer, scan, |name, _| visited.push(name.to_owned())).unwrap();
         (visited, passes.get())
     }
 
     #[test]
     fn each_name_is_visited_once_and_a_sorted_source_is_read_at_most_twice() {
+        let buffer = &Buffer::default();
         for count in 0..20 {
             let names: Vec<_> = (0..count).map(|number| (number * 7 % 17).to_string()).collect();
             let mut sorted = names.clone();
             sorted.sort();
             sorted.dedup();
-            assert_eq!(sort(&names).0, sorted);
-            let (visited, passes) = sort(&sorted);
+            assert_eq!(sort(buffer, &names).0, sorted);
+            let (visited, passes) = sort(buffer, &sorted);
             assert!(visited == sorted && passes <= 2);
-            let in_use = LARGE.lock();
+            let in_use = buffer.0.lock();
             assert_eq!(
-                sort(&sorted),
+                sort(buffer, &sorted),
                 (sorted.clone(), if count > SMALL_NAMES_MAX { 2 } else { 1 })
             );
             drop(in_use);

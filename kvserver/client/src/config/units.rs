@@ -109,7 +109,7 @@ impl Unit {
         let digits = format!("{whole}{decimals}").parse::<u128>().ok();
         let dividend = digits.and_then(|digits| digits.checked_mul(given));
         let dividend = dividend.ok_or(UnitError::TooLarge)?;
-        // Nobody who writes 0.2gb cares about a fraction of a byte.
+        // A size such as 0.2gb has a fraction of a byte, which does not matter.
         let may_round = scales == SIZES && given > own;
         10_u128
             .checked_pow(decimals.len() as u32)

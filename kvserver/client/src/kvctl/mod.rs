@@ -15,4 +15,4 @@ pub use crate::cli::follow_stream;
 pub use crate::cli::main;
 pub use server::{Backup, BackupContent, CommandKind, ScratchStore, Server};
 #[doc(hidden)]
-pub use server::{Exported, INCOMPLETE_NAME, Salvage, Salvaged};
+pub use server::{Exported, INCOMPLETE_NAME, RebuildSource, RebuildState};

@@ -52,13 +52,13 @@ pub trait Server {
     /// Makes the state with which a partition without a quorum starts again, in a file below `dir`.
     /// Returns `None` if it is to come from a replica, and none responds.
     #[doc(hidden)]
-    fn salvage(
+    fn rebuild_state(
         &self,
         _: &mut AdminClient,
         _: Partition,
-        _: Salvage,
+        _: RebuildSource,
         _dir: &Path,
-    ) -> Result<Option<Salvaged>> {
+    ) -> Result<Option<RebuildState>> {
         anyhow::bail!("this program has no store to recover a partition in")
     }
     /// Verifies a backup.
@@ -119,7 +119,7 @@ pub struct Exported {
 /// Where the state of a recovered partition comes from.
 #[derive(Clone, Copy, Debug)]
 #[doc(hidden)]
-pub enum Salvage<'a> {
+pub enum RebuildSource<'a> {
     /// The replica with the best log among those that respond.
     Replica,
     /// A snapshot file of the partition.
@@ -130,7 +130,7 @@ pub enum Salvage<'a> {
 /// The state with which a partition is to start again.
 #[derive(Debug)]
 #[doc(hidden)]
-pub struct Salvaged {
+pub struct RebuildState {
     pub file: PathBuf,
     /// The entry after which its log begins.
     pub index: u64,

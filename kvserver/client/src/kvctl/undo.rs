@@ -15,7 +15,8 @@ local version, expiry, payload = ARGV[2], ARGV[3], ARGV[4]
 if string.format('%d', redis.call('VERSION', KEYS[1])[1]) ~= version then return 0 end
 if KEYS[2] then
   redis.call('RENAME', KEYS[2], KEYS[1])
-  if expiry == '0' then redis.call('PERSIST', KEYS[1]) else redis.call('PEXPIREAT', KEYS[1], expiry) end
+  if expiry == '0' then redis.call('PERSIST', KEYS[1])
+  else redis.call('PEXPIREAT', KEYS[1], expiry) end
 elseif payload then redis.call('RESTORE', KEYS[1], expiry, payload, 'ABSTTL', 'REPLACE')
 else redis.call('UNLINK', KEYS[1]) end
 return 1";

@@ -93,8 +93,8 @@ pub fn relayout(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
-/// `skip count` follows a takeover. It passes over the revisions, the unique numbers and the versions
-/// of the shared state that lost writes may have had.
+/// `skip count` follows a takeover. It passes over the revisions, the unique numbers and the
+/// versions of the shared state that lost writes may have had.
 pub fn skip(args: &[Bytes]) -> Parsed<impl Update> {
     let count = count(&args[1])? as u64;
     Ok(move |db: &mut Writer| {

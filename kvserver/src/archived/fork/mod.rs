@@ -136,7 +136,7 @@ impl Fork {
         Ok(())
     }
 
-    /// Gives a wanted key its actual value, as if the application had set it anew.
+    /// Gives a wanted key its actual value, as if the application had replaced it.
     fn adopt(&mut self, key: &Key, position: LogPosition) -> Result<(), Unreadable> {
         let value = self.actual.machine.dump(key.database, &key.name)?;
         self.queues.forget(key);

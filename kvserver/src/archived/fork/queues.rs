@@ -3,7 +3,8 @@
 //! A consumer that has popped a new job would pop an old one in the wanted state. The old job would
 //! be lost, and the new one would run twice. So before a key's first pop, its *surplus* moves to a
 //! third state machine, and the wanted key becomes the actual one. A repair joins them again.
-//! Elements that an omitted request has added are *unwanted*; the repair removes those that are left.
+//! Elements that an omitted request has added are *unwanted*; the repair removes those that are
+//! left.
 
 use std::collections::BTreeMap;
 use std::mem::take;

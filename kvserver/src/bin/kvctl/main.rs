@@ -14,7 +14,7 @@ use squall_client::admin_client::BackupProgress;
 use squall_client::config::ConfigFile;
 use squall_client::kvctl::replayer::Replayer;
 use squall_client::kvctl::{
-    self, Backup, BackupContent, CommandKind, Exported, Salvage, Salvaged, ScratchStore,
+    self, Backup, BackupContent, CommandKind, Exported, RebuildSource, RebuildState, ScratchStore,
 };
 use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
@@ -64,14 +64,14 @@ impl kvctl::Server for Server {
         Ok(describe(backup::save_available(admin, node, file, progress)?))
     }
 
-    fn salvage(
+    fn rebuild_state(
         &self,
         admin: &mut AdminClient,
         partition: Partition,
-        source: Salvage,
+        source: RebuildSource,
         dir: &Path,
-    ) -> Result<Option<Salvaged>> {
-        Ok(backup::salvage(admin, partition, source, dir)?)
+    ) -> Result<Option<RebuildState>> {
+        Ok(backup::rebuild_state(admin, partition, source, dir)?)
     }
 
     fn verify(&self, file: &Path) -> Result<Backup> {

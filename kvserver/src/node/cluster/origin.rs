@@ -264,8 +264,8 @@ impl Origins {
         if own.takeovers() != other.takeovers() {
             let (id, left_out) = (self.id, if own.0 < other.0 { self.id } else { from });
             log::warn!(
-                "node {id} refuses node {from}: a takeover has left node {left_out} out. Start that \
-                 node with an empty directory, and add it again"
+                "node {id} refuses node {from}: a takeover has left node {left_out} out. Start \
+                 that node with an empty directory, and add it again"
             );
         } else {
             log::warn!(

@@ -21,7 +21,7 @@ use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Stor
 use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
-use super::settings::ChosenHotLimit;
+use super::hot_limit::ChosenHotLimit;
 use super::{roster, takeover};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Pace,

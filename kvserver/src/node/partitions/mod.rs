@@ -26,7 +26,7 @@
 //! | `fresh_snapshots.rs` | Shortens the log before a copy. |
 //! | `balance/` | On the root's leader: decides the seats and the leaders. |
 //! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
-//! | `settings.rs` | On each node: applies the settings of the layout. |
+//! | `settings.rs`, `hot_limit.rs` | On each node: applies the settings of the layout. |
 //! | `recovery.rs`, `rebuild.rs`, `takeover.rs` | Restart groups that have lost their quorum. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
@@ -35,6 +35,7 @@ mod cooler;
 mod factory;
 pub(crate) mod files;
 mod fresh_snapshots;
+mod hot_limit;
 mod keeper;
 mod member_checks;
 mod plan;
@@ -65,8 +66,8 @@ use self::balance::Balancer;
 use self::factory::Factory;
 pub(super) use self::factory::Startup;
 use self::files::Stored;
+pub(crate) use self::hot_limit::ChosenHotLimit;
 use self::keeper::Keeper;
-pub(crate) use self::settings::ChosenHotLimit;
 use self::settings::FileValue;
 use super::error::NodeError;
 use super::options::{self, NodeOptions};

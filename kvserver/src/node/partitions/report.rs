@@ -117,7 +117,7 @@ impl Partitions {
             is_disk_full: status.disk_full,
             is_joining: shared.node_gauges.of(replica.group_id()).is_remote.load(Relaxed),
             transfers: shared.transport.copies.transfers(),
-            awaiting_snapshot: status
+            need_snapshot: status
                 .raft
                 .peers
                 .iter()

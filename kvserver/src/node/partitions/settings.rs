@@ -1,12 +1,6 @@
 //! Applies the settings of the root's layout to this node, and reports those of the node's file.
-//!
-//! A node needs its `hot_bytes_max` before it can load the root. So it keeps a chosen value in the
-//! name of a marker too: `hot-<version of the layout>-<bytes>`.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::num::NonZeroU64;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +9,10 @@ use squall_client::config::ConfigFile;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 
+use super::hot_limit::ChosenHotLimit;
 use super::{Partitions, cooler};
-use crate::node::marker;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-const HOT_MARKER: &str = "hot-";
 /// Each node applies these from its own file, although the members must agree in them.
 const KEYS_OUTSIDE_THE_LOG: [&str; 3] = ["key_bytes_max", "value_bytes_max", "election_timeout_ms"];
 
@@ -47,46 +40,6 @@ impl FileValue {
         });
         let others = KEYS_OUTSIDE_THE_LOG.map(|name| Self { may_be_omitted: false, ..read(name) });
         logged.into_iter().chain(others).collect()
-    }
-}
-
-/// An operator's `hot_bytes_max` for a node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ChosenHotLimit {
-    /// A root that replays its log passes earlier layouts, which must not undo it.
-    version: u64,
-    bytes: u64,
-}
-
-impl ChosenHotLimit {
-    pub fn of(layout: &Layout, id: NodeId) -> Option<Self> {
-        let bytes = layout.chosen_for(id, Setting::HotBytesMax)?;
-        Some(Self { version: layout.version, bytes })
-    }
-
-    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let parse = |name: &String| {
-            let (version, bytes) = name[HOT_MARKER.len()..].split_once('-')?;
-            Some(Self { version: version.parse().ok()?, bytes: bytes.parse().ok()? })
-        };
-        Ok(marker::list(dir, HOT_MARKER)?.iter().filter_map(parse).max())
-    }
-
-    pub fn write(limit: Option<Self>, dir: &Path) -> io::Result<()> {
-        let wanted = limit.map(|Self { version, bytes }| format!("{HOT_MARKER}{version}-{bytes}"));
-        wanted.iter().try_for_each(|name| marker::create(dir, name))?;
-        let mut others = marker::list(dir, HOT_MARKER)?;
-        others.retain(|name| Some(name) != wanted.as_ref());
-        others.iter().try_for_each(|name| marker::remove(dir, name))
-    }
-
-    /// Returns the limit that applies; `None` keeps all values in memory.
-    pub(super) fn or_file(
-        limit: Option<Self>,
-        file: &ConfigFile,
-        id: NodeId,
-    ) -> Option<NonZeroU64> {
-        limit.map_or(file.server.hot_bytes_max_of(id), |limit| NonZeroU64::new(limit.bytes))
     }
 }
 

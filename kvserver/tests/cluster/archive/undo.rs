@@ -190,3 +190,50 @@ fn lost_partition_comes_from_the_archive_which_then_continues() {
     assert_eq!(redis.run("GET page"), "2");
     archive.verify();
 }
+
+#[test]
+fn quota_does_not_cost_the_writes_after_a_flush() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[]);
+    let (mut redis, mut shop) = (cluster.redis(1), cluster.redis(1));
+    redis.run("ACL SETUSER shop on >secret ~* +@all memory=1mb");
+    shop.run("AUTH shop secret");
+    let mut fill = |prefix: &str| {
+        (0..9).all(|n| shop.run(&format!("SETRANGE {prefix}{n} 99999 x")) == "100000")
+    };
+    assert!(fill("old"));
+    redis.run("FLUSHALL");
+    assert!(fill("new"));
+    cluster.kvctl_ok(&["backup", "undo", &entry_of(&cluster, &archive, "flushall")]);
+    assert_eq!(redis.run("DBSIZE"), "18");
+}
+
+#[test]
+fn undone_push_to_a_blocked_consumer_costs_no_later_job() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[]);
+    let (mut redis, mut consumer) = (cluster.redis(1), cluster.redis(1));
+    consumer.send(b"BLPOP jobs 0\r\n").unwrap();
+    // The client counts as blocked before the log has its request.
+    eventually("the log has the wait", || {
+        let log = cluster.kvctl_ok(&["backup", "log"]);
+        log.contains("BLPOP").then_some(())
+    });
+    redis.run("LPUSH jobs bad;RPUSH jobs good");
+    assert_eq!(consumer.next(), "[jobs bad]");
+    cluster.kvctl_fails(&["backup", "undo", &entry_of(&cluster, &archive, "lpush")], 1, "");
+    assert_eq!(redis.run("LRANGE jobs 0 -1"), "[good]");
+}
+
+#[test]
+fn undo_asks_for_an_entry_that_was_undone_meanwhile() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[]);
+    let mut redis = cluster.redis(1);
+    redis.run("MSET key old other 1;FLUSHALL;SET key bad");
+    let [flush, set] = ["flushall", "set"].map(|name| entry_of(&cluster, &archive, name));
+    cluster.kvctl_ok(&["backup", "undo", &flush]);
+    cluster.kvctl_fails(&["backup", "undo", &set], 2, &format!("entry {flush} was undone since"));
+    cluster.kvctl_ok(&["backup", "undo", &flush, &set]);
+    assert_eq!(redis.run("MGET key other"), "[old 1]");
+}

@@ -11,11 +11,12 @@
 //! | `settle.rs` | Records what has happened: nodes, new partitions, and moves that end. |
 //! | `steps.rs` | Begins the steps that `squall_balancer` has planned. |
 //! | `settings.rs` | The settings that are in effect. |
-//! | `operations.rs`, `overview.rs` | An operator's changes, and view. |
+//! | `operations.rs`, `refusal.rs`, `overview.rs` | An operator's changes, and view. |
 
 mod attendance;
 mod operations;
 mod overview;
+mod refusal;
 mod settings;
 mod settle;
 mod situation;

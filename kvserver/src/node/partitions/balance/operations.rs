@@ -13,7 +13,7 @@ use squall_client::execute::needs_upgrade;
 use squall_raft::core::types::NodeId;
 
 use super::needs_layouts;
-use super::settings::check_name;
+use super::refusal::{Checked, check_name, ensure};
 use super::settle::settle;
 use super::situation::{Newcomers, Situation};
 use super::steps::{joining_seat, reseat};
@@ -23,8 +23,6 @@ use crate::node::partitions::Partitions;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The balancer may change the layout meanwhile.
 const ATTEMPTS_MAX: usize = 4;
-
-pub(super) type Checked<T = ()> = Result<T, OperationResponse>;
 
 impl Partitions {
     /// Blocks until the root's leader has recorded or refused the change.
@@ -96,10 +94,6 @@ impl Partitions {
         }
         Ok(Some(situation.layout.version))
     }
-}
-
-pub(super) fn ensure(holds: bool, reason: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(Refused(reason())) }
 }
 
 impl Situation {

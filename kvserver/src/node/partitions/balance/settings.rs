@@ -1,14 +1,12 @@
 //! The settings in a situation: which value is in effect, and an operator's change of one.
 
 use squall_api::partitions::OperationResponse::Refused;
-use squall_api::partitions::{
-    PARTITION_BYTES_MIN, RACK_BYTES_MAX, Setting, SettingView, check_place_name, value_of_files,
-};
+use squall_api::partitions::{PARTITION_BYTES_MIN, Setting, SettingView, value_of_files};
 use squall_api::sites::standbys_among;
 use squall_client::config::{ServerSettings, parse_setting};
 use squall_raft::core::types::NodeId;
 
-use super::operations::{Checked, ensure};
+use super::refusal::{Checked, check_name, ensure};
 use super::situation::Situation;
 
 impl Situation {
@@ -115,12 +113,6 @@ impl Situation {
         self.standbys = standbys;
         Ok(())
     }
-}
-
-/// Checks the name of a rack or a site.
-pub(super) fn check_name(name: &str) -> Checked {
-    ensure(name.len() <= RACK_BYTES_MAX, || format!("a name has up to {RACK_BYTES_MAX} bytes"))?;
-    check_place_name(name).map_err(Refused)
 }
 
 fn default_of(setting: Setting) -> u64 {

@@ -287,7 +287,10 @@ fn print(format: OutputFormat, overview: &Overview, name: Option<Name>, node: Op
         name.is_none_or(|name| name == row.name) && row.node.zip(node).is_none_or(|(a, b)| a == b)
     });
     if format == OutputFormat::Json {
-        let describe = |Row { name, node, value, source }: &Row| json!({ "setting": name.text(), "node": node, "value": value, "from": source });
+        let describe = |row: &Row| {
+            let Row { name, node, value, source } = row;
+            json!({ "setting": name.text(), "node": node, "value": value, "from": source })
+        };
         return say!("{:#}", json!({ "settings": Vec::from_iter(rows.iter().map(describe)) }));
     }
     say!("{}", ROWS.header());

@@ -25,7 +25,8 @@ const MEMBERS: Table<7> = Table([
 ]);
 
 pub const HELP: &str = "\
-These commands take single steps, and do not wait. Prefer `kvctl node add` and `kvctl node remove`.";
+These commands take single steps, and do not wait. Prefer `kvctl node add` and
+`kvctl node remove`.";
 
 #[derive(Subcommand)]
 pub enum Member {

@@ -25,16 +25,16 @@ const PROPERTIES: Table<2> = Table([Column::left("property", 10), Column::last("
 
 pub const HELP: &str = "\
 For regular backups and point-in-time recovery, use `kvctl backup`. Use `snapshot save` for a
-one-off copy, like a Redis RDB file. `kvctl restore` loads either into a running cluster, or creates a
-new cluster from it.";
+one-off copy, like a Redis RDB file. `kvctl restore` loads either into a running cluster, or creates
+a new cluster from it.";
 
 const SAVE_HELP: &str = "\
 The backup includes every write that was acknowledged before this command. It replaces an existing
 file only once it is complete, verified and durable.
 
 If the cluster has partitions, the backup is a directory with one file per partition. Each partition
-is saved at a different point in time. Of a partition that has no quorum, the backup has the state of
-its best replica, or no keys, and says so whenever it is read.
+is saved at a different point in time. Of a partition that has no quorum, the backup has the state
+of its best replica, or no keys, and says so whenever it is read.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";

@@ -73,7 +73,7 @@ struct Scene {
     without_copy: Vec<GroupId>,
     root: Redundancy,
     /// Whether a voter of a group that is down is silent, but still a member.
-    awaits_member: bool,
+    needs_lost_voter: bool,
 }
 
 impl Scene {
@@ -83,10 +83,10 @@ impl Scene {
         let (survivors, lost): (Vec<_>, Vec<_>) =
             members.iter().partition(|id| reports.contains_key(id));
         let down = || groups.iter().filter(|it| it.leader.is_none() && !it.has_quorum());
-        let awaits_member = down().flat_map(|it| &it.voters).any(|id| lost.contains(id));
+        let needs_lost_voter = down().flat_map(|it| &it.voters).any(|id| lost.contains(id));
         let (down, without_copy) =
             down().map(|it| it.group).partition(|group| survey.furthest(*group).is_some());
-        Self { survivors, lost, down, without_copy, root: groups[0].clone(), awaits_member }
+        Self { survivors, lost, down, without_copy, root: groups[0].clone(), needs_lost_voter }
     }
 }
 
@@ -136,7 +136,7 @@ impl Takeover {
             line.warn(format_args!("now run `kvctl partition recover {groups}`"));
             return Ok(NOT_DONE.into());
         }
-        let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
+        let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
         until_whole(cluster, &mut watch, 0).context("the cluster serves, with too few replicas")?;
         line.warn(format_args!("the cluster is whole"));
         Ok(ExitCode::SUCCESS)
@@ -160,7 +160,7 @@ impl Takeover {
             let has_root_moved = has_taken_over && scene.root.voters.iter().any(is_at_site);
             // The root's only voter may have restarted before the other survivors.
             let is_half_done = scene.root.voters.len() == 1 && !scene.down.is_empty();
-            let is_repeated = !scene.awaits_member && (has_root_moved || is_half_done);
+            let is_repeated = !scene.needs_lost_voter && (has_root_moved || is_half_done);
             ensure!(
                 is_repeated,
                 "the voters have a quorum, so nothing was changed. `kvctl site switch` swaps two \
@@ -185,7 +185,7 @@ impl Takeover {
         let reports = admin.partition_reports()?;
         let survey = Survey::of(reports.values());
         let root = survey.redundancies().swap_remove(0);
-        let mut watch = Watch::new(cluster, cluster.admin())?.with_patience(cluster.timeout);
+        let mut watch = Watch::new(cluster, cluster.admin())?.with_timeout(cluster.timeout);
         let is_there = |id: &&u64| survey.site_of(**id) == self.name.as_deref();
         let learners = Vec::from_iter(root.learners.iter().filter(is_there));
         for id in &learners {
@@ -220,8 +220,8 @@ fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) 
     let started = Instant::now();
     loop {
         let reports = admin.partition_reports()?;
-        let patience = SILENCE_MIN + follower(&reports).map_or(Duration::ZERO, |_| timeout);
-        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= patience {
+        let silence = SILENCE_MIN + follower(&reports).map_or(Duration::ZERO, |_| timeout);
+        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= silence {
             return Ok(reports);
         }
         line.show(format_args!("waiting for the voters to respond"))?;

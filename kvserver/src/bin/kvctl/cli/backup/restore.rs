@@ -174,8 +174,8 @@ impl Moment {
             extent = format!("partitions: {}", parts.len() - 1);
         }
         let text = format!(
-            "{state}{reaches}: {keys} keys\n{extent}; last write: {last_write}; replayed {replayed} \
-             entries in {}",
+            "{state}{reaches}: {keys} keys\n{extent}; last write: {last_write}; replayed \
+             {replayed} entries in {}",
             squall_hook::Rounded(took)
         );
         Ok(Written { backup, json: result, text })

@@ -101,8 +101,8 @@ fn caveats(exported: &Exported) -> Vec<String> {
     };
     let of_libraries = list(&exported.valkey_libraries).map(|names| {
         format!(
-            "only Valkey loads the file. For Redis, replace `server.` by `redis.` in these function \
-             libraries: {names}"
+            "only Valkey loads the file. For Redis, replace `server.` by `redis.` in these \
+             function libraries: {names}"
         )
     });
     let of_streams = list(&exported.disputed_streams).map(|names| {

@@ -13,7 +13,7 @@ use squall_api::partitions::{GroupId, NodeState, NodeView, Operation, Overview, 
 use squall_archive::{Point, Utc};
 use squall_client::AdminClient;
 use squall_client::kvctl::replayer::Job;
-use squall_client::kvctl::{Salvage, Salvaged};
+use squall_client::kvctl::{RebuildSource, RebuildState};
 
 use crate::cli::Cluster;
 use crate::cli::admin::placement::{Watch, name_nodes, parse_group, redundancy};
@@ -59,7 +59,7 @@ pub struct Recover {
 
 /// A state for a partition, and the words for its source.
 struct Candidate {
-    state: Salvaged,
+    state: RebuildState,
     source: String,
 }
 
@@ -123,12 +123,12 @@ impl Recover {
         file: &ConfigResult,
     ) -> Result<Candidate> {
         let group = partition.group;
-        let replica = work.salvage(partition, Salvage::Replica, "its replica")?;
+        let replica = work.rebuild_state(partition, RebuildSource::Replica, "its replica")?;
         let other = match &self.from {
-            _ if self.empty => work.salvage(partition, Salvage::Empty, "nothing")?,
+            _ if self.empty => work.rebuild_state(partition, RebuildSource::Empty, "nothing")?,
             Some(dir) if !dir.contains("://") => {
                 let part = Path::new(dir).join(format!("group-{group}.snap"));
-                work.salvage(partition, Salvage::File(&part), dir)?
+                work.rebuild_state(partition, RebuildSource::File(&part), dir)?
             }
             None if !Keys::has_default_archive(file) => None,
             url => match self.restore(work, partition, url.as_deref(), file) {
@@ -182,7 +182,7 @@ impl Recover {
             let job = Job { archive: &archive, catalog: lineage.root(), dir: &dir, progress };
             Ok(replayer.restore_groups(job, &lineage, &[(partition.group, Point::Latest)])?)
         })?;
-        work.salvage(partition, Salvage::File(&parts[0].file), "the archive")
+        work.rebuild_state(partition, RebuildSource::File(&parts[0].file), "the archive")
     }
 
     fn report(&self, line: &Progress, partition: Partition, candidate: &Candidate) {
@@ -202,7 +202,7 @@ impl Recover {
                 "last_write_unix_ms": state.last_write_ms.filter(|_| !self.empty),
             }),
             format_args!(
-                "Partition {group} ({scope}) {verb} again, with {} keys{origin}. Loss: {loss}.",
+                "Partition {group} ({scope}) {verb} again, with {} keys{origin}.\nLoss: {loss}.",
                 state.keys
             ),
         );
@@ -214,20 +214,20 @@ impl Work<'_> {
         Ok(tempfile::tempdir_in(self.dir)?.keep())
     }
 
-    fn salvage(
+    fn rebuild_state(
         &mut self,
         partition: Partition,
-        from: Salvage,
+        from: RebuildSource,
         name: &str,
     ) -> Result<Option<Candidate>> {
         let dir = self.new_dir()?;
-        let state = self.cluster.server.salvage(&mut self.admin, partition, from, &dir)?;
+        let state = self.cluster.server.rebuild_state(&mut self.admin, partition, from, &dir)?;
         let describe = |id| format!("the replica of node {id}");
         Ok(state.map(|state| Candidate { source: state.node.map_or(name.into(), describe), state }))
     }
 
     /// Returns once the partition has a leader.
-    fn install(&mut self, overview: &Overview, group: GroupId, state: &Salvaged) -> Result<()> {
+    fn install(&mut self, overview: &Overview, group: GroupId, state: &RebuildState) -> Result<()> {
         let can_lead = |it: &&NodeView| it.state == NodeState::Up && !it.is_standby;
         let nodes = overview.nodes.iter().filter(can_lead);
         let node = nodes.min_by_key(|it| (it.is_draining, Some(it.id) != state.node, it.bytes));

@@ -67,7 +67,7 @@ impl Add {
         if member.is_none() {
             admin.add_named(&address.node, address.name)?;
         }
-        let mut watch = Watch::new(cluster, cluster.admin())?.with_patience(cluster.timeout);
+        let mut watch = Watch::new(cluster, cluster.admin())?.with_timeout(cluster.timeout);
         until_caught_up(cluster, &mut watch, id)?;
 
         let reports = admin.partition_reports()?;

@@ -80,7 +80,7 @@ impl Remove {
         let rest = if self.no_wait || self.force {
             "`kvctl wait` shows what remains to do"
         } else {
-            let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
+            let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
             until_whole(cluster, &mut watch, 0).with_context(|| format!("removed {nodes}"))?;
             "it is whole"
         };

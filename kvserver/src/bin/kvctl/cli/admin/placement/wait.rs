@@ -32,7 +32,7 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
         Err(error) if is_refusal(&explain(&error)) => return Err(error.into()),
         _ => {}
     }
-    let mut watch = Watch::new(cluster, admin)?.with_patience(cluster.timeout);
+    let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
     let whole = until_whole(cluster, &mut watch, 0)?;
     check_voters(&whole)?;
     let (nodes, partitions) = (whole.nodes.iter().filter(is_up).count(), whole.partitions.len());

@@ -23,17 +23,17 @@ pub struct Watch {
     warnings: Vec<String>,
     warned_at: Option<Instant>,
     /// For how long the balancer may be unreachable; `None` for ever.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl Watch {
     pub fn new(cluster: &Cluster, admin: AdminClient) -> Result<Self> {
         let progress = Progress::interruptible(cluster.format)?;
-        Ok(Self { admin, progress, warnings: Vec::new(), warned_at: None, patience: None })
+        Ok(Self { admin, progress, warnings: Vec::new(), warned_at: None, timeout: None })
     }
 
-    pub fn with_patience(self, patience: Duration) -> Self {
-        Self { patience: Some(patience), ..self }
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
     }
 
     /// Passes `examine` the balancer's overviews from `version` on, until it breaks or fails.
@@ -69,7 +69,7 @@ impl Watch {
                         self.warn(obstacles(&overview));
                     }
                 },
-                Err(reason) if self.patience.is_some_and(|time| reached_at.elapsed() >= time) => {
+                Err(reason) if self.timeout.is_some_and(|time| reached_at.elapsed() >= time) => {
                     bail!(reason)
                 }
                 Err(reason) => self.warn(vec![reason]),

@@ -166,8 +166,8 @@ impl Undo {
             format!("{verb} {count} keys: {added} added, {changed} changed, {deleted} deleted");
         if *other_replies > 0 {
             text += &format!(
-                "\n{other_replies} later writes would have got another reply. The undo cannot know \
-                 what the applications have made of theirs, or of their reads. The first are:"
+                "\n{other_replies} later writes would have got another reply.\nThe undo cannot \
+                 know what the applications have made of theirs, or of their reads. The first are:"
             );
         }
         let mut listed = Vec::new();

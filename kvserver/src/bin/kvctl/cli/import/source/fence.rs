@@ -47,7 +47,8 @@ impl Fence {
         control.accepts(&["CONFIG", "SET", LAG_SETTING, &value])
     }
 
-    /// Returns the command that would let a source accept writes, if a switch-over has stopped them.
+    /// Returns the command that would let a source accept writes, if a switch-over has stopped
+    /// them.
     pub fn undo_if_closed(control: &mut Control) -> Result<Option<String>> {
         for ((name, closed), open) in [(SQUALL_SETTING, "no"), (SETTINGS[1], "0")] {
             if control.setting(name)?.is_some_and(|value| value == closed) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use squall_api::partitions::{GroupId, LogEnd, Partition, Survey};
-use squall_client::kvctl::{Salvage, Salvaged};
+use squall_client::kvctl::{RebuildSource, RebuildState};
 use squall_kvserver_core::state_machine::{Entry, KvStateMachine, LogPosition};
 use squall_raft::core::Membership;
 use squall_raft::core::types::{EntryKind, Index, NodeId, SnapshotMeta};
@@ -124,17 +124,17 @@ impl State {
 /// Its index and its revision exceed all that the partition has had: no partition has logged or
 /// changed more than once in each microsecond since 1970.
 #[doc(hidden)]
-pub fn salvage(
+pub fn rebuild_state(
     admin: &mut AdminClient,
     partition: Partition,
-    source: Salvage,
+    source: RebuildSource,
     dir: &Path,
-) -> Result<Option<Salvaged>, BackupError> {
+) -> Result<Option<RebuildState>, BackupError> {
     let (group, root) = (partition.group, fetch(admin, GroupId::ROOT, None, dir)?);
     let mut state = match source {
-        Salvage::Empty => State::empty(&root, partition)?,
-        Salvage::File(file) => State::load(&Part::verified(file)?)?,
-        Salvage::Replica => match State::of_best_replica(admin, group, dir)? {
+        RebuildSource::Empty => State::empty(&root, partition)?,
+        RebuildSource::File(file) => State::load(&Part::verified(file)?)?,
+        RebuildSource::Replica => match State::of_best_replica(admin, group, dir)? {
             Some(state) => state,
             None => return Ok(None),
         },
@@ -152,8 +152,8 @@ pub fn salvage(
     let index = unix_us.max(state.last.index.max(known).max(earlier) + ENTRIES_SKIPPED);
     let behind = (index + root.info.content.revision).saturating_sub(state.machine.revision());
     state.machine.skip_revisions(behind.max(REVISIONS_SKIPPED));
-    Ok(Some(Salvaged {
-        file: state.write(&dir.join("salvaged"))?,
+    Ok(Some(RebuildState {
+        file: state.write(&dir.join("rebuilt"))?,
         index,
         node: state.node,
         keys: state.machine.stats(0).keys,
