@@ -37,10 +37,15 @@ pub use self::step::{Action, Obstacle, Plan, Reason, Shortage, Step};
 pub fn plan(cluster: &Cluster) -> Plan {
     let mut plan = Plan::default();
     let mut sites = Vec::new();
-    for site in Site::all(cluster) {
+    let mut all = Site::all(cluster);
+    if let Some(outage) = all[0].outage() {
+        let mut plan = Plan::obstructed_by(outage);
+        repair::plan_in_outage(&mut all, &mut plan);
+        return plan;
+    }
+    for site in all {
         match site.outage() {
             None => sites.push(site),
-            Some(outage) if site.is_active() => return Plan::obstructed_by(outage),
             Some(outage) => plan.obstacles.push(outage),
         }
     }

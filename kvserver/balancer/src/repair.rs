@@ -6,6 +6,9 @@ use crate::cluster::Health;
 use crate::site::Site;
 use crate::step::{Obstacle, Plan, Reason, Shortage};
 
+/// The fewest replicas of which one may fail.
+const REPLICAS_IN_OUTAGE: usize = 3;
+
 pub fn plan(site: &mut Site, plan: &mut Plan) {
     // One entry for each missing replica, with the number that respond before it exists.
     let mut needs = Vec::new();
@@ -18,6 +21,20 @@ pub fn plan(site: &mut Site, plan: &mut Plan) {
     needs.sort_unstable();
     for (_, group) in needs {
         add_replica(site, group, plan);
+    }
+}
+
+/// Adds only the replicas that a partition lacks for another reason than the outage of the active
+/// site, as after its recovery.
+pub fn plan_in_outage(sites: &mut [Site], plan: &mut Plan) {
+    for site in sites.iter_mut().filter(|site| site.is_active() || site.outage().is_none()) {
+        for index in 0..site.groups.len() {
+            let group = &site.groups[index];
+            if group.is_calm {
+                let wanted = group.partition.replicas.min(REPLICAS_IN_OUTAGE);
+                (group.count()..wanted).for_each(|_| add_replica(site, index, plan));
+            }
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use signal_hook::iterator::Signals;
 /// The job may create another file while its directory is being removed.
 const REMOVE_ATTEMPTS: usize = 3;
 const EXIT_INTERRUPTED: i32 = 2;
+#[doc(hidden)]
+pub const NOTHING_LEFT: &str = "unfinished files are removed";
 
 /// Catches SIGINT, SIGTERM and, unless the process was started by `nohup`, SIGHUP.
 pub fn to_stop() -> io::Result<Signals> {
@@ -29,19 +31,24 @@ pub fn remove_new_on_stop(dirs: impl Iterator<Item = PathBuf>) -> io::Result<()>
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    remove_on(to_stop()?, dirs.filter(is_unused).collect())
+    remove_on(to_stop()?, dirs.filter(is_unused).collect(), NOTHING_LEFT)
 }
 
 /// Makes the first of `signals`, which may have arrived already, remove `dirs` and end the process.
+/// `outcome` tells the user what the job leaves behind.
 #[doc(hidden)]
-pub fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<()> {
+pub fn remove_on(
+    mut signals: Signals,
+    dirs: Vec<PathBuf>,
+    outcome: &'static str,
+) -> io::Result<()> {
     let wait = move || {
         signals.forever().next();
         for dir in dirs {
             remove(&dir);
         }
         // After SIGHUP there may be no terminal.
-        let _ = writeln!(io::stderr(), "interrupted; unfinished files are removed");
+        let _ = writeln!(io::stderr(), "interrupted; {outcome}");
         process::exit(EXIT_INTERRUPTED);
     };
     thread::Builder::new().name("signals".into()).spawn(wait).map(drop)

@@ -125,6 +125,8 @@ fn partition_continues_from_its_surviving_replica_and_old_ones_give_way() {
     cluster.kvctl_fails(&["partition", "recover", &group, "--empty"], 2, "has later writes");
     assert_eq!(json(&cluster, &["partition", "recover", &group, "--dry-run"])["keys"], 1);
     cluster.kvctl_ok(&["partition", "recover", &group]);
+    let groups = cluster.admin().overview().unwrap().redundancy;
+    assert!(groups.iter().any(|it| it.group.to_string() == group && it.voters_ready() == 3));
     for id in cluster.running() {
         assert_eq!(cluster.redis(id).run("SELECT 1;GET page;SCAN 0"), "OK, 1, [0 [page]]");
     }

@@ -75,6 +75,7 @@ fn nodes_come_and_go_while_no_other_file_changes() {
     for _ in 0..2 {
         assert!(cluster.kvctl_ok(&words(&add_fourth)).contains("Node 4 is a voter"));
     }
+    cluster.kvctl_fails(&["node", "remove", "22"], 1, "node 22 is not a member");
     cluster.kvctl_ok(&["node", "remove", "2", "--dry-run"]);
     assert_eq!(voters(&cluster), [1, 2, 3, 4]);
     cluster.kvctl_ok(&["node", "remove", "2"]);

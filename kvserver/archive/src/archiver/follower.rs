@@ -183,8 +183,8 @@ impl Follower<'_> {
         }
         if piece.is_compacted {
             log::warn!(
-                "{}the nodes have compacted entry {} before it was archived: there is a gap from \
-                 {} to the next snapshot",
+                "{}the nodes have compacted entry {} before it was archived, or a recovery has \
+                 dropped it: there is a gap from {} to the next snapshot",
                 self.archiver.prefix(),
                 after + 1,
                 Utc(next.name.until_ms)

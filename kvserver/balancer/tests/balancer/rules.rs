@@ -136,7 +136,7 @@ fn lost_majority_is_an_obstacle() {
     assert_eq!(
         texts(&cluster),
         ["partition 0 has no quorum, so its replicas cannot change: start nodes 8, 9, or see \
-          `kvserver recover --help` if the quorum is permanently lost"]
+          `kvctl partition recover --help` if the quorum is permanently lost"]
     );
     let mut cluster = with_partitions(9, &[]);
     set_health(&mut cluster, &[1, 2], Lost);
@@ -153,6 +153,13 @@ fn third_of_the_nodes_missing_stops_everything() {
     assert_eq!((actions(&cluster), plan(&cluster).obstacles), (vec![], vec![outage]));
     add_node(&mut cluster);
     assert_eq!(actions(&cluster), [Move { partition: 0, from: 5, to: 3 }]);
+}
+
+#[test]
+fn recovered_partition_gets_its_replicas_during_an_outage() {
+    let mut cluster = with_partitions(5, &[&[1], &[1, 2, 4], &[2, 3, 5]]);
+    set_health(&mut cluster, &[4, 5], Down);
+    assert_eq!(actions(&cluster), [Copy { partition: 0, to: 3 }, Copy { partition: 0, to: 2 }]);
 }
 
 #[test]

@@ -133,12 +133,22 @@ impl Repair {
     }
 }
 
-/// Returns the key of a [`Repair::command`], and the requests that it undoes.
-pub fn parse_repair(command: &[Bytes]) -> Option<(&Bytes, Vec<EntryName>)> {
+/// A [`Repair::command`] in the log.
+pub struct LoggedRepair<'a> {
+    pub key: &'a Bytes,
+    pub undone: Vec<EntryName>,
+    /// The key that has the value, or else the value itself; neither for a deletion.
+    pub staged: Option<&'a Bytes>,
+    pub payload: Option<&'a Bytes>,
+}
+
+pub fn parse_repair(command: &[Bytes]) -> Option<LoggedRepair<'_>> {
     let [_, script, keys, key, rest @ ..] = command else { return None };
     let undone = rest.get(usize::from(keys != "1")).filter(|_| script == REPAIR_SCRIPT)?;
     let undone = std::str::from_utf8(undone).ok()?.split(' ').map(EntryName::parse);
-    Some((key, undone.collect::<Result<_, _>>().ok()?))
+    let undone = undone.collect::<Result<_, _>>().ok()?;
+    let (staged, payload) = if keys == "1" { (None, rest.get(3)) } else { (rest.first(), None) };
+    Some(LoggedRepair { key, undone, staged, payload })
 }
 
 /// What an undo cannot set right.
@@ -156,7 +166,7 @@ pub struct Doubts {
 pub struct Doubt {
     pub entry: EntryName,
     pub command: &'static str,
-    pub key: Option<Bytes>,
+    pub key: Bytes,
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use squall_archive::ArchiveError;
 use squall_client::kvctl::replayer::{
     self, Doubt, Doubts, EntryName, Key, Omission, Repair, Value,
 };
-use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::command::{Batch, Call, flag};
 use squall_kvserver_core::state_machine::{
     BatchOutcome, Dump, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal,
 };
@@ -49,6 +49,8 @@ pub(super) struct Fork {
     omissions: Vec<Omission>,
     /// Those that this group and its ancestors have passed.
     omitted: Vec<EntryName>,
+    /// Those that the omitted requests have changed.
+    databases: BTreeSet<u8>,
     other_undo: Option<EntryName>,
     /// Invariant: all other keys are equal in both states, or were returned as repairs that have
     /// not reached the log.
@@ -69,6 +71,7 @@ impl Fork {
             wanted,
             omissions: omissions.into(),
             omitted: Vec::new(),
+            databases: BTreeSet::new(),
             other_undo: None,
             unchecked: BTreeSet::new(),
             doubts: Doubts::default(),
@@ -100,27 +103,27 @@ impl Fork {
             self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
 
         let outcome = self.actual.machine.apply_entry(request, position, None).ok();
-        let Observed { popped, replaced } =
-            self.queues.observe(self.actual.machine.store().changes());
+        let mut observed = self.queues.observe(self.actual.machine.store().changes());
         let mut changed = take_changed_keys(&mut self.actual.machine);
         let mut wanted = request::as_it_ran(request, outcome.as_ref());
         let calls = &mut wanted.proposal.commands;
         let mut is_altered = omission.is_some();
         if let Some(omission) = omission {
             // A blocked client has received its element, and must not get a later one instead.
-            let is_awaited = |key: &Bytes| popped.contains(key) && !own_pops.contains(key);
+            let is_awaited = |key: &Bytes| observed.popped.contains(key) && !own_pops.contains(key);
             let is_delivered = |call: &Call| queues::is_push(call) && call.keys().any(is_awaited);
             request::omit(calls, &omission.commands, is_delivered);
             self.omitted.push(name);
+            self.databases.extend(changed.iter().map(|change| change.database));
         }
         let replies = outcome.as_ref().map_or(&[][..], |outcome| &outcome.replies);
         for ((database, call), reply) in request::with_databases(calls).zip(replies) {
-            if let Some(replacement) = self.follow_repair(database, call, reply)? {
+            if let Some(replacement) = self.follow_repair(database, call, reply, &mut observed)? {
                 (*call, is_altered) = (replacement, true);
             }
         }
         // Only now, because a repair replaces its key too, with a value that has the surplus.
-        replaced.iter().for_each(|key| self.queues.forget(key));
+        observed.replaced.iter().for_each(|key| self.queues.forget(key));
         changed.extend(self.queues.follow_removals(&wanted));
         let other = self.wanted.machine.apply_entry(&wanted, position, None).ok();
         if let Some((outcome, other)) = outcome.zip(other) {
@@ -132,6 +135,10 @@ impl Fork {
             }
         }
         changed.extend(take_changed_keys(&mut self.wanted.machine));
+        let is_concerned = changed.iter().any(|change| self.databases.contains(&change.database));
+        if is_concerned && wanted.batch().calls.iter().any(request::is_flush) && !is_altered {
+            self.doubts.later_flush.get_or_insert(name);
+        }
         changed.into_iter().for_each(|change| self.mark(change));
         Ok(())
     }
@@ -145,23 +152,35 @@ impl Fork {
     }
 
     /// Returns what the wanted state runs in the place of a repair of this undo. A repair has the
-    /// wanted value of an earlier moment, so the state restores its own. That serves the blocked
-    /// clients, as the repair has.
+    /// wanted value of an earlier moment, so the state restores its own.
     fn follow_repair(
         &mut self,
         database: u8,
         call: &Call,
         reply: &Frame,
+        observed: &mut Observed,
     ) -> Result<Option<Call>, Unreadable> {
-        let Some((name, undone)) = replayer::parse_repair(&call.args) else { return Ok(None) };
-        if let Some(other) = undone.iter().find(|entry| !self.omitted.contains(entry)) {
-            self.other_undo = Some(*other);
+        let Some(repair) = replayer::parse_repair(&call.args) else { return Ok(None) };
+        if let Some(other) = repair.undone.iter().find(|entry| !self.omitted.contains(entry)) {
+            self.other_undo =
+                self.other_undo.or(self.databases.contains(&database).then_some(*other));
             return Ok(None);
         }
-        let key = Key { database, name: Bytes::copy_from_slice(name) };
+        let key = Key { database, name: Bytes::copy_from_slice(repair.key) };
         self.unchecked.insert(key.clone());
         if *reply != Frame::Integer(1) {
             return Ok(Some(request::nothing()));
+        }
+        // Blocked clients got elements of the repair's value, which an undo of fewer entries has
+        // computed. So that value must serve them here too.
+        if observed.popped.contains(&key.name) && self.queues.has_set_aside(&key) {
+            let payload = match repair.staged {
+                Some(staged) => self.wanted.machine.dump(database, staged)?.map(|it| it.payload),
+                None => repair.payload.map(|payload| payload.to_vec()),
+            };
+            self.queues.subtract(&key, payload.map(|payload| Dump { payload, expiry_ms: None }));
+            observed.replaced.retain(|other| *other != key);
+            return Ok(Some(call.clone()));
         }
         let value = self.wanted_value(&key)?;
         self.queues.forget(&key);
@@ -198,18 +217,16 @@ impl Fork {
     ) {
         let replies = actual.replies.iter().zip(&wanted.replies);
         for (call, (actual, wanted)) in batch.calls.iter().zip(replies) {
-            if request::is_flush(call) && self.doubts.later_flush.is_none() {
-                self.doubts.later_flush = Some(entry);
-            }
             if actual == wanted || (call.is_transaction() && *actual == Frame::Nil) {
                 continue;
             }
+            let mut writes = call.all().filter(|call| !call.spec.has(flag::READONLY));
+            let Some(key) = writes.find_map(|call| call.keys().next()) else { continue };
             self.doubts.other_replies += 1;
-            let key = call.all().find_map(|call| call.keys().next());
             let examples = &mut self.doubts.examples;
-            let is_new = examples.iter().all(|example| example.key.as_ref() != key);
+            let is_new = examples.iter().all(|example| example.key != key);
             if is_new && examples.len() < DOUBTS_SHOWN_MAX {
-                let key = key.map(|key| Bytes::copy_from_slice(key));
+                let key = Bytes::copy_from_slice(key);
                 examples.push(Doubt { entry, command: call.spec.name, key });
             }
         }
@@ -251,6 +268,7 @@ impl replayer::Fork for Fork {
             children.push(Box::new(Self {
                 queues: self.queues.share(is_own).map_err(std::io::Error::from)?,
                 omitted: self.omitted.clone(),
+                databases: self.databases.clone(),
                 unchecked: self.unchecked.iter().filter(|key| is_own(key)).cloned().collect(),
                 ..Self::new([actual, wanted], &self.omissions, self.dir.clone())
             }));

@@ -178,18 +178,7 @@ impl Queues {
         }
         let whole = self.whole_value(key, wanted)?;
         self.run(key, restore(&key.name, whole));
-        let mut unwanted = BTreeMap::new();
-        for Element { value, .. } in new {
-            let (command, words) = match shape {
-                Shape::List(End::Head) => ("lrem", vec!["1".into(), value.clone()]),
-                Shape::List(End::Tail) => ("lrem", vec!["-1".into(), value.clone()]),
-                Shape::Set => ("srem", vec![value.clone()]),
-                Shape::SortedSet => ("zrem", vec![value.clone()]),
-            };
-            if self.run(key, call(command, key, &words)) == Frame::Integer(0) {
-                *unwanted.entry(value).or_default() += 1;
-            }
-        }
+        let unwanted = self.remove(key, shape, new);
         // The name must not keep its whole entry in memory.
         let own = Key { name: Bytes::copy_from_slice(&key.name), ..*key };
         self.unwanted.remove(key);
@@ -198,6 +187,36 @@ impl Queues {
         let value = actual.dump(key.database, &key.name)?;
         run(wanted, key.database, restore(&key.name, value), position);
         Ok(())
+    }
+
+    /// Removes elements from a surplus, and counts those that it lacks.
+    fn remove(&mut self, key: &Key, shape: Shape, all: Vec<Element>) -> BTreeMap<Bytes, usize> {
+        let mut lacking = BTreeMap::new();
+        for Element { value, .. } in all {
+            let (command, words) = match shape {
+                Shape::List(End::Head) => ("lrem", vec!["1".into(), value.clone()]),
+                Shape::List(End::Tail) => ("lrem", vec!["-1".into(), value.clone()]),
+                Shape::Set => ("srem", vec![value.clone()]),
+                Shape::SortedSet => ("zrem", vec![value.clone()]),
+            };
+            if self.run(key, call(command, key, &words)) == Frame::Integer(0) {
+                *lacking.entry(value).or_default() += 1;
+            }
+        }
+        lacking
+    }
+
+    pub fn has_set_aside(&self, key: &Key) -> bool {
+        self.shapes.contains_key(key)
+    }
+
+    /// Takes the elements of `value` from a surplus, because the wanted key gets them.
+    pub fn subtract(&mut self, key: &Key, value: Option<Dump>) {
+        let Some(&shape) = self.shapes.get(key) else { return };
+        let mut scratch = Self::beside(&self.surplus);
+        scratch.run(key, restore(&key.name, value));
+        let unwanted = self.remove(key, shape, elements(&scratch.surplus, key, shape));
+        self.unwanted.insert(key.clone(), unwanted);
     }
 
     /// A write that names an unwanted element may add it on purpose.

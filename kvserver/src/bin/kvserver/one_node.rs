@@ -183,6 +183,9 @@ fn find_cluster(
     if cluster_id == of_addresses {
         return Ok(join);
     }
+    if config.omits_nodes() {
+        return Ok(true);
+    }
     log::warn!(
         "{}: the cluster was founded with other addresses and keeps its id; add \
          cluster_id={cluster_id:032x}",

@@ -201,7 +201,7 @@ impl Sites {
         state.set_name(from, &site);
         let node = state.standbys.get_mut(&from)?;
         let now = Instant::now();
-        node.groups = groups;
+        let had = std::mem::replace(&mut node.groups, groups);
         // A new partition begins with the data of its parent.
         let earlier = std::mem::take(&mut node.caught_up_at);
         let mut lag = Lag::AtMost(Duration::ZERO);
@@ -214,6 +214,8 @@ impl Sites {
             let theirs = node.progress(group).copied();
             let caught_up_at = match theirs {
                 Some(theirs) if theirs.applied >= own.applied => Some(now),
+                // It has deleted its replica, as after the partition's recovery.
+                None if had.iter().any(|it| it.partition.group == group) => None,
                 _ => earlier.get(&group).or(earlier.get(&parent)).copied().flatten(),
             };
             node.caught_up_at.insert(group, caught_up_at);

@@ -208,18 +208,54 @@ fn quota_does_not_cost_the_writes_after_a_flush() {
     assert_eq!(redis.run("DBSIZE"), "18");
 }
 
+/// Returns once the log has a client's wait for a job.
+fn block(cluster: &Cluster, consumer: &mut Redis) {
+    consumer.send(b"BLPOP jobs 0\r\n").unwrap();
+    let find = || cluster.kvctl(&["backup", "log", "--command", "blpop"]).status.success();
+    eventually("the log has the wait", || find().then_some(()));
+}
+
+#[test]
+fn job_that_one_undo_has_delivered_does_not_return_with_the_next() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[]);
+    let (mut redis, mut consumer) = (cluster.redis(1), cluster.redis(1));
+    let [first, second] = ["RPUSH jobs a b c", "RPUSH jobs x y"].map(|push| {
+        redis.run(push);
+        redis.run("FLUSHDB");
+        entry_of(&cluster, &archive, "flushdb")
+    });
+    block(&cluster, &mut consumer);
+    cluster.kvctl_ok(&["backup", "undo", &second]);
+    assert_eq!(consumer.next(), "[jobs x]");
+    cluster.kvctl_ok(&["backup", "undo", &first, &second]);
+    assert_eq!(redis.run("LRANGE jobs 0 -1"), "[a b c y]");
+}
+
+#[test]
+fn undos_in_different_databases_do_not_concern_each_other() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[]);
+    let mut redis = cluster.redis(1);
+    let flushes = [2, 3].map(|database| {
+        redis.run(&format!("SELECT {database};SET key {database}"));
+        redis.run("FLUSHDB");
+        entry_of(&cluster, &archive, "flushdb")
+    });
+    for flush in flushes.iter().rev() {
+        assert!(!cluster.kvctl_ok(&["backup", "undo", flush]).contains("a flush too"));
+    }
+    assert_eq!(redis.run("GET key;SELECT 2;GET key"), "3, OK, 2");
+}
+
 #[test]
 fn undone_push_to_a_blocked_consumer_costs_no_later_job() {
     let archive = Archive::encrypted();
     let (cluster, _archiver) = start(&archive, 1, &[]);
     let (mut redis, mut consumer) = (cluster.redis(1), cluster.redis(1));
-    consumer.send(b"BLPOP jobs 0\r\n").unwrap();
-    // The client counts as blocked before the log has its request.
-    eventually("the log has the wait", || {
-        let log = cluster.kvctl_ok(&["backup", "log"]);
-        log.contains("BLPOP").then_some(())
-    });
-    redis.run("LPUSH jobs bad;RPUSH jobs good");
+    block(&cluster, &mut consumer);
+    redis.run("LPUSH jobs bad");
+    redis.run("RPUSH jobs good");
     assert_eq!(consumer.next(), "[jobs bad]");
     cluster.kvctl_fails(&["backup", "undo", &entry_of(&cluster, &archive, "lpush")], 1, "");
     assert_eq!(redis.run("LRANGE jobs 0 -1"), "[good]");
@@ -230,7 +266,9 @@ fn undo_asks_for_an_entry_that_was_undone_meanwhile() {
     let archive = Archive::encrypted();
     let (cluster, _archiver) = start(&archive, 1, &[]);
     let mut redis = cluster.redis(1);
-    redis.run("MSET key old other 1;FLUSHALL;SET key bad");
+    for line in ["MSET key old other 1", "FLUSHALL", "SET key bad"] {
+        redis.run(line);
+    }
     let [flush, set] = ["flushall", "set"].map(|name| entry_of(&cluster, &archive, name));
     cluster.kvctl_ok(&["backup", "undo", &flush]);
     cluster.kvctl_fails(&["backup", "undo", &set], 2, &format!("entry {flush} was undone since"));

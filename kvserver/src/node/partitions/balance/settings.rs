@@ -68,8 +68,9 @@ impl Situation {
         if let Some(value) = value {
             parse_setting(name, &value.to_string()).map_err(Refused)?;
             let is_slip = (1..PARTITION_BYTES_MIN).contains(&value);
-            ensure(setting != Setting::PartitionBytesMax || !is_slip, || {
-                format!("{value} bytes are too few for a partition; add a unit, as in 8gb")
+            let is_size = matches!(setting, Setting::PartitionBytesMax | Setting::HotBytesMax);
+            ensure(!(is_size && is_slip), || {
+                format!("{value} bytes are too few for {name}; add a unit, as in 8gb")
             })?;
         }
         let chosen = match node {
@@ -94,6 +95,13 @@ impl Situation {
     /// voters, and all writes would wait for their site.
     pub fn set_site(&mut self, nodes: &[NodeId], site: Option<&str>) -> Checked {
         site.map(check_name).transpose()?;
+        let others = self.layout.nodes.iter().filter(|(id, _)| !nodes.contains(id));
+        let mut names = others.filter_map(|(_, record)| record.site.as_deref());
+        let is_alike =
+            |other: &&str| site.is_some_and(|it| it != *other && it.eq_ignore_ascii_case(other));
+        if let Some(other) = names.find(is_alike) {
+            return Err(Refused(format!("the other nodes write that site as `{other}`")));
+        }
         for id in nodes {
             let of_file = self.reports.get(id).and_then(|report| report.site.clone());
             let record = self.record_mut(*id)?;

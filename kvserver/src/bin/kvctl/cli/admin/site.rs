@@ -73,7 +73,7 @@ impl Site {
             }
             Site::Takeover(takeover) => return takeover.run(cluster),
         };
-        print(&status, cluster.format)?;
+        print(&status, cluster)?;
         Ok(if is_query && status.leader_id.is_none() { FAILED.into() } else { ExitCode::SUCCESS })
     }
 }
@@ -148,11 +148,13 @@ pub fn switch(cluster: &Cluster, request: &SwitchRequest) -> Result<SiteStatus> 
     }
 }
 
-fn print(status: &SiteStatus, format: OutputFormat) -> Result<()> {
-    if format == OutputFormat::Json {
+fn print(status: &SiteStatus, cluster: &Cluster) -> Result<()> {
+    if cluster.format == OutputFormat::Json {
         say!("{}", serde_json::to_string_pretty(status)?);
         return Ok(());
     }
+    let reports = cluster.admin().partition_reports();
+    let is_down = |id| reports.as_ref().is_ok_and(|reports| !reports.contains_key(id));
     say!("{}", MEMBERS.header());
     for member in &status.members {
         let role = match member {
@@ -164,7 +166,8 @@ fn print(status: &SiteStatus, format: OutputFormat) -> Result<()> {
             None if member.is_lag_unbounded => "no copy".into(),
             lag => or_dash(lag.map(|seconds| format!("{seconds:.3}"))),
         };
-        say!("{}", MEMBERS.row([&member.node_id, &or_dash(member.site.as_ref()), &role, &lag]));
+        let row = MEMBERS.row([&member.node_id, &or_dash(member.site.as_ref()), &role, &lag]);
+        say!("{row}{}", if is_down(&member.node_id) { "  does not respond" } else { "" });
     }
     match (status.leader_id, &status.active_site) {
         (None, _) => {

@@ -34,21 +34,30 @@ impl StagingDir {
     pub fn beside(target: &Path) -> Result<Self> {
         let is_replaceable = fs::metadata(target).ok().is_none_or(|old| old.is_file());
         anyhow::ensure!(is_replaceable, "it is not a regular file");
-        Self::create(target)
+        Self::create(target, signals::NOTHING_LEFT)
     }
 
     /// As [`Self::beside`], but `target` may also be the directory of an earlier backup.
     pub fn beside_backup(target: &Path) -> Result<Self> {
-        if is_backup_dir(target) { Self::create(target) } else { Self::beside(target) }
+        if is_backup_dir(target) {
+            Self::create(target, signals::NOTHING_LEFT)
+        } else {
+            Self::beside(target)
+        }
     }
 
     /// Creates a directory in `TMPDIR`, for files that replace none.
     pub fn temporary() -> Result<Self> {
-        Self::create(&std::env::temp_dir().join("kvctl"))
+        Self::temporary_for(signals::NOTHING_LEFT)
+    }
+
+    /// As [`Self::temporary`], for a job that changes the cluster. A stop signal prints `outcome`.
+    pub fn temporary_for(outcome: &'static str) -> Result<Self> {
+        Self::create(&std::env::temp_dir().join("kvctl"), outcome)
             .context("cannot create a temporary directory; set TMPDIR")
     }
 
-    fn create(target: &Path) -> Result<Self> {
+    fn create(target: &Path, outcome: &'static str) -> Result<Self> {
         let parent = target.parent().filter(|dir| !dir.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new(".")).to_owned();
         remove_abandoned(&parent);
@@ -59,7 +68,7 @@ impl StagingDir {
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(&parent)
             .with_context(|| format!("cannot write in {}", parent.display()))?;
-        signals::remove_on(stop, vec![dir.path().to_owned()])?;
+        signals::remove_on(stop, vec![dir.path().to_owned()], outcome)?;
         let lock_file = File::create(dir.path().join(LOCK_NAME))?;
         let mut lock = Flock::lock(lock_file, FlockArg::LockExclusive).ok();
         if let Some(lock_file) = &mut lock {

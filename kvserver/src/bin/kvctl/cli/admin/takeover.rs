@@ -105,7 +105,8 @@ impl Takeover {
                 "no node that responds has a copy of these partitions: {no_copy}. Start all \
                  surviving nodes; or add --force, and then use `kvctl partition recover`"
             );
-            take_over(cluster, &mut admin, reports, &line)?;
+            take_over(cluster, &mut admin, reports, &line)
+                .context("the takeover may have begun; repeat the command")?;
         }
         let (survivors, would) = (name_nodes(&scene.survivors), self.dry_run);
         let without = if scene.lost.is_empty() {
@@ -248,7 +249,7 @@ fn take_over(
         let random = getrandom::u32().map_err(|error| anyhow!("no random numbers: {error}"))?;
         let number = number.checked_add(1).context("the cluster has had too many takeovers")?;
         let takeover = squall_api::partitions::Takeover { number, random };
-        let heirs = admin.take_over(takeover, &survivors, &down).context("repeat the command")?;
+        let heirs = admin.take_over(takeover, &survivors, &down)?;
         let started = Instant::now();
         loop {
             sleep(POLL_INTERVAL);
@@ -263,13 +264,13 @@ fn take_over(
             }
             ensure!(
                 started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
-                "not all of {} have restarted; see their logs, and repeat the command",
+                "not all of {} have restarted; see their logs",
                 name_nodes(&survivors)
             );
             line.show(format_args!("waiting for the nodes to restart"))?;
         }
     }
-    bail!("some partitions still have no quorum; repeat the command")
+    bail!("some partitions still have no quorum")
 }
 
 struct Loss {

@@ -32,9 +32,10 @@ surviving replica, or the archive of `kvctl backup` if the file or the environme
   kvctl partition recover 3 --empty                 gives up its keys
   kvctl node remove 4 5                             afterwards, for the lost nodes
 
-It cannot be undone: a lost node that returns deletes its replica of the partition. kvctl needs
-memory for the partition's keys, and space for two copies in TMPDIR. If the root group has no
-quorum, see `kvctl site takeover --help`.";
+It cannot be undone: all old replicas of the partition are deleted, also at a standby site and on a
+lost node that returns. The command ends when new ones are made. kvctl needs memory for the
+partition's keys, and space for two copies in TMPDIR. If the root group has no quorum, see `kvctl
+site takeover --help`.";
 
 #[derive(Args)]
 pub struct Recover {
@@ -72,7 +73,7 @@ struct Work<'a> {
 
 impl Recover {
     pub fn run(self, cluster: &Cluster, file: &ConfigResult) -> Result<ExitCode> {
-        let staging = StagingDir::temporary()?;
+        let staging = StagingDir::temporary_for("a recovery may have begun; repeat the command")?;
         let (admin, line) = (cluster.admin(), Progress::new(cluster.format));
         let mut work = Work { cluster, admin, line, dir: staging.dir() };
         let mut has_recovered = false;
@@ -102,16 +103,14 @@ impl Recover {
             self.report(&work.line, view.partition, &candidate);
         }
         if has_recovered {
-            let overview = work.admin.overview()?;
+            let overview = work.wait_for_copies(&self.groups)?;
             let down = overview.nodes.iter().filter(|node| node.state != NodeState::Up);
             let ids = Vec::from_iter(down.map(|node| node.id));
-            let advice = match Vec::from_iter(ids.iter().map(u64::to_string)).join(" ") {
-                _ if ids.is_empty() => "`kvctl wait` shows the progress".into(),
-                words => {
-                    format!("to give up {}, run `kvctl node remove {words}`", name_nodes(&ids))
-                }
-            };
-            work.line.warn(format_args!("a recovered partition begins with one replica; {advice}"));
+            if !ids.is_empty() {
+                let (nodes, words) = (name_nodes(&ids), ids.iter().map(u64::to_string));
+                let words = Vec::from_iter(words).join(" ");
+                work.line.warn(format_args!("to give up {nodes}, run `kvctl node remove {words}`"));
+            }
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -224,6 +223,28 @@ impl Work<'_> {
         let state = self.cluster.server.rebuild_state(&mut self.admin, partition, from, &dir)?;
         let describe = |id| format!("the replica of node {id}");
         Ok(state.map(|state| Candidate { source: state.node.map_or(name.into(), describe), state }))
+    }
+
+    /// A recovered partition begins with one replica. Waits while the balancer adds the others.
+    fn wait_for_copies(&self, groups: &[GroupId]) -> Result<Overview> {
+        let mut watch = Watch::new(self.cluster, self.cluster.admin())?;
+        let overview = watch.until(0, "the copies continue; see `kvctl wait`", |overview| {
+            let planned = overview.steps.iter().filter(|_| !overview.is_paused);
+            let moving = overview.moving().map(|view| view.partition.group);
+            let mut busy = planned.filter_map(|step| step.group).chain(moving);
+            Ok(match busy.find(|group| groups.contains(group)) {
+                Some(group) => ControlFlow::Continue(format!("copying partition {group}")),
+                None => ControlFlow::Break(overview.clone()),
+            })
+        })?;
+        for short in overview.redundancy.iter().filter(|it| groups.contains(&it.group)) {
+            let (name, ready) = (short.name(), short.voters_ready());
+            if !short.is_full() {
+                let wanted = short.voters_wanted;
+                self.line.warn(format_args!("{name} has only {ready} of {wanted} replicas"));
+            }
+        }
+        Ok(overview)
     }
 
     /// Returns once the partition has a leader.

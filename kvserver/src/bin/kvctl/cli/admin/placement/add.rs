@@ -114,8 +114,8 @@ fn probe(admin: &mut AdminClient, address: &MemberAddress, timeout: Duration) ->
         }
         if started.elapsed() >= timeout {
             bail!(
-                "node {id} does not respond at {at}, so it was not added; start it with `kvserver \
-                 node --id {id} --join`: {reason}"
+                "node {id} does not respond at {at} ({reason}), so it was not added; check the \
+                 address, or start it with `kvserver node --id {id} --join`"
             );
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -13,9 +13,9 @@ use super::name_nodes;
 use super::nodes::examine_drain;
 use super::wait::{redundancy, until_whole};
 use super::watch::Watch;
-use crate::cli::Cluster;
 use crate::cli::admin::members::show_progress;
 use crate::cli::output::{OutputFormat, Progress, say};
+use crate::cli::{Cluster, NOT_DONE};
 
 pub const HELP: &str = "\
 A node that runs is drained first, so every partition keeps its number of replicas. It then shuts
@@ -26,7 +26,9 @@ is whole. It is safe to interrupt it, and to repeat it; no configuration file ch
   kvctl node remove 2
 
 The cluster refuses if the other nodes are too few or lack the space, and if a partition would have
-no quorum: see `kvctl partition recover --help`. A removed node can join again only without data.";
+no quorum: see `kvctl partition recover --help`. A removed node can join again only without data.
+
+Exit codes: 0 done; 1 an id was not a member; 2 failed or refused.";
 
 #[derive(Args)]
 pub struct Remove {
@@ -53,7 +55,8 @@ impl Remove {
         let mut admin = cluster.admin().with_progress(show_progress).with_force(self.force);
         let overview = admin.overview()?;
         // Those that are down come first, because they may keep the balancer from draining.
-        self.ids.sort_by_key(|id| is_up(&overview, *id));
+        self.ids.sort_by_key(|id| (is_up(&overview, *id), *id));
+        self.ids.dedup();
         if self.dry_run {
             return self.rehearse(cluster, &mut admin, &overview);
         }
@@ -86,7 +89,7 @@ impl Remove {
         };
         let json = json!({ "removed": removed, "is_whole": !self.no_wait && !self.force });
         watch.progress.report(json, format_args!("The cluster is without {nodes}; {rest}."));
-        Ok(ExitCode::SUCCESS)
+        Ok(if removed.len() == self.ids.len() { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
 
     fn first_step(&self, overview: &Overview, id: u64) -> Option<Operation> {

@@ -38,11 +38,13 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     let (nodes, partitions) = (whole.nodes.iter().filter(is_up).count(), whole.partitions.len());
     let extent = match partitions {
         0 => "each has all data".to_owned(),
+        1 => "the partition has its replicas".to_owned(),
         _ => format!("all {partitions} partitions have their replicas"),
     };
+    let nodes = if nodes == 1 { "1 node is".into() } else { format!("{nodes} nodes are") };
     watch.progress.report(
         json!({ "version": whole.version, "is_whole": true }),
-        format_args!("The cluster is whole: {nodes} nodes are up, and {extent}."),
+        format_args!("The cluster is whole: {nodes} up, and {extent}."),
     );
     Ok(ExitCode::SUCCESS)
 }

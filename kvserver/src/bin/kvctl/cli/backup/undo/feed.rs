@@ -80,6 +80,7 @@ impl<'a> Feed<'a> {
             let problem = match self.read_cluster(after, goal.is_none()) {
                 Ok(piece) if piece.is_compacted => {
                     self.read_archive(fork)?;
+                    self.check_for_gap(fork, after)?;
                     format!("neither the archive nor a node has entry {}", after + 1)
                 }
                 Ok(piece) => {
@@ -103,8 +104,22 @@ impl<'a> Feed<'a> {
             } else if advanced_at.elapsed() < self.outage_max {
                 std::thread::sleep(RETRY_PAUSE);
             } else {
-                bail!("group {}: {problem}", fork.group());
+                bail!("group {}: {problem}; it is safe to repeat the command", fork.group());
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if the fork is still at `after`, although the archive continues further on.
+    fn check_for_gap(&self, fork: &dyn Fork, after: u64) -> Result<()> {
+        let is_stuck = fork.last_index() == after && !fork.has_split();
+        if is_stuck && let Some(next) = self.archive.log_names(self.cluster_id, after)?.first() {
+            ensure!(
+                next.after <= after,
+                "the archive of group {} has a gap after entry {after}, which no undo can cross; \
+                 `kvctl restore --into-cluster` copies keys from before it",
+                fork.group()
+            );
         }
         Ok(())
     }

@@ -88,7 +88,8 @@ impl Undo {
         file: &ConfigResult,
     ) -> Result<ExitCode> {
         ensure!(target.user.is_none(), "this subcommand takes no --user");
-        let (staging, line) = (StagingDir::temporary()?, &Progress::new(cluster.format));
+        let staging = StagingDir::temporary_for("some keys may be repaired; repeat the command")?;
+        let line = &Progress::new(cluster.format);
         let (archive, mut lineage) = self.location.open(file)?;
         let mut repairer = Repairer::new(cluster, line, self.list)?;
         let views = cluster.admin().overview()?.partitions;
@@ -113,7 +114,7 @@ impl Undo {
             while let Some(mut fork) = forks.pop() {
                 let mut feed = Feed::new(cluster, &archive, &lineage, fork.group(), line);
                 let result = self.undo_in(&mut *fork, &mut feed, &mut repairer, &matches);
-                result.context("the undo is not complete; it is safe to repeat the command")?;
+                result.context("the undo is not complete")?;
                 add(&mut doubts, fork.take_doubts());
                 forks.extend(fork.take_children()?);
             }
@@ -173,11 +174,8 @@ impl Undo {
         let mut listed = Vec::new();
         for doubt in examples {
             let (entry, command) = (doubt.entry.to_string(), doubt.command.to_uppercase());
-            text += &format!(
-                "\n  {entry} {command} {}",
-                doubt.key.as_deref().map(plain).unwrap_or_default()
-            );
-            let key = doubt.key.as_deref().map(bytes_json);
+            text += &format!("\n  {entry} {command} {}", plain(&doubt.key));
+            let key = bytes_json(&doubt.key);
             listed.push(json!({ "entry": entry, "command": command, "key": key }));
         }
         let json = json!({
