@@ -90,8 +90,8 @@ fn hasty_stop(cluster: &Arc<Cluster>, operator: &mut AdminClient, member: &Arc<M
             members.is_voter(id)
                 && !members.has_quorum(|other| other != id && !down.contains(&other))
         };
-        let was_ready = groups.iter().any(|it| it.group == group && it.ready.contains(&id));
-        if was_ready && members.is_some_and(is_needed) {
+        let was_voter = groups.iter().any(|it| it.group == group && it.voters.contains(&id));
+        if was_voter && members.is_some_and(is_needed) {
             cluster.fail(format!("node {id} may stop, and group {group} then has no quorum"));
         }
     }
