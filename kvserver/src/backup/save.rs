@@ -188,7 +188,7 @@ impl Download<'_> {
         let reports = self.admin.partition_reports()?;
         let survey = Survey::of(reports.values());
         let mut down = survey.partitions();
-        down.retain(|it| !self.saved.contains(&it.group) && !survey.redundancy(*it).has_quorum());
+        down.retain(|it| !self.saved.contains(&it.group) && survey.redundancy(*it).is_down());
         if down.is_empty() {
             return Ok(false);
         }

@@ -49,6 +49,12 @@ impl Redundancy {
         self.has_quorum_without(&[])
     }
 
+    /// Whether it cannot serve until more voters return. A leader counts even if its followers'
+    /// reports precede its election.
+    pub fn is_down(&self) -> bool {
+        self.leader.is_none() && !self.has_quorum()
+    }
+
     fn has_quorum_without(&self, nodes: &[u64]) -> bool {
         2 * self.count_voters_without(nodes) > self.voters.len()
     }
@@ -206,6 +212,13 @@ mod tests {
             assert_eq!(short.objection_to_stop(&[3, 4]), None, "{field}");
         }
         assert!(!redundancy(|report| report["is_stopping"] = json!(true)).is_full());
+    }
+
+    #[test]
+    fn group_that_has_just_elected_a_leader_is_not_down() {
+        let group = Redundancy { ready: vec![1], ..redundancy(|_| {}) };
+        assert!(!group.is_down());
+        assert!(Redundancy { leader: None, ..group }.is_down());
     }
 
     #[test]

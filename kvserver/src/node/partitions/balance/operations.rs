@@ -244,7 +244,7 @@ impl Situation {
                 if self.leader(group).is_some() {
                     continue;
                 }
-                ensure(self.survey().redundancy(partition).has_quorum(), || {
+                ensure(!self.survey().redundancy(partition).is_down(), || {
                     format!(
                         "partition {group} has no quorum without node {id}; start its nodes, or \
                          see `kvctl partition recover --help`"
@@ -263,10 +263,9 @@ impl Situation {
         if self.layout.rebuilds.get(&group).is_some_and(|last| last.index == index) {
             return Ok(());
         }
-        ensure(
-            self.leader(group).is_none() && !self.survey().redundancy(partition).has_quorum(),
-            || format!("partition {group} has a quorum, so it needs no recovery"),
-        )?;
+        ensure(self.survey().redundancy(partition).is_down(), || {
+            format!("partition {group} has a quorum, so it needs no recovery")
+        })?;
         self.record_mut(node)?;
         ensure(self.reports.contains_key(&node) && !self.standbys.contains(&node), || {
             format!("node {node} does not respond, or is a standby node")

@@ -82,7 +82,7 @@ impl Scene {
         let (groups, members) = (survey.redundancies(), survey.members());
         let (survivors, lost): (Vec<_>, Vec<_>) =
             members.iter().partition(|id| reports.contains_key(id));
-        let down = || groups.iter().filter(|it| it.leader.is_none() && !it.has_quorum());
+        let down = || groups.iter().filter(|it| it.is_down());
         let needs_lost_voter = down().flat_map(|it| &it.voters).any(|id| lost.contains(id));
         let (down, without_copy) =
             down().map(|it| it.group).partition(|group| survey.furthest(*group).is_some());
@@ -154,7 +154,7 @@ impl Takeover {
             "name the site of the nodes that respond, which is {}",
             if sites.is_empty() { "none".into() } else { Vec::from_iter(sites).join(" or ") }
         );
-        if scene.root.leader.is_some() || scene.root.has_quorum() {
+        if !scene.root.is_down() {
             let mut ends = scene.survivors.iter().map(|id| admin.log_ends(*id));
             let has_taken_over = ends.any(|ends| ends.is_ok_and(|ends| ends.takeovers > 0));
             let is_at_site = |id: &u64| survey.site_of(*id) == self.name.as_deref();

@@ -86,8 +86,7 @@ impl Recover {
             let view = overview.partitions.iter().find(|view| view.partition.group == group);
             let view = view.with_context(|| format!("there is no partition {group}"))?;
             let groups = redundancy(&mut work.admin, &overview);
-            if groups.iter().any(|it| it.group == group && (it.leader.is_some() || it.has_quorum()))
-            {
+            if groups.iter().any(|it| it.group == group && !it.is_down()) {
                 let json = json!({ "partition": group, "is_recovered": false });
                 work.line.report(
                     json,
