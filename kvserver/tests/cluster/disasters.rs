@@ -66,6 +66,19 @@ fn standby_takes_over_all_partitions() {
 }
 
 #[test]
+fn takeover_waits_until_an_idle_standby_has_missed_its_leader() {
+    let sites = "standby_site=west\nelection_timeout_ms=1500\nnode0site=east\nnode1site=west";
+    let mut cluster = Cluster::prepare_to_grow(2, 2, &[sites]);
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    // The group becomes idle.
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.kill_node(1);
+    let output = cluster.kvctl(&["site", "takeover", "west", "--dry-run", "--timeout", "1"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn last_voter_takes_over_from_a_lost_majority() {
     let mut cluster = Cluster::start_with_all_features();
     fill(&cluster, "value");

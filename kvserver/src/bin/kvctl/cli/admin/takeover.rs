@@ -23,6 +23,8 @@ use crate::cli::{Cluster, NOT_DONE};
 
 /// The voters must stay silent for this long, so that an election is not taken for a disaster.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// An idle leader sends rarely, so its followers miss it only after several election timeouts.
+const ELECTIONS_TO_NOTICE: u32 = 12;
 /// A standby node with a lower lag still receives the log of a leader.
 const LAG_SECONDS_MIN: f64 = 2.0;
 /// A node may replay a long log when it restarts.
@@ -93,7 +95,7 @@ impl Scene {
 impl Takeover {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
         let (mut admin, line) = (cluster.admin(), Progress::interruptible(cluster.format)?);
-        let reports = observe_silence(&mut admin, cluster.timeout, &line)?;
+        let reports = observe_silence(&mut admin, time_to_notice(cluster), &line)?;
         let scene = Scene::of(&reports);
         self.check(&mut admin, &reports, &scene)?;
         let loss =
@@ -175,7 +177,7 @@ impl Takeover {
         if let Some(id) = follower(reports).or(scene.survivors.iter().find(is_connected).copied()) {
             bail!(
                 "node {id} still follows a leader, which this host cannot reach, so nothing was \
-                 changed"
+                 changed; if that leader has only just stopped, repeat the command"
             );
         }
         Ok(())
@@ -206,6 +208,12 @@ impl Takeover {
 
 fn list(groups: &[GroupId]) -> String {
     Vec::from_iter(groups.iter().map(ToString::to_string)).join(" ")
+}
+
+/// Returns for how long a node may still name a leader that is gone.
+fn time_to_notice(cluster: &Cluster) -> Duration {
+    let election = Duration::from_millis(cluster.config.settings.election_timeout_ms);
+    cluster.timeout + election * ELECTIONS_TO_NOTICE
 }
 
 /// Returns a node that has contact with a leader of the root.

@@ -186,7 +186,7 @@ impl Recover {
     fn report(&self, line: &Progress, partition: Partition, candidate: &Candidate) {
         let (Partition { group, scope, .. }, Candidate { state, source }) = (partition, candidate);
         let loss = match state.last_write_ms.filter(|_| !self.empty) {
-            Some(time_ms) => format!("its writes after {}", Utc(time_ms)),
+            Some(time_ms) => format!("at most its writes after {}", Utc(time_ms)),
             None => "all its keys".into(),
         };
         let verb = if self.dry_run { "would start" } else { "serves" };
@@ -226,7 +226,7 @@ impl Work<'_> {
 
     /// A recovered partition begins with one replica. Waits while the balancer adds the others.
     fn wait_for_copies(&self, groups: &[GroupId]) -> Result<Overview> {
-        let mut watch = Watch::new(self.cluster, self.cluster.admin())?;
+        let mut watch = Watch::new(self.cluster, self.cluster.admin())?.without_obstacles();
         let overview = watch.until(0, "the copies continue; see `kvctl wait`", |overview| {
             let planned = overview.steps.iter().filter(|_| !overview.is_paused);
             let moving = overview.moving().map(|view| view.partition.group);
@@ -256,7 +256,7 @@ impl Work<'_> {
             self.line.show(format_args!("sending: {} of {} MiB", mib(sent), mib(total)))
         })?;
         let version = self.admin.operate(Operation::Rebuild { group, node, index })?;
-        let mut watch = Watch::new(self.cluster, self.cluster.admin())?;
+        let mut watch = Watch::new(self.cluster, self.cluster.admin())?.without_obstacles();
         let result =
             watch.until(version, "the cluster continues; see `kvctl partition list`", |overview| {
                 let is_up = overview.node(node).is_some_and(|it| it.state == NodeState::Up);

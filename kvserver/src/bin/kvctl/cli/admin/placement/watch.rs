@@ -24,12 +24,25 @@ pub struct Watch {
     warned_at: Option<Instant>,
     /// For how long the balancer may be unreachable; `None` for ever.
     timeout: Option<Duration>,
+    shows_obstacles: bool,
 }
 
 impl Watch {
     pub fn new(cluster: &Cluster, admin: AdminClient) -> Result<Self> {
         let progress = Progress::interruptible(cluster.format)?;
-        Ok(Self { admin, progress, warnings: Vec::new(), warned_at: None, timeout: None })
+        Ok(Self {
+            admin,
+            progress,
+            warnings: Vec::new(),
+            warned_at: None,
+            timeout: None,
+            shows_obstacles: true,
+        })
+    }
+
+    /// For a wait that the balancer's obstacles do not delay.
+    pub fn without_obstacles(self) -> Self {
+        Self { shows_obstacles: false, ..self }
     }
 
     pub fn with_timeout(self, timeout: Duration) -> Self {
@@ -66,7 +79,9 @@ impl Watch {
                             self.progress.warn(format_args!("waiting: {state}"));
                         }
                         line = Some(state);
-                        self.warn(obstacles(&overview));
+                        if self.shows_obstacles {
+                            self.warn(obstacles(&overview));
+                        }
                     }
                 },
                 Err(reason) if self.timeout.is_some_and(|time| reached_at.elapsed() >= time) => {
