@@ -99,11 +99,21 @@ impl Group<'_> {
             SeatState::Settled if self.has_role(seat) => SeatState::Settled,
             SeatState::Settled => SeatState::Joining,
             _ if self.has_role(seat) && has_data => SeatState::Settled,
-            _ if !self.is_hopeless(seat) => SeatState::Joining,
+            _ if !self.is_hopeless(seat) || self.is_needed_for_switch(seat) => SeatState::Joining,
             // It has replaced the old voter already, so only another move can replace it.
             _ if self.leader.voters.contains(&seat.node) => SeatState::Settled,
             _ => SeatState::Leaving,
         }
+    }
+
+    /// Whether the group still has its voters at the former site, and the node is to become one.
+    /// Without it the group would have fewer, so it waits until the node returns or is removed.
+    fn is_needed_for_switch(&self, seat: &Seat) -> bool {
+        let Situation { standbys, members, .. } = self.situation;
+        self.leader.voters.iter().all(|id| standbys.contains(id))
+            && self.is_member(seat)
+            && !standbys.contains(&seat.node)
+            && members.contains(seat.node)
     }
 
     /// Whether a leaving node still votes or, at a standby site, is a member with the data.
