@@ -59,7 +59,8 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
 #[test]
 fn connections_are_separate_in_dumps_and_merged_in_profiles() {
     let cluster = Cluster::start(&["node0unixsocket=first.sock"]);
-    let get = |path| http_get(cluster.admin_address(1), path).unwrap().1;
+    let admin = cluster.admin_address(1);
+    let get = |path| squall_profile::node::get(admin, path, Duration::from_secs(1)).unwrap();
     let unix = Redis::connect_unix(&cluster.config_file().with_file_name("first.sock")).unwrap();
     let mut clients = [(cluster.redis(1), "addr="), (unix, "fd=")];
     for (client, key) in &mut clients {
