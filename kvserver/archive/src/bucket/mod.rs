@@ -112,12 +112,12 @@ pub enum BucketError {
     /// The operator must act: the keys, the permissions or the address are wrong.
     #[error("cannot {action} {object}: {reason}")]
     Refused { action: &'static str, object: String, reason: String },
-    /// The object exists, but a lifecycle rule has moved it to where it cannot be read at once.
-    #[error("cannot read {object}: {reason}")]
-    Cold { object: String, reason: String },
     /// The disk, the network or the service failed. A later attempt may succeed.
     #[error("cannot {action} {object}: {source}")]
     Unavailable { action: &'static str, object: String, source: io::Error },
+    /// The object exists, but a lifecycle rule has moved it to where it cannot be read at once.
+    #[error("cannot read {object}: {reason}")]
+    Cold { object: String, reason: String },
 }
 
 impl BucketError {
