@@ -24,7 +24,17 @@ pub(crate) mod sync {
 
 /// Threads decode a snapshot and build an index. Only `DEBUG SLEEP` sleeps.
 pub(crate) mod thread {
-    pub use super::std::thread::{Builder, scope, sleep, yield_now};
+    pub use super::std::thread::{Builder, scope, sleep};
+}
+
+/// Lets the other fibers of this worker run, since nothing preempts a fiber.
+///
+/// A plain thread, such as one that replays an archive, continues. Its yield would go to other
+/// processes, and on a busy host cost a time slice for each few microseconds of work.
+pub(crate) fn yield_to_fibers() {
+    if squall_fiber::in_fiber() {
+        std::thread::yield_now();
+    }
 }
 
 /// How many items [`paced`] passes between two yields.
@@ -36,7 +46,7 @@ pub fn paced<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
     items.into_iter().inspect(move |_| {
         count += 1;
         if count.is_multiple_of(ITEMS_PER_YIELD) {
-            thread::yield_now();
+            yield_to_fibers();
         }
     })
 }

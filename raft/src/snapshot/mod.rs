@@ -607,8 +607,10 @@ impl SnapshotReader {
     pub fn finish(mut self) -> Result<()> {
         while !self.ended {
             self.next_block()?;
-            // A cached file never suspends the fiber.
-            thread::yield_now();
+            // A cached file never suspends the fiber. A thread's yield would go to other processes.
+            if squall_fiber::in_fiber() {
+                thread::yield_now();
+            }
         }
         Ok(())
     }

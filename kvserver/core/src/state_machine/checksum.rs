@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::host::io::{self, BufRead, Read, Write};
-use crate::host::thread;
+use crate::host::yield_to_fibers;
 
 /// Checksums what it writes. It yields after each write, so put a buffer before it.
 pub(super) struct ChecksumWriter<'a> {
@@ -27,7 +27,7 @@ impl Write for ChecksumWriter<'_> {
         let written = self.out.write(bytes)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..written]);
         // Otherwise the applier on this worker would stall until a write blocks.
-        thread::yield_now();
+        yield_to_fibers();
         Ok(written)
     }
 

@@ -4,7 +4,7 @@ use core::cmp::Ordering;
 
 use super::ExportView;
 use super::commands::{KeyCommands, Output, word};
-use crate::host::{io, thread};
+use crate::host::{io, yield_to_fibers};
 use crate::store::bucket::Bucket;
 use crate::store::hash::{HASH_BITS, SLOTS};
 use crate::store::types::Type;
@@ -127,7 +127,7 @@ impl ExportView {
                     merge(old, new, |difference| {
                         compared += 1;
                         if compared.is_multiple_of(RECORDS_PER_YIELD) {
-                            thread::yield_now();
+                            yield_to_fibers();
                         }
                         difference.map_or(Ok(()), |difference| visit(index, difference))
                     })

@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use super::{Tree, leaf};
 use crate::codec;
-use crate::host::thread;
+use crate::host::yield_to_fibers;
 use crate::store::types::Direction;
 
 /// An iterator yields after this many bytes, so no loop over it delays consensus.
@@ -32,7 +32,7 @@ impl<'a> Iter<'a> {
     fn enter_leaf(&mut self, rank: usize) -> Option<&'a [u8]> {
         if self.bytes_since_yield >= YIELD_AFTER_BYTES {
             self.bytes_since_yield = 0;
-            thread::yield_now();
+            yield_to_fibers();
         }
         let (entries, rank) = self.tree.root.as_ref()?.leaf_at(rank);
         self.bytes_since_yield += entries.len();
