@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
 
 use super::*;
 use crate::harness::Redis;
@@ -31,7 +30,7 @@ fn entry_of(cluster: &Cluster, archive: &Archive, command: &str) -> String {
 fn work(mut redis: Redis, name: &str, rounds: &AtomicU64, is_done: &AtomicBool) -> BTreeSet<u64> {
     let mut taken = BTreeSet::new();
     while !is_done.load(Relaxed) {
-        let (n, started) = (rounds.load(Relaxed), Instant::now());
+        let n = rounds.load(Relaxed);
         let replies = redis.run(&format!(
             "INCR total;SET {name}:{n} 1;RPUSH log:{name} {n};HINCRBY large {name} 1;\
              MULTI;RPUSH jobs:{name} {} {};EXEC;BLPOP jobs:{name} 1",
@@ -42,8 +41,6 @@ fn work(mut redis: Redis, name: &str, rounds: &AtomicU64, is_done: &AtomicBool) 
         let job = replies.strip_suffix(']').and_then(|it| it.rsplit(' ').next()?.parse().ok());
         assert!(job.is_none_or(|job| taken.insert(job)), "job {job:?} was taken twice");
         rounds.fetch_add(1, Relaxed);
-        // The undo must replay faster than this writes, and it shares the processors.
-        thread::sleep(3 * started.elapsed());
     }
     taken
 }
@@ -59,7 +56,7 @@ fn undo_under_load(partitions: &str, splits_meanwhile: bool) {
     let (rounds, is_done) = ([AtomicU64::new(0), AtomicU64::new(0)], AtomicBool::new(false));
     let await_rounds = || {
         for count in &rounds {
-            let goal = count.load(Relaxed) + 10;
+            let goal = count.load(Relaxed) + 30;
             eventually("the application works", || (count.load(Relaxed) >= goal).then_some(()));
         }
     };
@@ -77,12 +74,11 @@ fn undo_under_load(partitions: &str, splits_meanwhile: bool) {
                 cluster.split("0", "2");
             }
             assert!(
-                number(&json(&cluster, &["backup", "undo", &entry, "--dry-run"])["added"]) > 20
+                number(&json(&cluster, &["backup", "undo", &entry, "--dry-run"])["added"]) > 50
             );
             assert_eq!(cluster.redis(3).run("EXISTS a:0"), "0");
             let report = json(&cluster, &["backup", "undo", &entry]);
             await_rounds();
-            is_done.store(true, Relaxed);
             cluster.kvctl_fails(&["backup", "undo", &entry], 1, "is FLUSHALL");
             report
         });

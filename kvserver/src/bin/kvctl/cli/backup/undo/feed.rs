@@ -11,7 +11,7 @@ use squall_archive::{
 };
 use squall_client::admin_client::ClusterSource;
 use squall_client::kvctl::replayer::Fork;
-use squall_raft_core::types::Entry;
+use squall_raft_core::types::{Entry, Index};
 
 use crate::cli::Cluster;
 use crate::cli::output::Progress;
@@ -26,6 +26,8 @@ pub struct Feed<'a> {
     source: ClusterSource,
     /// Of the fork's last entry, if this feed has passed it.
     last: Option<Fingerprint>,
+    /// The newest entry of the group that this feed knows of.
+    newest: Index,
     outage_max: Duration,
     line: &'a Progress,
 }
@@ -43,6 +45,7 @@ impl<'a> Feed<'a> {
             cluster_id: lineage.root().cluster_id().unwrap_or_default(),
             source: ClusterSource::of_group(&cluster.config, cluster.timeout, group),
             last: None,
+            newest: 0,
             outage_max: cluster.timeout.max(OUTAGE_MIN),
             line,
         }
@@ -52,7 +55,8 @@ impl<'a> Feed<'a> {
         fork.apply(entries)?;
         let last = entries.iter().rfind(|entry| entry.index == fork.last_index());
         self.last = last.map(fingerprint).or(self.last);
-        Ok(self.line.show(format_args!("replayed up to entry {}", fork.last_index()))?)
+        let (index, left) = (fork.last_index(), self.newest.saturating_sub(fork.last_index()));
+        Ok(self.line.show(format_args!("replayed up to entry {index}, {left} to go"))?)
     }
 
     /// Stops at a gap, whose entries the nodes may still have.
@@ -60,6 +64,7 @@ impl<'a> Feed<'a> {
         let archive = self.archive.of_group(fork.group());
         let mut names = archive.log_names(self.cluster_id, fork.last_index())?;
         names.retain(|name| name.last > name.after);
+        self.newest = names.last().map_or(0, |name| name.last).max(self.newest);
         let ended = archive.read_log(&names, |name, object| {
             if name.after > fork.last_index() || fork.has_split() {
                 return Break(Ok(()));
@@ -86,6 +91,7 @@ impl<'a> Feed<'a> {
                 Ok(piece) => {
                     self.check_history(&piece)?;
                     goal = goal.or(piece.confirmed);
+                    self.newest = piece.committed.max(self.newest);
                     let entries = decode_records(after, piece.records);
                     self.pass(fork, &entries.context("a node has sent a malformed log")?)?;
                     if goal.is_some_and(|goal| fork.last_index() >= goal) {
