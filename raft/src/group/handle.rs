@@ -459,8 +459,8 @@ impl Drop for End {
         let cause = self.cause.take();
         match (&cause, self.shared.name) {
             (None, _) => {}
-            // The process continues with its other groups.
-            (Some(RaftError::Evicted), name) if name.group != 0 => log::info!("{name} has left"),
+            // That was an operator's or the balancer's decision.
+            (Some(RaftError::Evicted), name) => log::info!("{name} has left"),
             (Some(error), _) => log::error!("the raft group stops: {error}"),
         }
         self.shared.publish_end(cause);
