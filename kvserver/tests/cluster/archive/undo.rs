@@ -161,6 +161,8 @@ fn one_verb_restores_and_never_stops_inside_a_flush() {
     new.kvctl_ok(&["restore", &url, "--key-file", key, "--before", &entry, "--data-dir", dir]);
     new.start_all();
     assert_eq!(new.redis(1).run("DBSIZE"), "50");
+    // Without its key the archive does not open, so this refusal precedes the replay.
+    new.kvctl_fails(&["restore", &url, "--data-dir", dir], 2, "is not empty");
 }
 
 #[test]

@@ -84,7 +84,14 @@ impl Restore {
         }
         // First, because the replay may take long.
         let cluster = self.into_cluster.then(cluster).transpose()?;
-        let file = if self.data_dir.is_some() { Ok(file?) } else { file };
+        let file = match &self.data_dir {
+            Some(dir) => {
+                let file = file?;
+                snapshot::check_destination(&file, dir, self.id)?;
+                Ok(file)
+            }
+            None => file,
+        };
         let staging = self.input.is_none().then(StagingDir::temporary).transpose()?;
         let mut input = self.input.unwrap_or_default();
         if let Some(staging) = &staging {

@@ -181,15 +181,7 @@ pub fn restore(
     format: OutputFormat,
 ) -> Result<ExitCode> {
     let config = &file.without_standby();
-    let ids = match node {
-        Some(id) if file.starts_as_standby(id) => anyhow::bail!(
-            "node {id} is at the standby site, and needs no backup: start it without data, and run \
-             `kvctl site add` once the other site is running. After `kvserver recover`, pass -f \
-             the new configuration file that it has written"
-        ),
-        Some(id) => vec![file.cluster.node(id)?.id],
-        None => config.nodes.iter().map(|node| node.id).collect(),
-    };
+    let ids = nodes_to_restore(file, node)?;
     signals::remove_new_on_stop(ids.iter().map(|id| config::data_dir(data_dir, *id)))?;
     let backup = server.restore_as(input, file, &ids, data_dir)?;
     warn_of_lacks(input);
@@ -207,6 +199,31 @@ pub fn restore(
         OutputFormat::Json => say!("{:#}", json!({ "backup": to_json(&backup), "nodes": ids })),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails for a destination that [`restore`] would refuse, so that no replay is in vain.
+pub fn check_destination(file: &ConfigFile, data_dir: &Path, node: Option<u64>) -> Result<()> {
+    for id in nodes_to_restore(file, node)? {
+        let dir = config::data_dir(data_dir, id);
+        anyhow::ensure!(
+            !fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()),
+            "{} is not empty: nothing was written; restore into a new directory, or empty this one",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+fn nodes_to_restore(file: &ConfigFile, node: Option<u64>) -> Result<Vec<u64>> {
+    match node {
+        Some(id) if file.starts_as_standby(id) => anyhow::bail!(
+            "node {id} is at the standby site, and needs no backup: start it without data, and run \
+             `kvctl site add` once the other site is running. After `kvserver recover`, pass -f \
+             the new configuration file that it has written"
+        ),
+        Some(id) => Ok(vec![file.cluster.node(id)?.id]),
+        None => Ok(file.without_standby().nodes.iter().map(|node| node.id).collect()),
+    }
 }
 
 fn to_json(backup: &Backup) -> Value {
