@@ -1,7 +1,8 @@
 //! An operator can trust "done": waits, stops, one list of members, and settings in the log.
 
-use std::fs;
+use std::{fs, thread};
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::harness::{Cluster, eventually};
@@ -217,4 +218,35 @@ fn standby_joins_without_a_restart_and_a_switch_waits_for_its_replicas() {
     assert!(groups.iter().all(|group| group.voters == [4, 5, 6]), "{groups:?}");
     cluster.kill_node(4);
     assert_filled(cluster.redis(5), "value");
+}
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn switch_that_loses_a_new_voter_keeps_all_replicas_and_ends_with_its_removal() {
+    let sites = (0..7).map(|at| format!("node{at}site={}", if at < 3 { "east" } else { "west" }));
+    let sites = Vec::from_iter(sites).join("\n");
+    let settings = [ID, "partitions=3", "lost_after_ms=3000", "standby_site=west", &sites];
+    let mut cluster = Cluster::prepare_to_grow(7, 7, &settings);
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    fill(&cluster, "value");
+    let switch = thread::scope(|scope| {
+        let switch = scope.spawn(|| cluster.kvctl(&["site", "switch", "west", "--timeout", "15"]));
+        // No pause, since the partitions follow the root within moments.
+        let is_voter = || cluster.status(5).is_some_and(|it| it["members"][4]["part"] == "voter");
+        while !is_voter() && !switch.is_finished() {}
+        cluster.signal(6, Signal::SIGKILL);
+        switch.join().unwrap()
+    });
+    let said = String::from_utf8_lossy(&switch.stderr);
+    assert!(switch.status.success() || said.contains("node 6 does not respond"), "{said}");
+    let partitions = || cluster.admin().overview().unwrap().redundancy.split_off(1);
+    assert!(partitions().iter().all(|it| it.voters.len() >= 3), "{:?}", partitions());
+    assert_filled(cluster.redis(1), "value");
+
+    cluster.kvctl_ok(&["node", "remove", "6"]);
+    cluster.kvctl_ok(&["site", "switch", "west"]);
+    cluster.kvctl_ok(&["wait"]);
+    assert!(partitions().iter().all(|it| it.voters == [4, 5, 7]), "{:?}", partitions());
+    assert_filled(cluster.redis(4), "value");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use squall_api::partitions::Survey;
+use squall_api::partitions::{GroupId, Survey};
 
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
@@ -65,6 +65,11 @@ impl AdminClient {
         let reports = self.partition_reports()?;
         let survey = Survey::of(reports.values());
         let (behind, all) = (survey.behind_root().len(), survey.partitions().len());
-        Ok((behind > 0).then(|| format!("{} of {all} partitions have the change", all - behind)))
+        let mut state = format!("{} of {all} partitions have the change", all - behind);
+        let voters = survey.leader(GroupId::ROOT).into_iter().flat_map(|root| &root.voters);
+        for id in voters.filter(|id| !reports.contains_key(id)) {
+            state += &format!(", and node {id} does not respond");
+        }
+        Ok((behind > 0).then_some(state))
     }
 }
