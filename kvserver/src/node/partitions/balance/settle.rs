@@ -106,14 +106,14 @@ impl Group<'_> {
         }
     }
 
-    /// Whether the group still has its voters at the former site, and the node is to become one.
-    /// Without it the group would have fewer, so it waits until the node returns or is removed.
+    /// Whether the node is to become a voter in a switch of sites. Without it the group would have
+    /// fewer, so it waits until the node can vote, or an operator removes or drains it.
     fn is_needed_for_switch(&self, seat: &Seat) -> bool {
-        let Situation { standbys, members, .. } = self.situation;
-        self.leader.voters.iter().all(|id| standbys.contains(id))
+        let is_given_up = self.situation.record(seat.node).is_draining && self.has_failed(seat);
+        self.situation.awaits_switch(self.leader.partition.group)
             && self.is_member(seat)
-            && !standbys.contains(&seat.node)
-            && members.contains(seat.node)
+            && !self.situation.standbys.contains(&seat.node)
+            && !is_given_up
     }
 
     /// Whether a leaving node still votes or, at a standby site, is a member with the data.
@@ -143,10 +143,12 @@ impl Group<'_> {
 
     /// Whether a joining node will not get the data, or would have to give them away again.
     fn is_hopeless(&self, seat: &Seat) -> bool {
-        let record = self.situation.record(seat.node);
+        self.situation.record(seat.node).is_draining || self.has_failed(seat)
+    }
+
+    fn has_failed(&self, seat: &Seat) -> bool {
         let replica = self.situation.replica(seat.node, self.leader.partition.group);
-        record.is_lost
-            || record.is_draining
+        self.situation.record(seat.node).is_lost
             || replica.is_some_and(|replica| replica.is_disk_full)
             || self.situation.silence(seat.node).is_some_and(|it| it >= TARGET_SILENCE_MAX)
     }
@@ -176,5 +178,35 @@ impl Situation {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use squall_api::partitions::GroupId;
+    use squall_raft::core::Membership;
+
+    use super::*;
+
+    #[test]
+    fn lost_node_keeps_its_seat_in_a_switch_until_it_is_drained() {
+        let (mut situation, group) = (Situation::silent(), GroupId::new(2).unwrap());
+        situation.add_leader(group, &[1, 2, 3], &[4, 5, 6]);
+        situation.layout.nodes.entry(6).or_default().is_lost = true;
+        let next_state = |situation: &Situation| {
+            let seat = Seat { state: SeatState::Joining, ..Seat::founding(6) };
+            Group { situation, leader: situation.leader(group).unwrap() }.next_state(&seat)
+        };
+        assert_eq!(next_state(&situation), SeatState::Leaving);
+        situation.standbys.extend([1, 2, 3]);
+        assert_eq!(next_state(&situation), SeatState::Joining);
+        // The root has removed an old voter, which the partition still has.
+        situation.members = Arc::new(Membership::of_voters([1, 2, 4, 5, 6]));
+        situation.standbys.remove(&3);
+        assert_eq!(next_state(&situation), SeatState::Joining);
+        situation.layout.nodes.entry(6).or_default().is_draining = true;
+        assert_eq!(next_state(&situation), SeatState::Leaving);
     }
 }

@@ -128,6 +128,13 @@ impl Situation {
         self.replica(id, group).is_some_and(|replica| !replica.is_joining)
     }
 
+    /// Whether the root has switched the sites, and the group has no voter at the new one yet.
+    pub fn awaits_switch(&self, group: GroupId) -> bool {
+        let is_active = |id: &NodeId| self.members.contains(*id) && !self.standbys.contains(id);
+        !self.standbys.is_empty()
+            && self.leader(group).is_some_and(|leader| !leader.voters.iter().any(is_active))
+    }
+
     /// Returns a member that would stop at the first layout: its build has the feature level, but
     /// no layouts. The reports of such a build name no disk.
     pub fn outdated_member(&self) -> Option<NodeId> {
@@ -269,6 +276,20 @@ impl Situation {
             node_ages: BTreeMap::new(),
             leader_ages: BTreeMap::new(),
             level: squall_api::features::LEVEL,
+        }
+    }
+
+    /// Adds the reports of a group's `voters`, the first of which leads.
+    pub fn add_leader(&mut self, group: GroupId, voters: &[NodeId], learners: &[NodeId]) {
+        let replica = serde_json::json!({
+            "partition": Partition { group, ..Partition::UNSPLIT },
+            "leader": voters[0], "term": 1, "applied": 1, "voters": voters, "learners": learners,
+            "shared_version": 0, "revision": 0, "bytes": 0, "databases": [], "is_prepared": false,
+            "is_sealed": false, "is_saved": true, "is_disk_full": false,
+        });
+        for id in voters {
+            let report = serde_json::json!({ "node_id": id, "replicas": [replica] });
+            self.reports.insert(*id, serde_json::from_value(report).unwrap());
         }
     }
 }

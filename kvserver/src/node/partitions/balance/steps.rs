@@ -26,7 +26,9 @@ pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
     let is_lasting = |group| situation.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP);
     // Such a copy can neither end nor be undone, and its target may be needed for a repair.
     let is_stalled = |group| sender_of(group).is_none() && is_lasting(group);
-    for (group, seats) in situation.layout.groups.iter().filter(|(group, _)| !is_stalled(**group)) {
+    // The nodes that join in a switch have their copies already.
+    let is_copying = |group| !is_stalled(group) && !situation.awaits_switch(group);
+    for (group, seats) in situation.layout.groups.iter().filter(|(group, _)| is_copying(**group)) {
         for seat in seats.iter().filter(|seat| seat.state == SeatState::Joining) {
             senders.extend(sender_of(*group));
             receivers.insert(seat.node);
@@ -171,33 +173,43 @@ fn change_root_voter(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-    use squall_api::partitions::Partition;
     use squall_balancer::Reason;
 
     use super::*;
 
-    #[test]
-    fn copy_of_a_partition_without_a_majority_leaves_its_target_to_others() {
+    /// Returns how many steps are chosen if partition 2 needs a copy at node 4.
+    fn count_copies(situation: &Situation) -> usize {
+        let mut plan = Plan::default();
+        let reason = Reason::TooFewReplicas { count: 1, wanted: 3 };
+        plan.steps.push(Step { action: Action::Copy { partition: 2, to: 4 }, reason });
+        choose(situation, plan).len()
+    }
+
+    /// Node 5 leads partition 2, and node 4 joins partition 1.
+    fn busy_target() -> Situation {
         let mut situation = Situation::silent();
-        let replica = json!({
-            "partition": Partition { group: group_of(2), ..Partition::UNSPLIT },
-            "leader": 5, "term": 1, "applied": 1, "voters": [5], "learners": [],
-            "shared_version": 0, "revision": 0, "bytes": 0, "databases": [], "is_prepared": false,
-            "is_sealed": false, "is_saved": true, "is_disk_full": false,
-        });
-        let report = json!({ "node_id": 5, "replicas": [replica] });
-        situation.reports.insert(5, serde_json::from_value(report).unwrap());
+        situation.add_leader(group_of(2), &[5], &[]);
         let joining = joining_seat(&situation.layout, 4);
         situation.layout.groups.insert(group_of(1), vec![Seat::founding(1), joining]);
+        situation
+    }
 
+    #[test]
+    fn copy_of_a_partition_without_a_majority_leaves_its_target_to_others() {
+        let mut situation = busy_target();
         let mut count_after = |without_leader| {
             situation.leader_ages.insert(group_of(1), without_leader);
-            let mut plan = Plan::default();
-            let reason = Reason::TooFewReplicas { count: 1, wanted: 3 };
-            plan.steps.push(Step { action: Action::Copy { partition: 2, to: 4 }, reason });
-            choose(&situation, plan).len()
+            count_copies(&situation)
         };
         assert_eq!([Duration::ZERO, WARM_UP].map(&mut count_after), [0, 1]);
+    }
+
+    #[test]
+    fn partition_that_awaits_a_switch_delays_no_repair() {
+        let mut situation = busy_target();
+        situation.add_leader(group_of(1), &[1], &[4]);
+        assert_eq!(count_copies(&situation), 0);
+        situation.standbys.insert(1);
+        assert_eq!(count_copies(&situation), 1);
     }
 }
