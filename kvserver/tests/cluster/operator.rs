@@ -244,9 +244,11 @@ fn switch_that_loses_a_new_voter_keeps_all_replicas_and_ends_with_its_removal() 
     assert!(partitions().iter().all(|it| it.voters.len() >= 3), "{:?}", partitions());
     assert_filled(cluster.redis(1), "value");
 
-    cluster.kvctl_ok(&["node", "remove", "6"]);
-    cluster.kvctl_ok(&["site", "switch", "west"]);
-    cluster.kvctl_ok(&["wait"]);
-    assert!(partitions().iter().all(|it| it.voters == [4, 5, 7]), "{:?}", partitions());
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.kvctl_ok(&["node", "remove", "6"]));
+        eventually("node 6 is removed", || (voters(&cluster) == [4, 5, 7]).then_some(()));
+        cluster.kvctl_ok(&["site", "switch", "west"]);
+        assert!(partitions().iter().all(|it| it.voters == [4, 5, 7]), "{:?}", partitions());
+    });
     assert_filled(cluster.redis(4), "value");
 }

@@ -6,6 +6,9 @@ use squall_api::partitions::{GroupId, Survey};
 
 use super::{AdminClient, AdminError, RETRY_PAUSE};
 
+/// Describes what the partitions still lack.
+type Obstacle = fn(&Survey) -> Option<String>;
+
 impl AdminClient {
     /// Has `report` receive each new state of a wait for the partitions.
     #[doc(hidden)]
@@ -33,10 +36,25 @@ impl AdminClient {
 
     /// Returns once each partition has followed the change that the root has just got.
     pub(super) fn wait_for_partitions(&mut self, leader: Option<u64>) -> Result<(), AdminError> {
+        self.wait_for_survey(leader, describe_partitions_behind)
+    }
+
+    /// Returns once each partition also has as many voters as it should.
+    pub(super) fn wait_for_all_voters(&mut self, leader: Option<u64>) -> Result<(), AdminError> {
+        self.wait_for_survey(leader, |survey| {
+            describe_partitions_behind(survey).or_else(|| describe_lack_of_voters(survey))
+        })
+    }
+
+    fn wait_for_survey(
+        &mut self,
+        leader: Option<u64>,
+        obstacle: Obstacle,
+    ) -> Result<(), AdminError> {
         let started = Instant::now();
         let mut shown = String::new();
         loop {
-            let state = match self.describe_partitions_behind(leader) {
+            let state = match self.find_obstacle(leader, obstacle) {
                 Ok(None) => return Ok(()),
                 Ok(Some(state)) => state,
                 Err(error) => error.to_string(),
@@ -55,21 +73,35 @@ impl AdminClient {
         }
     }
 
-    fn describe_partitions_behind(
+    fn find_obstacle(
         &mut self,
         leader: Option<u64>,
+        obstacle: Obstacle,
     ) -> Result<Option<String>, AdminError> {
         if !self.is_split(leader)? {
             return Ok(None);
         }
-        let reports = self.partition_reports()?;
-        let survey = Survey::of(reports.values());
-        let (behind, all) = (survey.behind_root().len(), survey.partitions().len());
-        let mut state = format!("{} of {all} partitions have the change", all - behind);
-        let voters = survey.leader(GroupId::ROOT).into_iter().flat_map(|root| &root.voters);
-        for id in voters.filter(|id| !reports.contains_key(id)) {
-            state += &format!(", and node {id} does not respond");
-        }
-        Ok((behind > 0).then_some(state))
+        Ok(obstacle(&Survey::of(self.partition_reports()?.values())))
     }
+}
+
+fn describe_partitions_behind(survey: &Survey) -> Option<String> {
+    let (behind, all) = (survey.behind_root().len(), survey.partitions().len());
+    let mut state = format!("{} of {all} partitions have the change", all - behind);
+    for id in survey.leader(GroupId::ROOT).into_iter().flat_map(|root| &root.voters) {
+        match survey.report(*id) {
+            None => state += &format!(", and node {id} does not respond"),
+            Some(report) if report.replicas.iter().any(|replica| replica.is_disk_full) => {
+                state += &format!(", and the disk of node {id} is full");
+            }
+            Some(_) => {}
+        }
+    }
+    (behind > 0).then_some(state)
+}
+
+fn describe_lack_of_voters(survey: &Survey) -> Option<String> {
+    let short = survey.redundancies().into_iter().find(|it| it.voters.len() < it.voters_wanted)?;
+    let (name, count, wanted) = (short.name(), short.voters.len(), short.voters_wanted);
+    Some(format!("{name} has {count} of its {wanted} voters"))
 }

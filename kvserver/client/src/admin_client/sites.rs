@@ -76,7 +76,11 @@ impl AdminClient {
         loop {
             let status = self.sites()?;
             if is_switched(&status, &request.site) {
-                self.wait_for_partitions(status.leader_id)?;
+                if request.is_forced {
+                    self.wait_for_partitions(status.leader_id)?;
+                } else {
+                    self.wait_for_all_voters(status.leader_id)?;
+                }
                 return Ok(status);
             }
             let reason = match self.attempt_switch(status.leader_id, request) {
