@@ -20,7 +20,7 @@ use crate::{AdminClient, ClusterConfig, Reply};
 pub const INCOMPLETE_NAME: &str = "incomplete.txt";
 
 /// The functions of `squall-kvserver` that `kvctl` calls.
-pub trait Server: Sync {
+pub trait Server {
     /// Returns a command's name and kind, or the error reply for a wrong name or arity.
     fn find_command(&self, command: &[Bytes]) -> Result<(&'static str, CommandKind), Reply>;
     /// Returns the names of all commands.

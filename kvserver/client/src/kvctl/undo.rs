@@ -21,9 +21,8 @@ elseif payload then redis.call('RESTORE', KEYS[1], expiry, payload, 'ABSTTL', 'R
 else redis.call('UNLINK', KEYS[1]) end
 return 1";
 
-/// The actual history of a group, and the one without some requests. It needs the stack of its
-/// [`Replayer`](super::replayer::Replayer).
-pub trait Fork {
+/// The actual history of a group, and the one without some requests.
+pub trait Fork: Send {
     fn group(&self) -> GroupId;
     fn last_index(&self) -> Index;
     /// Applies those of `entries` that continue its log, up to a split.

@@ -33,6 +33,7 @@ use squall_resp::Frame;
 use self::queues::{Observed, Queues};
 use super::state::State;
 use crate::cold_load::Spiller;
+use crate::script_stack;
 
 /// Repairs are returned once they have either size.
 const REPAIRS_MAX: usize = 1024;
@@ -250,7 +251,7 @@ impl replayer::Fork for Fork {
     }
 
     fn apply(&mut self, entries: &[types::Entry]) -> Result<(), ArchiveError> {
-        entries.iter().try_for_each(|entry| self.apply_entry(entry))
+        script_stack::run(|| entries.iter().try_for_each(|entry| self.apply_entry(entry)))?
     }
 
     fn has_split(&self) -> bool {

@@ -75,10 +75,7 @@ impl Subcommands {
             Self::Run(run) => run.run(cluster()?, file),
             Self::List(list) => list.run(file, format),
             Self::Log(log) => log.run(server.replayer()?, target, file, format),
-            Self::Undo(undo) => {
-                let cluster = cluster()?;
-                on_large_stack(server, move |replayer| undo.run(&cluster, replayer, target, file))
-            }
+            Self::Undo(undo) => undo.run(&cluster()?, server.replayer()?, target, file),
             Self::Restore(restore) => {
                 anyhow::ensure!(target.db.is_none(), restore::WHOLE_STATE);
                 restore.run(server, file, format)

@@ -22,7 +22,7 @@ use self::feed::Feed;
 use self::repairs::{Repairer, Totals};
 use super::bring_back::TEMPORARY_PREFIX;
 use super::location::{ConfigResult, Location};
-use super::show_step;
+use super::{on_large_stack, show_step};
 use crate::cli::admin::staging::StagingDir;
 use crate::cli::output::{Progress, bytes_json, plain};
 use crate::cli::session::TargetOptions;
@@ -104,9 +104,13 @@ impl Undo {
         };
         let mut doubts = Doubts::default();
         for start in omissions::starts(&omissions, &lineage) {
-            let (dir, progress) = (staging.dir(), &|step| show_step(line, step));
-            let job = Job { archive: &archive, catalog: lineage.root(), dir, progress };
-            let mut forks = vec![replayer.fork(job, &lineage, start, &omissions)?];
+            let (dir, format) = (staging.dir(), cluster.format);
+            let mut forks = vec![on_large_stack(cluster.server, |replayer| {
+                let line = Progress::new(format);
+                let progress = &|step| show_step(&line, step);
+                let job = Job { archive: &archive, catalog: lineage.root(), dir, progress };
+                Ok(replayer.fork(job, &lineage, start, &omissions)?)
+            })?];
             while let Some(mut fork) = forks.pop() {
                 let mut feed = Feed::new(cluster, &archive, &lineage, fork.group(), line);
                 let result = self.undo_in(&mut *fork, &mut feed, &mut repairer, &matches);
