@@ -182,7 +182,8 @@ fn lost_partition_comes_from_the_archive_which_then_continues() {
     let groups = Vec::from_iter(groups.iter().map(String::as_str));
     let said = cluster.kvctl_ok(&[&["partition", "recover"], &groups[..]].concat());
     assert!(said.contains("1 keys from the archive"), "{said}");
-    cluster.kvctl_ok(&["node", "remove", &lost.to_string()]);
+    let said = cluster.kvctl_ok(&["node", "remove", &lost.to_string()]);
+    assert!(said.contains("too few voters to lose one"), "{said}");
     let mut redis = cluster.redis(cluster.others(lost)[0]);
     assert_eq!(redis.run("INCR page"), "2");
     archive.wait_for_present();

@@ -14,7 +14,7 @@ use crate::cli::output::mib;
 use crate::cli::{Cluster, is_refusal};
 
 /// The fewest voters of which one may fail.
-const VOTERS_MIN: usize = 3;
+pub const VOTERS_MIN: usize = 3;
 
 pub const HELP: &str = "\
 The cluster is whole when every member responds and has caught up, every partition has a leader and

@@ -93,7 +93,10 @@ impl<'a> Repairer<'a> {
             self.record(repair, &replies?[0])?;
         }
         let Totals { added, changed, deleted, .. } = self.totals;
-        Ok(self.sink.progress.show(format_args!("repaired {} keys", added + changed + deleted))?)
+        Ok(self
+            .sink
+            .progress
+            .show(format_args!("{} keys are repaired so far", added + changed + deleted))?)
     }
 
     fn record(&mut self, repair: &Repair, reply: &Reply) -> Result<()> {
