@@ -198,7 +198,8 @@ fn values_leave_the_memory_of_a_running_node() {
 fn standby_joins_without_a_restart_and_a_switch_waits_for_its_replicas() {
     let mut cluster = Cluster::prepare_to_grow(6, 3, &[ID, "partitions=2"]);
     cluster.start_all();
-    cluster.kvctl_ok(&["wait"]);
+    let whole = cluster.kvctl_ok(&["wait", "--json"]);
+    assert!(whole.contains(r#""can_lose_a_voter":true"#), "{whole}");
     fill(&cluster, "value");
     cluster.kvctl_ok(&["balance", "pause"]);
     let sites = (0..6).map(|at| format!("node{at}site={}", if at < 3 { "East 1" } else { "west" }));

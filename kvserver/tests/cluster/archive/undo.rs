@@ -184,6 +184,7 @@ fn lost_partition_comes_from_the_archive_which_then_continues() {
     assert!(said.contains("1 keys from the archive"), "{said}");
     let said = cluster.kvctl_ok(&["node", "remove", &lost.to_string()]);
     assert!(said.contains("too few voters to lose one"), "{said}");
+    assert_eq!(json(&cluster, &["wait"])["can_lose_a_voter"], false);
     let mut redis = cluster.redis(cluster.others(lost)[0]);
     assert_eq!(redis.run("INCR page"), "2");
     archive.wait_for_present();

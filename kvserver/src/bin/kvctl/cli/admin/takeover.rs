@@ -140,8 +140,9 @@ impl Takeover {
             return Ok(NOT_DONE.into());
         }
         let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
-        until_whole(cluster, &mut watch, 0).context("the cluster serves, with too few replicas")?;
-        line.warn(format_args!("the cluster is whole"));
+        let whole = until_whole(cluster, &mut watch, 0)
+            .context("the cluster serves, with too few replicas")?;
+        line.warn(format_args!("the cluster is {whole}"));
         Ok(ExitCode::SUCCESS)
     }
 

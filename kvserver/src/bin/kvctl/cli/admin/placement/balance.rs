@@ -124,7 +124,7 @@ fn wait(cluster: &Cluster) -> Result<ExitCode> {
     // A wrong file or password must fail at once.
     admin.overview()?;
     let mut watch = Watch::new(cluster, admin)?;
-    let balanced = until_whole(cluster, &mut watch, 0)?;
+    let balanced = until_whole(cluster, &mut watch, 0)?.overview;
     watch.progress.report(
         json!({ "version": balanced.version, "is_balanced": true }),
         format_args!("{}", summary(&balanced)),

@@ -11,7 +11,7 @@ use squall_client::{AdminClient, AdminError};
 use super::balance::print_plan;
 use super::name_nodes;
 use super::nodes::examine_drain;
-use super::wait::{VOTERS_MIN, redundancy, until_whole};
+use super::wait::{redundancy, until_whole};
 use super::watch::Watch;
 use crate::cli::admin::members::show_progress;
 use crate::cli::output::{OutputFormat, Progress, say};
@@ -80,19 +80,16 @@ impl Remove {
             removed.push(id);
         }
         let nodes = name_nodes(&self.ids);
+        let mut json = json!({ "removed": removed, "is_whole": !self.no_wait && !self.force });
         let rest = if self.no_wait || self.force {
-            "`kvctl wait` shows what remains to do"
+            "`kvctl wait` shows what remains to do".to_owned()
         } else {
             let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
             let whole =
                 until_whole(cluster, &mut watch, 0).with_context(|| format!("removed {nodes}"))?;
-            if whole.nodes.iter().filter(|node| node.votes_in_root).count() < VOTERS_MIN {
-                "it has too few voters to lose one, until you run `kvctl node add`"
-            } else {
-                "it is whole"
-            }
+            json["can_lose_a_voter"] = whole.can_lose_a_voter().into();
+            format!("it is {whole}")
         };
-        let json = json!({ "removed": removed, "is_whole": !self.no_wait && !self.force });
         watch.progress.report(json, format_args!("The cluster is without {nodes}; {rest}."));
         Ok(if removed.len() == self.ids.len() { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }

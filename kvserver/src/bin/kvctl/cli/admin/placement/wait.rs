@@ -1,5 +1,6 @@
 //! `kvctl wait`: returns once the cluster is whole. Other subcommands end with the same wait.
 
+use std::fmt;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -14,7 +15,7 @@ use crate::cli::output::mib;
 use crate::cli::{Cluster, is_refusal};
 
 /// The fewest voters of which one may fail.
-pub const VOTERS_MIN: usize = 3;
+const VOTERS_MIN: usize = 3;
 
 pub const HELP: &str = "\
 The cluster is whole when every member responds and has caught up, every partition has a leader and
@@ -22,8 +23,34 @@ all its replicas, also at the standby site, and the balancer has no step left. A
 does not count once its replicas are made again. Run the command after a start, after any change,
 and before the next step of a script. To restart a node, `kvctl node ok-to-stop` is enough.
 
+The result also says if the cluster has too few voters to lose one, as with two nodes or replicas=1.
+With --json, can_lose_a_voter is false then.
+
 --timeout does not limit the wait while data are being copied.
 Exit code 2: nothing has advanced for --timeout seconds; the message says what is missing.";
+
+/// A cluster that has all the replicas that its members and settings allow. That may be too few to
+/// survive a failure, and its text then says so: it completes "the cluster is …".
+pub struct Whole {
+    pub overview: Overview,
+    /// The first group that stops if one of its voters fails.
+    fragile: Option<Redundancy>,
+}
+
+impl Whole {
+    pub fn can_lose_a_voter(&self) -> bool {
+        self.fragile.is_none()
+    }
+}
+
+impl fmt::Display for Whole {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match &self.fragile {
+            None => f.write_str("whole"),
+            Some(group) => write!(f, "whole, but {} has too few voters to lose one", group.name()),
+        }
+    }
+}
 
 pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     let mut admin = cluster.admin();
@@ -34,17 +61,19 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     }
     let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
     let whole = until_whole(cluster, &mut watch, 0)?;
-    check_voters(&whole)?;
-    let (nodes, partitions) = (whole.nodes.iter().filter(is_up).count(), whole.partitions.len());
+    let Overview { version, nodes, partitions, .. } = &whole.overview;
+    check_voters(&whole.overview)?;
+    let (nodes, partitions) = (nodes.iter().filter(is_up).count(), partitions.len());
     let extent = match partitions {
         0 => "each has all data".to_owned(),
         1 => "the partition has its replicas".to_owned(),
         _ => format!("all {partitions} partitions have their replicas"),
     };
     let nodes = if nodes == 1 { "1 node is".into() } else { format!("{nodes} nodes are") };
+    let can_lose_a_voter = whole.can_lose_a_voter();
     watch.progress.report(
-        json!({ "version": whole.version, "is_whole": true }),
-        format_args!("The cluster is whole: {nodes} up, and {extent}."),
+        json!({ "version": version, "is_whole": true, "can_lose_a_voter": can_lose_a_voter }),
+        format_args!("The cluster is {whole}: {nodes} up, and {extent}."),
     );
     Ok(ExitCode::SUCCESS)
 }
@@ -71,7 +100,7 @@ fn is_up(node: &&NodeView) -> bool {
 }
 
 /// Waits for an overview from `version` on that lacks nothing.
-pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result<Overview> {
+pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result<Whole> {
     let mut admin = cluster.admin();
     // Some obstacles pass within seconds, such as a node that has just started.
     let (mut advanced_at, mut progress) = (Instant::now(), Vec::new());
@@ -80,7 +109,8 @@ pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result
         let groups = redundancy(&mut admin, overview);
         let missing = [obstacles(overview), overview.shortfalls_by(&groups)].concat();
         if overview.is_balanced() && missing.is_empty() && !groups.is_empty() {
-            return Ok(ControlFlow::Break(overview.clone()));
+            let fragile = groups.into_iter().find(|group| group.voters.len() < VOTERS_MIN);
+            return Ok(ControlFlow::Break(Whole { overview: overview.clone(), fragile }));
         }
         let is_working = overview.moving().next().is_some()
             || (!overview.steps.is_empty() && !overview.is_paused);
