@@ -36,6 +36,8 @@ use self::parts::Inconsistent;
 pub(crate) use self::parts::{Part, Parts};
 #[doc(hidden)]
 pub use self::rebuild_state::rebuild_state;
+#[doc(hidden)]
+pub use self::restore::check_destination;
 pub use self::restore::{restore, restore_as};
 #[doc(hidden)]
 pub use self::save::save_available;

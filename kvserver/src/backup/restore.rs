@@ -37,6 +37,22 @@ pub fn restore(
     restore_as(file, &config.clone().into(), nodes, data)
 }
 
+/// Fails unless the directories of `nodes` below `data` are empty or absent.
+#[doc(hidden)]
+pub fn check_destination(nodes: &[NodeId], data: &Path) -> Result<(), BackupError> {
+    for dir in nodes.iter().map(|id| data_dir(data, *id)) {
+        let is_empty = match fs::read_dir(&dir) {
+            Ok(mut entries) => entries.next().is_none(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            Err(error) => return Err(at("list", &dir)(error)),
+        };
+        if !is_empty {
+            return Err(BackupError::NotEmpty { dir });
+        }
+    }
+    Ok(())
+}
+
 /// As [`restore`], with the racks and the standby site of the `new` cluster's file.
 #[doc(hidden)]
 pub fn restore_as(
@@ -47,16 +63,7 @@ pub fn restore_as(
 ) -> Result<BackupInfo, BackupError> {
     let config = &new.without_standby();
     let dirs: Vec<(NodeId, PathBuf)> = nodes.iter().map(|id| (*id, data_dir(data, *id))).collect();
-    for (_, dir) in &dirs {
-        let is_empty = match fs::read_dir(dir) {
-            Ok(mut entries) => entries.next().is_none(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-            Err(error) => return Err(at("list", dir)(error)),
-        };
-        if !is_empty {
-            return Err(BackupError::NotEmpty { dir: dir.clone() });
-        }
-    }
+    check_destination(nodes, data)?;
     let parts = Parts::verified(file)?;
     let info = parts.info();
     if info.cluster_id == config.settings.cluster_id {

@@ -68,6 +68,11 @@ pub trait Server {
     fn partitions(&self, _backup: &Path) -> Result<Vec<(Partition, Backup)>> {
         Ok(Vec::new())
     }
+    /// Fails for a destination that [`Self::restore`] would refuse.
+    #[doc(hidden)]
+    fn check_destination(&self, _ids: &[u64], _dir: &Path) -> Result<()> {
+        Ok(())
+    }
     /// Creates the data of the nodes `ids` below `dir` from a backup.
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup>;
     /// As [`Self::restore`], with all that the new cluster's file says about its nodes.

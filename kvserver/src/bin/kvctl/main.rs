@@ -83,6 +83,10 @@ impl kvctl::Server for Server {
         Ok(partitions.map(|(partition, info)| (partition, describe(info))).collect())
     }
 
+    fn check_destination(&self, ids: &[u64], dir: &Path) -> Result<()> {
+        Ok(backup::check_destination(ids, dir)?)
+    }
+
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup> {
         Ok(describe(backup::restore(file, new, ids, dir)?))
     }

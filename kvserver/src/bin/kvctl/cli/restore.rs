@@ -87,7 +87,7 @@ impl Restore {
         let file = match &self.data_dir {
             Some(dir) => {
                 let file = file?;
-                snapshot::check_destination(&file, dir, self.id)?;
+                server.check_destination(&snapshot::nodes_to_restore(&file, self.id)?, dir)?;
                 Ok(file)
             }
             None => file,

@@ -201,20 +201,8 @@ pub fn restore(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails for a destination that [`restore`] would refuse, so that no replay is in vain.
-pub fn check_destination(file: &ConfigFile, data_dir: &Path, node: Option<u64>) -> Result<()> {
-    for id in nodes_to_restore(file, node)? {
-        let dir = config::data_dir(data_dir, id);
-        anyhow::ensure!(
-            !fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()),
-            "{} is not empty: nothing was written; restore into a new directory, or empty this one",
-            dir.display()
-        );
-    }
-    Ok(())
-}
-
-fn nodes_to_restore(file: &ConfigFile, node: Option<u64>) -> Result<Vec<u64>> {
+/// Returns `node`, or by default all nodes that start with data.
+pub fn nodes_to_restore(file: &ConfigFile, node: Option<u64>) -> Result<Vec<u64>> {
     match node {
         Some(id) if file.starts_as_standby(id) => anyhow::bail!(
             "node {id} is at the standby site, and needs no backup: start it without data, and run \
