@@ -110,7 +110,7 @@ impl Group<'_> {
     /// fewer, so it waits until the node can vote, or an operator removes or drains it.
     fn is_needed_for_switch(&self, seat: &Seat) -> bool {
         let is_given_up = self.situation.record(seat.node).is_draining && self.has_failed(seat);
-        self.situation.is_before_switch(self.leader.partition.group)
+        self.situation.has_yet_to_switch(self.leader.partition.group)
             && self.is_member(seat)
             && !self.situation.standbys.contains(&seat.node)
             && !is_given_up

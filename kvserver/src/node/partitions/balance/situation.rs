@@ -129,7 +129,7 @@ impl Situation {
     }
 
     /// Whether the root has switched the sites, and the group has no voter at the new one yet.
-    pub fn is_before_switch(&self, group: GroupId) -> bool {
+    pub fn has_yet_to_switch(&self, group: GroupId) -> bool {
         let is_active = |id: &NodeId| self.members.contains(*id) && !self.standbys.contains(id);
         !self.standbys.is_empty()
             && self.leader(group).is_some_and(|leader| !leader.voters.iter().any(is_active))

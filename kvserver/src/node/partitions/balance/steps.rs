@@ -27,7 +27,7 @@ pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
     // Such a copy can neither end nor be undone, and its target may be needed for a repair.
     let is_stalled = |group| sender_of(group).is_none() && is_lasting(group);
     // The nodes that join in a switch have their copies already.
-    let is_copying = |group| !is_stalled(group) && !situation.is_before_switch(group);
+    let is_copying = |group| !is_stalled(group) && !situation.has_yet_to_switch(group);
     for (group, seats) in situation.layout.groups.iter().filter(|(group, _)| is_copying(**group)) {
         for seat in seats.iter().filter(|seat| seat.state == SeatState::Joining) {
             senders.extend(sender_of(*group));
