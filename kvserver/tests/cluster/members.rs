@@ -70,9 +70,8 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
             Some(3),
             "it says that it was removed, and stops"
         );
-        assert!(
-            cluster.log(&format!("node-{leader}")).contains("the group does not know this node")
-        );
+        let log = cluster.log(&format!("node-{leader}"));
+        assert!(log.contains("the group does not know this node. If you have removed it"), "{log}");
         clients.wait_for_operations(50);
     }
     let left: Vec<u64> = cluster.running();

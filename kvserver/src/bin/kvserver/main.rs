@@ -70,16 +70,15 @@ fn main() -> ExitCode {
 }
 
 fn describe_failure(error: &anyhow::Error) -> String {
-    let mut text = format!("kvserver: {}\n", explain(error.as_ref()));
-    if let Some(error @ NodeError::Stopped { id, .. }) = error.downcast_ref()
-        && error.is_removed()
-    {
-        text += &format!(
-            "kvserver: to replace it: `kvctl node remove {id}`, start it with an empty \
-             directory and --join, and `kvctl node add {id}`\n"
-        );
+    match error.downcast_ref() {
+        Some(error @ NodeError::Stopped { id, .. }) if error.is_removed() => format!(
+            "kvserver: node {id} stops, because the group does not know this node. If you have \
+             removed it, there is nothing to do.\n\
+             kvserver: if its data were lost, replace it: `kvctl node remove {id}`, start it with \
+             an empty directory and --join, and `kvctl node add {id}`\n"
+        ),
+        _ => format!("kvserver: {}\n", explain(error.as_ref())),
     }
-    text
 }
 
 /// Replaces this process by a new run with the same id, so that a repair needs no service manager.
