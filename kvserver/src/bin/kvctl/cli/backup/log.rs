@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::num::NonZero;
 use std::ops::ControlFlow::{Break, Continue};
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
@@ -78,6 +79,7 @@ struct Search<'a> {
     replayer: &'a dyn Replayer,
     lineage: &'a Lineage,
     format: OutputFormat,
+    table: Table<5>,
     progress: Progress,
     groups: BTreeMap<GroupId, Searched>,
     /// The matches that an object of another group may precede, in their order.
@@ -125,6 +127,7 @@ impl Log {
             replayer,
             lineage: &lineage,
             format,
+            table: table_for(&lineage),
             progress: Progress::new(format),
             groups: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -163,6 +166,14 @@ impl Log {
         }
         Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
+}
+
+/// Makes room for the name of each group's last entry, with a request's number of three digits.
+fn table_for(lineage: &Lineage) -> Table<5> {
+    let request = NonZero::new(999);
+    lineage.catalogs().fold(ROWS, |table, (group, catalog)| {
+        table.fitting("entry", EntryName { group, index: catalog.last_index(), request })
+    })
 }
 
 impl Search<'_> {
@@ -266,7 +277,7 @@ impl Search<'_> {
             let found = first.remove();
             self.progress.clear();
             if self.shown == 0 && self.format != OutputFormat::Json {
-                say!("{}", ROWS.header());
+                say!("{}", self.table.header());
             }
             say!("{}", found.line);
             if self.shown == 0 {
@@ -320,6 +331,6 @@ impl Search<'_> {
         if keys.len() > SHOWN_KEYS_MAX {
             text += &format!(" and {} more", keys.len() - SHOWN_KEYS_MAX);
         }
-        ROWS.row([&entry.to_string(), &Utc(time_ms), &database, &or_dash(user.map(plain)), &text])
+        self.table.row([&entry, &Utc(time_ms), &database, &or_dash(user.map(plain)), &text])
     }
 }

@@ -72,12 +72,14 @@ impl<'a> Group<'a> {
     }
 
     fn print(&self, timeout: Duration) {
-        say!("{}", CHECKS.header());
+        let index = self.checks.iter().filter_map(|(_, check)| Some(check.as_ref()?.index)).max();
+        let table = CHECKS.fitting("index", index.unwrap_or(0));
+        say!("{}", table.header());
         for (id, check) in &self.checks {
             let row = match check {
-                Some(check) => CHECKS.row([id, &check.index, &check.checksum, &check.bytes]),
+                Some(check) => table.row([id, &check.index, &check.checksum, &check.bytes]),
                 None => {
-                    let start = CHECKS.partial_row(&[id]);
+                    let start = table.partial_row(&[id]);
                     format!("{start} no answer within {}", squall_hook::Rounded(timeout))
                 }
             };

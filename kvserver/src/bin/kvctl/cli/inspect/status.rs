@@ -252,10 +252,10 @@ impl Member {
         }
     }
 
-    fn to_row(&self) -> String {
+    fn to_row(&self, table: &Table<10>) -> String {
         let status = self.status();
         let raft = self.raft();
-        NODES.row([
+        table.row([
             &self.node.id,
             &status.map_or(UNREACHABLE, role_of),
             &or_dash(raft.map(|raft| raft.term)),
@@ -281,9 +281,11 @@ fn role_of(status: &NodeStatus) -> &'static str {
 }
 
 fn print_table(members: &[Member]) {
-    say!("{}", NODES.header());
+    let commit = members.iter().filter_map(|member| Some(member.raft()?.commit)).max().unwrap_or(0);
+    let table = NODES.fitting("commit", commit).fitting("applied", commit);
+    say!("{}", table.header());
     for member in members {
-        say!("{}", member.to_row());
+        say!("{}", member.to_row(&table));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tables with columns of fixed width.
 //!
-//! The widths do not depend on the content, so a row can be printed as soon as it is known. A cell
+//! The widths are set before the first row, so a row can be printed as soon as it is known. A cell
 //! that is too wide is not cut: it shifts the rest of its row.
 
 use std::fmt::Display;
@@ -54,6 +54,15 @@ impl Column {
 pub struct Table<const COLUMNS: usize>(pub [Column; COLUMNS]);
 
 impl<const COLUMNS: usize> Table<COLUMNS> {
+    /// Makes room for `cell` in the column with that heading. A log index needs it: a takeover
+    /// gives it 16 digits.
+    pub fn fitting(mut self, heading: &str, cell: impl Display) -> Self {
+        let column = self.0.iter_mut().find(|column| column.heading == heading);
+        let column = column.expect("the table has that heading");
+        column.width = column.width.max(cell.to_string().chars().count());
+        self
+    }
+
     pub fn header(&self) -> String {
         self.row(self.0.each_ref().map(|column| &column.heading as &dyn Display))
     }
@@ -88,6 +97,13 @@ mod tests {
         assert_eq!(TABLE.header(), "node    µs  note");
         assert_eq!(TABLE.row([&1, &25, &"up"]), "1       25  up");
         assert_eq!(TABLE.partial_row(&[&1]), "1    ");
+    }
+
+    #[test]
+    fn column_grows_to_fit_a_cell_and_never_shrinks() {
+        let table = TABLE.fitting("µs", 123_456).fitting("node", 1);
+        assert_eq!(table.header(), "node      µs  note");
+        assert_eq!(table.row([&1, &123_456, &"up"]), "1     123456  up");
     }
 
     #[test]
