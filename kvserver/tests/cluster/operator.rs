@@ -209,7 +209,8 @@ fn standby_joins_without_a_restart_and_a_switch_waits_for_its_replicas() {
         cluster.start_node(id);
         eventually("the node runs", || cluster.status(id));
     }
-    cluster.kvctl_ok(&["site", "add", "west"]);
+    let members = cluster.kvctl_ok(&["site", "add", "west"]);
+    assert_eq!(members.matches("west").count(), 3, "{members}");
     cluster.kvctl_fails(&["site", "switch", "west", "--timeout", "3"], 2, "");
     assert_eq!(voters(&cluster), [1, 2, 3]);
 

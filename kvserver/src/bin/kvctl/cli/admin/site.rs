@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
@@ -15,6 +17,10 @@ use super::placement::name_nodes;
 use super::takeover;
 use crate::cli::output::{Column, OutputFormat, Progress, Table, or_dash, say, warn_about_node};
 use crate::cli::{Cluster, FAILED};
+
+/// How long `site add` waits for the leader to learn the sites of the new nodes.
+const SITES_KNOWN_WITHIN: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const MEMBERS: Table<4> = Table([
     Column::left("node", 5),
@@ -98,7 +104,16 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
         }
     }
     eprintln!("kvctl: `kvctl wait` returns once the site has all data");
-    Ok(admin.sites()?)
+    // Until a new node has responded to the leader, it is listed as a learner without a site.
+    let started = Instant::now();
+    loop {
+        let status = admin.sites()?;
+        let is_known = |member: &SiteMember| member.site.is_some() || !is_new(member.node_id);
+        if status.members.iter().all(is_known) || started.elapsed() >= SITES_KNOWN_WITHIN {
+            return Ok(status);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Tells the cluster the sites that the members' own files lack.
