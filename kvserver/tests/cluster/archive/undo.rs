@@ -279,3 +279,27 @@ fn undo_asks_for_an_entry_that_was_undone_meanwhile() {
     cluster.kvctl_ok(&["backup", "undo", &flush, &set]);
     assert_eq!(redis.run("MGET key other"), "[old 1]");
 }
+
+#[test]
+fn log_says_if_a_partition_is_archived_less_far_than_a_listed_write() {
+    let archive = Archive::encrypted();
+    let (cluster, archiver) = start(&archive, 3, &["partitions=2"]);
+    let overview = cluster.admin().overview().unwrap();
+    let lagging = format!("log-{}", overview.partitions[0].partition.group);
+    let objects = || BTreeSet::from_iter(archive.objects(&lagging));
+    let warnings = || {
+        let listed = cluster.kvctl(&["backup", "log", "--command", "flushall"]);
+        assert!(listed.status.success(), "{listed:?}");
+        String::from_utf8(listed.stderr).unwrap()
+    };
+    cluster.redis(1).run("FLUSHALL");
+    archive.wait_for_present();
+    let earlier = objects();
+    cluster.redis(1).run("FLUSHALL");
+    archive.wait_for_present();
+    assert!(!warnings().contains("the list may lack some"));
+
+    drop(archiver);
+    objects().difference(&earlier).for_each(|object| fs::remove_file(object).unwrap());
+    assert!(warnings().contains("the list may lack some"));
+}

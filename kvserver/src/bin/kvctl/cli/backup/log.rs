@@ -163,6 +163,11 @@ impl Log {
             if target.user.is_some() {
                 search.progress.warn(format_args!("{USERS_HINT}"));
             }
+        } else if lineage.is_split() && search.latest_match_ms() > lineage.newest_ms() {
+            search.progress.warn(format_args!(
+                "the archive of some partitions ends before the last of these writes, so the list \
+                 may lack some"
+            ));
         }
         Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
@@ -268,6 +273,10 @@ impl Search<'_> {
         *latest_ms = time_ms.max(*latest_ms);
         self.waiting.insert((*latest_ms, self.found), found);
         self.found += 1;
+    }
+
+    fn latest_match_ms(&self) -> Option<u64> {
+        self.groups.values().map(|group| group.latest_ms).max()
     }
 
     fn print_until(&mut self, time_ms: u64) {
