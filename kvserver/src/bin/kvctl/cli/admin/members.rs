@@ -181,9 +181,11 @@ fn print(cluster: &Cluster, members: &[MemberInfo]) {
     match cluster.format {
         OutputFormat::Text => {
             say!("cluster_id={cluster_id}");
-            say!("{}", MEMBERS.header());
+            let matched = members.iter().map(|member| member.matched).max();
+            let table = MEMBERS.fitting("matched", matched.unwrap_or(0));
+            say!("{}", table.header());
             for member in members {
-                say!("{}", to_row(member));
+                say!("{}", to_row(&table, member));
             }
         }
         OutputFormat::Json => {
@@ -193,11 +195,11 @@ fn print(cluster: &Cluster, members: &[MemberInfo]) {
     }
 }
 
-fn to_row(member: &MemberInfo) -> String {
+fn to_row(table: &Table<7>, member: &MemberInfo) -> String {
     let leader = if member.leads { "yes" } else { "" };
     let recently_active = if member.recently_active { "yes" } else { "no" };
     let address = rpc_address(member).map_or_else(|| "?".to_owned(), |address| address.to_string());
-    MEMBERS.row([
+    table.row([
         &member.id,
         &member.part,
         &leader,

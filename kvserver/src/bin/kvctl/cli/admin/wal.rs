@@ -293,9 +293,9 @@ fn path_json(path: &Path) -> Value {
     path.to_string_lossy().into()
 }
 
-fn segment_row(segment: &SegmentInfo) -> String {
+fn segment_row(table: &Table<6>, segment: &SegmentInfo) -> String {
     let (first_index, last_index) = segment.entries.unzip();
-    SEGMENTS.row([
+    table.row([
         &short_name(&segment.file),
         &mib(segment.used_bytes),
         &segment.records,
@@ -393,9 +393,12 @@ impl Report {
     }
 
     fn print_files(&self) {
-        say!("\n{}", SEGMENTS.header());
+        let last = self.log.segments.iter().filter_map(|segment| Some(segment.entries?.1)).max();
+        let last = last.unwrap_or(0);
+        let table = SEGMENTS.fitting("first entry", last).fitting("last entry", last);
+        say!("\n{}", table.header());
         for segment in &self.log.segments {
-            say!("{}", segment_row(segment));
+            say!("{}", segment_row(&table, segment));
         }
         for snapshot in &self.snapshots {
             say!("{}", snapshot.to_row());

@@ -64,30 +64,32 @@ impl List {
             return Ok(ExitCode::SUCCESS);
         }
         say!("cluster {cluster_id}, {} MiB", mib(bytes));
+        let last = lineage.catalogs().map(|(_, catalog)| catalog.last_index()).max().unwrap_or(0);
+        let table = ROWS.fitting("entries", format!("{last} to {last}"));
         if lineage.is_split() {
-            print_groups(&lineage);
+            print_groups(&table, &lineage);
         } else {
-            say!("{}", ROWS.header());
-            print_periods(catalog, "restorable");
+            say!("{}", table.header());
+            print_periods(&table, catalog, "restorable");
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn print_periods(catalog: &Catalog, label: &str) {
+fn print_periods(table: &Table<5>, catalog: &Catalog, label: &str) {
     let periods = catalog.periods();
     for (at, period) in periods.iter().enumerate() {
         let (from_ms, until_ms) = times(period);
         let snapshots = stored_snapshots(period).count().to_string();
-        print_row(label, from_ms, until_ms, &period.entries, &snapshots);
+        print_row(table, label, from_ms, until_ms, &period.entries, &snapshots);
         if let Some(gap) = gap(catalog, period, periods.get(at + 1)) {
             let note = if gap.is_missing { "objects are missing" } else { "" };
-            print_row("gap", gap.from_ms, gap.until_ms, &gap.entries, note);
+            print_row(table, "gap", gap.from_ms, gap.until_ms, &gap.entries, note);
         }
     }
 }
 
-fn print_groups(lineage: &Lineage) {
+fn print_groups(table: &Table<5>, lineage: &Lineage) {
     let times_ms = lineage.times_ms();
     if times_ms.is_empty() {
         say!("there is no time that all groups can restore");
@@ -100,11 +102,11 @@ fn print_groups(lineage: &Lineage) {
             say!("{}", TIMES.row([&"gap", &Utc(*times.end()), &Utc(*next.start())]));
         }
     }
-    say!("\n{}", ROWS.header());
+    say!("\n{}", table.header());
     for (group, catalog) in lineage.catalogs() {
         let (label, seal) = (format!("group {group}"), lineage.seal_of(group));
         let has_period = !catalog.snapshots().is_empty();
-        print_periods(catalog, &label);
+        print_periods(table, catalog, &label);
         match seal {
             Some(seal) if has_period => {
                 let children = format!("into groups {} to {}", seal.first_child, seal.last_child);
@@ -162,6 +164,7 @@ fn times(period: &Period) -> (Option<u64>, Option<u64>) {
 }
 
 fn print_row(
+    table: &Table<5>,
     kind: &str,
     from_ms: Option<u64>,
     until_ms: Option<u64>,
@@ -170,7 +173,7 @@ fn print_row(
 ) {
     let (from, until) = (or_dash(from_ms.map(Utc)), or_dash(until_ms.map(Utc)));
     let entries = format!("{} to {}", entries.start(), entries.end());
-    say!("{}", ROWS.row([&kind, &from, &until, &entries, &note]).trim_end());
+    say!("{}", table.row([&kind, &from, &until, &entries, &note]).trim_end());
 }
 
 fn times_json(from_ms: Option<u64>, until_ms: Option<u64>) -> Value {
