@@ -107,7 +107,10 @@ pub fn until_whole(cluster: &Cluster, watch: &mut Watch, version: u64) -> Result
     let afterwards = "the cluster continues; see `kvctl balance plan`";
     watch.until(version, afterwards, |overview| {
         let groups = redundancy(&mut admin, overview);
-        let missing = [obstacles(overview), overview.shortfalls_by(&groups)].concat();
+        let mut missing = [obstacles(overview), overview.shortfalls_by(&groups)].concat();
+        // Until such a change ends, a group's voters include those that leave.
+        let changing = groups.iter().filter(|group| group.is_changing_members);
+        missing.extend(changing.map(|group| format!("{} is changing its members", group.name())));
         if overview.is_balanced() && missing.is_empty() && !groups.is_empty() {
             let fragile = groups.into_iter().find(|group| group.voters.len() < VOTERS_MIN);
             return Ok(ControlFlow::Break(Whole { overview: overview.clone(), fragile }));
