@@ -18,8 +18,6 @@ use super::takeover;
 use crate::cli::output::{Column, OutputFormat, Progress, Table, or_dash, say, warn_about_node};
 use crate::cli::{Cluster, FAILED};
 
-/// How long `site add` waits for the leader to learn the sites of the new nodes.
-const SITES_KNOWN_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const MEMBERS: Table<4> = Table([
@@ -94,12 +92,14 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
     let members = admin.sites()?.members;
     record_sites(&mut admin, file, &members);
     let is_new = |id| members.iter().all(|member| member.node_id != id);
+    let mut responding = Vec::new();
     for node in &cluster.config.nodes {
         if file.site_of(node.id) == Some(site) && is_new(node.id) {
             admin.add(node)?;
             eprintln!("added {}", admin.describe(node.id));
-            if let Err(error) = admin.partition_report(node.id) {
-                warn_about_node(node.id, &error);
+            match admin.partition_report(node.id) {
+                Ok(_) => responding.push(node.id),
+                Err(error) => warn_about_node(node.id, &error),
             }
         }
     }
@@ -108,8 +108,8 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
     let started = Instant::now();
     loop {
         let status = admin.sites()?;
-        let is_known = |member: &SiteMember| member.site.is_some() || !is_new(member.node_id);
-        if status.members.iter().all(is_known) || started.elapsed() >= SITES_KNOWN_WITHIN {
+        let is_known = |it: &SiteMember| it.site.is_some() || !responding.contains(&it.node_id);
+        if status.members.iter().all(is_known) || started.elapsed() >= cluster.timeout {
             return Ok(status);
         }
         thread::sleep(POLL_INTERVAL);
