@@ -87,6 +87,8 @@ struct Search<'a> {
     /// The matches, and those of them that are printed.
     found: u64,
     shown: u64,
+    /// The time of the last printed command that has an entry in each partition.
+    latest_flush_ms: Option<u64>,
     is_complete: bool,
 }
 
@@ -133,6 +135,7 @@ impl Log {
             waiting: BTreeMap::new(),
             found: 0,
             shown: 0,
+            latest_flush_ms: None,
             is_complete: true,
         };
         let mut objects = Vec::new();
@@ -163,10 +166,13 @@ impl Log {
             if target.user.is_some() {
                 search.progress.warn(format_args!("{USERS_HINT}"));
             }
-        } else if lineage.is_split() && search.latest_match_ms() > lineage.newest_ms() {
+        } else if let Some(end_ms) = lineage.newest_ms().filter(|_| lineage.is_split())
+            && search.latest_flush_ms.is_some_and(|flush_ms| flush_ms > end_ms)
+        {
             search.progress.warn(format_args!(
-                "the archive of some partitions ends before the last of these writes, so the list \
-                 may lack some"
+                "the archive has all partitions only until {}, so the list may lack entries of \
+                 its last FLUSHALL, FLUSHDB or SWAPDB; `undo` waits for them",
+                Utc(end_ms)
             ));
         }
         Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
@@ -275,15 +281,14 @@ impl Search<'_> {
         self.found += 1;
     }
 
-    fn latest_match_ms(&self) -> Option<u64> {
-        self.groups.values().map(|group| group.latest_ms).max()
-    }
-
     fn print_until(&mut self, time_ms: u64) {
         while self.shown < self.options.limit
             && let Some(first) = self.waiting.first_entry().filter(|it| it.key().0 <= time_ms)
         {
-            let found = first.remove();
+            let ((found_ms, _), found) = first.remove_entry();
+            if found.changes_all_keys {
+                self.latest_flush_ms = Some(found_ms);
+            }
             self.progress.clear();
             if self.shown == 0 && self.format != OutputFormat::Json {
                 say!("{}", self.table.header());
