@@ -100,8 +100,10 @@ fn log_warns_of_earlier_writes_in_the_request_of_a_mistake() {
     let warnings = |name| String::from_utf8(archive.kvctl(&["log", "--command", name]).stderr);
     assert!(warnings("flushal").unwrap().contains("there is no command flushal"));
     assert!(warnings("acl,ACL deluser").unwrap().contains("no write matches"));
-    assert_eq!(warnings("flushdb").unwrap(), "");
-    assert!(warnings("flushall").unwrap().ends_with("pipeline or transaction: 2\n"));
+    let end = warnings("flushdb").unwrap();
+    assert!(end.starts_with("kvctl: the archive reaches 2") && end.lines().count() == 1, "{end}");
+    assert!(warnings("flushall").unwrap().ends_with(&format!("or transaction: 2\n{end}")));
+    assert_eq!(archive.kvctl(&["log", "--command", "flushdb", "--limit", "1"]).stderr, b"");
 }
 
 /// Returns the arguments of the `kvctl` commands in one section of the manual.

@@ -279,28 +279,3 @@ fn undo_asks_for_an_entry_that_was_undone_meanwhile() {
     cluster.kvctl_ok(&["backup", "undo", &flush, &set]);
     assert_eq!(redis.run("MGET key other"), "[old 1]");
 }
-
-#[test]
-fn log_says_if_it_lists_only_some_entries_of_a_flush() {
-    let archive = Archive::encrypted();
-    let (cluster, archiver) = start(&archive, 3, &["partitions=2"]);
-    let overview = cluster.admin().overview().unwrap();
-    let lagging = format!("log-{}", overview.partitions[0].partition.group);
-    let objects = || BTreeSet::from_iter(archive.objects(&lagging));
-    let warns = |command| {
-        let listed = cluster.kvctl(&["backup", "log", "--command", command]);
-        assert!(listed.status.success(), "{listed:?}");
-        String::from_utf8_lossy(&listed.stderr).contains("the list may lack entries")
-    };
-    cluster.redis(1).run("FLUSHALL");
-    archive.wait_for_present();
-    let earlier = objects();
-    cluster.redis(1).run("FLUSHALL;SET a 1;SET b 1");
-    archive.wait_for_present();
-    assert!(!warns("flushall"));
-
-    drop(archiver);
-    objects().difference(&earlier).for_each(|object| fs::remove_file(object).unwrap());
-    assert!(warns("flushall"));
-    assert!(!warns("set"), "under load some partition is always behind");
-}

@@ -87,8 +87,6 @@ struct Search<'a> {
     /// The matches, and those of them that are printed.
     found: u64,
     shown: u64,
-    /// The time of the last printed command that has an entry in each partition.
-    latest_flush_ms: Option<u64>,
     is_complete: bool,
 }
 
@@ -135,7 +133,6 @@ impl Log {
             waiting: BTreeMap::new(),
             found: 0,
             shown: 0,
-            latest_flush_ms: None,
             is_complete: true,
         };
         let mut objects = Vec::new();
@@ -160,20 +157,18 @@ impl Log {
             if search.shown < self.limit { Continue(()) } else { Break(Ok(())) }
         });
         ended.break_value().transpose()?;
+        let end_ms = lineage.newest_ms();
+        let end = or_dash(end_ms.map(Utc));
         if search.shown == 0 {
-            let end = or_dash(lineage.newest_ms().map(Utc));
             search.progress.warn(format_args!("no write matches; the archive reaches {end}"));
             if target.user.is_some() {
                 search.progress.warn(format_args!("{USERS_HINT}"));
             }
-        } else if let Some(end_ms) = lineage.newest_ms().filter(|_| lineage.is_split())
-            && search.latest_flush_ms.is_some_and(|flush_ms| flush_ms > end_ms)
-        {
-            search.progress.warn(format_args!(
-                "the archive has all partitions only until {}, so the list may lack entries of \
-                 its last FLUSHALL, FLUSHDB or SWAPDB; `undo` waits for them",
-                Utc(end_ms)
-            ));
+        } else if search.shown < self.limit && self.until.is_none_or(|ms| Some(ms) > end_ms) {
+            // The write that the operator looks for may be only seconds old.
+            search
+                .progress
+                .warn(format_args!("the archive reaches {end}; later writes may follow"));
         }
         Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
@@ -285,10 +280,7 @@ impl Search<'_> {
         while self.shown < self.options.limit
             && let Some(first) = self.waiting.first_entry().filter(|it| it.key().0 <= time_ms)
         {
-            let ((found_ms, _), found) = first.remove_entry();
-            if found.changes_all_keys {
-                self.latest_flush_ms = Some(found_ms);
-            }
+            let found = first.remove();
             self.progress.clear();
             if self.shown == 0 && self.format != OutputFormat::Json {
                 say!("{}", self.table.header());
