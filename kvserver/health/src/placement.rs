@@ -25,6 +25,7 @@ enum Topic {
     Lost,
     Drained,
     Racks,
+    TwoVoters,
 }
 
 /// Returns the overview of the root's leader. A deposed leader may still have one, too.
@@ -104,6 +105,10 @@ pub(crate) fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     } else if overview.stalled_seconds > STALLED_SECONDS_MAX {
         let period = rough_period(overview.stalled_seconds.saturating_mul(1000));
         add(Topic::Stuck, None, &[("period", &period), ("work", &describe_work(overview))]);
+    }
+    // A single node promises no redundancy. Two look redundant, and are not.
+    if overview.nodes.iter().filter(|node| node.votes_in_root).count() == 2 {
+        add(Topic::TwoVoters, None, &[]);
     }
     for node in &overview.nodes {
         if let Some(topic) = topic_of_node(node) {
@@ -199,6 +204,14 @@ mod tests {
         let up = |count: u64| ("/overview/partitions/1/replicas_up", json!(count));
         check(&[up(4)], &[]);
         check(&[up(1)], &["lack replicas, 2 in all: 2."]);
+    }
+
+    #[test]
+    fn two_voters_are_a_risk_and_a_single_one_is_a_choice() {
+        let learners = ["/overview/nodes/1/votes_in_root", "/overview/nodes/2/votes_in_root"];
+        let learners = learners.map(|place| (place, json!(false)));
+        check(&learners[..1], &["has two voters"]);
+        check(&learners, &[]);
     }
 
     #[test]

@@ -142,7 +142,7 @@ impl Takeover {
         let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
         let whole = until_whole(cluster, &mut watch, 0)
             .context("the cluster serves, with too few replicas")?;
-        line.warn(format_args!("the cluster is {whole}"));
+        line.warn(format_args!("the cluster is whole.{}", whole.caveat()));
         Ok(ExitCode::SUCCESS)
     }
 

@@ -87,14 +87,14 @@ impl Add {
         };
         let mut json = json!({ "node_id": id, "is_whole": !self.no_wait });
         let rest = if self.no_wait {
-            "`kvctl wait` shows the progress".to_owned()
+            "`kvctl wait` shows the progress.".to_owned()
         } else {
             let whole = until_whole(cluster, &mut watch, 0)
                 .with_context(|| format!("node {id} is {role}"))?;
             json["can_lose_a_voter"] = whole.can_lose_a_voter().into();
-            format!("the cluster is {whole}")
+            format!("the cluster is whole.{}", whole.caveat())
         };
-        watch.progress.report(json, format_args!("Node {id} is {role}; {rest}."));
+        watch.progress.report(json, format_args!("Node {id} is {role}; {rest}"));
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -82,15 +82,15 @@ impl Remove {
         let nodes = name_nodes(&self.ids);
         let mut json = json!({ "removed": removed, "is_whole": !self.no_wait && !self.force });
         let rest = if self.no_wait || self.force {
-            "`kvctl wait` shows what remains to do".to_owned()
+            "`kvctl wait` shows what remains to do.".to_owned()
         } else {
             let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
             let whole =
                 until_whole(cluster, &mut watch, 0).with_context(|| format!("removed {nodes}"))?;
             json["can_lose_a_voter"] = whole.can_lose_a_voter().into();
-            format!("it is {whole}")
+            format!("it is whole.{}", whole.caveat())
         };
-        watch.progress.report(json, format_args!("The cluster is without {nodes}; {rest}."));
+        watch.progress.report(json, format_args!("The cluster is without {nodes}; {rest}"));
         Ok(if removed.len() == self.ids.len() { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }
 

@@ -1,6 +1,5 @@
 //! `kvctl wait`: returns once the cluster is whole. Other subcommands end with the same wait.
 
-use std::fmt;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -30,7 +29,7 @@ With --json, can_lose_a_voter is false then.
 Exit code 2: nothing has advanced for --timeout seconds; the message says what is missing.";
 
 /// A cluster that has all the replicas that its members and settings allow. That may be too few to
-/// survive a failure, and its text then says so: it completes "the cluster is …".
+/// survive a failure.
 pub struct Whole {
     pub overview: Overview,
     /// The first group that stops if one of its voters fails.
@@ -41,14 +40,16 @@ impl Whole {
     pub fn can_lose_a_voter(&self) -> bool {
         self.fragile.is_none()
     }
-}
 
-impl fmt::Display for Whole {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        match &self.fragile {
-            None => f.write_str("whole"),
-            Some(group) => write!(f, "whole, but {} has too few voters to lose one", group.name()),
-        }
+    /// Returns the sentences that end a result, after a space; none if it can lose a voter.
+    pub fn caveat(&self) -> String {
+        let Some(fragile) = &self.fragile else { return String::new() };
+        let remedy = match fragile.group.is_root() {
+            true => "`kvctl node add` adds a node",
+            false => "`kvctl database set --replicas` adds replicas",
+        };
+        let (name, voters) = (fragile.name(), fragile.voters.len());
+        format!(" It has too few voters to lose one: {name} has {voters}. {remedy}.")
     }
 }
 
@@ -73,7 +74,7 @@ pub fn run(cluster: &Cluster) -> Result<ExitCode> {
     let can_lose_a_voter = whole.can_lose_a_voter();
     watch.progress.report(
         json!({ "version": version, "is_whole": true, "can_lose_a_voter": can_lose_a_voter }),
-        format_args!("The cluster is {whole}: {nodes} up, and {extent}."),
+        format_args!("The cluster is whole: {nodes} up, and {extent}.{}", whole.caveat()),
     );
     Ok(ExitCode::SUCCESS)
 }
