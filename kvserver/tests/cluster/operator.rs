@@ -211,6 +211,7 @@ fn standby_joins_without_a_restart_and_a_switch_waits_for_its_replicas() {
     }
     let members = cluster.kvctl_ok(&["site", "add", "west"]);
     assert_eq!(members.matches("west").count(), 3, "{members}");
+    assert!(members.contains("The active site is East 1."), "{members}");
     cluster.kvctl_fails(&["site", "switch", "west", "--timeout", "3"], 2, "");
     assert_eq!(voters(&cluster), [1, 2, 3]);
 

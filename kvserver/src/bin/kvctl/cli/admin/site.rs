@@ -45,8 +45,8 @@ pub enum Site {
     /// Add a standby site: its nodes in the configuration file join, and do not vote.
     ///
     /// First write a configuration file with the site's nodes, the sites of all its nodes and the
-    /// setting standby_site, and start those nodes with it. Run this command with that file, and
-    /// then `kvctl wait`. The running nodes need neither the file nor a restart.
+    /// setting standby_site, and start those nodes with it and --join. Run this command with that
+    /// file, and then `kvctl wait`. The running nodes need neither the file nor a restart.
     Add {
         /// The site's name, as in lines such as node3site=… in the configuration file.
         name: String,
@@ -90,25 +90,24 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
     let mut admin = cluster.admin().with_progress(show_progress);
     // An earlier release would take the nodes for future voters.
     let members = admin.sites()?.members;
-    record_sites(&mut admin, file, &members);
+    let mut awaited = record_sites(&mut admin, file, &members);
     let is_new = |id| members.iter().all(|member| member.node_id != id);
-    let mut responding = Vec::new();
     for node in &cluster.config.nodes {
         if file.site_of(node.id) == Some(site) && is_new(node.id) {
             admin.add(node)?;
             eprintln!("added {}", admin.describe(node.id));
             match admin.partition_report(node.id) {
-                Ok(_) => responding.push(node.id),
+                Ok(_) => awaited.push(node.id),
                 Err(error) => warn_about_node(node.id, &error),
             }
         }
     }
     eprintln!("kvctl: `kvctl wait` returns once the site has all data");
-    // Until a new node has responded to the leader, it is listed as a learner without a site.
+    // The leader learns the sites a moment later. Until then, a standby node looks like a learner.
     let started = Instant::now();
     loop {
         let status = admin.sites()?;
-        let is_known = |it: &SiteMember| it.site.is_some() || !responding.contains(&it.node_id);
+        let is_known = |it: &SiteMember| it.site.is_some() || !awaited.contains(&it.node_id);
         if status.members.iter().all(is_known) || started.elapsed() >= cluster.timeout {
             return Ok(status);
         }
@@ -116,21 +115,22 @@ fn add(cluster: &Cluster, file: &ConfigFile, site: &str) -> Result<SiteStatus> {
     }
 }
 
-/// Tells the cluster the sites that the members' own files lack.
-fn record_sites(admin: &mut AdminClient, file: &ConfigFile, members: &[SiteMember]) {
+/// Tells the cluster the sites that the members' own files lack. Returns those members.
+fn record_sites(admin: &mut AdminClient, file: &ConfigFile, members: &[SiteMember]) -> Vec<u64> {
     let ids = Vec::from_iter(members.iter().filter(|it| it.site.is_none()).map(|it| it.node_id));
     // The file may omit members. They are where the others without a site are.
     let sites = BTreeSet::from_iter(ids.iter().filter_map(|id| file.site_of(*id)));
     let problem = match Vec::from_iter(sites)[..] {
-        _ if ids.is_empty() => return,
+        _ if ids.is_empty() => return ids,
         [site] => {
             let operation = Operation::SetSite { nodes: ids.clone(), site: Some(site.into()) };
-            let Err(error) = admin.operate(operation) else { return };
+            let Err(error) = admin.operate(operation) else { return ids };
             error.to_string()
         }
         _ => "name it with `kvctl config set site NAME`".into(),
     };
     eprintln!("kvctl: a switch needs the site of {}: {problem}", name_nodes(&ids));
+    Vec::new()
 }
 
 pub fn switch(cluster: &Cluster, request: &SwitchRequest) -> Result<SiteStatus> {
