@@ -188,7 +188,8 @@ pub fn restore(
     match format {
         OutputFormat::Text => {
             let names = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-            say!("{} keys for node {names} in {}: start them", backup.keys, data_dir.display());
+            let (keys, dir) = (backup.keys, data_dir.display());
+            say!("{keys} keys for node {names} in {dir}: start kvserver with that --data-dir");
             if ids.len() < config.nodes.len() {
                 say!("restore the same backup for every other node before it starts");
             }

@@ -281,8 +281,10 @@ fn role_of(status: &NodeStatus) -> &'static str {
 }
 
 fn print_table(members: &[Member]) {
-    let commit = members.iter().filter_map(|member| Some(member.raft()?.commit)).max().unwrap_or(0);
-    let table = NODES.fitting("commit", commit).fitting("applied", commit);
+    let table = members.iter().filter_map(Member::raft).fold(NODES, |table, raft| {
+        let table = table.fitting("term", raft.term).fitting("commit", raft.commit);
+        table.fitting("applied", raft.applied)
+    });
     say!("{}", table.header());
     for member in members {
         say!("{}", member.to_row(&table));
