@@ -155,3 +155,16 @@ fn flushall_is_undone_with_the_commands_of_the_manual() {
     assert_eq!(redis.run(QUERY), expected);
     assert_eq!(redis.run("SELECT 0;GET rewritten;DBSIZE"), "OK, new, 3");
 }
+
+#[test]
+fn import_into_an_empty_cluster_leaves_no_flush_to_find() {
+    let ([source, cluster], archive) =
+        ([(); 2].map(|()| Cluster::single_node(&[])), Archive::plain());
+    let _archiver = archive.start(&cluster, OFTEN);
+    archive.wait_for_present();
+    source.redis(1).run("SET page 1");
+    cluster.kvctl_ok(&["import", "--switch-over", "--from", &source.redis_address(1).to_string()]);
+    cluster.redis(1).run("FLUSHALL");
+    archive.wait_for_present();
+    assert_eq!(archive.json(&["log", "--command", "flushall"]).len(), 1);
+}

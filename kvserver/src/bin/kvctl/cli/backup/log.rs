@@ -166,9 +166,9 @@ impl Log {
             }
         } else if search.shown < self.limit && self.until.is_none_or(|ms| Some(ms) > end_ms) {
             // The write that the operator looks for may be only seconds old.
-            search
-                .progress
-                .warn(format_args!("the archive reaches {end}; later writes may follow"));
+            search.progress.warn(format_args!(
+                "the archive reaches {end}; repeat the command in a moment for all later writes"
+            ));
         }
         Ok(if search.shown > 0 && search.is_complete { ExitCode::SUCCESS } else { NOT_DONE.into() })
     }

@@ -197,6 +197,7 @@ impl Import {
                 );
                 return Ok(());
             }
+            target.is_untouched = keys == 0 && !self.flush;
             return self.follow(&endpoint, cluster, loader, &mut target);
         }
         debug_assert!(self.release_expiries, "clap requires one option of the group `source`");

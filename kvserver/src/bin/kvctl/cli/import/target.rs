@@ -35,6 +35,9 @@ pub struct Target {
     admin: Mutex<AdminClient>,
     /// Whether a split was planned, as of the last check of the memory.
     has_partitions: bool,
+    /// Whether it had no keys at the start, and no copy has begun. A needless FLUSHALL would
+    /// mislead an operator who later searches the archive for an accidental one.
+    pub is_untouched: bool,
 }
 
 /// What a copy does with the keys that the cluster has already.
@@ -113,6 +116,7 @@ impl Target {
             evictions: EvictionWatch::new(cluster),
             admin: Mutex::new(cluster.admin()),
             has_partitions: false,
+            is_untouched: false,
         })
     }
 
@@ -157,7 +161,8 @@ impl Target {
     /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
     pub fn begin(&mut self, existing: ExistingKeys) -> Result<()> {
         self.flush()?;
-        if existing == ExistingKeys::Delete {
+        let is_untouched = std::mem::take(&mut self.is_untouched);
+        if existing == ExistingKeys::Delete && !is_untouched {
             self.execute(&[command!["FLUSHALL"]])?;
         }
         self.evictions.reset()

@@ -189,7 +189,9 @@ impl Undo {
         });
         line.report(json, format_args!("{text}"));
         if let Some(entry) = later_flush {
-            line.warn(format_args!("entry {entry} is a flush too; to undo both, name both"));
+            line.warn(format_args!(
+                "the later entry {entry} is a flush too; name it instead, or both to undo both"
+            ));
         }
         if let Some(key) = given_up.first() {
             line.warn(format_args!(
