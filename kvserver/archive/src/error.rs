@@ -60,7 +60,7 @@ pub enum ArchiveError {
     OtherCluster { url: String, found: u128, own: u128 },
     #[error(
         "{0} is the archive of an earlier cluster with the same id, whose log this cluster does \
-         not continue; use another prefix"
+         not continue, as after a takeover that has lost writes; use another prefix"
     )]
     OtherHistory(String),
     #[error(

@@ -76,6 +76,7 @@ fn takeover_waits_until_an_idle_standby_has_missed_its_leader() {
     cluster.kill_node(1);
     let output = cluster.kvctl(&["site", "takeover", "west", "--dry-run", "--timeout", "1"]);
     assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("needs a new URL"), "{output:?}");
 }
 
 #[test]

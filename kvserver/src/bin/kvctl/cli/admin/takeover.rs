@@ -33,6 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A log that is committed by a takeover may reveal a split, whose partitions need another.
 const ROUNDS_MAX: usize = 3;
 
+const ARCHIVE_HINT: &str = "if an archive has writes that are lost, `kvctl backup run` ends, and \
+    needs a new URL; `kvctl backup log` lists those writes";
+
 pub const HELP: &str = "\
 Use this when the active site, or a majority of the voters, is lost for good. Run it once, on any
 host that reaches the surviving nodes, while all of those are running. Each partition continues from
@@ -125,10 +128,13 @@ impl Takeover {
             "dry_run": would,
             "survivors": scene.survivors,
             "lost_nodes": scene.lost,
-            "complete_until_unix_ms": loss.and_then(|loss| loss.complete_until_ms),
+            "complete_until_unix_ms": loss.as_ref().and_then(|loss| loss.complete_until_ms),
             "partitions_without_copy": scene.without_copy,
         });
         line.report(json, format_args!("{text}"));
+        if loss.is_some() {
+            line.warn(format_args!("{ARCHIVE_HINT}"));
+        }
         if would {
             return Ok(ExitCode::SUCCESS);
         }
