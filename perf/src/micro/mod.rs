@@ -22,7 +22,8 @@ const AFTER_HELP: &str = "\
 Times depend on the machine and its load; instruction counts hardly do, so they reveal smaller
 regressions. --instructions counts user-mode instructions with valgrind and compares them with the
 record. The parts use fibers with shared thread-locals. The whole requests (set, get, set-p16,
-get-p16) run on a real kvserver; they are only counted, and store_bench times them.
+get-p16, and each with -split for 4 partitions) run on a real kvserver; they are only counted, and
+store_bench times them.
 
   micro_bench                         time each part
   micro_bench --instructions          check for regressions (`make instructions`)
@@ -129,12 +130,13 @@ fn count(
         counts.push((name, what, programs.instructions(SHARED, test, count).context(name)?));
     }
     let requests: Vec<_> = REQUESTS.into_iter().filter(|one| arguments.wants(one.name)).collect();
-    if !requests.is_empty() {
+    for requests in requests.chunk_by(|one, next| one.partitions == next.partitions) {
         progress("starting kvserver under valgrind");
         let kvserver = arguments.kvserver.clone().or_else(|| programs.find("kvserver"));
         let kvserver = kvserver.context("kvserver is not built: `make bin/kvserver` builds it")?;
-        let mut counter = Counter::start(&kvserver).context("kvserver under valgrind")?;
-        for request in requests {
+        let mut counter =
+            Counter::start(&kvserver, requests[0].partitions).context("kvserver under valgrind")?;
+        for &request in requests {
             progress(&format!("counting: {}", request.name));
             counts.push((
                 request.name,

@@ -21,6 +21,9 @@ use tempfile::TempDir;
 
 const SET: &str = "SET {key} {value}";
 const GET: &str = "GET {key}";
+/// The partitions of a store that was never split, and of one that was.
+const WHOLE: usize = 1;
+const SPLIT: usize = 4;
 
 #[derive(Clone, Copy)]
 pub struct Request {
@@ -28,14 +31,32 @@ pub struct Request {
     pub what: &'static str,
     command: &'static str,
     pipeline: u32,
+    /// The partitions of database 0.
+    pub partitions: usize,
 }
 
-pub const REQUESTS: [Request; 4] = [
-    Request { name: "set", what: "a SET of 64 B on one node", command: SET, pipeline: 1 },
-    Request { name: "get", what: "a GET of 64 B on one node", command: GET, pipeline: 1 },
-    Request { name: "set-p16", what: "one of 16 pipelined SETs", command: SET, pipeline: 16 },
-    Request { name: "get-p16", what: "one of 16 pipelined GETs", command: GET, pipeline: 16 },
+pub const REQUESTS: [Request; 8] = [
+    Request::new("set", "a SET of 64 B on one node", SET, 1, WHOLE),
+    Request::new("get", "a GET of 64 B on one node", GET, 1, WHOLE),
+    Request::new("set-p16", "one of 16 pipelined SETs", SET, 16, WHOLE),
+    Request::new("get-p16", "one of 16 pipelined GETs", GET, 16, WHOLE),
+    Request::new("set-split", "a SET with 4 partitions", SET, 1, SPLIT),
+    Request::new("get-split", "a GET with 4 partitions", GET, 1, SPLIT),
+    Request::new("set-p16-split", "one of 16 SETs over 4 partitions", SET, 16, SPLIT),
+    Request::new("get-p16-split", "one of 16 GETs over 4 partitions", GET, 16, SPLIT),
 ];
+
+impl Request {
+    const fn new(
+        name: &'static str,
+        what: &'static str,
+        command: &'static str,
+        pipeline: u32,
+        partitions: usize,
+    ) -> Self {
+        Self { name, what, command, pipeline, partitions }
+    }
+}
 
 const KEYS: u32 = 1000;
 const VALUE: [u8; 64] = [b'v'; 64];
@@ -61,11 +82,15 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub fn start(kvserver: &Path) -> Result<Self> {
+    pub fn start(kvserver: &Path, partitions: usize) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let switch = fs::File::create(folder.path().join("switch"))?;
         switch.set_len(1)?;
-        let options = Options { launcher: launcher(folder.path())?, ..Options::default() };
+        // Releases without partitions refuse the key.
+        let is_split = partitions > WHOLE;
+        let settings = if is_split { format!("partitions={partitions}\n") } else { String::new() };
+        let launcher = launcher(folder.path())?;
+        let options = Options { launcher, settings, ..Options::default() };
         // The server inherits the affinity of the thread that starts it.
         let start = || {
             program::pin_this_thread(&[program::default_cpu()])?;
@@ -76,6 +101,9 @@ impl Counter {
             let status = store.status(0);
             Ok(status.is_some_and(|status| status["feature_level"] == status["feature_level_max"]))
         })?;
+        if is_split {
+            wait_until("the partitions' leaders", || Ok(led_partitions(&store) > partitions))?;
+        }
         switch.write_all_at(&[1], 0)?;
         let client = TcpStream::connect(store.address(0))?;
         client.set_read_timeout(Some(TIMEOUT))?;
@@ -137,6 +165,13 @@ impl Counter {
         let total = dump.lines().find_map(|line| line.strip_prefix("summary: "));
         Ok(total.context("valgrind counts nothing")?.parse()?)
     }
+}
+
+/// Counts the partitions that have a leader. One of them has the other databases.
+fn led_partitions(store: &Store) -> usize {
+    let status = store.status(0).unwrap_or_default();
+    let partitions = status["partitions"].as_array().into_iter().flatten();
+    partitions.filter(|partition| partition["leader"].is_u64()).count()
 }
 
 /// Returns the option that puts valgrind's pipes into `folder`. A killed valgrind leaves them.
