@@ -31,8 +31,8 @@ use super::cluster::{Broadcast, MajorityCheck};
 use super::directory::Directory;
 use super::oneshot;
 use super::replica::Query;
-use super::request::{Messages, Replica, Router, SpanQueue};
-use super::routing::{Dispatcher, Replicas, in_parallel};
+use super::request::{GroupHandle, Messages, Replica, SpanQueue};
+use super::routing::{Dispatcher, RoutingTable, in_parallel};
 use super::shared::{Shared, reported_role};
 
 /// Longer than a leadership transfer takes with usual election timeouts.
@@ -43,7 +43,7 @@ const VIEW_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Gateway {
     /// The root group's shared handles.
     pub shared: Arc<Shared>,
-    pub replicas: Arc<Replicas>,
+    pub table: Arc<RoutingTable>,
     pub dispatcher: Arc<Dispatcher>,
     /// `None` unless traces are exported.
     pub spans: Option<Arc<SpanQueue>>,
@@ -59,20 +59,20 @@ pub(super) struct Gateway {
 impl Gateway {
     /// Has a group's leader serve a request of `kvctl member`. Returns the members as it sees them.
     fn call_leader(
-        router: &Router,
+        handle: &GroupHandle,
         action: Action,
         node_id: u64,
     ) -> Result<Vec<Member>, BackendError> {
         let request = MembersRequest { action: action.into(), node_id, ..Default::default() };
-        let (root, leader) = (router.root(), router.leader().ok_or(BackendError::NoLeader)?);
+        let (root, leader) = (handle.node(), handle.leader().ok_or(BackendError::NoLeader)?);
         let response: MembersResponse = if leader == root.id {
-            let own = router.replica().ok_or(BackendError::NoLeader)?;
+            let own = handle.replica().ok_or(BackendError::NoLeader)?;
             own.shared.new_member_changes().serve(&request, MajorityCheck::Required)
         } else {
             let client = root.peers.client(leader).ok_or(BackendError::NoLeader)?;
-            let method = Method::KV_MEMBERS.of_group(router.group_id().into());
+            let method = Method::KV_MEMBERS.of_group(handle.group_id().into());
             let body = proto::encode(&request);
-            let is_leader = || action == Action::Transfer || router.leader() == Some(leader);
+            let is_leader = || action == Action::Transfer || handle.leader() == Some(leader);
             let uncertain = |cause: &dyn Display| BackendError::Uncertain(cause.to_string());
             let body = client
                 .call_while(method, body, MEMBERS_TIMEOUT, UNTRACED, &is_leader)
@@ -86,24 +86,24 @@ impl Gateway {
     }
 
     /// Returns this node's replica of a partition, which a live copy of the whole store needs.
-    fn own_replica(router: &Router) -> Result<Arc<Replica>, BackendError> {
-        router.serving().ok_or_else(|| {
+    fn own_replica(handle: &GroupHandle) -> Result<Arc<Replica>, BackendError> {
+        handle.serving().ok_or_else(|| {
             BackendError::Refused(format!(
                 "a live copy needs a node with all partitions, and this one lacks partition {}: \
                  use `kvctl export` with the cluster's configuration file",
-                router.group_id()
+                handle.group_id()
             ))
         })
     }
 
     /// Returns a group's keys with all that it has committed; `None` if it has split.
-    fn view_of(router: &Router) -> Result<Option<ExportView>, BackendError> {
-        let replica = Self::own_replica(router)?;
-        let index = router.committed_index().ok_or(BackendError::NoLeader)?;
+    fn view_of(handle: &GroupHandle) -> Result<Option<ExportView>, BackendError> {
+        let replica = Self::own_replica(handle)?;
+        let index = handle.committed_index().ok_or(BackendError::NoLeader)?;
         let (sender, receiver) = oneshot::pair();
         let query = Query { wants_export_view: true, ..Query::barrier() };
         replica.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
-        let output = receiver.wait_until(Instant::now() + router.leader_wait_timeout);
+        let output = receiver.wait_until(Instant::now() + handle.leader_wait_timeout);
         let view = output.flatten().and_then(|output| output.export_view);
         let view = view.ok_or(BackendError::Overloaded("it lags behind the leader".into()))?;
         let has_keys = view.revisions().iter().all(|(own, _)| *own == replica.shared.partition);
@@ -111,28 +111,31 @@ impl Gateway {
     }
 
     /// Returns a group's last committed entry; `None` without a leader, or if it may have split.
-    fn committed_entry(router: &Router) -> Option<EntryId> {
-        let index = router.committed_index()?;
-        (!Self::may_have_split(router, index)).then(|| EntryId { group: router.group_id(), index })
+    fn committed_entry(handle: &GroupHandle) -> Option<EntryId> {
+        let index = handle.committed_index()?;
+        (!Self::may_have_split(handle, index)).then(|| EntryId { group: handle.group_id(), index })
     }
 
     /// As [`Self::committed_entry`], but waits for a leader.
-    fn await_committed_entry(router: &Router, is_wanted: &dyn Fn() -> bool) -> Option<EntryId> {
+    fn await_committed_entry(
+        handle: &GroupHandle,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Option<EntryId> {
         loop {
-            let leadership = router.leadership();
-            let entry = Self::committed_entry(router);
+            let leadership = handle.leadership();
+            let entry = Self::committed_entry(handle);
             if entry.is_some() || !is_wanted() {
                 return entry;
             }
-            router.wait_for_election(leadership);
+            handle.wait_for_election(leadership);
         }
     }
 
     /// Whether a group may have split at or before `index`, so that its children have later
     /// entries.
-    fn may_have_split(router: &Router, index: u64) -> bool {
-        let gauges = router.gauges().current();
-        if router.applied() >= index || !router.root().may_have_partitions() {
+    fn may_have_split(handle: &GroupHandle, index: u64) -> bool {
+        let gauges = handle.gauges().current();
+        if handle.applied() >= index || !handle.node().may_have_partitions() {
             return gauges.placement().is_sealed();
         }
         // Any database would do but 0. A new node would send that read by names, and the leader
@@ -141,7 +144,7 @@ impl Gateway {
         let batch = Batch { database: 1, calls, ..Batch::default() };
         debug_assert!(batch.level() >= features::TYPES);
         let read = Request { read_only: true, ..Request::of(None, batch) };
-        router.route(&read, &|| false).map_or(true, |read| BatchOutcome::is_moved(&read.replies))
+        handle.route(&read, &|| false).map_or(true, |read| BatchOutcome::is_moved(&read.replies))
     }
 }
 
@@ -186,20 +189,20 @@ impl Cluster for Gateway {
     }
 
     fn is_split(&self) -> bool {
-        self.replicas.routes().is_split()
+        self.table.routes().is_split()
     }
 
     fn partitioner(&self) -> Partitioner<'_> {
-        let routes = self.replicas.routes();
+        let routes = self.table.routes();
         Box::new(|database, call| routes.group_in_pipeline(call, database))
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.replicas.routes().groups().collect()
+        self.table.routes().groups().collect()
     }
 
     fn slot_ranges(&self, database: u8) -> Vec<(SlotRange, GroupId)> {
-        self.replicas.routes().slot_ranges(database).collect()
+        self.table.routes().slot_ranges(database).collect()
     }
 
     fn read_in_slots(
@@ -256,11 +259,7 @@ impl Cluster for Gateway {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.replicas.changes(
-            &Selection { database, slots: ALL_SLOTS, filter, count_max },
-            seen,
-            wait,
-        )
+        self.table.changes(&Selection { database, slots: ALL_SLOTS, filter, count_max }, seen, wait)
     }
 
     fn selected_changes(
@@ -269,7 +268,7 @@ impl Cluster for Gateway {
         seen: u64,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.replicas.changes(selection, seen, wait)
+        self.table.changes(selection, seen, wait)
     }
 
     fn broadcast(&self, request: &Frame) -> Vec<Frame> {
@@ -287,8 +286,8 @@ impl Cluster for Gateway {
     fn export_view(&self) -> Result<ExportView, BackendError> {
         let started = Instant::now();
         loop {
-            let routers = self.replicas.serving().collect();
-            let views = in_parallel(routers, &|| true, |router, _| Self::view_of(router));
+            let handles = self.table.serving().collect();
+            let views = in_parallel(handles, &|| true, |handle, _| Self::view_of(handle));
             let failure = match views.into_iter().collect::<Result<Option<Vec<_>>, _>>() {
                 Ok(Some(views)) => {
                     let joined = views.into_iter().reduce(ExportView::join);
@@ -298,7 +297,7 @@ impl Cluster for Gateway {
                 Err(BackendError::NoLeader) if self.is_split() => BackendError::NoLeader,
                 Err(failure) => return Err(failure),
             };
-            if started.elapsed() >= self.replicas.root_router().leader_wait_timeout {
+            if started.elapsed() >= self.table.root_handle().leader_wait_timeout {
                 return Err(failure);
             }
             std::thread::sleep(VIEW_RETRY_PAUSE);
@@ -306,25 +305,25 @@ impl Cluster for Gateway {
     }
 
     fn export_view_of(&self, groups: &[GroupId]) -> Result<Option<ExportView>, BackendError> {
-        let is_wanted = |router: &&Router| groups.contains(&router.group_id());
-        let routers = Vec::from_iter(self.replicas.serving().filter(is_wanted));
-        if routers.len() < groups.len() || routers.iter().any(|router| router.serving().is_none()) {
+        let is_wanted = |handle: &&GroupHandle| groups.contains(&handle.group_id());
+        let handles = Vec::from_iter(self.table.serving().filter(is_wanted));
+        if handles.len() < groups.len() || handles.iter().any(|handle| handle.serving().is_none()) {
             return Ok(None);
         }
-        let views = in_parallel(routers, &|| true, |router, _| Self::view_of(router));
+        let views = in_parallel(handles, &|| true, |handle, _| Self::view_of(handle));
         let views = views.into_iter().collect::<Result<Option<Vec<_>>, _>>()?;
         Ok(views.and_then(|views| views.into_iter().reduce(ExportView::join)))
     }
 
     fn changes_of_group(&self, group: GroupId, database: u8, seen: u64) -> Result<Page, Compacted> {
         // The replica may have left since its view was taken.
-        let own = self.replicas.of(group).serving().ok_or(Compacted { seen, first_after: seen })?;
+        let own = self.table.of(group).serving().ok_or(Compacted { seen, first_after: seen })?;
         let feed = &own.shared.change_feed;
         feed.read_in(database, seen, &Filter::Everything, usize::MAX, Duration::ZERO)
     }
 
     fn follow_keys(&self) -> bool {
-        let remotes = self.replicas.serving().filter_map(Router::remote);
+        let remotes = self.table.serving().filter_map(GroupHandle::remote);
         let remotes = remotes.filter(|remote| remote.leader_loss().is_none()).collect();
         !in_parallel(remotes, &|| true, |remote, _| remote.follow_keys()).contains(&false)
     }
@@ -335,16 +334,16 @@ impl Cluster for Gateway {
     }
 
     fn catch_up(&self) {
-        self.replicas.routers().for_each(Router::catch_up);
+        self.table.handles().for_each(GroupHandle::catch_up);
     }
 
     fn committed_index(&self) -> Option<u64> {
-        self.replicas.root_router().committed_index()
+        self.table.root_handle().committed_index()
     }
 
     fn committed_indexes(&self, groups: &[GroupId]) -> Option<Vec<EntryId>> {
-        let routers = groups.iter().map(|group| self.replicas.of(*group)).collect();
-        let entries = in_parallel(routers, &|| true, |router, _| Self::committed_entry(router));
+        let handles = groups.iter().map(|group| self.table.of(*group)).collect();
+        let entries = in_parallel(handles, &|| true, |handle, _| Self::committed_entry(handle));
         entries.into_iter().collect()
     }
 
@@ -354,10 +353,10 @@ impl Cluster for Gateway {
         report: &(dyn Fn(EntryId) + Sync),
     ) -> bool {
         loop {
-            let routers = Vec::from_iter(self.replicas.serving());
-            let keeps_waiting = || is_wanted() && !routers.iter().any(|it| it.has_children());
-            let reported = in_parallel(routers.clone(), &|| true, |router, _| {
-                Self::await_committed_entry(router, &keeps_waiting).map(report)
+            let handles = Vec::from_iter(self.table.serving());
+            let keeps_waiting = || is_wanted() && !handles.iter().any(|it| it.has_children());
+            let reported = in_parallel(handles.clone(), &|| true, |handle, _| {
+                Self::await_committed_entry(handle, &keeps_waiting).map(report)
             });
             let are_all = !reported.contains(&None);
             if are_all || !is_wanted() {
@@ -370,10 +369,10 @@ impl Cluster for Gateway {
 
     fn synced_copies(&self, entries: &[EntryId]) -> SyncedCopies {
         let by_entry = in_parallel(entries.to_vec(), &|| true, |EntryId { group, index }, _| {
-            let router = self.replicas.of(group);
+            let handle = self.table.of(group);
             let local =
-                if router.remote().is_some() { router.leader() } else { Some(self.shared.id) };
-            let mut synced = Self::call_leader(router, Action::List, 0).unwrap_or_default();
+                if handle.remote().is_some() { handle.leader() } else { Some(self.shared.id) };
+            let mut synced = Self::call_leader(handle, Action::List, 0).unwrap_or_default();
             synced.retain(|member| member.matched >= index);
             let is_local = synced.iter().any(|member| Some(member.node_id) == local);
             SyncedCopies { is_local, others: synced.len() - usize::from(is_local) }
@@ -386,17 +385,18 @@ impl Cluster for Gateway {
     }
 
     fn standby_copies(&self, entries: &[EntryId]) -> usize {
-        let located = |entry: &EntryId| (self.replicas.of(entry.group).partition, entry.index);
+        let located = |entry: &EntryId| (self.table.of(entry.group).partition, entry.index);
         let entries = Vec::from_iter(entries.iter().map(located));
-        if self.is_standby() { 0 } else { self.shared.sites.standbys_with(&entries) }
+        if self.is_standby() { 0 } else { self.shared.node.sites.standbys_with(&entries) }
     }
 
     fn is_standby(&self) -> bool {
-        self.shared.sites.is_standby(self.shared.id)
+        self.shared.node.sites.is_standby(self.shared.id)
     }
 
     fn is_disk_full(&self) -> bool {
-        let mut statuses = self.replicas.all().filter_map(|replica| replica.shared.group.status());
+        let mut statuses =
+            self.table.replicas().filter_map(|replica| replica.shared.group.status());
         statuses.any(|status| status.disk_full)
     }
 
@@ -407,18 +407,18 @@ impl Cluster for Gateway {
     fn transfer_leadership(&self, to: Option<u64>) -> Result<(), BackendError> {
         let await_leader = || self.shared.group.wait_for_leader(MEMBERS_TIMEOUT);
         await_leader().map_err(|_| BackendError::NoLeader)?;
-        Self::call_leader(self.replicas.root_router(), Action::Transfer, to.unwrap_or(0))?;
+        Self::call_leader(self.table.root_handle(), Action::Transfer, to.unwrap_or(0))?;
         // The old leader responds when it has stepped down, which precedes the election's end.
         await_leader().map(drop).map_err(|error| BackendError::Uncertain(error.to_string()))
     }
 
     fn store_stats(&self) -> StoreStats {
-        self.replicas.store_stats()
+        self.table.store_stats()
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        let own = self.replicas.nearest().serving();
-        let memory = &own.as_ref().unwrap_or(self.replicas.root()).leader.memory;
+        let own = self.table.nearest().serving();
+        let memory = &own.as_ref().unwrap_or(self.table.root()).leader.memory;
         memory.refusal().filter(|_| memory.eviction_order().is_none())
     }
 
@@ -451,7 +451,7 @@ impl Cluster for Gateway {
         let level = match self.shared.gauges.level() {
             // The cluster is new, or this node has not replayed its log. Clients keep the version
             // for the life of their connection, so they get the one that is to be expected.
-            features::LEVEL_FIRST => self.shared.levels.lowest_known(),
+            features::LEVEL_FIRST => self.shared.node.levels.lowest_known(),
             level => level,
         };
         features::redis_version(level)
@@ -463,7 +463,7 @@ impl Cluster for Gateway {
     }
 
     fn has_leader(&self) -> bool {
-        self.replicas.nearest().leader().is_some()
+        self.table.nearest().leader().is_some()
     }
 
     fn leader_loss(&self) -> Option<LeaderLoss> {
@@ -472,28 +472,28 @@ impl Cluster for Gateway {
 
     fn leader_loss_for(&self, batch: &Batch) -> Option<LeaderLoss> {
         let footprint = Footprint::of(&batch.calls, batch.database);
-        let home = self.replicas.routes().home(&footprint, batch.database);
-        self.replicas.of(home.group).leader_loss()
+        let home = self.table.routes().home(&footprint, batch.database);
+        self.table.of(home.group).leader_loss()
     }
 
     fn lost_groups(&self) -> Vec<GroupId> {
-        self.replicas.lost().map(Router::group_id).collect()
+        self.table.lost().map(GroupHandle::group_id).collect()
     }
 
     fn keyspace_of(&self, slots: &[SlotRange]) -> DatabaseStats {
         let mut sum = DatabaseStats::default();
-        for (range, group) in self.replicas.routes().slot_ranges(0) {
+        for (range, group) in self.table.routes().slot_ranges(0) {
             if slots.iter().any(|slots| slots.contains(range.start())) {
-                sum.add(&self.replicas.of(group).gauges().current().store_stats().databases[0]);
+                sum.add(&self.table.of(group).gauges().current().store_stats().databases[0]);
             }
         }
         sum
     }
 
     fn leads_key(&self, key: &[u8]) -> bool {
-        let routes = self.replicas.routes();
+        let routes = self.table.routes();
         let slot = if routes.is_split() { key_slot(key) as u16 } else { 0 };
-        self.replicas.of(routes.partition(0, slot).group).is_leader()
+        self.table.of(routes.partition(0, slot).group).is_leader()
     }
 
     fn topology(&self) -> Topology {
@@ -506,30 +506,30 @@ impl Cluster for Gateway {
 
     fn save(&self) -> Result<(), String> {
         // The root has the users, settings and functions.
-        let mut own = self.replicas.root_and_partitions();
+        let mut own = self.table.root_and_partitions();
         own.try_for_each(|replica| replica.shared.group.take_snapshot().map(drop))
             .map_err(|error| error.to_string())
     }
 
     fn partitions(&self) -> Vec<PartitionInfo> {
-        let describe = |router: &Router| {
+        let describe = |handle: &GroupHandle| {
             let ((term, leader), stats) =
-                (router.leadership(), router.gauges().current().store_stats());
+                (handle.leadership(), handle.gauges().current().store_stats());
             PartitionInfo {
-                partition: router.partition,
+                partition: handle.partition,
                 leader,
                 term,
-                applied_index: router.applied(),
+                applied_index: handle.applied(),
                 revision: stats.revision,
                 keys: stats.databases.iter().map(|database| database.keys).sum(),
                 bytes: stats.bytes,
             }
         };
-        self.replicas.serving().filter(|_| self.is_split()).map(describe).collect()
+        self.table.serving().filter(|_| self.is_split()).map(describe).collect()
     }
 
     fn tiers(&self) -> Option<TierStatus> {
-        self.shared.node_gauges.tiers.status()
+        self.shared.node.gauges.tiers.status()
     }
 
     fn info(&self) -> ServerInfo {
@@ -540,7 +540,7 @@ impl Cluster for Gateway {
             redis_port: self.redis_port,
             uptime_seconds: self.started.elapsed().as_secs(),
             raft_role: reported_role(status.as_ref()).name().into(),
-            machine: self.replicas.machine_stats(),
+            machine: self.table.machine_stats(),
             ..ServerInfo::default()
         };
         let Some(status) = status else { return info };

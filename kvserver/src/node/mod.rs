@@ -15,13 +15,15 @@
 //   upkeep      background tasks of a replica
 //   request     the path of a request within a group, to the leader and into the log
 //   remote      the leader, events and figures of a partition that the node lacks
-//   shared      the handles that all parts above use
+//   shared      the handles of one replica, which all parts above use
+//   context     the handles of the node
 //   cluster     the other members: connections, clocks, disks and feature levels
 //   replica     this node's state machine, and what its applier publishes
 //   bundler, error, marker, oneshot
 mod admin;
 mod bundler;
 mod cluster;
+mod context;
 mod directory;
 mod error;
 mod gateway;
@@ -49,6 +51,7 @@ use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 
 pub(crate) use self::cluster::REVISIONS_SKIPPED;
+use self::context::NodeContext;
 pub use self::error::NodeError;
 pub use self::options::NodeOptions;
 pub(crate) use self::partitions::{ChosenHotLimit, files};
@@ -112,7 +115,7 @@ impl Node {
     /// Lets operators change the program's logger, whose filter is now `filter`: `apply` receives
     /// each new one, in the syntax of `RUST_LOG`. It must not wait.
     pub fn control_log(&self, filter: String, apply: impl Fn(&str) + Send + 'static) {
-        self.root().front_state.log_filter.connect(filter, Box::new(apply));
+        self.context().front_state.log_filter.connect(filter, Box::new(apply));
     }
 
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
@@ -121,7 +124,7 @@ impl Node {
     /// [`NodeError::Stopped`]: the process should exit with it, and start again if the node
     /// [has diverged](NodeError::is_diverged).
     pub fn wait(&self) -> Result<(), NodeError> {
-        let stopped = |source| NodeError::Stopped { id: self.root().id, source };
+        let stopped = |source| NodeError::Stopped { id: self.context().id, source };
         self.parts.partitions.wait().map_err(stopped)
     }
 
@@ -131,9 +134,9 @@ impl Node {
     /// For some seconds at most.
     pub fn stop(&self) {
         let Parts { partitions, rpc, redis_servers, admin, history } = &self.parts;
-        let Shared { id, front_state, .. } = self.root();
+        let NodeContext { id, front_state, .. } = &*partitions.node;
         partitions.hand_over();
-        partitions.replicas.all().for_each(|replica| replica.shared.change_feed.close());
+        partitions.table.replicas().for_each(|replica| replica.shared.change_feed.close());
         front_state.set_stopping();
         // Only the groups' stop ends the wait for a leader that is cut off, or for a full disk.
         RedisServer::stop_all(redis_servers, || partitions.stop());
@@ -147,9 +150,10 @@ impl Node {
     /// those that do not answer this leader, and all while there is no leader.
     #[doc(hidden)]
     pub fn members_out_of_sight(&self) -> Vec<MemberAddress> {
-        let root @ Shared { id, sites, members, peers, group, .. } = self.root();
+        let NodeContext { id, sites, members, peers, .. } = self.context();
+        let root = self.root();
         let has_leader = root.unless_lost(root.leader()).is_some();
-        let followers = group.status().map(|status| status.raft.peers).unwrap_or_default();
+        let followers = root.group.status().map(|status| status.raft.peers).unwrap_or_default();
         let is_silent =
             |other| followers.iter().any(|peer| peer.id == other && !peer.recent_active);
         let is_out_of_sight = |other: &NodeId| {
@@ -162,12 +166,15 @@ impl Node {
     /// Whether the node has data from before the takeover with this number, and took no part in it.
     #[doc(hidden)]
     pub fn has_missed_takeover(&self, number: u16) -> bool {
-        let Shared { origins, group, .. } = self.root();
-        origins.takeovers() < number && !cluster::has_no_data(group)
+        self.context().origins.takeovers() < number && !cluster::has_no_data(&self.root().group)
+    }
+
+    fn context(&self) -> &NodeContext {
+        &self.parts.partitions.node
     }
 
     fn root(&self) -> &Shared {
-        &self.parts.partitions.replicas.root().shared
+        &self.parts.partitions.table.root().shared
     }
 }
 

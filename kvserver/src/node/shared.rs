@@ -1,31 +1,33 @@
-//! The handles that the request path, the background tasks and the ports share for one group. Its
-//! methods combine the values of several handles.
+//! The handles that the request path, the background tasks and the ports share for one replica. Its
+//! methods combine the values of several handles. `context.rs` has the handles of the node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
-use squall_api::features;
-use squall_api::partitions::{GroupId, Partition};
+use squall_api::partitions::Partition;
 use squall_api::sites::{SiteMember, SiteStatus};
 use squall_api::status::Role;
 use squall_kvserver_frontend::change_feed::ChangeFeed;
-use squall_kvserver_frontend::{Backlog, LeaderLoss, SharedState};
+use squall_kvserver_frontend::{Backlog, LeaderLoss};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{GroupStatus, ReadError, Timeline};
 use squall_rpc::Method;
 
 use super::cluster::{
-    Broadcast, Clock, DiskAdmission, FeatureLevels, Hosts, Lag, MemberChanges, MemberChecks,
-    Members, Origins, Peers, Purpose, RaftTransport, Sites, reported_peer_role,
+    DiskAdmission, Hosts, Lag, MemberChanges, MemberChecks, Members, Peers, Purpose, RaftTransport,
+    reported_peer_role,
 };
-use super::replica::{Gauges, LastEntries, NodeGauges, Query, RaftGroup, Repair, TierSlot, Traces};
+use super::context::NodeContext;
+use super::replica::{Gauges, LastEntries, Query, RaftGroup, Repair, Traces};
 
 /// How often a leader without a log clock checks for the clocks of the other nodes.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
 
 pub(super) struct Shared {
+    pub node: Arc<NodeContext>,
+    /// The id of this member, which is its node's.
     pub id: NodeId,
 
     // This node's replica of the group.
@@ -46,19 +48,6 @@ pub(super) struct Shared {
     pub peers: Arc<Peers>,
     pub members: Arc<Members>,
     pub disks: Arc<DiskAdmission>,
-
-    // The same for all groups of the node.
-    /// They are the peers of the root group, which has all nodes as members.
-    pub node_peers: Arc<Peers>,
-    pub node_members: Arc<Members>,
-    pub front_state: Arc<SharedState>,
-    pub node_gauges: Arc<NodeGauges>,
-    pub sites: Arc<Sites>,
-    pub origins: Arc<Origins>,
-    pub clock: Arc<Clock>,
-    pub levels: Arc<FeatureLevels>,
-    /// Empty until the node has a `hot_bytes_max`.
-    pub tier: TierSlot,
 }
 
 impl Shared {
@@ -83,12 +72,7 @@ impl Shared {
 
     /// Whether the node's clients depend on this replica: it has neither split, nor is it joining.
     pub fn serves_keys(&self) -> bool {
-        !self.has_children() && !self.node_gauges.of(self.partition.group).is_remote.load(Relaxed)
-    }
-
-    /// Returns the log time of the latest entry of any group.
-    pub fn latest_log_time_ms(&self) -> u64 {
-        self.node_gauges.iter().map(|gauges| gauges.log_time_ms()).max().unwrap_or(0)
+        !self.has_children() && !self.node.gauges.of(self.partition.group).is_remote.load(Relaxed)
     }
 
     /// Whether the group runs. Blocks until the Raft loop has responded.
@@ -99,12 +83,6 @@ impl Shared {
     /// Returns the leader that this node knows, which may have been replaced.
     pub fn leader(&self) -> Option<NodeId> {
         self.group.leader()
-    }
-
-    /// Whether the cluster's feature level may admit partitions. A new node is at the first level
-    /// until it has caught up, so the levels of its peers count, too.
-    pub fn may_have_partitions(&self) -> bool {
-        self.gauges.level().max(self.levels.lowest_known()) >= features::PARTITIONS
     }
 
     /// Whether another member could replace this replica's state.
@@ -141,9 +119,9 @@ impl Shared {
     /// and for up to 2 s for the clocks of the other nodes.
     pub fn log_time_ms(&self, purpose: Purpose) -> Result<u64, ReadError> {
         if planted(Bug::ExpiryByWallClock) {
-            return Ok(self.clock.readings().wall_ms);
+            return Ok(self.node.clock.readings().wall_ms);
         }
-        match self.clock.now_ms() {
+        match self.node.clock.now_ms() {
             Some(now_ms) => Ok(now_ms),
             None => self.start_clock(purpose),
         }
@@ -153,8 +131,8 @@ impl Shared {
     fn start_clock(&self, purpose: Purpose) -> Result<u64, ReadError> {
         self.group.read(Query::barrier())?;
         loop {
-            let (applied_ms, skew_ms) = (self.latest_log_time_ms(), self.gauges.skew_ms());
-            match self.clock.start(&self.clock_hosts(), applied_ms, skew_ms, purpose) {
+            let (applied_ms, skew_ms) = (self.node.latest_log_time_ms(), self.gauges.skew_ms());
+            match self.node.clock.start(&self.clock_hosts(), applied_ms, skew_ms, purpose) {
                 Some(now_ms) => return Ok(now_ms),
                 None => std::thread::sleep(CLOCK_POLL),
             }
@@ -164,14 +142,14 @@ impl Shared {
     /// Returns all nodes, whether or not they vote or have this group.
     pub fn clock_hosts(&self) -> Hosts {
         let members =
-            if planted(Bug::PartitionSetsClock) { &self.members } else { &self.node_members };
-        let (standby, active) = members.get().ids().partition(|id| self.sites.is_standby(*id));
+            if planted(Bug::PartitionSetsClock) { &self.members } else { &self.node.members };
+        let (standby, active) = members.get().ids().partition(|id| self.node.sites.is_standby(*id));
         Hosts { active, standby }
     }
 
     /// Returns the cluster's Unix time, which one wrong clock does not move.
     pub fn cluster_time_ms(&self) -> u64 {
-        match self.clock.now_ms() {
+        match self.node.clock.now_ms() {
             Some(log_ms) => log_ms.saturating_add_signed(self.gauges.skew_ms().saturating_neg()),
             None => UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
         }
@@ -179,7 +157,7 @@ impl Shared {
 
     /// Returns by how much this host's wall clock is ahead of the cluster's time.
     pub fn clock_offset_ms(&self) -> i64 {
-        self.clock.offset_ms(self.gauges.skew_ms())
+        self.node.clock.offset_ms(self.gauges.skew_ms())
     }
 
     /// Returns the time since an entry's log time; `None` for 0, which precedes the first write.
@@ -192,20 +170,20 @@ impl Shared {
     /// standby node, and a standby node knows its own.
     pub fn lag(&self, id: NodeId) -> Option<Lag> {
         if id == self.id {
-            let with_keys = self.node_gauges.iter().filter(|own| !own.placement().is_sealed());
+            let with_keys = self.node.gauges.iter().filter(|own| !own.placement().is_sealed());
             let oldest_ms = with_keys.map(|gauges| gauges.log_time_ms()).min();
-            self.sites.lag(id, oldest_ms.and_then(|time_ms| self.age_of(time_ms)))
+            self.node.sites.lag(id, oldest_ms.and_then(|time_ms| self.age_of(time_ms)))
         } else {
-            self.sites.lag(id, None).filter(|_| self.members.get().is_voter(self.id))
+            self.node.sites.lag(id, None).filter(|_| self.members.get().is_voter(self.id))
         }
     }
 
     pub fn site_status(&self) -> SiteStatus {
         let describe = |(node_id, _, role)| SiteMember {
             node_id,
-            site: self.sites.of(node_id),
+            site: self.node.sites.of(node_id),
             peer_role: reported_peer_role(role),
-            is_standby: self.sites.is_standby(node_id),
+            is_standby: self.node.sites.is_standby(node_id),
             lag_seconds: self
                 .lag(node_id)
                 .and_then(Lag::bound)
@@ -214,7 +192,7 @@ impl Shared {
         };
         SiteStatus {
             leader_id: self.unless_lost(self.leader()),
-            active_site: self.sites.active(),
+            active_site: self.node.sites.active(),
             members: self.members.get().iter().map(describe).collect(),
         }
     }
@@ -222,13 +200,13 @@ impl Shared {
     /// Returns the feature level that all members have, if the cluster's is lower.
     pub fn level_to_raise(&self) -> Option<u32> {
         let level = self.gauges.level();
-        if level >= self.levels.own() {
+        if level >= self.node.levels.own() {
             return None;
         }
         // A partition may move to any node, and only the root's leader knows all their levels.
         let usable = match self.partition.group.is_root() {
-            true => self.levels.usable(&self.members.get()),
-            false => Some(self.node_gauges.of(GroupId::ROOT).own.level()),
+            true => self.node.levels.usable(&self.members.get()),
+            false => Some(self.node.level()),
         };
         usable.filter(|usable| *usable > level)
     }
@@ -239,17 +217,11 @@ impl Shared {
             group: self.group.clone(),
             gauges: self.gauges.clone(),
             peers: self.peers.clone(),
-            clock: self.clock.clone(),
-            sites: self.sites.clone(),
+            clock: self.node.clock.clone(),
+            sites: self.node.sites.clone(),
             partitions: None,
         };
         MemberChanges::new(checks, self.members.clone())
-    }
-
-    /// Creates a sender with its own record of the members that do not respond.
-    pub fn new_broadcast(&self) -> Broadcast {
-        let Self { node_peers, node_members, sites, front_state, .. } = self;
-        Broadcast::new(front_state.owner, node_peers.clone(), node_members.clone(), sites.clone())
     }
 }
 

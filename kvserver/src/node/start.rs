@@ -186,20 +186,20 @@ impl<'a> Startup<'a> {
     fn build_upper_parts(&self, partitions: &Arc<Partitions>) -> Admin {
         let file = self.file;
         let settings = &self.config.settings;
-        let replicas = &partitions.replicas;
-        let shared = &replicas.root().shared;
+        let table = &partitions.table;
+        let shared = &table.root().shared;
         let starts_split = file.server.partitions > 1;
-        let dispatcher = Arc::new(Dispatcher { replicas: replicas.clone(), starts_split });
+        let dispatcher = Arc::new(Dispatcher { table: table.clone(), starts_split });
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
         let directory =
-            Arc::new(Directory::new(replicas.clone(), file, &self.config.address(self.node)));
+            Arc::new(Directory::new(table.clone(), file, &self.config.address(self.node)));
         let gateway = Gateway {
             shared: shared.clone(),
-            replicas: replicas.clone(),
+            table: table.clone(),
             dispatcher: dispatcher.clone(),
             spans: spans.clone(),
-            broadcast: shared.new_broadcast(),
+            broadcast: partitions.node.new_broadcast(),
             messages: Default::default(),
             directory: directory.clone(),
             cluster_id: settings.cluster_id_short(),
@@ -208,16 +208,17 @@ impl<'a> Startup<'a> {
         };
         let front_end = FrontEnd::of_cluster(
             Arc::new(gateway),
-            shared.front_state.clone(),
+            partitions.node.front_state.clone(),
             FrontEndOptions::of_settings(settings),
             options::node_limits(settings, &file.server, self.node.id, &self.dir),
         );
         Admin {
             config: self.config.clone(),
             transition: self.transition.clone(),
-            node: self.node.clone(),
+            own_config: self.node.clone(),
             started,
-            shared: shared.clone(),
+            node: partitions.node.clone(),
+            root: shared.clone(),
             partitions: partitions.clone(),
             dispatcher,
             directory,
@@ -253,18 +254,18 @@ fn start_background_tasks(admin: &Arc<Admin>) {
         spawn_named(format!("{name}-{}", admin.node.id), move || task(&admin));
     };
     spawn("directory", |admin| admin.directory.run());
-    spawn("names", |admin| upkeep::resolve_names(&admin.shared));
+    spawn("names", |admin| upkeep::resolve_names(&admin.root));
     spawn("standby", |admin| {
-        let progress = || admin.partitions.replicas.own_progress();
-        upkeep::report_progress(&admin.shared, &admin.config, progress);
+        let progress = || admin.partitions.table.own_progress();
+        upkeep::report_progress(&admin.root, &admin.config, progress);
     });
     if admin.config.settings.tls.is_some() {
-        spawn("certificates", |admin| upkeep::watch_certificates(&admin.shared, &admin.config));
+        spawn("certificates", |admin| upkeep::watch_certificates(&admin.root, &admin.config));
     }
     // Operators know the history's task by this name in `/fibers`.
     spawn("monitor", |admin| {
-        admin.history.record(&admin.partitions.replicas, &admin.front_end, &admin.config.settings);
+        admin.history.record(&admin.partitions.table, &admin.front_end, &admin.config.settings);
     });
-    spawn("journal", |admin| admin.history.keep_saved(&admin.shared));
+    spawn("journal", |admin| admin.history.keep_saved(&admin.root));
     spawn("otlp", admin::export_traces);
 }

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns this node's response, as JSON.
 pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>, String> {
-    let now_ms = admin.shared.cluster_time_ms();
+    let now_ms = admin.root.cluster_time_ms();
     let json = match request {
         InspectRequest::Report(window) => to_vec(&report(admin, window, now_ms)),
         InspectRequest::Availability(period_ms) => {
@@ -41,7 +41,7 @@ pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>
 }
 
 fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
-    let (workload, samples) = admin.history.report(&admin.shared, window);
+    let (workload, samples) = admin.history.report(&admin.root, window);
     let end_ms = window.end_ms.unwrap_or(now_ms);
     let start_ms = end_ms.saturating_sub(window.length_ms);
     let spans = admin.history.spans_since(start_ms);
@@ -60,7 +60,7 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
         transitional_keys: admin.transition.keys.clone(),
         settings: admin.partitions.settings_of_file(),
         has_own_password: admin.transition.changes_password()
-            && !admin.shared.front_state.access.default_user().inherits_password,
+            && !admin.node.front_state.access.default_user().inherits_password,
         partitions: report_partitions(admin),
         overview: admin.partitions.latest_overview().as_deref().cloned(),
         paused_ms: admin.history.paused_ms(),
@@ -68,7 +68,7 @@ fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
 }
 
 fn report_partitions(admin: &Admin) -> Option<PartitionsReport> {
-    let is_split = !admin.shared.gauges.placement().map.splits.is_empty();
+    let is_split = !admin.root.gauges.placement().map.splits.is_empty();
     is_split.then(|| PartitionsReport {
         node: admin.partitions.report(),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
@@ -82,7 +82,7 @@ pub(super) fn inspect_all<R: DeserializeOwned + Send + 'static>(
     admin: &Admin,
     request: &InspectRequest,
 ) -> BTreeMap<NodeId, Result<R, InspectError>> {
-    let ids: Vec<_> = admin.shared.members.get().ids().chain([admin.node.id]).collect();
+    let ids: Vec<_> = admin.root.members.get().ids().chain([admin.node.id]).collect();
     inspect_nodes(admin, &ids, request, TIMEOUT)
 }
 
@@ -100,8 +100,7 @@ pub(super) fn inspect_nodes<R: DeserializeOwned + Send + 'static>(
         let respond = || Ok(serde_json::from_slice(&inspect(admin, request)?)?);
         responses.insert(own, respond());
     }
-    let others =
-        ids.iter().filter(|id| **id != own).map(|id| (*id, admin.shared.peers.client(*id)));
+    let others = ids.iter().filter(|id| **id != own).map(|id| (*id, admin.root.peers.client(*id)));
     responses.extend(request.send_to_all(others, timeout));
     responses
 }

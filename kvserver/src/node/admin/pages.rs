@@ -53,7 +53,7 @@ pub(super) fn is_probe(path: &str) -> bool {
 
 fn checks(admin: &Admin, query: Query) -> Response {
     let group = query.value("group").map_or(Some(0), |number| number.parse().ok());
-    match group.and_then(GroupId::new).and_then(|group| admin.partitions.replicas.get(group)) {
+    match group.and_then(GroupId::new).and_then(|group| admin.partitions.table.replica(group)) {
         Some(replica) => Response::json(&replica.shared.gauges.checks.recent()),
         None => Response::text(Status::NotFound, "this node has no such group\n"),
     }
@@ -82,5 +82,5 @@ fn stage_latencies(admin: &Admin) -> Value {
             "max_us": us(1.0),
         })
     };
-    totals::write_latencies(&admin.partitions.replicas).into_iter().map(stage).collect()
+    totals::write_latencies(&admin.partitions.table).into_iter().map(stage).collect()
 }

@@ -9,6 +9,7 @@ use squall_kvserver_frontend::FrontEnd;
 use squall_rpc::RpcMetrics;
 
 use super::history::History;
+use crate::node::context::NodeContext;
 use crate::node::directory::Directory;
 use crate::node::partitions::Partitions;
 use crate::node::replica::TraceReport;
@@ -20,10 +21,11 @@ pub(crate) struct Admin {
     pub config: ClusterConfig,
     pub transition: Transition,
     /// This node's line in `config`.
-    pub node: NodeConfig,
+    pub own_config: NodeConfig,
     pub started: Instant,
-    /// The root group's shared handles.
-    pub shared: Arc<Shared>,
+    pub node: Arc<NodeContext>,
+    /// The handles of the root group's replica.
+    pub root: Arc<Shared>,
     pub partitions: Arc<Partitions>,
     pub dispatcher: Arc<Dispatcher>,
     pub directory: Arc<Directory>,
@@ -38,24 +40,24 @@ impl Admin {
     /// Returns the size of the node's own replicas from which writes fail; 0 without a limit, or
     /// with eviction.
     pub(super) fn memory_limit_bytes(&self) -> u64 {
-        let replicas = &self.partitions.replicas;
-        match replicas.root().leader.memory.refusal_bytes_min() {
-            Some(_) if replicas.routes().is_split() => self.config.settings.memory_bytes_max,
+        let table = &self.partitions.table;
+        match table.root().leader.memory.refusal_bytes_min() {
+            Some(_) if table.routes().is_split() => self.config.settings.memory_bytes_max,
             lowest => lowest.unwrap_or(0),
         }
     }
 
     /// As [`Self::memory_limit_bytes`], for the sum of all partitions.
     pub(super) fn cluster_memory_limit_bytes(&self) -> u64 {
-        let evicts = self.partitions.replicas.root().leader.memory.eviction_order().is_some();
-        if evicts { 0 } else { self.shared.gauges.maxmemory_bytes() }
+        let evicts = self.partitions.table.root().leader.memory.eviction_order().is_some();
+        if evicts { 0 } else { self.root.gauges.maxmemory_bytes() }
     }
 
     /// Reports a trace from the first group that knows it. Partitions precede the root.
     pub(super) fn trace(&self, id: NonZeroU64) -> TraceReport {
-        let partitions = self.partitions.replicas.all().skip(1);
+        let partitions = self.partitions.table.replicas().skip(1);
         let mut reports = partitions.map(|replica| replica.shared.traces.report(id));
-        reports.find(TraceReport::has_steps).unwrap_or_else(|| self.shared.traces.report(id))
+        reports.find(TraceReport::has_steps).unwrap_or_else(|| self.root.traces.report(id))
     }
 
     /// Returns the space that the node may still use. Blocks for the file system.

@@ -9,8 +9,8 @@ use super::http::{Response, Status};
 use super::query::Query;
 use crate::node::directory::Directory;
 use crate::node::replica::Query as Read;
-use crate::node::request::{Router, Stale};
-use crate::node::routing::{Replicas, in_parallel};
+use crate::node::request::{GroupHandle, Stale};
+use crate::node::routing::{RoutingTable, in_parallel};
 use crate::node::shared::Shared;
 
 /// The time for all checks of one request.
@@ -35,7 +35,7 @@ const READY: &[Check] =
     &[Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::Shutdown];
 
 /// Returns the response if `path` names a probe. Blocks for up to [`TIMEOUT`].
-pub(super) fn get(replicas: &Replicas, directory: &Directory, path: &str) -> Option<Response> {
+pub(super) fn get(table: &RoutingTable, directory: &Directory, path: &str) -> Option<Response> {
     let (page, query) = Query::split(path);
     let page = page.strip_prefix('/')?;
     let (probe, name) = page.split_once('/').unwrap_or((page, ""));
@@ -59,7 +59,7 @@ pub(super) fn get(replicas: &Replicas, directory: &Directory, path: &str) -> Opt
         // Writing to a string cannot fail.
         let _ = if query.list("exclude").any(|excluded| excluded == name) {
             writeln!(lines, "[+]{name} excluded: ok")
-        } else if let Err(reason) = check.run(replicas, directory, deadline) {
+        } else if let Err(reason) = check.run(table, directory, deadline) {
             has_failed = true;
             writeln!(lines, "[-]{name} failed: {reason}")
         } else {
@@ -92,14 +92,14 @@ impl Check {
     /// Fails with the reason.
     fn run(
         self,
-        replicas: &Replicas,
+        table: &RoutingTable,
         directory: &Directory,
         deadline: Instant,
     ) -> Result<(), String> {
-        let root = &replicas.root().shared;
+        let root = &table.root().shared;
         // A replica that joins or leaves does not serve, and may take long or have stopped.
-        let partitions = replicas.serving().filter(|router| !router.group_id().is_root());
-        let serving = partitions.filter_map(Router::serving).map(|own| own.shared.clone());
+        let partitions = table.serving().filter(|handle| !handle.group_id().is_root());
+        let serving = partitions.filter_map(GroupHandle::serving).map(|own| own.shared.clone());
         let mut groups = std::iter::once(root.clone()).chain(serving);
         let (passes, reason) = match self {
             Self::RaftLoop => {
@@ -115,18 +115,17 @@ impl Check {
                 (responds, "the store is busy")
             }
             Self::LinearizableRead => {
-                return read_partitions(replicas, directory, deadline)
-                    .map_err(|why| why.to_string());
+                return read_partitions(table, directory, deadline).map_err(|why| why.to_string());
             }
             Self::NonLearner => {
                 // With a layout, each member that votes nowhere yet serves as well as the others.
                 let serves = root.gauges.layout().exists()
                     && root.members.get().contains(root.id)
-                    && !root.sites.is_standby(root.id);
+                    && !table.node.sites.is_standby(root.id);
                 let votes = groups.all(|own| own.members.get().is_voter(own.id));
                 (serves || votes, "the node does not vote")
             }
-            Self::Shutdown => (!root.front_state.is_stopping(), "the node is stopping"),
+            Self::Shutdown => (!table.node.is_stopping(), "the node is stopping"),
         };
         if passes { Ok(()) } else { Err(reason.to_owned()) }
     }
@@ -146,7 +145,7 @@ fn reads_own_state(groups: &[Arc<Shared>], deadline: Instant) -> bool {
 
 /// Reads from each group that has keys. Clients do not need the root's leader.
 fn read_partitions(
-    replicas: &Replicas,
+    table: &RoutingTable,
     directory: &Directory,
     deadline: Instant,
 ) -> Result<(), Stale> {
@@ -154,14 +153,14 @@ fn read_partitions(
         return Err(Stale::NoLeader);
     }
     loop {
-        let serving = Vec::from_iter(replicas.serving());
-        let read = |router| match serving.len() {
-            1 => read_linearizably(router, deadline),
-            _ => read_partition(router, directory, deadline),
+        let serving = Vec::from_iter(table.serving());
+        let read = |handle| match serving.len() {
+            1 => read_linearizably(handle, deadline),
+            _ => read_partition(handle, directory, deadline),
         };
-        let results = in_parallel(serving.clone(), &|| true, |router, _| read(router));
+        let results = in_parallel(serving.clone(), &|| true, |handle, _| read(handle));
         // A group that has split has no keys, and this node has yet to start its children.
-        if !serving.iter().any(|router| router.gauges().current().placement().is_sealed()) {
+        if !serving.iter().any(|handle| handle.gauges().current().placement().is_sealed()) {
             return judge(results);
         }
         if Instant::now() + 2 * RETRY_PAUSE >= deadline {
@@ -172,9 +171,13 @@ fn read_partitions(
 }
 
 /// Reads one of several partitions. It lags only if its leader is further.
-fn read_partition(router: &Router, directory: &Directory, deadline: Instant) -> Result<(), Stale> {
-    match read_linearizably(router, deadline - COMPARISON_TIMEOUT) {
-        Err(Stale::Lagging) if directory.is_level_with_leader(router, COMPARISON_TIMEOUT) => {
+fn read_partition(
+    handle: &GroupHandle,
+    directory: &Directory,
+    deadline: Instant,
+) -> Result<(), Stale> {
+    match read_linearizably(handle, deadline - COMPARISON_TIMEOUT) {
+        Err(Stale::Lagging) if directory.is_level_with_leader(handle, COMPARISON_TIMEOUT) => {
             Err(Stale::Unconfirmed)
         }
         result => result,
@@ -191,10 +194,10 @@ fn judge(mut results: Vec<Result<(), Stale>>) -> Result<(), Stale> {
 }
 
 /// Waits for an ordinary election, as a client's read does.
-fn read_linearizably(router: &Router, deadline: Instant) -> Result<(), Stale> {
-    while router.leader_loss().is_none() {
-        let Err(stale) = router.wait_until_current(deadline) else { return Ok(()) };
-        router.unquiesce();
+fn read_linearizably(handle: &GroupHandle, deadline: Instant) -> Result<(), Stale> {
+    while handle.leader_loss().is_none() {
+        let Err(stale) = handle.wait_until_current(deadline) else { return Ok(()) };
+        handle.unquiesce();
         if Instant::now() + 2 * RETRY_PAUSE >= deadline {
             return Err(stale);
         }

@@ -99,7 +99,7 @@ impl Connection {
 
     fn admit_and_respond(&self, request: &Request) -> Result<Outcome, Response> {
         let Admin { config, transition, node, partitions, directory, .. } = &*self.admin;
-        if let Some(response) = probes::get(&partitions.replicas, directory, &request.path) {
+        if let Some(response) = probes::get(&partitions.table, directory, &request.path) {
             return Ok(Outcome::Respond(response));
         }
         access::check(&config.settings, transition, node.id, self.peer.ip(), request)?;

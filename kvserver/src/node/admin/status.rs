@@ -12,18 +12,20 @@ use squall_raft::group::GroupStatus;
 use super::parts::Admin;
 use super::totals::{self, Groups};
 use crate::node::cluster::{Lag, is_clock_off, reported_peer_role};
+use crate::node::context::NodeContext;
 use crate::node::request::Replica;
 use crate::node::shared::{Shared, reported_role};
 
 pub(super) fn collect(admin: &Admin) -> NodeStatus {
-    let shared = &*admin.shared;
-    let Shared { id, gauges, peers, origins, clock, .. } = shared;
-    let replicas = &*admin.partitions.replicas;
+    let shared = &*admin.root;
+    let NodeContext { id, peers, origins, clock, .. } = &*admin.node;
+    let gauges = &shared.gauges;
+    let table = &*admin.partitions.table;
     let settings = &admin.config.settings;
-    let machine = replicas.machine_stats();
+    let machine = table.machine_stats();
     let clock_offset_ms = shared.clock_offset_ms();
     // By now the node's host name may resolve to another address than the configuration has.
-    let own = peers.address(*id).map_or_else(|| admin.node.clone(), |own| own.node);
+    let own = peers.address(*id).map_or_else(|| admin.own_config.clone(), |own| own.node);
     let derived_cluster_id =
         settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
     let status = NodeStatus {
@@ -38,7 +40,7 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
             redis: own.redis_address(),
             admin: own.admin_address(),
         }),
-        site: shared.sites.of(*id),
+        site: shared.node.sites.of(*id),
         clients: admin.front_end.clients().connected() as u64,
         keys: machine.keys,
         expiring_keys: machine.expiring_keys,
@@ -50,22 +52,22 @@ pub(super) fn collect(admin: &Admin) -> NodeStatus {
         clock_offset_ms,
         clock_is_off: is_clock_off(clock_offset_ms),
         clock_jumps: clock.jumps(),
-        scrubs: totals::sum(replicas, totals::scrubs),
-        damaged_files: totals::sum(replicas, totals::damaged_files),
+        scrubs: totals::sum(table, totals::scrubs),
+        damaged_files: totals::sum(table, totals::damaged_files),
         check: gauges.checks.requested(),
         comparison: admin.partitions.comparisons(GroupId::ROOT).latest(),
-        repaired: totals::was_repaired(replicas),
+        repaired: totals::was_repaired(table),
         origin: origins.own().map(|origin| origin.to_string()),
-        takeovers: shared.origins.takeovers(),
+        takeovers: shared.node.origins.takeovers(),
         refused_nodes: origins.refused(),
         archives: admin.history.archives(shared.cluster_time_ms()),
-        tiers: shared.node_gauges.tiers.status(),
+        tiers: shared.node.gauges.tiers.status(),
         ..NodeStatus::default()
     };
     // This waits for the Raft loops.
-    let groups = Groups::read(replicas);
-    let root = groups.status_of(replicas.root());
-    let partitions = replicas.root_and_partitions().skip(1);
+    let groups = Groups::read(table);
+    let root = groups.status_of(table.root());
+    let partitions = table.root_and_partitions().skip(1);
     let describe = |own: &Replica| Some(partition_status(admin, own, groups.status_of(own)?));
     NodeStatus {
         role: reported_role(root),
@@ -144,8 +146,8 @@ fn member_status(shared: &Shared, id: NodeId, member: &Member, role: PeerRole) -
         redis: node.map(NodeConfig::redis_address),
         admin: node.map(NodeConfig::admin_address),
         host: address.and_then(|address| address.name),
-        site: shared.sites.of(id),
-        standby: shared.sites.is_standby(id),
+        site: shared.node.sites.of(id),
+        standby: shared.node.sites.is_standby(id),
         lag_ms: lag.and_then(Lag::bound).map(|lag| lag.as_millis() as u64),
         is_lag_unbounded: lag == Some(Lag::Unbounded),
     }

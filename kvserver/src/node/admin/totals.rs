@@ -8,17 +8,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use squall_client::latency::Counted;
 use squall_raft::group::GroupStatus;
 
-use crate::node::request::{Replica, Router};
-use crate::node::routing::Replicas;
+use crate::node::request::{GroupHandle, Replica};
+use crate::node::routing::RoutingTable;
 
 /// The running groups at one moment, the root first.
 pub(super) struct Groups(Vec<(Arc<Replica>, GroupStatus)>);
 
 impl Groups {
     /// Blocks for their Raft loops.
-    pub fn read(replicas: &Replicas) -> Self {
-        let running =
-            replicas.all().filter_map(|own| own.shared.group.status().map(|status| (own, status)));
+    pub fn read(table: &RoutingTable) -> Self {
+        let running = table
+            .replicas()
+            .filter_map(|own| own.shared.group.status().map(|status| (own, status)));
         Self(running.collect())
     }
 
@@ -49,36 +50,36 @@ impl Groups {
     }
 }
 
-pub(super) fn sum(replicas: &Replicas, counter: impl Fn(&Router) -> u64) -> u64 {
-    replicas.routers().map(counter).sum()
+pub(super) fn sum(table: &RoutingTable, counter: impl Fn(&GroupHandle) -> u64) -> u64 {
+    table.handles().map(counter).sum()
 }
 
-pub(super) fn scrubs(router: &Router) -> u64 {
-    let present = router.replica().map_or(0, |own| own.shared.group.scrubs());
-    router.gauges().past_scrubs.load(Relaxed) + present
+pub(super) fn scrubs(handle: &GroupHandle) -> u64 {
+    let present = handle.replica().map_or(0, |own| own.shared.group.scrubs());
+    handle.gauges().past_scrubs.load(Relaxed) + present
 }
 
-pub(super) fn damaged_files(router: &Router) -> u64 {
-    let present = router.replica().map_or(0, |own| own.shared.group.damaged_files());
-    router.gauges().past_damaged_files.load(Relaxed) + present
+pub(super) fn damaged_files(handle: &GroupHandle) -> u64 {
+    let present = handle.replica().map_or(0, |own| own.shared.group.damaged_files());
+    handle.gauges().past_damaged_files.load(Relaxed) + present
 }
 
 /// Whether the node knows a leader of each group that has keys.
-pub(super) fn has_leaders(replicas: &Replicas) -> bool {
-    replicas.serving().all(Router::has_leader)
+pub(super) fn has_leaders(table: &RoutingTable) -> bool {
+    table.serving().all(GroupHandle::has_leader)
 }
 
 /// Whether this run of the node began by discarding a wrong state of any group.
-pub(super) fn was_repaired(replicas: &Replicas) -> bool {
-    replicas.all().any(|replica| replica.shared.repair.has_discarded)
+pub(super) fn was_repaired(table: &RoutingTable) -> bool {
+    table.replicas().any(|replica| replica.shared.repair.has_discarded)
 }
 
 /// Returns the durations of the writes that this node has led: each stage by name, then the total.
-pub(super) fn write_latencies(replicas: &Replicas) -> Vec<(&'static str, Counted)> {
-    let root = replicas.root_router().gauges().latencies.iter();
+pub(super) fn write_latencies(table: &RoutingTable) -> Vec<(&'static str, Counted)> {
+    let root = table.root_handle().gauges().latencies.iter();
     let mut sums = Vec::from_iter(root.map(|(name, histogram)| (name, histogram.counted())));
-    for router in replicas.routers().filter(|router| !router.group_id().is_root()) {
-        for ((_, sum), (_, histogram)) in sums.iter_mut().zip(router.gauges().latencies.iter()) {
+    for handle in table.handles().filter(|handle| !handle.group_id().is_root()) {
+        for ((_, sum), (_, histogram)) in sums.iter_mut().zip(handle.gauges().latencies.iter()) {
             *sum = sum.plus(&histogram.counted());
         }
     }
@@ -86,7 +87,7 @@ pub(super) fn write_latencies(replicas: &Replicas) -> Vec<(&'static str, Counted
 }
 
 /// Counts the writes that this node has led in one group.
-pub(super) fn writes_of(router: &Router) -> u64 {
-    let total = router.gauges().latencies.iter().last();
+pub(super) fn writes_of(handle: &GroupHandle) -> u64 {
+    let total = handle.gauges().latencies.iter().last();
     total.map_or(0, |(_, histogram)| histogram.counted().count())
 }

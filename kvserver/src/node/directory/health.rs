@@ -9,7 +9,7 @@ use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::bugs::{Bug, planted};
 
 use super::{Directory, Report};
-use crate::node::request::Router;
+use crate::node::request::GroupHandle;
 
 /// The nodes notice the loss and the return of a leader at slightly different times.
 const OUTDONE_ROUNDS_MIN: u32 = 2;
@@ -35,9 +35,9 @@ impl Standing {
 impl Directory {
     /// Returns `None` unless the node is cut off, and for as long as an ordinary election takes.
     pub fn leader_loss(&self) -> Option<LeaderLoss> {
-        let losses = self.replicas.serving().filter_map(|router| router.leader_loss());
+        let losses = self.table.serving().filter_map(|handle| handle.leader_loss());
         let worst = losses.max_by_key(|loss| *loss == LeaderLoss::Lasting)?;
-        let is_cut_off = self.replicas.serving().all(|router| router.leader_loss().is_some())
+        let is_cut_off = self.table.serving().all(|handle| handle.leader_loss().is_some())
             || self.outdone_rounds.load(Relaxed) >= OUTDONE_ROUNDS_MIN
             || planted(Bug::LostPartitionFailsNode);
         is_cut_off.then_some(worst)
@@ -45,13 +45,13 @@ impl Directory {
 
     /// Returns whether the leader of a partition has applied no more than this node, which cannot
     /// read it. A long command then delays all replicas alike.
-    pub fn is_level_with_leader(&self, partition: &Router, timeout: Duration) -> bool {
+    pub fn is_level_with_leader(&self, partition: &GroupHandle, timeout: Duration) -> bool {
         let (group, Some(leader)) = (partition.group_id(), partition.leader()) else { return true };
-        let own = self.shared.front_state.applied_index(group);
+        let own = self.node.front_state.applied_index(group);
         let is_level = |report: Report| {
             report.applied.iter().any(|(other, applied)| *other == group && *applied <= own)
         };
-        leader == self.shared.id || self.request_report(leader, timeout).is_some_and(is_level)
+        leader == self.node.id || self.request_report(leader, timeout).is_some_and(is_level)
     }
 
     /// Ends a round. Only one that `has_probed` the other nodes can compare them with this one.
@@ -63,26 +63,27 @@ impl Directory {
         };
         self.outdone_rounds.store(rounds, Relaxed);
         if self.leader_loss() == Some(LeaderLoss::Lasting) {
-            self.shared.front_state.disconnect_waiting_clients();
+            self.node.front_state.disconnect_waiting_clients();
         }
         self.wake_stranded_clients();
     }
 
     /// Makes the blocked clients repeat their commands. Those of a lost partition then leave.
     fn wake_stranded_clients(&self) {
-        let is_long_lost = |router: &&Router| router.leader_loss() == Some(LeaderLoss::Lasting);
-        let now = Vec::from_iter(self.replicas.lost().filter(is_long_lost).map(Router::group_id));
+        let is_long_lost =
+            |handle: &&GroupHandle| handle.leader_loss() == Some(LeaderLoss::Lasting);
+        let now = Vec::from_iter(self.table.lost().filter(is_long_lost).map(GroupHandle::group_id));
         let before = std::mem::replace(&mut *self.long_lost.lock(), now.clone());
         if now.iter().any(|group| !before.contains(group)) {
-            self.shared.front_state.blocked.wake_all();
+            self.node.front_state.blocked.wake_all();
         }
     }
 
     fn standing(&self) -> Standing {
-        let is_active = |id: &_| !self.shared.sites.is_standby(*id);
-        let active = Vec::from_iter(self.shared.members.get().ids().filter(is_active));
+        let is_active = |id: &_| !self.node.sites.is_standby(*id);
+        let active = Vec::from_iter(self.node.members.get().ids().filter(is_active));
         let up_count = active.iter().filter(|id| self.is_up(**id)).count();
-        let (partitions, lost) = (self.replicas.serving().count(), self.replicas.lost().count());
+        let (partitions, lost) = (self.table.serving().count(), self.table.lost().count());
         let peers = self.peers.lock();
         let reports = active.iter().filter_map(|id| peers.get(id)?.current());
         // A node that is joining, or has missed a split, counts other partitions.

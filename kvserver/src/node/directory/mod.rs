@@ -32,8 +32,9 @@ use squall_raft::core::types::NodeId;
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
 use self::sentinel_events::Announced;
-use super::request::Router;
-use super::routing::Replicas;
+use super::context::NodeContext;
+use super::request::GroupHandle;
+use super::routing::RoutingTable;
 use super::shared::Shared;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,9 +96,10 @@ impl Peer {
 }
 
 pub(super) struct Directory {
-    /// The root group's shared handles.
-    shared: Arc<Shared>,
-    replicas: Arc<Replicas>,
+    node: Arc<NodeContext>,
+    /// The handles of the root group's replica.
+    root: Arc<Shared>,
+    table: Arc<RoutingTable>,
     own: ClientAddresses,
     cluster_id: String,
     sentinel_name: String,
@@ -114,9 +116,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub fn new(replicas: Arc<Replicas>, config: &ConfigFile, own: &MemberAddress) -> Self {
-        let shared = replicas.root().shared.clone();
-        let settings = config.server.nodes.get(&shared.id).cloned().unwrap_or_default();
+    pub fn new(table: Arc<RoutingTable>, config: &ConfigFile, own: &MemberAddress) -> Self {
+        let settings = config.server.nodes.get(&table.node.id).cloned().unwrap_or_default();
         Self {
             own: announced_addresses(own, settings),
             cluster_id: config.cluster.settings.cluster_id_short(),
@@ -129,8 +130,9 @@ impl Directory {
             map_served_at: Mutex::default(),
             long_lost: Mutex::default(),
             outdone_rounds: AtomicU32::new(0),
-            shared,
-            replicas,
+            node: table.node.clone(),
+            root: table.root().shared.clone(),
+            table,
         }
     }
 
@@ -141,15 +143,15 @@ impl Directory {
 
     /// As [`Self::topology`], which names only leaders that are `is_fit`.
     fn topology_with(&self, is_fit: impl Fn(NodeId) -> bool) -> Topology {
-        let membership = self.shared.members.get();
+        let membership = self.node.members.get();
         let members: Vec<_> = membership.ids().filter_map(|id| self.member(id)).collect();
         let is_up = |id: &NodeId| members.iter().any(|member| member.id == *id && member.is_up);
         let is_named = |id: &NodeId| is_up(id) && is_fit(*id);
         let is_cut_off = self.leader_loss().is_some();
-        let partitions = self.replicas.routes().slot_ranges(0).map(|(slots, group)| {
-            let router = self.replicas.of(group);
-            let (term, leader) = router.leadership();
-            let is_lost = !is_cut_off && router.leader_loss().is_some();
+        let partitions = self.table.routes().slot_ranges(0).map(|(slots, group)| {
+            let handle = self.table.of(group);
+            let (term, leader) = handle.leadership();
+            let is_lost = !is_cut_off && handle.leader_loss().is_some();
             LedSlots {
                 slots,
                 term,
@@ -160,9 +162,9 @@ impl Directory {
         Topology {
             cluster_id: self.cluster_id.clone(),
             sentinel_name: self.sentinel_name.clone(),
-            own_id: self.shared.id,
-            term: self.shared.group.soft_state().term,
-            leader_id: self.groups().filter_map(Router::leader).find(is_named),
+            own_id: self.node.id,
+            term: self.root.group.soft_state().term,
+            leader_id: self.groups().filter_map(GroupHandle::leader).find(is_named),
             partitions: partitions.collect(),
             quorum: membership.ids().filter(|id| membership.is_voter(*id)).count() / 2 + 1,
             members,
@@ -170,9 +172,9 @@ impl Directory {
     }
 
     /// Returns the root, and then the partitions.
-    fn groups(&self) -> impl Iterator<Item = &Router> {
-        let partitions = self.replicas.serving().filter(|router| !router.group_id().is_root());
-        std::iter::once(self.replicas.root_router()).chain(partitions)
+    fn groups(&self) -> impl Iterator<Item = &GroupHandle> {
+        let partitions = self.table.serving().filter(|handle| !handle.group_id().is_root());
+        std::iter::once(self.table.root_handle()).chain(partitions)
     }
 
     /// Returns a view whose leaders have responded after `since`. It lacks some of `leaders` only
@@ -199,8 +201,8 @@ impl Directory {
                 Leaders::OfAllSlots => *self.map_served_at.lock() = Some(Instant::now()),
                 Leaders::OfSlot(_) => {}
             }
-            let can_elect = || self.shared.members.get().has_quorum(|id| self.is_up(id));
-            let is_stopping = self.shared.front_state.is_stopping();
+            let can_elect = || self.node.members.get().has_quorum(|id| self.is_up(id));
+            let is_stopping = self.node.is_stopping();
             if is_complete || !can_elect() || is_stopping || since.elapsed() >= self.leader_wait {
                 return topology;
             }
@@ -211,9 +213,9 @@ impl Directory {
     /// Returns those of `leaders` that have responded after `since`. It probes each at most once.
     /// Only a probe that fails ends the quiescence of a group.
     fn confirm(&self, leaders: Leaders, since: Instant) -> Vec<NodeId> {
-        let routes = self.replicas.routes();
-        let of_group = |group| self.replicas.of(group);
-        let groups: Vec<&Router> = match leaders {
+        let routes = self.table.routes();
+        let of_group = |group| self.table.of(group);
+        let groups: Vec<&GroupHandle> = match leaders {
             Leaders::Any => self.groups().collect(),
             Leaders::OfSlot(slot) => vec![of_group(routes.partition(0, slot).group)],
             Leaders::OfAllSlots => {
@@ -221,14 +223,14 @@ impl Directory {
             }
         };
         let (mut asked, mut confirmed) = (BTreeSet::new(), Vec::new());
-        for router in groups.into_iter().filter(|router| router.leader_loss().is_none()) {
+        for handle in groups.into_iter().filter(|handle| handle.leader_loss().is_none()) {
             if planted(Bug::TopologyDeposes) {
-                router.unquiesce();
+                handle.unquiesce();
             }
-            if let Some(leader) = router.leader()
+            if let Some(leader) = handle.leader()
                 && asked.insert(leader)
                 // After a switch it leads only until the new site has taken over.
-                && !self.shared.sites.is_standby(leader)
+                && !self.node.sites.is_standby(leader)
                 && self.is_up_after(leader, since)
             {
                 confirmed.push(leader);
@@ -251,10 +253,10 @@ impl Directory {
         // A follower or a standby node may name the leader in `ROLE`.
         let needs_addresses =
             self.own.sentinel_port.or(self.own.cluster_port).is_some() || self.shows_replica_role;
-        while self.shared.is_running() {
+        while self.root.is_running() {
             let has_probed = needs_addresses
-                || self.shared.sites.of(self.shared.id).is_some()
-                || self.replicas.lost().next().is_some();
+                || self.node.sites.of(self.node.id).is_some()
+                || self.table.lost().next().is_some();
             if has_probed {
                 self.probe_all();
             }
@@ -270,7 +272,7 @@ impl Directory {
     }
 
     fn probe_all(self: &Arc<Self>) {
-        for id in self.shared.members.get().ids().filter(|id| *id != self.shared.id) {
+        for id in self.node.members.get().ids().filter(|id| *id != self.node.id) {
             let directory = Arc::clone(self);
             // In parallel, because a frozen peer takes the whole timeout.
             spawn_named(format!("probe-{id}"), move || directory.probe(id));
@@ -285,7 +287,7 @@ impl Directory {
         let Some(own) = OwnSlots::of(&topology) else { return };
         let claims = topology.own_claims(is_map_in_use);
         *self.claims.lock() = claims;
-        self.shared.front_state.follow_slots((topology.partitions.len() > 1).then_some(own));
+        self.node.front_state.follow_slots((topology.partitions.len() > 1).then_some(own));
     }
 
     fn has_served_map_lately(&self) -> bool {
@@ -293,7 +295,7 @@ impl Directory {
     }
 
     fn member(&self, id: NodeId) -> Option<Member> {
-        let Report { addresses, applied_index, claims, .. } = if id == self.shared.id {
+        let Report { addresses, applied_index, claims, .. } = if id == self.node.id {
             self.own_report()
         } else {
             self.peers.lock().get(&id)?.report.clone()?
@@ -302,15 +304,15 @@ impl Directory {
             id,
             addresses,
             is_up: self.is_up(id),
-            is_standby: self.shared.sites.is_standby(id),
+            is_standby: self.node.sites.is_standby(id),
             applied_index,
             claims,
         })
     }
 
     fn is_up(&self, id: NodeId) -> bool {
-        if id == self.shared.id {
-            return !self.shared.front_state.is_stopping();
+        if id == self.node.id {
+            return !self.node.is_stopping();
         }
         self.up_at(id).is_some()
     }
@@ -321,7 +323,7 @@ impl Directory {
 
     /// Probes a member, unless a probe after `since` has succeeded.
     fn is_up_after(&self, id: NodeId, since: Instant) -> bool {
-        if id != self.shared.id && self.up_at(id).is_none_or(|at| at < since) {
+        if id != self.node.id && self.up_at(id).is_none_or(|at| at < since) {
             self.probe(id);
         }
         self.is_up(id)
@@ -331,20 +333,20 @@ impl Directory {
         let began = Instant::now();
         let report = self.request_report(id, PROBE_TIMEOUT);
         if report.is_none() {
-            let led = self.groups().filter(|router| router.leader() == Some(id));
-            led.for_each(Router::unquiesce);
+            let led = self.groups().filter(|handle| handle.leader() == Some(id));
+            led.for_each(GroupHandle::unquiesce);
         }
         self.record(id, report, began);
     }
 
     fn request_report(&self, id: NodeId, timeout: Duration) -> Option<Report> {
-        let client = self.shared.peers.client(id)?;
+        let client = self.node.peers.client(id)?;
         let request = self.encoded_report();
         match client.call_while(Method::KV_PROBE, request, timeout, UNTRACED, &|| true) {
             Ok(response) => serde_json::from_slice(&response).ok(),
             // An earlier release has only the Redis port, at its own address.
             Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
-                let address = self.shared.peers.address(id)?;
+                let address = self.node.peers.address(id)?;
                 let addresses = announced_addresses(&address, NodeSettings::default());
                 Some(Report::of_earlier_release(addresses))
             }
@@ -367,15 +369,15 @@ impl Directory {
     }
 
     fn own_report(&self) -> Report {
-        let state = &self.shared.front_state;
-        let groups = self.replicas.routes().groups();
+        let state = &self.node.front_state;
+        let groups = self.table.routes().groups();
         let applied = Vec::from_iter(groups.map(|group| (group, state.applied_index(group))));
         Report {
             addresses: self.own.clone(),
             applied_index: applied.iter().map(|(_, index)| index).sum(),
             applied,
             is_stopping: state.is_stopping(),
-            leaderless: Some(self.replicas.serving().filter(|it| !it.has_live_leader()).count()),
+            leaderless: Some(self.table.serving().filter(|it| !it.has_live_leader()).count()),
             claims: self.claims.lock().clone(),
             has_served_map: self.has_served_map_lately(),
         }

@@ -38,7 +38,7 @@ impl Directory {
         let masters = Vec::from_iter(masters.into_iter().filter_map(|id| self.member(id)));
         let events = self.announced.lock().update(&topology, &masters);
         for (channel, message) in events {
-            self.shared.front_state.publish_sentinel_event(channel, message);
+            self.node.front_state.publish_sentinel_event(channel, message);
         }
     }
 }

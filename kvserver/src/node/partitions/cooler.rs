@@ -54,8 +54,8 @@ struct Cooler<'a> {
 }
 
 pub(super) fn run(partitions: &Partitions) {
-    let root = &partitions.replicas.root().shared;
-    let Some(tier) = root.tier.get() else { return };
+    let root = &partitions.table.root().shared;
+    let Some(tier) = partitions.node.tier.get() else { return };
     let mut cooler = Cooler {
         partitions,
         tier,
@@ -76,7 +76,8 @@ pub(super) fn run(partitions: &Partitions) {
 impl Cooler<'_> {
     fn run_round(&mut self) {
         // A parent that has retired keeps its last figures.
-        let running = self.partitions.replicas.all().filter(|one| !one.shared.group.is_stopping());
+        let running =
+            self.partitions.table.replicas().filter(|one| !one.shared.group.is_stopping());
         let all = Vec::from_iter(running.map(Observed::of));
         let unsaved_bytes = all.iter().map(|one| one.unsaved_bytes).sum();
         let warm_bytes = Vec::from_iter(all.iter().map(|one| one.state.sizes.warm_bytes));

@@ -24,9 +24,10 @@ use super::files::{self, Marker, Stored};
 use super::hot_limit::ChosenHotLimit;
 use super::{roster, takeover};
 use crate::node::cluster::{
-    ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Members, Origins, Pace,
-    Peers, RaftTransport, Sites,
+    ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Origins, Pace, Peers,
+    RaftTransport, Sites,
 };
+use crate::node::context::NodeContext;
 use crate::node::error::NodeError;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
@@ -88,19 +89,11 @@ pub(super) struct Factory {
     options: NodeOptions,
     /// The incarnation of the root group's log.
     pub incarnation: u64,
-    root_members: Arc<Members>,
-    root_peers: Arc<Peers>,
+    pub node: Arc<NodeContext>,
     offspring: mpsc::Sender<Offspring>,
-    front_state: Arc<SharedState>,
-    node_gauges: Arc<NodeGauges>,
-    sites: Arc<Sites>,
-    origins: Arc<Origins>,
-    clock: Arc<Clock>,
-    levels: Arc<FeatureLevels>,
     snapshot_turns: Arc<Semaphore>,
     pub pace: Arc<Pace>,
     evictor: Arc<Evictor>,
-    tier: TierSlot,
     /// As it was at the start.
     pub chosen_hot_limit: Option<ChosenHotLimit>,
 }
@@ -144,28 +137,31 @@ impl Factory {
         if file.server.partitions > 1 {
             levels = levels.assuming(features::PARTITIONS);
         }
-        let node_gauges = Arc::<NodeGauges>::default();
+        let node = Arc::new(NodeContext {
+            id,
+            members: Arc::default(),
+            peers: root_peers,
+            front_state: Arc::new(front_state),
+            gauges: NodeGauges::default(),
+            sites,
+            origins: Arc::new(origins),
+            clock: Arc::new(Clock::new(id)),
+            levels,
+            tier: TierSlot::default(),
+        });
         let chosen_hot_limit =
             ChosenHotLimit::read(&startup.dir).map_err(|source| startup.system_error(source))?;
         let hot_limit = ChosenHotLimit::or_file(chosen_hot_limit, &file, id);
         let factory = Self {
-            tier: TierSlot::default(),
+            node,
             chosen_hot_limit,
             pace: Arc::new(Pace::new(file.server.move_bytes_per_second)),
             evictor: Arc::default(),
-            root_peers,
             file,
             startup,
             options,
             incarnation: storage.recovered.incarnation,
-            root_members: Arc::default(),
             offspring,
-            front_state: Arc::new(front_state),
-            node_gauges,
-            sites,
-            origins: Arc::new(origins),
-            clock: Arc::new(Clock::new(id)),
-            levels: Arc::new(levels),
             snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
         factory.set_hot_limit(hot_limit);
@@ -174,14 +170,14 @@ impl Factory {
 
     /// Gives the node a tier if it needs one. Each replica then begins to use it by itself.
     pub fn set_hot_limit(&self, limit: Option<NonZeroU64>) {
-        if let Some(tier) = self.tier.get() {
+        if let Some(tier) = self.node.tier.get() {
             return tier.set_limit(limit);
         }
         let Some(limit) = limit else { return };
         let log_bytes = self.file.cluster.settings.snapshot_log_bytes;
-        let tier = Tier::new(limit, log_bytes, self.node_gauges.tiers.clone());
-        self.tier.get_or_init(|| Arc::new(tier));
-        self.front_state.has_tier.store(true, Relaxed);
+        let tier = Tier::new(limit, log_bytes, self.node.gauges.tiers.clone());
+        self.node.tier.get_or_init(|| Arc::new(tier));
+        self.node.front_state.has_tier.store(true, Relaxed);
     }
 
     /// Opens the partitions that the node has, and completes a deletion that was interrupted.
@@ -270,7 +266,7 @@ impl Factory {
             disk_space.clone(),
         )?);
 
-        let gauges = self.node_gauges.of(group_id).own.clone();
+        let gauges = self.node.gauges.of(group_id).own.clone();
         let feed_bytes_max = settings.watch_history_bytes / options::share_of(partition);
         let change_feed =
             Arc::new(ChangeFeed::new(feed_bytes_max.try_into().unwrap_or(usize::MAX)));
@@ -290,15 +286,15 @@ impl Factory {
             self.startup.identity.feature_level,
             outlets,
             ApplyObserver::new(
-                self.front_state.clone(),
+                self.node.front_state.clone(),
                 group_id,
                 (!group_id.is_root()).then(|| backlog.clone()),
             ),
-            self.front_state.owner.run ^ u64::from(u8::from(group_id)),
+            self.node.front_state.owner.run ^ u64::from(u8::from(group_id)),
         )
-        .with_tier(self.tier.clone());
+        .with_tier(self.node.tier.clone());
 
-        let tier = self.tier.get();
+        let tier = self.node.tier.get();
         let hot_bytes_max = tier.and_then(|tier| tier.limit());
         let config = GroupConfig {
             disk_space,
@@ -315,7 +311,7 @@ impl Factory {
         start_options.held_bytes_max =
             tier.map(|tier| tier.budget().held_bytes_max() / options::share_of(partition));
         if !group_id.is_root() {
-            start_options.expected_members = (*self.root_members.get()).clone();
+            start_options.expected_members = (*self.node.members.get()).clone();
         }
         let group = Group::start_with(config, storage, transport.clone(), machine, start_options)
             .map_err(|source| self.startup.data_error(group_id, source))?;
@@ -334,15 +330,7 @@ impl Factory {
             members: transport.members.clone(),
             disks: transport.disks.clone(),
             transport,
-            node_peers: self.root_peers.clone(),
-            node_members: self.root_members.clone(),
-            front_state: self.front_state.clone(),
-            node_gauges: self.node_gauges.clone(),
-            sites: self.sites.clone(),
-            origins: self.origins.clone(),
-            clock: self.clock.clone(),
-            levels: self.levels.clone(),
-            tier: self.tier.clone(),
+            node: self.node.clone(),
         });
         Ok(Replica::start(shared, epoch, self.evictor.clone(), settings))
     }
@@ -355,29 +343,29 @@ impl Factory {
         disk_space: Arc<DiskSpace>,
     ) -> Result<RaftTransport, NodeError> {
         let (id, settings) = (self.startup.id(), &self.file.cluster.settings);
-        let members = if group.is_root() { self.root_members.clone() } else { Arc::default() };
+        let members = if group.is_root() { self.node.members.clone() } else { Arc::default() };
         Ok(RaftTransport {
             group,
             epoch,
             votes_by_incarnation,
             peers: match group.is_root() {
-                true => self.root_peers.clone(),
+                true => self.node.peers.clone(),
                 false => Arc::new(self.startup.create_peers(group)?),
             },
             disks: Arc::new(DiskAdmission::new(
                 id,
                 disk_space,
                 members.clone(),
-                self.sites.clone(),
+                self.node.sites.clone(),
             )),
             members,
-            sites: self.sites.clone(),
-            clock: self.clock.clone(),
-            origins: self.origins.clone(),
+            sites: self.node.sites.clone(),
+            clock: self.node.clock.clone(),
+            origins: self.node.origins.clone(),
             leader_watch: LeaderWatch::new(id, settings),
             chunk_sizes: ChunkSizes::new(settings),
-            tier: self.tier.clone(),
-            gauges: self.node_gauges.of(group).own.clone(),
+            tier: self.node.tier.clone(),
+            gauges: self.node.gauges.of(group).own.clone(),
             copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }

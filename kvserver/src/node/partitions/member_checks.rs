@@ -29,14 +29,14 @@ struct Change {
 
 impl PartitionChecks for Partitions {
     fn check(&self, before: &Membership, after: &Membership) -> Result<(), String> {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         let (map, layout) = root.gauges.map_and_layout();
         // A member that is down or broken must be removable at any time.
         let is_removal = before.ids().any(|id| !after.contains(id));
         let partitions = map.partitions().into_iter().filter(|it| !it.group.is_root());
         let change_of = |partition| {
             let voters = |members: &Membership| {
-                let standbys = root.sites.standbys_among(members);
+                let standbys = self.node.sites.standbys_among(members);
                 let seats = seats_of(&layout, partition, members).into_iter();
                 // A node that is leaving may be the only one with the data.
                 Vec::from_iter(seats.map(|seat| seat.node).filter(|id| !standbys.contains(id)))

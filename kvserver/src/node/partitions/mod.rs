@@ -69,11 +69,12 @@ use self::files::Stored;
 pub(crate) use self::hot_limit::ChosenHotLimit;
 use self::keeper::Keeper;
 use self::settings::FileValue;
+use super::context::NodeContext;
 use super::error::NodeError;
 use super::options::{self, NodeOptions};
 use super::replica::stop_group;
-use super::request::{Replica, Router};
-use super::routing::{Replicas, in_parallel};
+use super::request::{GroupHandle, Replica};
+use super::routing::{RoutingTable, in_parallel};
 use super::upkeep::{self, Comparisons};
 
 /// How long a node that the root has removed waits until the partitions have removed it, too.
@@ -86,7 +87,8 @@ const PROGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All groups of a node.
 pub(super) struct Partitions {
-    pub replicas: Arc<Replicas>,
+    pub node: Arc<NodeContext>,
+    pub table: Arc<RoutingTable>,
     factory: Factory,
     file_values: Vec<FileValue>,
     /// The state of the comparison of replicas, for each group.
@@ -119,11 +121,13 @@ impl Partitions {
         files::note_committed_seals(&mut root, &mut inventory.stored);
         let root = Arc::new(factory.start(root, None, Backlog::serving())?);
         let settings = &factory.file.cluster.settings;
-        let router = Router::of_root(root.clone(), settings, options::proposal_bytes_max(settings));
-        let replicas = Arc::new(Replicas::new(root, router));
-        replicas.connect_evictor();
+        let handle =
+            GroupHandle::of_root(root.clone(), settings, options::proposal_bytes_max(settings));
+        let table = Arc::new(RoutingTable::new(root, handle));
+        table.connect_evictor();
         let partitions = Arc::new(Self {
-            replicas,
+            node: factory.node.clone(),
+            table,
             file_values: FileValue::all(&factory.file, factory.startup.identity.node_id),
             factory,
             comparisons: Box::new(std::array::from_fn(|_| Comparisons::default())),
@@ -135,7 +139,7 @@ impl Partitions {
             failure: OnceLock::new(),
         });
         // The partitions need the root's members, which its Raft loop reports first of all.
-        let _ = partitions.replicas.root().shared.group.status();
+        let _ = partitions.table.root().shared.group.status();
         let saved;
         let has_state = |stored: &Stored| {
             stored.has_snapshot() || (planted(Bug::ChildStartsEmpty) && stored.has_run())
@@ -146,7 +150,7 @@ impl Partitions {
         for started in in_parallel(saved, &|| true, |stored, _| start(stored)) {
             match started {
                 Ok(replica) => {
-                    partitions.replicas.add(replica.shared.partition, Some(Arc::new(replica)))
+                    partitions.table.add(replica.shared.partition, Some(Arc::new(replica)))
                 }
                 Err(error) => result = result.and(Err(error)),
             }
@@ -158,8 +162,8 @@ impl Partitions {
 
     /// Starts the background tasks. Each ends by itself once its groups have stopped.
     pub fn start_tasks(self: &Arc<Self>, Pending(keeper): Pending) {
-        self.replicas.all().for_each(|replica| self.start_tasks_of(&replica));
-        let root = &self.replicas.root().shared;
+        self.table.replicas().for_each(|replica| self.start_tasks_of(&replica));
+        let root = &self.table.root().shared;
         let spawn = |name: &str, task: fn(&Arc<Self>)| {
             let partitions = self.clone();
             spawn_named(root.task_name(name), move || task(&partitions));
@@ -208,10 +212,10 @@ impl Partitions {
 
     /// Polls the partitions that this node lacks whenever another node waits for its progress.
     fn report_progress(&self) {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         while root.is_running() {
-            if root.front_state.wait_for_progress_request(PROGRESS_IDLE_TIMEOUT) {
-                let remotes = self.replicas.serving().filter_map(Router::remote).collect();
+            if self.node.front_state.wait_for_progress_request(PROGRESS_IDLE_TIMEOUT) {
+                let remotes = self.table.serving().filter_map(GroupHandle::remote).collect();
                 in_parallel(remotes, &|| true, |remote, _| remote.refresh());
             }
         }
@@ -229,7 +233,7 @@ impl Partitions {
 
     /// Sends the requests of a replica that has stopped to the other nodes. Its files stay.
     fn forget(&self, replica: &Arc<Replica>) {
-        if let Some(access) = self.replicas.of(replica.group_id()).access() {
+        if let Some(access) = self.table.of(replica.group_id()).access() {
             access.remove(replica);
         }
         // A leader that has removed itself has yet to send its last messages.
@@ -243,7 +247,7 @@ impl Partitions {
     /// Ends [`Self::wait`] with `cause`, unless it has one.
     fn fail(&self, cause: Arc<RaftError>) {
         self.failure.get_or_init(|| cause);
-        let root = &self.replicas.root().shared.group;
+        let root = &self.table.root().shared.group;
         if root.soft_state().role == Role::Leader {
             // Without a successor, the other nodes hold an election.
             let _ = root.transfer_leadership(None);
@@ -253,7 +257,7 @@ impl Partitions {
 
     /// Blocks until the node has stopped, and returns the failure of any group.
     pub fn wait(&self) -> Result<(), Arc<RaftError>> {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         let ended = root.group.wait();
         let result = root.repair.outcome().map_err(Arc::new).and(ended);
         let result = result.and_then(|()| self.failure.get().cloned().map_or(Ok(()), Err));
@@ -263,7 +267,7 @@ impl Partitions {
             let is_member = |replica: Arc<Replica>| {
                 replica.shared.is_running() && replica.shared.members.get().contains(root.id)
             };
-            while self.replicas.root_and_partitions().any(is_member)
+            while self.table.root_and_partitions().any(is_member)
                 && started.elapsed() < REMOVAL_TIMEOUT
             {
                 std::thread::sleep(REMOVAL_POLL);
@@ -275,7 +279,7 @@ impl Partitions {
     /// Spares the other nodes an election timeout in each group that this node leads.
     pub fn hand_over(&self) {
         let leads = |replica: &Arc<Replica>| replica.shared.group.soft_state().role == Role::Leader;
-        in_parallel(self.replicas.all().filter(leads).collect(), &|| true, |replica, _| {
+        in_parallel(self.table.replicas().filter(leads).collect(), &|| true, |replica, _| {
             let (id, group) = (replica.shared.id, replica.group_id());
             let place = if group.is_root() { String::new() } else { format!(" in group {group}") };
             match replica.shared.group.transfer_leadership(None) {
@@ -290,7 +294,7 @@ impl Partitions {
     /// Stops all groups, and starts no more. The calls to the peers fail.
     pub fn stop(&self) {
         *self.is_stopped.lock() = true;
-        self.replicas.all().for_each(|replica| stop_group(&replica.shared.group));
-        self.replicas.all().for_each(|replica| replica.shared.peers.close());
+        self.table.replicas().for_each(|replica| stop_group(&replica.shared.group));
+        self.table.replicas().for_each(|replica| replica.shared.peers.close());
     }
 }

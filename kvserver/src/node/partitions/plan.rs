@@ -46,7 +46,7 @@ impl Partitions {
         request: SplitRequest,
     ) -> Result<(Arc<PartitionMap>, PartitionMap), SplitResponse> {
         use SplitResponse::{NotNow, Refused};
-        let root = self.replicas.root();
+        let root = self.table.root();
         let is_current = root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
         is_current.map_err(|stale| NotNow(stale.to_string()))?;
         if root.shared.gauges.level() < features::PARTITIONS {
@@ -76,7 +76,7 @@ impl Partitions {
     ) -> Result<bool, ExecuteFailure> {
         let call = Call::internal(Internal::Remap, [old.encode().into(), new.encode().into()]);
         let request = Request::of(None, Batch { calls: vec![call], ..Batch::default() });
-        let executed = self.replicas.root_router().route(&request, &|| true)?;
+        let executed = self.table.root_handle().route(&request, &|| true)?;
         Ok(executed.replies == [Frame::Integer(1)])
     }
 }

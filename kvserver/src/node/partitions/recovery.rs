@@ -23,7 +23,7 @@ impl Partitions {
     pub fn serve_recovery(&self, body: &[u8]) -> io::Result<Bytes> {
         let mut parts = body.splitn(2, |byte| *byte == b'\n');
         let request = serde_json::from_slice(parts.next().unwrap_or_default())?;
-        let (root, dir) = (&self.replicas.root().shared, &self.factory.startup.dir);
+        let (root, dir) = (&self.table.root().shared, &self.factory.startup.dir);
         match request {
             RecoveryRequest::LogEnds => {}
             RecoveryRequest::Entries { group, after } => return self.read_entries(group, after),
@@ -35,7 +35,7 @@ impl Partitions {
             RecoveryRequest::Fence(_) if root.gauges.level() < features::RECOVERIES => {
                 return Err(io::Error::other(needs_upgrade(features::RECOVERIES)));
             }
-            RecoveryRequest::Fence(takeover) => root.origins.fence(takeover)?,
+            RecoveryRequest::Fence(takeover) => self.node.origins.fence(takeover)?,
             RecoveryRequest::TakeOver { takeover, survivors, groups } => {
                 self.take_over(takeover, &survivors, &groups)?;
                 return Ok(Bytes::new());
@@ -53,12 +53,12 @@ impl Partitions {
             let current_term = shared.group.soft_state().term;
             Some((replica.group_id(), LogEnd { term: last.term, index: last.index, current_term }))
         };
-        let takeovers = self.replicas.root().shared.origins.takeovers();
-        LogEnds { takeovers, groups: self.replicas.all().filter_map(end_of).collect() }
+        let takeovers = self.table.node.origins.takeovers();
+        LogEnds { takeovers, groups: self.table.replicas().filter_map(end_of).collect() }
     }
 
     fn running(&self, group: GroupId) -> io::Result<Arc<Replica>> {
-        let replica = self.replicas.get(group);
+        let replica = self.table.replica(group);
         replica.ok_or_else(|| io::Error::other(format!("the node has no replica of group {group}")))
     }
 
@@ -76,8 +76,8 @@ impl Partitions {
         survivors: &[NodeId],
         groups: &BTreeMap<GroupId, Term>,
     ) -> io::Result<()> {
-        let root = &self.replicas.root().shared;
-        if !root.origins.is_fenced_by(takeover) {
+        let root = &self.table.root().shared;
+        if !self.node.origins.is_fenced_by(takeover) {
             return Err(io::Error::other("another takeover has begun meanwhile"));
         }
         for (&group, &term) in groups {

@@ -48,7 +48,7 @@ impl Partitions {
 
     /// Describes this node's replicas. Blocks for their Raft loops, and for the disk.
     pub fn report(&self) -> NodeReport {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         let own = self.settings().nodes.get(&root.id).cloned().unwrap_or_default();
         let (map, layout) = root.gauges.map_and_layout();
         let vacated = self.vacated.lock().clone();
@@ -57,7 +57,7 @@ impl Partitions {
             node_id: root.id,
             incarnation: self.factory.incarnation,
             workers: squall_fiber::current_metrics().workers.len(),
-            is_stopping: root.front_state.is_stopping(),
+            is_stopping: self.node.is_stopping(),
             lacks_disk: free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
                 || self.seat_refused_at.lock().is_some_and(|at| at.elapsed() < REFUSAL_NOTICE),
             capacity_bytes: self.capacity_bytes(free_bytes),
@@ -67,17 +67,17 @@ impl Partitions {
             site: own.site,
             settings: self.settings_of_file(),
             vacated,
-            replicas: self.replicas.all().filter_map(|replica| self.describe(&replica)).collect(),
-            crossings: root.front_state.crossings.report(),
+            replicas: self.table.replicas().filter_map(|replica| self.describe(&replica)).collect(),
+            crossings: self.node.front_state.crossings.report(),
         }
     }
 
     fn capacity_bytes(&self, free_bytes: Option<u64>) -> Option<u64> {
-        let memory = &self.replicas.root().leader.memory;
+        let memory = &self.table.root().leader.memory;
         // A cache makes room by itself.
         let by_memory = memory.configured_bytes_max().filter(|_| memory.eviction_order().is_none());
         // A replica needs space for two snapshots.
-        let held_bytes = self.replicas.machine_stats().store_bytes;
+        let held_bytes = self.table.machine_stats().store_bytes;
         let by_disk = free_bytes.map(|free_bytes| held_bytes + free_bytes / 2);
         by_disk.into_iter().chain(by_memory.map(NonZeroU64::get)).min()
     }
@@ -115,7 +115,7 @@ impl Partitions {
             is_sealed: placement.is_sealed(),
             is_saved: replica.is_saved(),
             is_disk_full: status.disk_full,
-            is_joining: shared.node_gauges.of(replica.group_id()).is_remote.load(Relaxed),
+            is_joining: shared.node.gauges.of(replica.group_id()).is_remote.load(Relaxed),
             transfers: shared.transport.copies.transfers(),
             need_snapshot: status
                 .raft
@@ -133,14 +133,14 @@ impl Partitions {
 
     /// Returns the reports of the members that respond, with this node's.
     pub fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
-        let members = self.replicas.root().shared.members.get();
+        let members = self.table.root().shared.members.get();
         let reports = in_parallel(members.ids().collect(), &|| true, |id, _| self.report_of(id));
         reports.into_iter().flatten().map(|report| (report.node_id, report)).collect()
     }
 
     /// Returns `None` if the node does not respond, or its release has no partitions.
     pub(super) fn report_of(&self, id: NodeId) -> Option<NodeReport> {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         if id == root.id {
             return Some(self.report());
         }
@@ -153,7 +153,7 @@ impl Partitions {
         request: &PartitionsRequest,
         timeout: Duration,
     ) -> Option<R> {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         root.group.unquiesce();
         self.call(root.unless_lost(root.leader())?, request, timeout)
     }
@@ -164,7 +164,7 @@ impl Partitions {
         request: &PartitionsRequest,
         timeout: Duration,
     ) -> Option<R> {
-        let client = self.replicas.root().shared.peers.client(id)?;
+        let client = self.table.root().shared.peers.client(id)?;
         let request = serde_json::to_vec(request).ok()?.into();
         let response =
             client.call_while(Method::KV_PARTITIONS, request, timeout, UNTRACED, &|| true);

@@ -56,18 +56,18 @@ impl Partitions {
 
 /// Runs until the root has stopped.
 pub(super) fn follow(partitions: &Arc<Partitions>) {
-    let (root, factory) = (&partitions.replicas.root().shared, &partitions.factory);
+    let (root, factory) = (&partitions.table.root().shared, &partitions.factory);
     let mut hot_limit = factory.chosen_hot_limit;
     let (mut version, mut has_cooler) = (0, false);
     while root.is_running() {
         let layout = root.gauges.layout();
         if std::mem::replace(&mut version, layout.version) != layout.version {
-            root.sites.learn(&layout);
+            partitions.node.sites.learn(&layout);
             let rate = layout.chosen_for(root.id, Setting::MoveBytesPerSecond);
             factory.pace.set_rate(rate.unwrap_or(factory.file.server.move_bytes_per_second));
             follow_hot_limit(partitions, &layout, &mut hot_limit);
         }
-        if root.tier.get().is_some() && !std::mem::replace(&mut has_cooler, true) {
+        if partitions.node.tier.get().is_some() && !std::mem::replace(&mut has_cooler, true) {
             let partitions = partitions.clone();
             spawn_named(root.task_name("cooler"), move || cooler::run(&partitions));
         }
@@ -76,7 +76,7 @@ pub(super) fn follow(partitions: &Arc<Partitions>) {
 }
 
 fn follow_hot_limit(partitions: &Partitions, layout: &Layout, own: &mut Option<ChosenHotLimit>) {
-    let (id, factory) = (partitions.replicas.root().shared.id, &partitions.factory);
+    let (id, factory) = (partitions.node.id, &partitions.factory);
     let new = ChosenHotLimit::of(layout, id);
     let is_earlier = own.is_some_and(|own| layout.version < own.version);
     if is_earlier || new.map(|it| it.bytes) == own.map(|it| it.bytes) {

@@ -22,7 +22,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(25);
 const LAGGARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(partitions: &Partitions) {
-    let root = &partitions.replicas.root().shared;
+    let root = &partitions.table.root().shared;
     // The map, and since when this node has known it.
     let mut known = (root.gauges.placement().map, Instant::now());
     while root.is_running() {
@@ -51,14 +51,14 @@ pub(super) fn run(partitions: &Partitions) {
 
 /// Whether the cluster is new, and its configuration has partitions.
 pub(super) fn starts_split(partitions: &Partitions, map: &PartitionMap) -> bool {
-    let gauges = &partitions.replicas.root().shared.gauges;
+    let gauges = &partitions.table.root().shared.gauges;
     partitions.settings().partitions > 1
         && map.splits.is_empty()
         && gauges.store_stats().revision == 0
 }
 
 fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), ExecuteFailure> {
-    let root = partitions.replicas.root();
+    let root = partitions.table.root();
     // A leader that replays its log has no keys yet, either.
     let is_current = root.follower.wait_until_current(Instant::now() + IDLE_INTERVAL).is_ok();
     if is_current
@@ -92,7 +92,7 @@ impl<'a> Splitter<'a> {
         split: &Split,
         since: Instant,
     ) -> Option<Self> {
-        let root = &partitions.replicas.root().shared;
+        let root = &partitions.table.root().shared;
         let (raft, layout) = (root.group.status()?.raft, root.gauges.layout());
         let mut reports = partitions.reports();
         let mut members = raft.membership;
@@ -100,7 +100,7 @@ impl<'a> Splitter<'a> {
         if !split.parent.is_root() {
             let mut seats = layout.groups.get(&split.parent)?.clone();
             seats.retain(|seat| members.contains(seat.node));
-            let standbys = root.sites.standbys_among(&members);
+            let standbys = partitions.node.sites.standbys_among(&members);
             let roster = Roster::of(&seats, &members, &standbys)?;
             let leader = Survey::of(reports.values()).leader(split.parent);
             is_settled &= leader.is_some_and(|leader| roster.is_met_by(leader));
@@ -155,7 +155,7 @@ impl<'a> Splitter<'a> {
 
     /// Proposes the seal if the members are ready for it, and returns whether it is applied.
     fn seal(&self, split: &Split) -> Result<bool, ExecuteFailure> {
-        let Some(parent) = self.partitions.replicas.router(split.parent) else { return Ok(false) };
+        let Some(parent) = self.partitions.table.handle(split.parent) else { return Ok(false) };
         let is_prepared = |report: &NodeReport| {
             // A member whose incarnation is unknown would not vote in the children.
             self.members.get(report.node_id).is_some_and(|member| member.incarnation != 0)

@@ -15,7 +15,7 @@ use squall_raft::core::{MemberChange, Membership, Status};
 use super::Partitions;
 use super::fresh_snapshots::FreshSnapshots;
 use super::roster::{Roster, seats_of};
-use crate::node::request::{Replica, Router};
+use crate::node::request::{GroupHandle, Replica};
 use crate::node::routing::{in_parallel, share_from_own_root};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,18 +29,18 @@ pub(super) const LAG_ENTRIES_MAX: Index = 1000;
 
 /// Runs until all groups have stopped.
 pub(super) fn run(partitions: &Partitions) {
-    let replicas = &partitions.replicas;
-    let root = replicas.root();
+    let table = &partitions.table;
+    let root = table.root();
     let (mut pause, mut checked_at) = (IDLE_INTERVAL, Instant::now());
     let mut snapshots = FreshSnapshots::new(partitions.factory.pace.clone());
     loop {
         std::thread::sleep(pause);
         let is_member = root.shared.is_running();
-        if !is_member && !replicas.all().any(|replica| replica.shared.is_running()) {
+        if !is_member && !table.replicas().any(|replica| replica.shared.is_running()) {
             return;
         }
         let is_led = |own: &Arc<Replica>| !own.group_id().is_root() && own.shared.is_leader();
-        let led = Vec::from_iter(replicas.serving().filter_map(Router::replica).filter(is_led));
+        let led = Vec::from_iter(table.serving().filter_map(GroupHandle::replica).filter(is_led));
         if !is_member {
             // Only a node with a root can tell the partitions of this node's removal.
             in_parallel(led, &|| true, |replica, _| replica.shared.group.transfer_leadership(None));
@@ -64,15 +64,15 @@ fn follow_seats(
     led: &[Arc<Replica>],
     snapshots: &mut FreshSnapshots,
 ) -> bool {
-    let root = partitions.replicas.root();
+    let root = partitions.table.root();
     let step_of = |replica: &Replica, members: &Membership| {
         let (layout, partition) = (root.shared.gauges.layout(), replica.shared.partition);
         // Unlisted, it is either new or retired. A joint root is switching the sites.
         if !layout.groups.contains_key(&partition.group) || members.is_joint() {
             return None;
         }
-        root.shared.sites.learn(&layout);
-        let standbys = root.shared.sites.standbys_among(members);
+        partitions.node.sites.learn(&layout);
+        let standbys = partitions.node.sites.standbys_among(members);
         let (seats, present) =
             (seats_of(&layout, partition, members), replica.shared.members.get());
         let roster = Roster::of(&seats, members, &standbys)?;
@@ -200,7 +200,7 @@ fn check_voters(
 /// Whether the root has removed this node while that was away. A voter learns it when it
 /// campaigns, but a learner sends nothing by itself.
 fn has_missed_removal(partitions: &Partitions) -> bool {
-    let root = &partitions.replicas.root().shared;
+    let root = &partitions.table.root().shared;
     let is_stranded = root.leader_loss().is_some() && root.gauges.layout().exists();
     let Some(own) = is_stranded.then(|| root.group.status()).flatten().map(|it| it.raft) else {
         return false;

@@ -180,7 +180,7 @@ impl Remote {
             Filter::Everything => {}
         }
         let method = Method::KV_CHANGES.of_group(self.partition.group.into());
-        let client = self.root.peers.watching_client(id)?;
+        let client = self.node.peers.watching_client(id)?;
         let body = client.call(method, proto::encode(&request), TIMEOUT, UNTRACED).ok()?;
         let response: Response = proto::decode(body).ok()?;
         Some(match response.first_after {

@@ -19,6 +19,7 @@ use squall_rpc::{Method, UNTRACED, proto};
 
 use super::wire::{HOLD, KeyCursor, Mode, Poll, Response};
 use crate::node::cluster::LeaderWatch;
+use crate::node::context::NodeContext;
 use crate::node::replica::visit;
 use crate::node::shared::Shared;
 
@@ -39,8 +40,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Remote {
     pub partition: Partition,
-    /// The shared handles of the root group, whose connections reach every node.
-    pub root: Arc<Shared>,
+    pub node: Arc<NodeContext>,
+    /// The handles of the root group's replica, which has the layout.
+    root: Arc<Shared>,
     view: Mutex<View>,
     leader_watch: LeaderWatch,
     /// The holder delivers.
@@ -91,6 +93,7 @@ impl Remote {
         Self {
             partition,
             leader_watch: root.transport.leader_watch.for_other_group(),
+            node: root.node.clone(),
             root,
             view: Mutex::default(),
             cursor: StdMutex::default(),
@@ -131,14 +134,14 @@ impl Remote {
 
     /// Returns the other nodes that may have a replica, the most likely first.
     pub(super) fn candidates(&self) -> Vec<NodeId> {
-        let (layout, members) = (self.root.gauges.layout(), self.root.members.get());
+        let (layout, members) = (self.root.gauges.layout(), self.node.members.get());
         let seats = layout.seats(self.partition.group, self.partition.parent).unwrap_or_default();
         let view = self.view.lock();
         let likely = view.leader.iter().chain(&view.members).chain(seats.iter().map(|it| &it.node));
         let mut all = Vec::new();
         // The root may be cut off, so that both lists are out of date.
         for id in likely.copied().chain(members.ids()) {
-            if id != self.root.id && !all.contains(&id) {
+            if id != self.node.id && !all.contains(&id) {
                 all.push(id);
             }
         }
@@ -154,7 +157,7 @@ impl Remote {
     /// Starts to poll, with what `last`, the node's own replica, has known and delivered.
     pub fn start(self: &Arc<Self>, last: Option<&Shared>) {
         let mut cursor = self.cursor.lock();
-        let gauges = self.root.node_gauges.of(self.partition.group);
+        let gauges = self.node.gauges.of(self.partition.group);
         if let Some(last) = last {
             let state = last.group.soft_state();
             let leader = state.leader.filter(|id| *id != last.id);
@@ -166,7 +169,7 @@ impl Remote {
         (cursor.is_active, cursor.keys) = (true, Keys::Off);
         gauges.is_remote.store(true, Relaxed);
         let (remote, start) = (self.clone(), self.starts.fetch_add(1, Relaxed) + 1);
-        let name = format!("poll-{}-group-{}", self.root.id, self.partition.group);
+        let name = format!("poll-{}-group-{}", self.node.id, self.partition.group);
         spawn_named(name, move || remote.run(start));
     }
 
@@ -175,7 +178,8 @@ impl Remote {
     pub fn hand_over(self: &Arc<Self>, own: &Arc<Shared>) -> bool {
         let (remote, replica) = (self.clone(), own.clone());
         let switch = move |_: &mut _| {
-            let Shared { front_state, backlog, group, partition, .. } = &*replica;
+            let Shared { node, backlog, group, partition, .. } = &*replica;
+            let front_state = &node.front_state;
             let mut cursor = remote.cursor.lock();
             let ahead =
                 backlog.notices(front_state.owner, cursor.index, group.applied(), usize::MAX);
@@ -183,7 +187,7 @@ impl Remote {
             backlog.deliver_after(cursor.index);
             cursor.is_active = false;
             remote.starts.fetch_add(1, Relaxed);
-            replica.node_gauges.of(partition.group).is_remote.store(false, Relaxed);
+            replica.node.gauges.of(partition.group).is_remote.store(false, Relaxed);
         };
         visit(&own.group, switch).is_some()
     }
@@ -213,7 +217,7 @@ impl Remote {
         let mut cursor = self.cursor.lock();
         cursor.keys_wanted_at = Some(Instant::now());
         if cursor.keys == Keys::Off {
-            let is_relied_on = self.root.front_state.tracking.is_used();
+            let is_relied_on = self.node.front_state.tracking.is_used();
             cursor.keys = if is_relied_on { Keys::BROKEN } else { Keys::Starting };
             self.is_poll_outdated.store(true, Relaxed);
         }
@@ -235,7 +239,7 @@ impl Remote {
 
     /// Polls until the node's own replica serves, the partition has split, or the node stops.
     fn run(self: &Arc<Self>, start: u64) {
-        let gauges = self.root.node_gauges.of(self.partition.group);
+        let gauges = self.node.gauges.of(self.partition.group);
         let mut search = Search::default();
         let (mut round_began, mut split_at) = (Instant::now(), None);
         while self.starts.load(Relaxed) == start {
@@ -257,7 +261,7 @@ impl Remote {
                     return;
                 }
             } else if !is_led && self.leader_loss().is_some() {
-                self.root.front_state.access.expire_confirmation();
+                self.node.front_state.access.expire_confirmation();
             }
             if !is_led {
                 if !self.root.is_running() {
@@ -290,7 +294,7 @@ impl Remote {
     /// Polls one node: the leader that another has named, or else the next candidate. Returns
     /// whether it leads.
     fn search(&self, search: &mut Search) -> bool {
-        let named = self.leader().filter(|id| Some(*id) != search.failed && *id != self.root.id);
+        let named = self.leader().filter(|id| Some(*id) != search.failed && *id != self.node.id);
         let Some(id) = named.or_else(|| {
             let candidates = self.candidates();
             search.turn += 1;
@@ -318,7 +322,7 @@ impl Remote {
     ) -> Option<Polled> {
         let request = proto::encode(&self.next_poll(mode));
         let method = Method::KV_POLL.of_group(self.partition.group.into());
-        let client = self.root.peers.client(to)?;
+        let client = self.node.peers.client(to)?;
         let body = client.call_while(method, request, timeout, UNTRACED, is_wanted).ok()?;
         let response: Response = proto::decode(body).ok()?;
         let polled =
@@ -332,7 +336,7 @@ impl Remote {
     }
 
     fn next_poll(&self, mode: Mode) -> Poll {
-        let front_state = &self.root.front_state;
+        let front_state = &self.node.front_state;
         let mut cursor = self.cursor.lock();
         let is_wanted = cursor.keys_wanted_at.is_some_and(|at| at.elapsed() < KEYS_WANTED);
         cursor.keys = match cursor.keys {
@@ -365,9 +369,9 @@ impl Remote {
         let Response { term, notices, figures, keys, .. } = response;
         let mut cursor = self.cursor.lock();
         let Some(notices) = notices.filter(|_| cursor.is_active) else { return };
-        let page = notices.into_page(self.root.front_state.owner);
+        let page = notices.into_page(self.node.front_state.owner);
         if let Some(figures) = figures.filter(|_| page.last_index >= cursor.index) {
-            self.root.node_gauges.of(self.partition.group).mirror.adopt(figures);
+            self.node.gauges.of(self.partition.group).mirror.adopt(figures);
         }
         self.deliver(&mut cursor, page);
         if let Some(keys) = keys.filter(|_| !planted(Bug::RemoteDropsInvalidations)) {
@@ -380,12 +384,12 @@ impl Remote {
             page.notices.retain(|(_, notice)| matches!(notice, Notice::Message(_)));
         }
         let last_index = page.last_index;
-        self.root.front_state.deliver_page(self.partition.group, cursor.index, page);
+        self.node.front_state.deliver_page(self.partition.group, cursor.index, page);
         cursor.index = cursor.index.max(last_index);
     }
 
     fn replay_keys(&self, cursor: &mut Cursor, term: Term, page: KeyPage) {
-        let front_state = &self.root.front_state;
+        let front_state = &self.node.front_state;
         let next = match cursor.keys {
             Keys::Off => return,
             Keys::At(next) if next.term > term => return,

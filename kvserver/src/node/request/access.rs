@@ -76,7 +76,7 @@ impl Access {
             *self.own.lock() = Own::Serving(replica.clone());
             // The leader's key requests and this replica's have no common order. Until now reads
             // went to the leader, whose record of them no longer arrives.
-            replica.shared.front_state.tracking.lock().invalidate_all();
+            replica.shared.node.front_state.tracking.lock().invalidate_all();
         }
     }
 
@@ -90,14 +90,14 @@ impl Access {
         if !self.has(replica) {
             return;
         }
-        let Shared { group, partition, node_gauges, backlog, change_feed, .. } = &*replica.shared;
+        let Shared { group, partition, node, backlog, change_feed, .. } = &*replica.shared;
         if self.serving().is_some() {
             self.remote.start(Some(&replica.shared));
         }
         *self.own.lock() = Own::None;
         backlog.close();
         change_feed.close();
-        let gauges = node_gauges.of(partition.group);
+        let gauges = node.gauges.of(partition.group);
         gauges.past_scrubs.fetch_add(group.scrubs(), Relaxed);
         gauges.past_damaged_files.fetch_add(group.damaged_files(), Relaxed);
         gauges.own.checks.skip_periodic();
@@ -121,7 +121,7 @@ impl Access {
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn forward(&self, leader: NodeId, request: &Request<Batch>) -> ExecuteResult {
-        let Remote { root, partition, .. } = &*self.remote;
+        let Remote { node, partition, .. } = &*self.remote;
         let (term, _) = self.remote.leadership();
         let may_still_lead = &|| match self.serving() {
             Some(own) => own.shared.leader() == Some(leader),
@@ -131,8 +131,8 @@ impl Access {
                     && self.remote.leader_loss() != Some(LeaderLoss::Lasting)
             }
         };
-        let client = root.peers.forwarding_client(leader).ok_or(NO_LEADER)?;
-        let level = root.gauges.level();
+        let client = node.peers.forwarding_client(leader).ok_or(NO_LEADER)?;
+        let level = node.level();
         let to = Destination { client, group: partition.group, level, may_still_lead };
         self.forwarder.forward(&to, request, bundles::write_bytes(request, level))
     }

@@ -64,7 +64,7 @@ fn level_refusal(shared: &Shared, level: u32) -> ExecuteFailure {
     let members = shared.members.get();
     let mut reason = needs_upgrade(level);
     for id in members.ids() {
-        if shared.levels.of_member(&members, id).is_none_or(|of_member| of_member < level) {
+        if shared.node.levels.of_member(&members, id).is_none_or(|of_member| of_member < level) {
             reason += &format!("; it waits for {}", shared.peers.describe(id));
         }
     }

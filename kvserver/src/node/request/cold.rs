@@ -32,7 +32,7 @@ pub(super) fn finish_read(
     batch: &Arc<Batch>,
     served: Served,
 ) -> Result<Served, ExecuteFailure> {
-    let Some(tier) = shared.tier.get() else { return Ok(served) };
+    let Some(tier) = shared.node.tier.get() else { return Ok(served) };
     let (mut served, mut fetched) = (served, Vec::new());
     for round in 1..=ROUNDS_MAX {
         let Err(Unserved::Cold(read)) = served else { break };

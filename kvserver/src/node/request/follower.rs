@@ -105,7 +105,7 @@ impl Follower {
         let bundled_bytes = bundles::joining_bytes(&self.shared, request);
         let result = self.forwarder.forward(&to, request, bundled_bytes);
         let leader_lacks_level =
-            || self.shared.levels.common([leader]).is_some_and(|level| level < batch.level());
+            || self.shared.node.levels.common([leader]).is_some_and(|level| level < batch.level());
         match result {
             // A leader of an earlier release calls an unknown command malformed.
             Err(ExecuteFailure::Refused(_)) if leader_lacks_level() => {

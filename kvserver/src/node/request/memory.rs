@@ -13,7 +13,8 @@ use squall_api::partitions::GroupId;
 use squall_kvserver_core::store::{Eviction, EvictionOrder};
 use squall_kvserver_frontend::StoreStats;
 
-use crate::node::replica::{Gauges, NodeGauges};
+use crate::node::context::NodeContext;
+use crate::node::replica::Gauges;
 use crate::node::shared::Shared;
 
 /// The writes in progress may pass a limit by this fraction of it. Without that, a full cache would
@@ -31,23 +32,23 @@ enum Among {
 pub(crate) struct MemoryLimits {
     group: GroupId,
     gauges: Arc<Gauges>,
-    node_gauges: Arc<NodeGauges>,
+    node: Arc<NodeContext>,
     /// `memory_bytes_max`.
     configured_bytes_max: u64,
 }
 
 impl MemoryLimits {
     pub fn new(shared: &Shared, configured_bytes_max: u64) -> Self {
-        let (gauges, node_gauges) = (shared.gauges.clone(), shared.node_gauges.clone());
-        Self { group: shared.partition.group, gauges, node_gauges, configured_bytes_max }
+        let (gauges, node) = (shared.gauges.clone(), shared.node.clone());
+        Self { group: shared.partition.group, gauges, node, configured_bytes_max }
     }
 
     /// Returns the gauges of the other partitions.
     #[inline]
     fn others(&self, among: Among) -> impl Iterator<Item = (GroupId, &Gauges)> {
-        let own = self.node_gauges.of(self.group);
+        let own = self.node.gauges.of(self.group);
         let counts = move |group| matches!(among, Among::All) || own.is_neighbour(group);
-        self.node_gauges.except(self.group).filter(move |(group, _)| counts(*group))
+        self.node.gauges.except(self.group).filter(move |(group, _)| counts(*group))
     }
 
     #[inline]

@@ -12,10 +12,10 @@ use squall_raft::group::ProposeError;
 
 use super::admission::check_disk_space;
 use super::failure;
-use super::router::Router;
+use super::handle::GroupHandle;
 use super::sessions::{NO_SESSION, Session};
 
-impl Router {
+impl GroupHandle {
     /// Routes a write as the next request of the connection's session, or of a borrowed one.
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     pub fn write(

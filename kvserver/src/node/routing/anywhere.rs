@@ -16,7 +16,7 @@ use squall_kvserver_frontend::IsWanted;
 use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
-use crate::node::request::{NO_LEADER, Router};
+use crate::node::request::{GroupHandle, NO_LEADER};
 
 /// The wait before a further partition gets the read.
 const HEDGE_DELAY: Duration = Duration::from_millis(50);
@@ -32,32 +32,32 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Result<Vec<Frame>, ExecuteFailure> {
         loop {
-            let routes = self.replicas.routes();
+            let routes = self.table.routes();
             let replies = match routes.is_split() {
                 true => self.read_hedged(request, is_wanted)?,
-                false => read_at(self.replicas.root_router(), request, is_wanted)?,
+                false => read_at(self.table.root_handle(), request, is_wanted)?,
             };
             if let Some(replies) = replies {
                 return Ok(replies);
             }
-            if !self.replicas.wait_for_routes(routes, request.received, is_wanted) {
+            if !self.table.wait_for_routes(routes, request.received, is_wanted) {
                 return Err(NO_LEADER);
             }
         }
     }
 
     fn read_hedged(&self, request: &Request<Batch>, is_wanted: IsWanted) -> Replies {
-        let mut untried = self.replicas.by_distance().into_iter().map(Router::group_id);
+        let mut untried = self.table.by_distance().into_iter().map(GroupHandle::group_id);
         let has_ended = Arc::new(AtomicBool::new(false));
         let (sender, results) = mpsc::channel();
         let replies = loop {
             if let Some(group) = untried.next() {
-                let (replicas, request) = (Arc::clone(&self.replicas), request.clone());
+                let (table, request) = (Arc::clone(&self.table), request.clone());
                 let (has_ended, sender) = (Arc::clone(&has_ended), sender.clone());
                 spawn_named("read-anywhere", move || {
                     let is_wanted = || !has_ended.load(Relaxed);
                     // Another partition may have responded first.
-                    _ = sender.send(read_at(replicas.of(group), &request, &is_wanted));
+                    _ = sender.send(read_at(table.of(group), &request, &is_wanted));
                 });
             }
             // A partition fails only after the whole wait for a leader, which the others had too.
@@ -72,10 +72,10 @@ impl Dispatcher {
     }
 }
 
-fn read_at(router: &Router, request: &Request<Batch>, is_wanted: IsWanted) -> Replies {
-    match router.route(request, is_wanted) {
+fn read_at(handle: &GroupHandle, request: &Request<Batch>, is_wanted: IsWanted) -> Replies {
+    match handle.route(request, is_wanted) {
         Ok(executed) => Ok(Some(executed.replies).filter(|it| !BatchOutcome::is_moved(it))),
-        Err(_) if router.has_passed_on(&request.commands) => Ok(None),
+        Err(_) if handle.has_passed_on(&request.commands) => Ok(None),
         Err(failure) => Err(failure),
     }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::Partition;
 use squall_kvserver_frontend::change_feed::{Compacted, Page, Selection};
 
-use super::replicas::Replicas;
-use crate::node::request::{Replica, Router};
+use super::table::RoutingTable;
+use crate::node::request::{GroupHandle, Replica, Source};
 use crate::node::shared::Shared;
 
-impl Replicas {
+impl RoutingTable {
     /// As `ChangeFeed::read_selected`. The wait also ends when no partition has all selected slots.
     pub fn changes(
         &self,
@@ -28,21 +28,21 @@ impl Replicas {
             else {
                 return Ok(Page { seen, changes: Vec::new() });
             };
-            let router = self.of(partition.group);
-            let was_remote = router.remote().is_some();
-            let (page, has_more) = match Self::changes_in(router, selection, seen, left()) {
-                Err(compacted) => (self.earlier_changes(router, selection, seen, compacted)?, true),
+            let handle = self.of(partition.group);
+            let was_remote = handle.remote().is_some();
+            let (page, has_more) = match Self::changes_in(handle, selection, seen, left()) {
+                Err(compacted) => (self.earlier_changes(handle, selection, seen, compacted)?, true),
                 Ok(page) => (page, false),
             };
             let has_child = || {
-                router.has_children()
+                handle.has_children()
                     && self.wait_for_routes(routes, Instant::now(), &|| !left().is_zero())
             };
             // The wait at another node is short, and a replica that leaves ends all waits.
             let is_cut_short = || {
-                (was_remote || router.remote().is_some())
+                (was_remote || handle.remote().is_some())
                     && !left().is_zero()
-                    && !router.root().front_state.is_stopping()
+                    && !handle.node().is_stopping()
             };
             if !page.changes.is_empty() || !(has_more || has_child() || is_cut_short()) {
                 return Ok(page);
@@ -53,17 +53,14 @@ impl Replicas {
 
     /// Reads the feed of one group, at this node if it has a replica.
     fn changes_in(
-        router: &Router,
+        handle: &GroupHandle,
         selection: &Selection,
         seen: u64,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        let Some(access) = router.access() else {
-            return router.root().change_feed.read_selected(selection, seen, wait);
-        };
-        match access.serving() {
-            Some(own) => own.shared.change_feed.read_selected(selection, seen, wait),
-            None => access.remote.changes(selection, seen, wait),
+        match handle.source() {
+            Source::Own(own) => own.shared.change_feed.read_selected(selection, seen, wait),
+            Source::Remote(remote) => remote.changes(selection, seen, wait),
         }
     }
 
@@ -84,18 +81,18 @@ impl Replicas {
     /// Returns a page that ends after `seen`, for a watcher that is behind the feed of a group.
     fn earlier_changes(
         &self,
-        router: &Router,
+        handle: &GroupHandle,
         selection: &Selection,
         seen: u64,
         compacted: Compacted,
     ) -> Result<Page, Compacted> {
         // A replica that has just joined lacks what the others still have.
         let elsewhere = || {
-            let has_joined = router.serving().is_some_and(|own| own.epoch > 0);
-            let remote = &router.access().filter(|_| has_joined)?.remote;
+            let has_joined = handle.serving().is_some_and(|own| own.epoch > 0);
+            let remote = &handle.access().filter(|_| has_joined)?.remote;
             remote.changes(selection, seen, Duration::ZERO).ok().filter(|page| page.seen > seen)
         };
-        self.inherited_changes(&router.partition, selection, seen)
+        self.inherited_changes(&handle.partition, selection, seen)
             .or_else(elsewhere)
             .ok_or(compacted)
     }
@@ -110,7 +107,7 @@ impl Replicas {
         let is_ancestor = |other: &Partition| {
             other.group < partition.group && other.scope.includes(partition.scope)
         };
-        self.all()
+        self.replicas()
             .filter(|other| is_ancestor(&other.shared.partition))
             .filter_map(|ancestor| {
                 ancestor.shared.change_feed.read_selected(selection, seen, Duration::ZERO).ok()

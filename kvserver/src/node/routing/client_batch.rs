@@ -103,8 +103,8 @@ fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -
 impl Dispatcher {
     /// Whether a client's batch needs [`Self::execute_for_client`].
     pub fn routes_clients(&self) -> bool {
-        let is_new = || self.replicas.root().shared.gauges.store_stats().revision == 0;
-        self.replicas.routes().is_split() || (self.starts_split && is_new())
+        let is_new = || self.table.root().shared.gauges.store_stats().revision == 0;
+        self.table.routes().is_split() || (self.starts_split && is_new())
     }
 
     /// Runs a client's batch. `connection` stands for the client in this node's own requests.
@@ -114,7 +114,7 @@ impl Dispatcher {
         request: &Request<Batch>,
     ) -> ExecuteResult {
         // This node may not be a member yet, and the client can try the others.
-        if self.is_before_first_split() && self.replicas.root().shared.leader().is_none() {
+        if self.is_before_first_split() && self.table.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
         self.wait_for_first_split(request.received, ALWAYS)?;
@@ -123,8 +123,8 @@ impl Dispatcher {
             request.commands = Arc::new(self.with_sought_scripts(&request.commands, ALWAYS)?);
         }
         let steps = Steps::of(&request.commands);
-        let routes = self.replicas.routes();
-        let partitions = routes.groups().map(|group| &self.replicas.of(group).partition);
+        let routes = self.table.routes();
+        let partitions = routes.groups().map(|group| &self.table.of(group).partition);
         let is_divided =
             partitions.filter(|partition| steps.concern(routes, partition)).count() > 1;
         if is_divided {
@@ -149,10 +149,10 @@ impl Dispatcher {
             Ok(Some(Part { replies: replies.into_iter().zip(&steps.0).map(own).collect(), author }))
         };
         // When a lost partition returns, it refuses the session, and the client opens another.
-        let skips_lost = opens_session(&request) && self.replicas.nearest().has_leader();
+        let skips_lost = opens_session(&request) && self.table.nearest().has_leader();
         let is_needed = |routes: &Routes, partition: &Partition| {
             steps.concern(routes, partition)
-                && !(skips_lost && self.replicas.of(partition.group).leader_loss().is_some())
+                && !(skips_lost && self.table.of(partition.group).leader_loss().is_some())
         };
         let mut parts = self.on_each(&request, ALWAYS, is_needed, run)?;
         self.check_root(&request.commands, ALWAYS)?;
@@ -243,17 +243,17 @@ impl Dispatcher {
         calls: Vec<Call>,
     ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
         use ExecuteFailure::{NotLeader, Stopped, Unreachable};
-        let router = self.replicas.of(partition.group);
+        let handle = self.table.of(partition.group);
         // A group that had all keys has run the batch without a signature.
         let replies_min = calls.len().min(request.commands.calls.len());
         let batch = Batch { calls, has_sought_scripts: true, ..Batch::default() };
         let part = Request { session, commands: Arc::new(batch), ..request.clone() };
-        match router.route(&part, ALWAYS) {
+        match handle.route(&part, ALWAYS) {
             Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
             Ok(executed) if executed.replies.len() < replies_min => Err(lost_bundle()),
             Ok(executed) => Ok(Some(executed.replies)),
             Err(NotLeader { .. } | Unreachable(_) | Stopped)
-                if router.has_passed_on(&part.commands) =>
+                if handle.has_passed_on(&part.commands) =>
             {
                 Ok(None)
             }

@@ -15,9 +15,9 @@ use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::bugs::{Bug, planted};
 
-use super::replicas::Replicas;
 use super::routes::{Routes, Target};
-use crate::node::request::{NO_LEADER, Router, group_of_session};
+use super::table::RoutingTable;
+use crate::node::request::{GroupHandle, NO_LEADER, group_of_session};
 
 /// How often a request checks whether a new cluster has made its first split.
 const FIRST_SPLIT_POLL: Duration = Duration::from_millis(5);
@@ -39,7 +39,7 @@ impl Pin {
 }
 
 pub(crate) struct Dispatcher {
-    pub replicas: Arc<Replicas>,
+    pub table: Arc<RoutingTable>,
     /// The configuration has a new cluster start with partitions.
     pub starts_split: bool,
 }
@@ -53,9 +53,9 @@ impl Dispatcher {
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
-        let root = self.replicas.root_router();
-        root.root().front_state.crossings.count_batch(&request.commands);
-        if self.starts_split || self.replicas.routes().is_split() {
+        let root = self.table.root_handle();
+        root.node().front_state.crossings.count_batch(&request.commands);
+        if self.starts_split || self.table.routes().is_split() {
             return self.execute_split(session, request, is_wanted);
         }
         let result = self.attempt(root, session, request, is_wanted);
@@ -77,7 +77,7 @@ impl Dispatcher {
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
-        let (root, since) = (self.replicas.root_router(), request.received);
+        let (root, since) = (self.table.root_handle(), request.received);
         match self.settle(result, root, session, request, None, is_wanted)? {
             // A script in doubt was repeated at a child, which lacks its text or its first key.
             Some(outcome)
@@ -87,12 +87,7 @@ impl Dispatcher {
                 self.execute_split(session, request, is_wanted)
             }
             Some(outcome) => self.share_changes(outcome, session, request, is_wanted),
-            None if self.replicas.wait_for_routes(
-                self.replicas.first_routes(),
-                since,
-                is_wanted,
-            ) =>
-            {
+            None if self.table.wait_for_routes(self.table.first_routes(), since, is_wanted) => {
                 self.execute_split(session, request, is_wanted)
             }
             None => Err(NO_LEADER),
@@ -108,13 +103,13 @@ impl Dispatcher {
     ) -> Dispatched {
         let since = request.received;
         self.wait_for_first_split(since, is_wanted)?;
-        if planted(Bug::KeysNeedRoot) && self.replicas.root().shared.leader().is_none() {
+        if planted(Bug::KeysNeedRoot) && self.table.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
         let (detour, mut of_script) = (self.detour(&request.commands), None);
         loop {
             let pin = of_script.or(detour);
-            let routes = self.replicas.routes();
+            let routes = self.table.routes();
             let batch = Arc::clone(&request.commands);
             let group = match target(routes, &batch, pin) {
                 Target::One(group) => group,
@@ -128,7 +123,7 @@ impl Dispatcher {
             };
             let Some(mut outcome) = self.execute_at(group, session, request, pin, is_wanted)?
             else {
-                if self.replicas.wait_for_routes(routes, since, is_wanted) {
+                if self.table.wait_for_routes(routes, since, is_wanted) {
                     continue;
                 }
                 return Err(NO_LEADER);
@@ -156,8 +151,8 @@ impl Dispatcher {
     /// Returns another partition for a batch without keys, if its usual one is lost.
     #[inline]
     fn detour(&self, batch: &Batch) -> Option<Pin> {
-        let routes = self.replicas.routes();
-        let is_led = |group| self.replicas.of(group).leader_loss().is_none();
+        let routes = self.table.routes();
+        let is_led = |group| self.table.of(group).leader_loss().is_none();
         let (at, (slot, _)) = routes
             .ranges(batch.database)
             .iter()
@@ -173,8 +168,8 @@ impl Dispatcher {
     #[inline]
     pub(super) fn is_before_first_split(&self) -> bool {
         self.starts_split
-            && !self.replicas.routes().is_split()
-            && self.replicas.root().shared.gauges.store_stats().revision == 0
+            && !self.table.routes().is_split()
+            && self.table.root().shared.gauges.store_stats().revision == 0
     }
 
     /// Holds a request back until a new cluster has the partitions of its configuration. Otherwise
@@ -186,7 +181,7 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
         while self.is_before_first_split() {
-            if since.elapsed() >= self.replicas.root_router().leader_wait_timeout || !is_wanted() {
+            if since.elapsed() >= self.table.root_handle().leader_wait_timeout || !is_wanted() {
                 return Err(NO_LEADER);
             }
             std::thread::sleep(FIRST_SPLIT_POLL);
@@ -203,30 +198,30 @@ impl Dispatcher {
         pin: Option<Pin>,
         is_wanted: IsWanted,
     ) -> Result<Option<BatchOutcome>, ExecuteFailure> {
-        let router = self.replicas.of(group);
+        let handle = self.table.of(group);
         if !request.read_only {
-            count_bytes_elsewhere(router, request);
+            count_bytes_elsewhere(handle, request);
         }
-        let result = self.attempt(router, session, request, is_wanted);
-        self.settle(result, router, session, request, pin, is_wanted)
+        let result = self.attempt(handle, session, request, is_wanted);
+        self.settle(result, handle, session, request, pin, is_wanted)
     }
 
     /// Routes a read as it is, and a write within a session.
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     fn attempt(
         &self,
-        router: &Router,
+        handle: &GroupHandle,
         session: &mut ClientSession,
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
     ) -> Dispatched {
         if !request.read_only {
-            if group_of_session(session).is_some_and(|group| group != router.group_id()) {
+            if group_of_session(session).is_some_and(|group| group != handle.group_id()) {
                 self.reserve(session);
             }
-            return router.write(session, request, is_wanted);
+            return handle.write(session, request, is_wanted);
         }
-        let executed = router.route(request, is_wanted)?;
+        let executed = handle.route(request, is_wanted)?;
         session.times = executed.times;
         Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
     }
@@ -236,7 +231,7 @@ impl Dispatcher {
     fn settle(
         &self,
         result: Dispatched,
-        router: &Router,
+        handle: &GroupHandle,
         session: &mut ClientSession,
         request: &Request<Batch>,
         pin: Option<Pin>,
@@ -245,7 +240,7 @@ impl Dispatcher {
         use ExecuteFailure::{Indefinite, NotLeader, Stopped, Unreachable};
         match result {
             Ok(outcome) => Ok((outcome.stop != Some(Stop::Moved)).then_some(outcome)),
-            Err(failure) if !router.has_passed_on(&request.commands) => Err(failure),
+            Err(failure) if !handle.has_passed_on(&request.commands) => Err(failure),
             Err(NotLeader { .. } | Unreachable(_) | Stopped) => Ok(None),
             Err(doubt @ Indefinite(_)) => {
                 let outcome = self.repeat_pinned(request, pin, is_wanted).map_err(|_| doubt)?;
@@ -278,7 +273,7 @@ impl Dispatcher {
         let since = Instant::now();
         let mut doubt = None;
         loop {
-            let routes = self.replicas.routes();
+            let routes = self.table.routes();
             let (group, commands) = match target(routes, batch, pin) {
                 Target::One(group) if !is_part => (group, Arc::clone(batch)),
                 Target::One(group) => (group, placeholders(batch)),
@@ -287,9 +282,9 @@ impl Dispatcher {
                     (routes.home(&first, batch.database).group, placeholders(batch))
                 }
             };
-            let router = self.replicas.of(group);
+            let handle = self.table.of(group);
             let repetition = Request { commands, received: since, ..request.clone() };
-            match router.route(&repetition, is_wanted) {
+            match handle.route(&repetition, is_wanted) {
                 Ok(executed) if BatchOutcome::is_moved(&executed.replies) => {}
                 Ok(executed)
                     if executed.replies.first().is_some_and(Shortage::is_placeholder_reply) =>
@@ -297,10 +292,10 @@ impl Dispatcher {
                     return Ok(None);
                 }
                 Ok(executed) => return Ok(Some(BatchOutcome::decode(executed.replies, batch))),
-                Err(failure) if router.has_passed_on(&repetition.commands) => doubt = Some(failure),
+                Err(failure) if handle.has_passed_on(&repetition.commands) => doubt = Some(failure),
                 Err(failure) => return Err(failure),
             }
-            if !self.replicas.wait_for_routes(routes, since, is_wanted) {
+            if !self.table.wait_for_routes(routes, since, is_wanted) {
                 return Err(doubt.unwrap_or(NO_LEADER));
             }
         }
@@ -308,20 +303,16 @@ impl Dispatcher {
 
     /// Returns the connection's session to the pool that it came from.
     pub fn release(&self, session: &mut ClientSession) {
-        if let Some(router) =
-            group_of_session(session).and_then(|group| self.replicas.router(group))
-        {
-            router.sessions.release(session);
+        if let Some(handle) = group_of_session(session).and_then(|group| self.table.handle(group)) {
+            handle.sessions.release(session);
         }
     }
 
     /// Keeps the session of a failed write for this connection, which goes to another group.
     #[cold]
     pub(super) fn reserve(&self, session: &mut ClientSession) {
-        if let Some(router) =
-            group_of_session(session).and_then(|group| self.replicas.router(group))
-        {
-            router.sessions.reserve(session);
+        if let Some(handle) = group_of_session(session).and_then(|group| self.table.handle(group)) {
+            handle.sessions.reserve(session);
         }
     }
 }
@@ -365,9 +356,9 @@ fn placeholders(batch: &Batch) -> Arc<Batch> {
 
 /// Tells a partition what the user of a write has in the others, if that has a limit.
 #[inline]
-fn count_bytes_elsewhere(router: &Router, request: &mut Request<Batch>) {
+fn count_bytes_elsewhere(handle: &GroupHandle, request: &mut Request<Batch>) {
     let Some(caller) = &request.commands.caller else { return };
-    let others = router.root().node_gauges.except(router.group_id());
+    let others = handle.node().gauges.except(handle.group_id());
     let bytes_elsewhere = others.map(|(_, gauges)| gauges.user_bytes(&caller.user)).sum();
     if bytes_elsewhere != caller.bytes_elsewhere {
         let caller = Arc::new(Caller { bytes_elsewhere, ..Caller::clone(caller) });

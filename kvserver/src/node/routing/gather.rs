@@ -65,7 +65,7 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Vec<Dispatched> {
         self.reserve(session);
-        let crossings = &self.replicas.root().shared.front_state.crossings;
+        let crossings = &self.table.node.front_state.crossings;
         let idle = &*session;
         in_parallel(requests, is_wanted, |mut request, is_wanted| {
             crossings.count_batch(&request.commands);
@@ -88,11 +88,11 @@ impl Dispatcher {
         // These look for scripts; see `scripts.rs`.
         let skips_lost = matches!(merge, Merge::Or | Merge::Found)
             && databases == DatabaseSet::ALL
-            && self.replicas.nearest().has_leader();
+            && self.table.nearest().has_leader();
         let has_database = |_: &Routes, partition: &Partition| {
             (databases.includes(partition.scope.databases())
                 || partition.scope.databases().includes(databases))
-                && !(skips_lost && self.replicas.of(partition.group).leader_loss().is_some())
+                && !(skips_lost && self.table.of(partition.group).leader_loss().is_some())
         };
         self.merge_among(has_database, merge, session, request, is_wanted)
     }
@@ -148,11 +148,11 @@ impl Dispatcher {
     ) -> Result<(), ExecuteFailure> {
         let checks = batch.calls.iter().filter(|call| call.spec.action.reach == Reach::Group);
         let calls = Vec::from_iter(checks.cloned());
-        if calls.is_empty() || !self.replicas.routes().is_split() {
+        if calls.is_empty() || !self.table.routes().is_split() {
             return Ok(());
         }
         let request = Request::of(None, Batch { calls, ..Batch::default() });
-        match self.replicas.root_router().route(&request, is_wanted) {
+        match self.table.root_handle().route(&request, is_wanted) {
             Ok(_) => Ok(()),
             Err(failure) => {
                 Err(ExecuteFailure::Indefinite(format!("the root has not run it: {failure}")))
@@ -175,12 +175,12 @@ impl Dispatcher {
         let since = Instant::now();
         let mut done: Vec<(Partition, R)> = Vec::new();
         let failure = loop {
-            let routes = self.replicas.routes();
+            let routes = self.table.routes();
             let is_open = |partition: &Partition| {
                 is_needed(routes, partition)
                     && !done.iter().any(|(served, _)| served.scope.includes(partition.scope))
             };
-            let partitions = routes.groups().map(|group| self.replicas.of(group).partition);
+            let partitions = routes.groups().map(|group| self.table.of(group).partition);
             let open = Vec::from_iter(partitions.filter(is_open));
             let results = in_parallel(open, is_wanted, |partition, is_wanted| {
                 (partition, run(routes, &partition, is_wanted))
@@ -199,7 +199,7 @@ impl Dispatcher {
                 None if !has_moved => {
                     return Ok(done.into_iter().map(|(_, served)| served).collect());
                 }
-                None if self.replicas.wait_for_routes(routes, since, is_wanted) => {}
+                None if self.table.wait_for_routes(routes, since, is_wanted) => {}
                 None => break NO_LEADER,
             }
         };

@@ -19,12 +19,12 @@ mod client_batch;
 mod dispatch;
 mod gather;
 mod merge;
-mod replicas;
 mod routes;
 mod scripts;
 mod shared_state;
+mod table;
 
 pub(super) use self::dispatch::Dispatcher;
 pub(super) use self::gather::in_parallel;
-pub(super) use self::replicas::Replicas;
 pub(super) use self::shared_state::share_from_own_root;
+pub(super) use self::table::RoutingTable;

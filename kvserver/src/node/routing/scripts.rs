@@ -19,7 +19,7 @@ use squall_resp::Frame;
 use super::dispatch::Dispatcher;
 use super::routes::Routes;
 use crate::node::replica::visit;
-use crate::node::request::{NO_LEADER, Router};
+use crate::node::request::{GroupHandle, NO_LEADER};
 
 impl Dispatcher {
     /// Returns the batch with the text of each script that any partition has.
@@ -64,12 +64,12 @@ impl Dispatcher {
         let request = Request { read_only: true, ..request };
         let found = OnceLock::new();
         let read = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
-            let router = self.replicas.of(partition.group);
-            let is_lost = || router.leader_loss().is_some();
+            let handle = self.table.of(partition.group);
+            let is_lost = || handle.leader_loss().is_some();
             if is_lost() {
                 return Ok(Some(()));
             }
-            match router.route(&request, &|| found.get().is_none() && !is_lost() && is_wanted()) {
+            match handle.route(&request, &|| found.get().is_none() && !is_lost() && is_wanted()) {
                 Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
                 Ok(executed) => {
                     if let [Frame::Bulk(text)] = &executed.replies[..] {
@@ -77,8 +77,8 @@ impl Dispatcher {
                     }
                     Ok(Some(()))
                 }
-                Err(_) if router.has_passed_on(&request.commands) => Ok(None),
-                Err(_) if !router.has_live_leader() && is_wanted() => Ok(Some(())),
+                Err(_) if handle.has_passed_on(&request.commands) => Ok(None),
+                Err(_) if !handle.has_live_leader() && is_wanted() => Ok(Some(())),
                 Err(failure) => Err(failure),
             }
         };
@@ -92,7 +92,7 @@ impl Dispatcher {
     /// Returns the texts that this node's replicas have, by digest.
     fn find_scripts(&self, digests: &BTreeSet<Bytes>) -> BTreeMap<Bytes, Bytes> {
         let mut texts = BTreeMap::new();
-        for replica in self.replicas.serving().filter_map(Router::serving) {
+        for replica in self.table.serving().filter_map(GroupHandle::serving) {
             if texts.len() == digests.len() {
                 break;
             }

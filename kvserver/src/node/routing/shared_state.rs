@@ -24,8 +24,9 @@ impl Dispatcher {
         request: &Request<Batch>,
         is_wanted: IsWanted,
     ) -> Result<Outcome, ExecuteFailure> {
-        let root = &self.replicas.root().shared;
-        let may_be_split = || self.replicas.routes().is_split() || root.may_have_partitions();
+        let root = &self.table.root().shared;
+        let may_be_split =
+            || self.table.routes().is_split() || self.table.node.may_have_partitions();
         if request.read_only
             || !changes_shared(&request.commands)
             || !may_be_split()
@@ -35,7 +36,7 @@ impl Dispatcher {
         }
         match self.share(session, is_wanted) {
             Err(failure)
-                if self.replicas.routes().is_split() || !root.gauges.placement().is_unsplit() =>
+                if self.table.routes().is_split() || !root.gauges.placement().is_unsplit() =>
             {
                 let reason = format!("some partitions may lack the change so far: {failure}");
                 Err(ExecuteFailure::Indefinite(reason))
@@ -50,7 +51,7 @@ impl Dispatcher {
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
         let read = Request { read_only: true, ..request_of(Call::internal(Internal::Shared, [])) };
-        let replies = self.replicas.root_router().route(&read, is_wanted)?.replies;
+        let replies = self.table.root_handle().route(&read, is_wanted)?.replies;
         let [Frame::Array(reply)] = &replies[..] else { return Err(unexpected(&replies)) };
         // Without a state, the root has not split: its children will inherit the change.
         let [Frame::Integer(version), Frame::Bulk(state)] = &reply[..] else { return Ok(()) };

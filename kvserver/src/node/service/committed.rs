@@ -89,7 +89,8 @@ fn read(shared: &Shared, after: Option<Index>) -> Option<Excerpt> {
 fn seals(shared: &Shared) -> Vec<SealPoint> {
     let mut all = BTreeSet::new();
     shared
-        .node_gauges
+        .node
+        .gauges
         .iter()
         .for_each(|gauges| all.extend(gauges.placement().seals.iter().copied()));
     all.into_iter().collect()

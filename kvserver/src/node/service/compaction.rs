@@ -10,7 +10,7 @@ use squall_rpc::proto::kv::CompactResponse;
 use super::failure::failed;
 use crate::node::replica::RaftGroup;
 use crate::node::request::Replica;
-use crate::node::routing::Replicas;
+use crate::node::routing::RoutingTable;
 
 /// How long the logs may take to shrink after the snapshots.
 const SHRINK_TIMEOUT: Duration = Duration::from_millis(300);
@@ -21,14 +21,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// A log may keep its size: compaction removes only whole segments, and a group that has become
 /// idle may have compacted by itself just before.
-pub(super) fn compact(replicas: &Replicas) -> Result<CompactResponse, Status> {
-    if replicas.all().any(|replica| replica.shared.gauges.has_unsaved_children.load(Relaxed)) {
+pub(super) fn compact(table: &RoutingTable) -> Result<CompactResponse, Status> {
+    if table.replicas().any(|replica| replica.shared.gauges.has_unsaved_children.load(Relaxed)) {
         return Err(failed("a split in progress needs the log; repeat this when it has ended"));
     }
     // A replica that joins has nothing to compact.
     let serves = |own: &Arc<Replica>| own.group_id().is_root() || own.shared.serves_keys();
     let groups = Vec::from_iter(
-        replicas.root_and_partitions().filter(serves).map(|own| own.shared.group.clone()),
+        table.root_and_partitions().filter(serves).map(|own| own.shared.group.clone()),
     );
     let log_size = |group: &RaftGroup| match group.status() {
         Some(status) => Ok(status.log_disk_bytes),

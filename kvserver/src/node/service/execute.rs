@@ -23,17 +23,17 @@ use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
 use super::failure::failed;
 use super::held::HeldResponses;
 use crate::node::admin::Admin;
+use crate::node::context::NodeContext;
 use crate::node::request::{
     ExecuteResult, Replica, SpanQueue, Write, execute_admitted, response_to_wire,
 };
 use crate::node::routing::Dispatcher;
-use crate::node::shared::Shared;
 
 /// The responses of a bundle have at most this size together, which every node accepts.
 const BUNDLE_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct ExecuteService {
-    shared: Arc<Shared>,
+    node: Arc<NodeContext>,
     dispatcher: Arc<Dispatcher>,
     front_end: Arc<FrontEnd>,
     spans: Option<Arc<SpanQueue>>,
@@ -53,7 +53,7 @@ struct Decoded {
 impl ExecuteService {
     pub fn new(admin: &Admin) -> Self {
         Self {
-            shared: admin.shared.clone(),
+            node: admin.node.clone(),
             dispatcher: admin.dispatcher.clone(),
             front_end: admin.front_end.clone(),
             spans: admin.spans.clone(),
@@ -132,7 +132,7 @@ impl ExecuteService {
             let mut calls = Vec::new();
             for command in commands {
                 let call = self.parse_call(command.args)?;
-                self.shared.front_state.key_use.touch_requested(&call, received);
+                self.node.front_state.key_use.touch_requested(&call, received);
                 check_kind(&call, read_only)?;
                 calls.push(call);
             }
@@ -178,9 +178,9 @@ impl ExecuteService {
     /// Executes a request whose sender knows nothing of partitions.
     fn execute_by_names(&self, peer: &PeerIdentity, request: &Request<Batch>) -> ExecuteResult {
         let connection = &mut ClientSession::new(0, peer.addr);
-        self.shared.front_state.crossings.count_each(&request.commands.calls, 0);
+        self.node.front_state.crossings.count_each(&request.commands.calls, 0);
         if !self.dispatcher.routes_clients() {
-            let executed = execute_as_leader(self.dispatcher.replicas.root(), peer, request)?;
+            let executed = execute_as_leader(self.dispatcher.table.root(), peer, request)?;
             if !BatchOutcome::is_moved(&executed.replies) {
                 return self.dispatcher.share_changes(executed, connection, request, &|| true);
             }

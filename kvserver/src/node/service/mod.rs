@@ -24,13 +24,14 @@ use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
 use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
+use super::context::NodeContext;
 use super::remote::{serve_changes, serve_poll};
-use super::request::{Replica, Router, serve_read_index};
+use super::request::{GroupHandle, Replica, serve_read_index};
 use super::shared::Shared;
 use super::upkeep::{serve_presence, serve_report};
 
 pub(super) struct Service {
-    shared: Arc<Shared>,
+    node: Arc<NodeContext>,
     admin: Arc<Admin>,
     execute: ExecuteService,
     backups: Backups,
@@ -47,42 +48,41 @@ fn node_id(peer: &PeerIdentity) -> Option<NodeId> {
 
 impl Service {
     pub fn new(admin: Arc<Admin>) -> Self {
-        let shared = admin.shared.clone();
         Self {
             execute: ExecuteService::new(&admin),
             backups: Backups::default(),
-            members: shared.new_member_changes().with_partitions(admin.partitions.clone()),
+            members: admin.root.new_member_changes().with_partitions(admin.partitions.clone()),
             inbox: Inbox::default(),
             handshake_ids: admin.transition.handshake_ids(&admin.config.settings),
-            shared,
+            node: admin.node.clone(),
             admin,
         }
     }
 
     /// Whether `node` has started from another state.
     fn refuses(&self, node: NodeId) -> bool {
-        self.shared.origins.refused().contains(&node)
+        self.node.origins.refused().contains(&node)
     }
 
-    fn router_of(&self, method: Method) -> Option<&Router> {
-        self.admin.partitions.replicas.router(GroupId::new(method.group())?)
+    fn router_of(&self, method: Method) -> Option<&GroupHandle> {
+        self.admin.partitions.table.handle(GroupId::new(method.group())?)
     }
 
     /// Returns the replica that a method addresses. One that joins takes only Raft's messages.
     fn replica_of(&self, method: Method) -> Option<Arc<Replica>> {
-        let router = self.router_of(method)?;
+        let handle = self.router_of(method)?;
         match method.of_group(0) {
-            Method::RAFT_MESSAGES | Method::RAFT_SNAPSHOT_CHUNK => router.replica(),
-            _ => router.serving(),
+            Method::RAFT_MESSAGES | Method::RAFT_SNAPSHOT_CHUNK => handle.replica(),
+            _ => handle.serving(),
         }
     }
 
     /// Serves a node that lacks a partition, whether or not this one has it.
     fn serve_poll(&self, method: Method, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
-        let router = self.router_of(method).ok_or_else(|| self.lacks_group(method))?;
-        let access = router.access().ok_or_else(|| failed("every node has the root"))?;
-        let partitions = self.admin.partitions.replicas.routers().map(|other| other.partition);
-        let children = Vec::from_iter(partitions.filter(|it| it.parent == router.group_id()));
+        let handle = self.router_of(method).ok_or_else(|| self.lacks_group(method))?;
+        let access = handle.access().ok_or_else(|| failed("every node has the root"))?;
+        let partitions = self.admin.partitions.table.handles().map(|other| other.partition);
+        let children = Vec::from_iter(partitions.filter(|it| it.parent == handle.group_id()));
         let own = access.serving();
         let sources = (own.as_ref().map(|own| &*own.shared), &*access.remote);
         let bytes_max = self.admin.config.settings.limits().command_bytes_max();
@@ -92,15 +92,15 @@ impl Service {
     fn serve_without_replica(&self, method: Method, body: Bytes) -> Result<Bytes, Status> {
         match method.of_group(0) {
             kind @ (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_BUNDLE) => {
-                let leader = self.router_of(method).and_then(Router::leader);
-                self.execute.refer(kind, body, leader.filter(|id| *id != self.shared.id))
+                let leader = self.router_of(method).and_then(GroupHandle::leader);
+                self.execute.refer(kind, body, leader.filter(|id| *id != self.node.id))
             }
             _ => Err(self.lacks_group(method)),
         }
     }
 
     fn lacks_group(&self, method: Method) -> Status {
-        let problem = format!("node {} has no group {}", self.shared.id, method.group());
+        let problem = format!("node {} has no group {}", self.node.id, method.group());
         Status::new(StatusCode::Overloaded, problem)
     }
 
@@ -110,7 +110,8 @@ impl Service {
 
     fn serve_archive(&self, body: &[u8]) -> Result<Bytes, Status> {
         let request = serde_json::from_slice(body).map_err(failed)?;
-        let forgotten = self.admin.history.serve_archive(&request, self.shared.cluster_time_ms());
+        let forgotten =
+            self.admin.history.serve_archive(&request, self.admin.root.cluster_time_ms());
         serde_json::to_vec(&forgotten.map_err(failed)?).map(Bytes::from).map_err(failed)
     }
 
@@ -139,10 +140,10 @@ impl Handler for Service {
         if let Some(id) = node_id(peer) {
             // The handshake has checked the cluster id. Raft checks membership, because the current
             // leader may have joined while this node was down.
-            if id == self.shared.id {
+            if id == self.node.id {
                 return Err(format!("this is node {id} itself"));
             }
-            self.shared.levels.record(id, peer.feature_level);
+            self.node.levels.record(id, peer.feature_level);
             return Ok(());
         }
         let is_local = peer.addr.ip().to_canonical().is_loopback();
@@ -168,7 +169,7 @@ impl Handler for Service {
             return self.serve_without_replica(context.method, body);
         };
         let shared = &*replica.shared;
-        let Shared { group, front_state, .. } = shared;
+        let (group, front_state) = (&shared.group, &self.node.front_state);
         match (method, node) {
             (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
                 self.execute.serve(replica, context, body)
@@ -178,7 +179,7 @@ impl Handler for Service {
                 Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
             }
             (Method::KV_CHANGES, Some(_)) => serve_changes(body, |selection, seen, wait| {
-                self.admin.partitions.replicas.own_changes(replica, selection, seen, wait)
+                self.admin.partitions.table.own_changes(replica, selection, seen, wait)
             }),
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
@@ -188,11 +189,11 @@ impl Handler for Service {
             (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
             (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
             (Method::KV_SITE_REPORT, Some(from)) => {
-                let own = self.admin.partitions.replicas.progress();
-                serve_report(&self.shared, &own, from, &body).map_err(failed)
+                let own = self.admin.partitions.table.progress();
+                serve_report(&self.admin.root, &own, from, &body).map_err(failed)
             }
             (Method::KV_SITES, _) => {
-                serde_json::to_vec(&self.shared.site_status()).map(Bytes::from).map_err(failed)
+                serde_json::to_vec(&self.admin.root.site_status()).map(Bytes::from).map_err(failed)
             }
             (Method::KV_SITE_SWITCH, _) => {
                 let request = serde_json::from_slice(&body).map_err(failed)?;
@@ -200,7 +201,7 @@ impl Handler for Service {
             }
             (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(shared))),
             (Method::KV_COMPACT, _) => {
-                Ok(proto::encode(&compaction::compact(&self.admin.partitions.replicas)?))
+                Ok(proto::encode(&compaction::compact(&self.admin.partitions.table)?))
             }
             (Method::KV_BACKUP, _) => {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
@@ -239,7 +240,7 @@ impl Handler for Service {
     fn notify(&self, context: &CallContext, body: Bytes) {
         // Raft repeats the messages that precede the start of a replica.
         let Some(replica) = self.replica_of(context.method) else { return };
-        let Shared { group, front_state, transport, .. } = &*replica.shared;
+        let Shared { group, transport, .. } = &*replica.shared;
         match (context.method.of_group(0), node_id(&context.peer)) {
             (Method::RAFT_MESSAGES, Some(from)) => match proto::decode(body) {
                 Ok(batch) => transport.receive(group, from, batch),
@@ -247,7 +248,7 @@ impl Handler for Service {
             },
             (Method::KV_BROADCAST, Some(from)) => {
                 if !self.refuses(from) {
-                    self.inbox.receive(front_state, from, Carrier::OneWay, body);
+                    self.inbox.receive(&self.node.front_state, from, Carrier::OneWay, body);
                 }
             }
             (method, _) => log::warn!("{} sent {method}, which it may not", context.peer.addr),

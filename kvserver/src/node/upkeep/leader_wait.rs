@@ -77,12 +77,12 @@ impl LeaderWait {
 impl Cause {
     fn find(shared: &Shared, raft: &Status) -> Cause {
         let members = &raft.membership;
-        let is_present = |id| id == raft.id || shared.clock.has_sample_within(id, GRACE);
+        let is_present = |id| id == raft.id || shared.node.clock.has_sample_within(id, GRACE);
         if !members.contains(raft.id) {
             if raft.term == 0 { Cause::NotAdded } else { Cause::MembersUnknown }
         } else if members.has_quorum(is_present) {
             Cause::NotElected
-        } else if !shared.origins.refused().is_empty() {
+        } else if !shared.node.origins.refused().is_empty() {
             Cause::Refused
         } else {
             let is_missing = |id: &NodeId| members.is_voter(*id) && !is_present(*id);

@@ -73,7 +73,7 @@ impl OwnerWatch {
         }
         self.watchers.retain(|_, watcher| watcher.strong_count() > 0);
         for owner in owners {
-            if owner != prober.shared.front_state.owner {
+            if owner != prober.shared.node.front_state.owner {
                 self.watchers.entry(owner).or_insert_with(|| prober.spawn_watcher(owner, term));
             }
         }
@@ -101,10 +101,10 @@ impl Prober {
     }
 
     fn is_present(&self, owner: Owner, wait: Wait) -> bool {
-        if owner == self.shared.front_state.owner {
+        if owner == self.shared.node.front_state.owner {
             return true;
         }
-        let Some(client) = self.shared.node_peers.client(owner.node_id) else { return false };
+        let Some(client) = self.shared.node.peers.client(owner.node_id) else { return false };
         let request = [&owner.run.to_le_bytes()[..], &[wait as u8]].concat();
         let timeout = match wait {
             Wait::None => TIMEOUT,

@@ -71,7 +71,7 @@ impl Upkeep<'_> {
 
     fn wait_for_leader(&self, raft: &Status) {
         if self.shared.serves_keys() {
-            self.shared.front_state.access.expire_confirmation();
+            self.shared.node.front_state.access.expire_confirmation();
         }
         // A learner that has moved would never send a message of its own.
         self.shared.transport.announce(&raft.membership);
@@ -101,8 +101,9 @@ impl Upkeep<'_> {
     }
 
     fn correct_log_time(&self, now_ms: u64) -> Result<(), ProposeError> {
-        let Shared { group, gauges, clock, .. } = self.shared;
-        let applied_ms = self.shared.latest_log_time_ms();
+        let Shared { node, group, gauges, .. } = self.shared;
+        let clock = &node.clock;
+        let applied_ms = node.latest_log_time_ms();
         if let Some(skew_ms) =
             clock.correct(&self.shared.clock_hosts(), applied_ms, gauges.skew_ms())
             && gauges.level() >= features::CLOCK_SKEW

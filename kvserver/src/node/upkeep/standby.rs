@@ -27,13 +27,13 @@ pub(crate) fn report_progress(
     progress: impl Fn() -> Vec<GroupProgress>,
 ) {
     while shared.is_running() {
-        let Some(site) = shared.sites.of(shared.id) else {
+        let Some(site) = shared.node.sites.of(shared.id) else {
             std::thread::sleep(SITE_CHECK_INTERVAL);
             continue;
         };
         let members = shared.members.get();
         // Progress in another cluster's log must not count as a copy of theirs.
-        let is_apart = !shared.origins.refused().is_empty();
+        let is_apart = !shared.node.origins.refused().is_empty();
         let receivers: Vec<NodeId> = if members.is_voter(shared.id) || is_apart {
             Vec::new()
         } else if members.contains(shared.id) {
@@ -61,7 +61,7 @@ fn send_report(shared: &Shared, to: NodeId, report: &Report) -> Option<()> {
     let ReportResponse { lag_ms, is_unbounded } = serde_json::from_slice(&response.ok()?).ok()?;
     let lag =
         if is_unbounded { Lag::Unbounded } else { Lag::AtMost(Duration::from_millis(lag_ms?)) };
-    shared.sites.record_own_lag(shared.id, lag);
+    shared.node.sites.record_own_lag(shared.id, lag);
     Some(())
 }
 
@@ -81,11 +81,11 @@ pub(crate) fn serve_report(
         };
         let settled = seats.iter().filter(|seat| seat.state == SeatState::Settled);
         let nodes = settled.map(|seat| seat.node);
-        let keepers = Vec::from_iter(nodes.filter(|id| shared.sites.is_standby(*id)));
+        let keepers = Vec::from_iter(nodes.filter(|id| shared.node.sites.is_standby(*id)));
         keepers.is_empty() || keepers.contains(&from)
     };
     let age_of = |time_ms| shared.age_of(time_ms);
-    let lag = shared.sites.record_report(from, report, own, is_expected, age_of);
+    let lag = shared.node.sites.record_report(from, report, own, is_expected, age_of);
     let lag = lag.filter(|_| shared.is_leader());
     let response = ReportResponse {
         lag_ms: lag.and_then(Lag::bound).map(|lag| lag.as_millis() as u64),

@@ -91,7 +91,7 @@ pub(super) fn serve(
         front: &admin.front_end,
         addresses: Addresses {
             peer,
-            local: admin.node.admin_address(),
+            local: admin.own_config.admin_address(),
             port: Port::Redis,
             socket_path: None,
         },
@@ -144,7 +144,7 @@ fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Lan
         workload.merge(&report.workload);
     }
     let statuses = Vec::from_iter(nodes.values().flatten().map(Report::node_status));
-    let is_split = admin.partitions.replicas.routes().is_split();
+    let is_split = admin.partitions.table.routes().is_split();
     // No report has one while the root has no leader.
     let overview =
         newest_overview(&nodes).cloned().or_else(|| is_split.then(|| admin.partitions.overview()));

@@ -33,7 +33,7 @@ pub(super) use self::samples::resident_bytes;
 use self::samples::{Sampler, Samples};
 pub(super) use self::week::{Week, step_ms};
 use super::totals::{self, Groups};
-use crate::node::routing::Replicas;
+use crate::node::routing::RoutingTable;
 use crate::node::shared::Shared;
 
 const ARCHIVES_FILE: &str = "archives.json";
@@ -80,9 +80,9 @@ impl History {
     }
 
     /// Runs until the group stops.
-    pub fn record(&self, replicas: &Replicas, front_end: &FrontEnd, settings: &Settings) {
-        let shared = &*replicas.root().shared;
-        let mut sampler = Sampler::new(replicas, front_end);
+    pub fn record(&self, table: &RoutingTable, front_end: &FrontEnd, settings: &Settings) {
+        let shared = &*table.root().shared;
+        let mut sampler = Sampler::new(table, front_end);
         let mut ticked_at = Instant::now();
         let mut last_leader: Option<NodeId> = None;
         let certificates = || Certificate::both(settings.tls.as_ref()).into_iter().flatten();
@@ -96,21 +96,21 @@ impl History {
             if let Some(id) = leader {
                 self.week.lock().note_leader(now_ms, status.raft.term, id);
                 if last_leader.is_some() && last_leader != leader {
-                    shared.front_state.stats.count_leader_change();
+                    shared.node.front_state.stats.count_leader_change();
                 }
                 last_leader = leader;
             }
 
-            let outcomes = shared.front_state.stats.take_outcomes();
+            let outcomes = shared.node.front_state.stats.take_outcomes();
             let length = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
             let service =
-                if totals::has_leaders(replicas) { Service::Serving } else { Service::Leaderless };
+                if totals::has_leaders(table) { Service::Serving } else { Service::Leaderless };
             self.journal.lock().tick(now_ms, length, service, &outcomes);
             self.note_split(shared.gauges.placement().map.current());
             self.note_pause(&shared.gauges.layout());
 
             if sampler.is_due(now_ms) {
-                let groups = Groups::read(replicas);
+                let groups = Groups::read(table);
                 let disk_bytes = groups.log_bytes() + groups.snapshot_bytes();
                 let sample = sampler.add_to(&self.samples, disk_bytes);
                 self.week.lock().add(&sample);

@@ -10,7 +10,7 @@ use squall_kvserver_frontend::FrontEnd;
 use squall_kvserver_frontend::sync::StdMutex;
 
 use crate::node::admin::totals;
-use crate::node::routing::Replicas;
+use crate::node::routing::RoutingTable;
 use crate::node::shared::Shared;
 
 /// Samples end at multiples of this, so those of different nodes can be added.
@@ -35,7 +35,7 @@ impl Samples {
         let mut whole = Workload::default();
         if period.contains(&now_ms) {
             // The requests since the last sample.
-            whole = shared.front_state.stats.workload();
+            whole = shared.node.front_state.stats.workload();
         }
         let within = samples.iter().filter(|(sample, _)| period.contains(&sample.end_ms));
         for (merged, (_, workload)) in (1_usize..).zip(within) {
@@ -54,7 +54,7 @@ impl Samples {
 
 /// Turns the node's counters, which only grow, into samples.
 pub(super) struct Sampler<'a> {
-    replicas: &'a Replicas,
+    table: &'a RoutingTable,
     front_end: &'a FrontEnd,
     /// Where the next sample starts.
     last: Counters,
@@ -73,24 +73,24 @@ struct Counters {
 }
 
 impl Counters {
-    fn read(replicas: &Replicas) -> Self {
-        let shared = &replicas.root().shared;
-        let stages = totals::write_latencies(replicas).into_iter().take(Stage::ALL.len());
-        let partitions = replicas.routers().skip(1);
+    fn read(table: &RoutingTable) -> Self {
+        let shared = &table.root().shared;
+        let stages = totals::write_latencies(table).into_iter().take(Stage::ALL.len());
+        let partitions = table.handles().skip(1);
         Self {
             at: Instant::now(),
             end_ms: shared.cluster_time_ms() / SAMPLE_MS * SAMPLE_MS,
-            requests: shared.front_state.stats.latency(),
+            requests: shared.node.front_state.stats.latency(),
             stages: stages.map(|(_, counted)| counted).collect(),
             writes: partitions.map(|own| (own.group_id().into(), totals::writes_of(own))).collect(),
-            tiers: shared.node_gauges.tiers.status().unwrap_or_default().counts,
+            tiers: shared.node.gauges.tiers.status().unwrap_or_default().counts,
         }
     }
 }
 
 impl<'a> Sampler<'a> {
-    pub fn new(replicas: &'a Replicas, front_end: &'a FrontEnd) -> Self {
-        Self { replicas, front_end, last: Counters::read(replicas) }
+    pub fn new(table: &'a RoutingTable, front_end: &'a FrontEnd) -> Self {
+        Self { table, front_end, last: Counters::read(table) }
     }
 
     /// A sample is also due if the cluster's time has moved back.
@@ -100,11 +100,11 @@ impl<'a> Sampler<'a> {
 
     /// Adds and returns the sample that ends now, and drops those that are not of the last hour.
     pub fn add_to(&mut self, samples: &Samples, disk_bytes: u64) -> Sample {
-        let now = Counters::read(self.replicas);
+        let now = Counters::read(self.table);
         let resident_bytes = resident_bytes();
         // Locked first, so that a report finds each request in exactly one place.
         let mut samples = samples.0.lock();
-        let mut workload = self.replicas.root().shared.front_state.stats.take_workload();
+        let mut workload = self.table.node.front_state.stats.take_workload();
         workload.keep_largest(NAMES_MAX);
         workload.tiers = now.tiers.since(&self.last.tiers);
         for (group, writes) in &now.writes {

@@ -28,8 +28,9 @@ use super::history::resident_bytes;
 use super::http::{MetricsFormat, Response, Status};
 use super::parts::Admin;
 use super::totals::{self, Groups};
-use crate::node::request::{Replica, Router};
-use crate::node::routing::Replicas;
+use crate::node::context::NodeContext;
+use crate::node::request::{GroupHandle, Replica};
+use crate::node::routing::RoutingTable;
 use crate::node::shared::Shared;
 
 const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -48,29 +49,29 @@ pub(super) fn page(admin: &Admin, format: MetricsFormat) -> Response {
 fn collect(admin: &Admin) -> Registry {
     let mut registry = Registry::with_prefix("squall");
     register_node_gauges(&mut registry, admin);
-    let replicas = &*admin.partitions.replicas;
-    let groups = Groups::read(replicas);
-    register_raft_gauges(&mut registry, replicas, &groups);
-    register_partitions(&mut registry, replicas, &groups);
+    let table = &*admin.partitions.table;
+    let groups = Groups::read(table);
+    register_raft_gauges(&mut registry, table, &groups);
+    register_partitions(&mut registry, table, &groups);
     placement::register(&mut registry, admin);
-    tiers::register(&mut registry, &admin.shared.node_gauges.tiers);
-    register_crossings(&mut registry, admin.shared.front_state.crossings.report());
+    tiers::register(&mut registry, &admin.node.gauges.tiers);
+    register_crossings(&mut registry, admin.node.front_state.crossings.report());
     let fibers = squall_fiber::current_metrics();
     let process = squall_fiber::metrics();
     register_runtime_gauges(&mut registry, &fibers, &process);
-    let offset = ConstGauge::new(admin.shared.clock_offset_ms() as f64 / 1000.0);
+    let offset = ConstGauge::new(admin.root.clock_offset_ms() as f64 / 1000.0);
     registry.register("clock_offset_seconds", "The wall clock minus the cluster's time", offset);
 
     register_node_counters(&mut registry, admin);
     register_runtime_counters(&mut registry, &fibers, &process);
     register_rpc_counters(&mut registry, &admin.rpc_metrics);
     register_workers(&mut registry, &fibers.workers);
-    register_users(&mut registry, &admin.shared.front_state);
-    register_sites(&mut registry, &admin.shared);
-    register_archives(&mut registry, &admin.history.archives(admin.shared.cluster_time_ms()));
+    register_users(&mut registry, &admin.node.front_state);
+    register_sites(&mut registry, &admin.root);
+    register_archives(&mut registry, &admin.history.archives(admin.root.cluster_time_ms()));
 
-    let writes = totals::write_latencies(replicas);
-    let requests = admin.shared.front_state.stats.latency();
+    let writes = totals::write_latencies(table);
+    let requests = admin.node.front_state.stats.latency();
     let scheduling = fibers.scheduling_delay;
     registry.register_collector(Box::new(Histograms { writes, requests, scheduling }));
     registry
@@ -87,14 +88,14 @@ fn counters_of(registry: &mut Registry) -> impl FnMut(&str, &str, u64) {
 }
 
 fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
-    let Shared { gauges, origins, .. } = &*admin.shared;
-    let replicas = &*admin.partitions.replicas;
+    let (gauges, origins) = (&admin.root.gauges, &admin.node.origins);
+    let table = &*admin.partitions.table;
     let mut gauge = gauges_of(registry);
-    let machine = replicas.machine_stats();
+    let machine = table.machine_stats();
     gauge("keys", "Keys in the store", machine.keys);
     gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
     gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
-    let own = replicas.serving().filter_map(Router::replica).count() as u64;
+    let own = table.serving().filter_map(GroupHandle::replica).count() as u64;
     gauge("replicas", "Groups with keys of which the node has a replica", own);
     gauge("replica_bytes", "Memory of the keys and values in those", machine.store_bytes);
     gauge("sessions", "Client sessions remembered", machine.sessions);
@@ -111,10 +112,10 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     gauge("resident_bytes", "Memory of the process", resident_bytes());
     gauge("memory_limit_bytes", "Store size from which writes fail", admin.memory_limit_bytes());
     gauge("refused_nodes", "Nodes that started from another state", origins.refused().len() as u64);
-    let mut groups = replicas.root_and_partitions().map(|replica| replica.group_id());
+    let mut groups = table.root_and_partitions().map(|replica| replica.group_id());
     let differ = groups.any(|group| admin.partitions.comparisons(group).differ());
     gauge("replicas_differ", "1 if the last comparison failed", differ.into());
-    let repaired = totals::was_repaired(replicas).into();
+    let repaired = totals::was_repaired(table).into();
     gauge("replica_repaired", "1 if the start discarded a wrong state", repaired);
     let [own, authority] = match Certificate::both(admin.config.settings.tls.as_ref()) {
         Some(both) => both.map(|certificate| certificate.expires_at_ms / 1000),
@@ -127,13 +128,13 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     }
 }
 
-fn register_raft_gauges(registry: &mut Registry, replicas: &Replicas, groups: &Groups) {
-    let Some(status) = groups.status_of(replicas.root()) else { return };
+fn register_raft_gauges(registry: &mut Registry, table: &RoutingTable, groups: &Groups) {
+    let Some(status) = groups.status_of(table.root()) else { return };
     let raft = &status.raft;
     let mut gauge = gauges_of(registry);
     gauge("raft_term", "The current term", raft.term);
     gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
-    let has_leader = totals::has_leaders(replicas);
+    let has_leader = totals::has_leaders(table);
     gauge("raft_has_leader", "1 if the node knows a leader", has_leader.into());
     gauge("raft_commit_index", "The last committed entry", raft.committed);
     gauge("raft_applied_index", "The last applied entry", raft.applied);
@@ -145,15 +146,15 @@ fn register_raft_gauges(registry: &mut Registry, replicas: &Replicas, groups: &G
 }
 
 /// Has a sample for the root, too.
-fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Groups) {
-    let count = replicas.serving().count() as u64;
+fn register_partitions(registry: &mut Registry, table: &RoutingTable, groups: &Groups) {
+    let count = table.serving().count() as u64;
     gauges_of(registry)("partitions", "Groups that have keys", count);
-    let is_splitting = replicas.root().shared.gauges.placement().map.current().is_some();
+    let is_splitting = table.root().shared.gauges.placement().map.current().is_some();
     gauges_of(registry)("split_in_progress", "1 during a split", is_splitting.into());
 
     let label = |replica: &Replica| vec![("group", replica.group_id().to_string())];
     let mut gauge = |name, help, value: fn(&Shared, &GroupStatus) -> u64| {
-        let samples = replicas.root_and_partitions().filter_map(|replica| {
+        let samples = table.root_and_partitions().filter_map(|replica| {
             Some((label(&replica), value(&replica.shared, groups.status_of(&replica)?) as f64))
         });
         register_family(registry, name, help, samples);
@@ -165,7 +166,7 @@ fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Gr
         (status.raft.leader == Some(own.id)).into()
     });
     gauge("partition_is_joining", "1 while a new replica waits for the data", |own, _| {
-        own.node_gauges.of(own.partition.group).is_remote.load(Ordering::Relaxed).into()
+        own.node.gauges.of(own.partition.group).is_remote.load(Ordering::Relaxed).into()
     });
     gauge("partition_keys", "Keys of the group", |own, _| own.gauges.stats().keys);
     gauge("partition_bytes", "Memory of its keys and values", |own, _| own.gauges.store_bytes());
@@ -173,10 +174,10 @@ fn register_partitions(registry: &mut Registry, replicas: &Replicas, groups: &Gr
     gauge("partition_applied_index", "Its last applied entry", |_, status| status.raft.applied);
 
     let writes = Family::<Labels, Counter>::default();
-    for replica in replicas.root_and_partitions() {
+    for replica in table.root_and_partitions() {
         writes
             .get_or_create(&label(&replica))
-            .inc_by(totals::writes_of(replicas.of(replica.group_id())));
+            .inc_by(totals::writes_of(table.of(replica.group_id())));
     }
     registry.register("partition_writes", "Writes that this node led in the group", writes);
 }
@@ -213,8 +214,8 @@ fn register_runtime_gauges(registry: &mut Registry, fibers: &SchedulerMetrics, p
 }
 
 fn register_node_counters(registry: &mut Registry, admin: &Admin) {
-    let clock = &admin.shared.clock;
-    let sum = |counter: &dyn Fn(&Router) -> u64| totals::sum(&admin.partitions.replicas, counter);
+    let clock = &admin.node.clock;
+    let sum = |counter: &dyn Fn(&GroupHandle) -> u64| totals::sum(&admin.partitions.table, counter);
     let totals = admin.history.totals();
     let unavailable = ConstCounter::new(totals.unavailable_ms as f64 / 1000.0);
     registry.register("unavailable_seconds", "Time in which it did not serve", unavailable);
@@ -295,7 +296,7 @@ fn register_family(
 }
 
 fn register_sites(registry: &mut Registry, shared: &Shared) {
-    let Shared { id, sites, members, .. } = shared;
+    let NodeContext { id, sites, members, .. } = &*shared.node;
     let site_label = |site: &str| ("site", escape(site));
     let own = sites.of(*id).map(|site| (vec![site_label(&site)], 1.0));
     register_family(registry, "site", "The site of this node", own);

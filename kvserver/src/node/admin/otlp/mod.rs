@@ -25,7 +25,7 @@ pub(crate) fn export_traces(admin: &Admin) {
     let Some(spans) = &admin.spans else { return };
     let Some((host, path)) = &admin.config.settings.otlp_endpoint else { return };
     let collector = Collector::new(host, path);
-    let is_running = || admin.shared.is_running();
+    let is_running = || admin.root.is_running();
     let mut was_failing = false;
     while is_running() {
         std::thread::sleep(INTERVAL);

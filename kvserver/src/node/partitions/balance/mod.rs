@@ -70,7 +70,7 @@ impl Balancer {
 
 /// Runs until the root has stopped.
 pub(super) fn run(partitions: &Partitions) {
-    let root = &partitions.replicas.root().shared;
+    let root = &partitions.table.root().shared;
     // When the last round ended, and the versions that it has seen.
     let mut last: Option<(Instant, (usize, u64))> = None;
     while root.is_running() {
@@ -157,6 +157,6 @@ impl Partitions {
             [situation.map.version().to_string().into(), encode_layout(&situation.layout)];
         let calls = vec![Call::internal(Internal::Relayout, arguments)];
         let request = Request::of(None, Batch { calls, ..Batch::default() });
-        Ok(self.replicas.root().leader.execute(&request)?.replies == [Frame::Integer(1)])
+        Ok(self.table.root().leader.execute(&request)?.replies == [Frame::Integer(1)])
     }
 }

@@ -47,7 +47,7 @@ impl Partitions {
     pub(super) fn describe_situation(&self, situation: &Situation) -> Overview {
         let stalled_since = self.balancer.progress.lock().stalled_since;
         let mut overview = Overview {
-            balancer: Some(self.replicas.root().shared.id),
+            balancer: Some(self.node.id),
             stalled_seconds: stalled_since.map_or(0, |since| since.elapsed().as_secs()),
             ..describe(situation)
         };

@@ -57,7 +57,7 @@ pub(super) enum Newcomers {
 impl Partitions {
     /// Observes with all that the root has committed. Fails unless this node leads it.
     pub(super) fn observe_as_leader(&self) -> Result<Situation, ExecuteFailure> {
-        let root = self.replicas.root();
+        let root = self.table.root();
         let is_current = || root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
         if root.shared.is_leader() && is_current().is_ok() {
             Ok(self.observe())
@@ -68,7 +68,7 @@ impl Partitions {
 
     /// Blocks for the reports of the other nodes.
     pub(super) fn observe(&self) -> Situation {
-        let root = &self.replicas.root().shared;
+        let root = &self.table.root().shared;
         let (map, layout) = root.gauges.map_and_layout();
         let status = root.group.status().map(|status| status.raft);
         let members = status.as_ref().map(|raft| raft.membership.clone()).unwrap_or_default();
@@ -86,16 +86,16 @@ impl Partitions {
             map.partitions().into_iter().map(term_of),
         );
         for report in reports.values() {
-            report.site.iter().for_each(|site| root.sites.record(report.node_id, site));
+            report.site.iter().for_each(|site| self.node.sites.record(report.node_id, site));
         }
-        root.sites.learn(&layout);
+        self.node.sites.learn(&layout);
         Situation {
             map,
             layout: Layout::clone(&layout),
             are_members_settled: !members.is_joint()
                 && status.is_some_and(|raft| raft.membership_index <= raft.committed),
-            standbys: root.sites.standbys_among(&members),
-            spans_sites: root.sites.active().is_none(),
+            standbys: self.node.sites.standbys_among(&members),
+            spans_sites: self.node.sites.active().is_none(),
             members,
             reports,
             node_ages,

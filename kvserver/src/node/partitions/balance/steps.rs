@@ -130,9 +130,9 @@ fn transfer(
     from: NodeId,
     to: NodeId,
 ) -> Result<(), String> {
-    let root = &partitions.replicas.root().shared;
+    let root = &partitions.table.root().shared;
     if from == root.id {
-        let own = partitions.replicas.get(group).ok_or("the replica has left")?;
+        let own = partitions.table.replica(group).ok_or("the replica has left")?;
         return own
             .shared
             .group
@@ -156,7 +156,7 @@ fn change_root_voter(
     from: Option<NodeId>,
     to: Option<NodeId>,
 ) -> Result<(), String> {
-    let (root, members) = (&partitions.replicas.root().shared, &situation.members);
+    let (root, members) = (&partitions.table.root().shared, &situation.members);
     let is_voter = |id: &NodeId| Some(*id) == to || (members.is_voter(*id) && Some(*id) != from);
     let voters = Vec::from_iter(members.ids().filter(is_voter));
     if 2 * voters.iter().filter(|id| situation.reports.contains_key(id)).count() <= voters.len() {

@@ -30,7 +30,7 @@ use super::files::{self, Stored};
 use super::roster;
 use crate::node::error::NodeError;
 use crate::node::replica::{stop_group, visit};
-use crate::node::request::{Replica, Router};
+use crate::node::request::{GroupHandle, Replica};
 use crate::node::routing::in_parallel;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,7 +84,8 @@ impl Keeper {
         inventory: Inventory,
     ) -> Self {
         let Inventory { stored, epochs, retired, .. } = inventory;
-        let running = partitions.replicas.all().map(|replica| (replica.group_id(), Instant::now()));
+        let running =
+            partitions.table.replicas().map(|replica| (replica.group_id(), Instant::now()));
         Self {
             started_at: running.collect(),
             epochs,
@@ -102,7 +103,7 @@ impl Keeper {
     /// Runs until the root has stopped.
     pub fn run(mut self) {
         let partitions = self.partitions.clone();
-        let root = &partitions.replicas.root().shared;
+        let root = &partitions.table.root().shared;
         let mut pause = Duration::ZERO;
         loop {
             let first = self.seals.recv_timeout(pause).ok();
@@ -139,7 +140,7 @@ impl Keeper {
             self.find_neighbours(layout);
         }
         self.delete_retired(map)?;
-        for replica in self.partitions.replicas.all() {
+        for replica in self.partitions.table.replicas() {
             replica.shared.last_entries.expire();
             if replica.shared.has_children() {
                 replica.shared.change_feed.drop_if_closed_for(PARENT_FEED_LIFETIME);
@@ -164,7 +165,7 @@ impl Keeper {
 
     /// Whether the node may start the replica of a seat: it has neither started nor deleted it.
     fn lacks(&self, group: GroupId, epoch: u64) -> bool {
-        self.partitions.replicas.get(group).is_none()
+        self.partitions.table.replica(group).is_none()
             && !self.retired.contains(&group)
             && self.epochs.get(&group).is_none_or(|own| *own == epoch)
             && self.partitions.vacated.lock().get(&group).is_none_or(|last| *last < epoch)
@@ -187,7 +188,7 @@ impl Keeper {
     /// can do no more before the seal.
     fn prepare(&mut self, split: &Split) -> Result<bool, NodeError> {
         let partitions = self.partitions.clone();
-        let Some(parent) = partitions.replicas.get(split.parent) else { return Ok(true) };
+        let Some(parent) = partitions.table.replica(split.parent) else { return Ok(true) };
         // A joining node may leave again, and a new node may be replaying the root's log.
         let is_member = parent.shared.members.get().contains(parent.shared.id);
         if !is_member || !self.has_joined() {
@@ -216,7 +217,7 @@ impl Keeper {
     fn adopt(&mut self, offspring: Offspring) {
         let Offspring { seal, position, children, .. } = offspring;
         let position = SnapshotMeta { index: position.index, term: position.term };
-        let id = self.partitions.replicas.root().shared.id;
+        let id = self.partitions.node.id;
         // The children have the seats of their parent. A node that has joined it later has none.
         let epoch = self.epochs.get(&seal.split.parent).copied().unwrap_or(0);
         let incarnation = roster::incarnation(self.partitions.factory.incarnation, epoch);
@@ -263,18 +264,18 @@ impl Keeper {
 
     /// Lets each parent whose children have their snapshots take its own, which frees the disk.
     fn release_parents(&mut self) {
-        let replicas = &self.partitions.replicas;
+        let table = &self.partitions.table;
         let is_saved = |group: &GroupId| {
             // A group without files has retired, or moved away.
             !self.epochs.contains_key(group)
-                || replicas.get(*group).is_some_and(|child| child.is_saved())
+                || table.replica(*group).is_some_and(|child| child.is_saved())
         };
         let released = self.unsaved.iter().filter(|(_, children)| children.iter().all(is_saved));
         for parent in Vec::from_iter(released.map(|(parent, _)| *parent)) {
             self.unsaved.remove(&parent);
-            replicas.of(parent).gauges().own.has_unsaved_children.store(false, Relaxed);
+            table.of(parent).gauges().own.has_unsaved_children.store(false, Relaxed);
             if parent.is_root() {
-                let parent = replicas.root().shared.clone();
+                let parent = table.root().shared.clone();
                 // The group logs a failure, and tries again.
                 spawn_named(parent.task_name("release"), move || {
                     drop(parent.group.take_snapshot())
@@ -302,21 +303,21 @@ impl Keeper {
             own.group < partition.group && own.scope.includes(partition.scope)
         };
         !planted(Bug::ChildStartsEmpty)
-            && self.partitions.replicas.all().filter(is_ancestor).any(may_seal)
+            && self.partitions.table.replicas().filter(is_ancestor).any(may_seal)
     }
 
     /// Deletes the groups that have retired, once all partitions have routes and none needs them.
     fn delete_retired(&mut self, map: &PartitionMap) -> Result<(), NodeError> {
         let partitions = self.partitions.clone();
         let is_unrouted = |it: &Partition| {
-            partitions.replicas.router(it.group).is_none() && !self.retired.contains(&it.group)
+            partitions.table.handle(it.group).is_none() && !self.retired.contains(&it.group)
         };
         if map.partitions().iter().any(is_unrouted) {
             return Ok(());
         }
         let retired = map.splits.iter().filter(|split| split.stage == Stage::Retired);
         for group in retired.map(|split| split.parent).filter(|group| !group.is_root()) {
-            let replica = partitions.replicas.get(group);
+            let replica = partitions.table.replica(group);
             let replica = replica.as_ref().map(|replica| &replica.shared);
             let is_needed =
                 || replica.is_some_and(|own| own.gauges.has_unsaved_children.load(Relaxed));
@@ -348,11 +349,11 @@ fn start(
     stored: Stored,
     child: Option<(KvStateMachine, Seed)>,
 ) -> Option<Arc<Replica>> {
-    let (replicas, partition) = (&partitions.replicas, stored.partition);
-    if child.is_none() && replicas.router(partition.group).is_none() {
-        replicas.add(partition, None);
+    let (table, partition) = (&partitions.table, stored.partition);
+    if child.is_none() && table.handle(partition.group).is_none() {
+        table.add(partition, None);
     }
-    let access = replicas.router(partition.group).and_then(Router::access);
+    let access = table.handle(partition.group).and_then(GroupHandle::access);
     let backlog = if access.is_some() { Backlog::joining() } else { Backlog::serving() };
     let replica = match partitions.factory.start(stored, child, backlog) {
         Ok(replica) => Arc::new(replica),
@@ -369,7 +370,7 @@ fn start(
         access.add_joining(replica.clone());
     } else {
         publish_progress(&replica);
-        replicas.add(partition, Some(replica.clone()));
+        table.add(partition, Some(replica.clone()));
     }
     partitions.start_tasks_of(&replica);
     close_parents_feeds(partitions);
@@ -378,14 +379,14 @@ fn start(
 
 /// Has the watchers of the groups that have split continue at the children.
 fn close_parents_feeds(partitions: &Partitions) {
-    let parents = partitions.replicas.all().filter(|replica| replica.shared.has_children());
+    let parents = partitions.table.replicas().filter(|replica| replica.shared.has_children());
     parents.for_each(|parent| parent.shared.change_feed.close());
 }
 
 /// `WAIT` compares all partitions, also those that have had no request since their snapshot.
 fn publish_progress(replica: &Replica) {
     let shared = &replica.shared;
-    shared.front_state.raise_applied_index(replica.group_id(), shared.group.applied());
+    shared.node.front_state.raise_applied_index(replica.group_id(), shared.group.applied());
 }
 
 fn campaign(replica: &Replica) {

@@ -15,14 +15,14 @@ use crate::node::partitions::files::{self, Stored};
 use crate::node::partitions::rebuild::remove_staged;
 use crate::node::partitions::roster::{self, seats_of};
 use crate::node::replica::stop_group;
-use crate::node::request::Router;
+use crate::node::request::GroupHandle;
 
 /// A replica that its group has refused starts again after this long, if it is still wanted.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 impl Keeper {
     fn own_seat(&self, layout: &Layout, partition: Partition) -> Option<Seat> {
-        let root = &self.partitions.replicas.root().shared;
+        let root = &self.partitions.table.root().shared;
         let seats = seats_of(layout, partition, &root.members.get());
         seats.into_iter().find(|seat| seat.node == root.id)
     }
@@ -40,7 +40,7 @@ impl Keeper {
         };
         let mut result = Ok(());
         for (group, epoch) in Vec::from_iter(self.epochs.clone().into_iter().filter(is_gone)) {
-            if let Some(replica) = partitions.replicas.get(group) {
+            if let Some(replica) = partitions.table.replica(group) {
                 stop_group(&replica.shared.group);
                 partitions.forget(&replica);
             } else if planted(Bug::ReturnedNodeKeepsFiles) {
@@ -121,7 +121,7 @@ impl Keeper {
     /// Returns the seat whose files the node should open for a partition, if any.
     fn seat_to_open(&self, layout: &Layout, partition: Partition) -> Option<Seat> {
         let group = partition.group;
-        if self.partitions.replicas.get(group).is_some() || self.waiting.contains_key(&group) {
+        if self.partitions.table.replica(group).is_some() || self.waiting.contains_key(&group) {
             return None;
         }
         let seat = self.own_seat(layout, partition).filter(Seat::is_wanted)?;
@@ -136,7 +136,7 @@ impl Keeper {
     /// Whether the root has applied this node's addition. A node that replays the log up to there
     /// would take the seats of an earlier member with its id.
     pub(super) fn has_joined(&self) -> bool {
-        let root = &self.partitions.replicas.root().shared;
+        let root = &self.partitions.table.root().shared;
         let is_past_addition = |raft: &squall_raft::core::Status| {
             raft.membership.admits(root.id, raft.incarnation)
                 && raft.membership_index <= raft.applied
@@ -150,16 +150,16 @@ impl Keeper {
 
     /// Routes to the partitions that this node knows, and that it cannot inherit.
     pub(super) fn route_to_others(&self, map: &PartitionMap) {
-        let replicas = &self.partitions.replicas;
+        let table = &self.partitions.table;
         // Without the root's leader, only the other nodes know of a seal.
-        let remotes = replicas.routers().filter_map(Router::remote);
+        let remotes = table.handles().filter_map(GroupHandle::remote);
         let known = Vec::from_iter(remotes.flat_map(|remote| remote.children()));
         for partition in map.partitions().into_iter().chain(known) {
-            if replicas.router(partition.group).is_none()
+            if table.handle(partition.group).is_none()
                 && !self.retired.contains(&partition.group)
                 && !self.may_inherit(partition, map)
             {
-                replicas.add(partition, None);
+                table.add(partition, None);
                 close_parents_feeds(&self.partitions);
             }
         }
@@ -168,7 +168,7 @@ impl Keeper {
     /// Lets each joining replica serve that has caught up. Returns whether any still joins.
     pub(super) fn hand_over(&self) -> bool {
         let mut is_any_joining = false;
-        for access in self.partitions.replicas.routers().filter_map(Router::access) {
+        for access in self.partitions.table.handles().filter_map(GroupHandle::access) {
             let Some(own) = access.replica().filter(|_| access.serving().is_none()) else {
                 continue;
             };
@@ -191,32 +191,32 @@ impl Keeper {
     /// Tells each group which other groups share `memory_bytes_max` with it: the groups on its
     /// fullest node. The root gets this node's groups, for the node's own reports.
     pub(super) fn find_neighbours(&self, layout: &Layout) {
-        let replicas = &self.partitions.replicas;
+        let table = &self.partitions.table;
         if layout.groups.is_empty() {
             return;
         }
-        let nodes_of = |router: &Router| {
-            let seats = layout.seats(router.group_id(), router.partition.parent);
+        let nodes_of = |handle: &GroupHandle| {
+            let seats = layout.seats(handle.group_id(), handle.partition.parent);
             // A copy that has begun must not make the partitions of its target full.
             let present =
                 seats.unwrap_or_default().iter().filter(|it| it.state != SeatState::Joining);
             Vec::from_iter(present.map(|seat| seat.node))
         };
-        let all = Vec::from_iter(replicas.serving().map(|router| (router, nodes_of(router))));
+        let all = Vec::from_iter(table.serving().map(|handle| (handle, nodes_of(handle))));
         let bytes_at = |node: &u64| -> u64 {
             let held = all.iter().filter(|(_, nodes)| nodes.contains(node));
-            held.map(|(router, _)| router.gauges().current().store_bytes()).sum()
+            held.map(|(handle, _)| handle.gauges().current().store_bytes()).sum()
         };
-        let set_node = |router: &Router, node: u64| {
+        let set_node = |handle: &GroupHandle, node: u64| {
             let strangers =
                 all.iter().filter(|(_, nodes)| !nodes.is_empty() && !nodes.contains(&node));
-            router.gauges().set_strangers(strangers.map(|(other, _)| other.group_id()));
+            handle.gauges().set_strangers(strangers.map(|(other, _)| other.group_id()));
         };
-        for (router, nodes) in all.iter().filter(|(router, _)| router.remote().is_none()) {
+        for (handle, nodes) in all.iter().filter(|(handle, _)| handle.remote().is_none()) {
             if let Some(fullest) = nodes.iter().copied().max_by_key(bytes_at) {
-                set_node(router, fullest);
+                set_node(handle, fullest);
             }
         }
-        set_node(replicas.root_router(), replicas.root().shared.id);
+        set_node(table.root_handle(), table.root().shared.id);
     }
 }

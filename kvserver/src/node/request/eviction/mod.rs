@@ -86,7 +86,7 @@ impl Evictor {
         let now_ms = root.cluster_time_ms();
         let all = &mut *self.revision_times.lock();
         let mut earlier = std::mem::take(all);
-        for (group, gauges) in root.node_gauges.except(GroupId::ROOT) {
+        for (group, gauges) in root.node.gauges.except(GroupId::ROOT) {
             let mut times = earlier.remove(&group).unwrap_or_default();
             times.record(gauges.revision(), now_ms);
             all.insert(group, times);
@@ -136,7 +136,7 @@ struct Stock {
 impl Round<'_> {
     fn run(&self, stock: &Stock) -> Result<Eviction, ExecuteFailure> {
         // Each node that leads a partition may be evicting, too.
-        let evictors = stock.evictable.len().min(self.own.node_members.get().ids().count());
+        let evictors = stock.evictable.len().min(self.own.node.members.get().ids().count());
         let wanted_bytes =
             (stock.excess_bytes + stock.bytes / HEADROOM_DIVISOR).div_ceil(evictors.max(1) as u64);
         let mut random = Random(self.own.gauges.log_time_ms() ^ stock.bytes);
@@ -257,7 +257,7 @@ impl Round<'_> {
             candidates.iter().map(|candidate| BroadcastRequest::KeyUsage(&candidate.key).encode()),
         );
         let mut responses = self.broadcast.call(&request);
-        responses.push(self.own.front_state.respond(&request));
+        responses.push(self.own.node.front_state.respond(&request));
         for response in &responses {
             for (candidate, usage) in candidates.iter_mut().zip(items(response)) {
                 if let [Integer(idle_ms), Integer(frequency)] = *items(usage) {

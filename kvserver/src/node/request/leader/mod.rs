@@ -55,7 +55,7 @@ impl Leader {
             reads: Bundler::default(),
             writes: Bundler::default(),
             memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
-            latencies: shared.node_gauges.of(shared.partition.group).latencies.clone(),
+            latencies: shared.node.gauges.of(shared.partition.group).latencies.clone(),
             shared,
         }
     }

@@ -118,7 +118,7 @@ impl Leader {
         &self,
         batches: impl Iterator<Item = &'a Arc<Batch>> + Clone,
     ) -> Result<Option<cold::Prepared<'_>>, ExecuteFailure> {
-        let tier = self.shared.tier.get();
+        let tier = self.shared.node.tier.get();
         tier.map(|tier| cold::prepare_writes(&self.shared, tier, batches)).transpose()
     }
 

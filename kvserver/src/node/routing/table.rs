@@ -1,6 +1,6 @@
 //! The groups that a node knows, with its replicas of them, and the routes to them.
 //!
-//! The groups only grow, and their number has a limit. So each router and each version of the
+//! The groups only grow, and their number has a limit. So each handle and each version of the
 //! routes has a place that is set once, and a request reads them without a lock or a count of
 //! references. A group that has retired keeps its place, and no longer holds any data.
 
@@ -19,62 +19,65 @@ use squall_kvserver_frontend::{IsWanted, StoreStats};
 
 use super::routes::Routes;
 use crate::node::cluster::GroupProgress;
-use crate::node::request::{ExecuteResult, Groups, NO_LEADER, Replica, Router};
+use crate::node::context::NodeContext;
+use crate::node::request::{ExecuteResult, GroupHandle, Groups, NO_LEADER, Replica};
 
 /// How often a request checks whether the children of a split have started.
 const ROUTES_POLL: Duration = Duration::from_millis(2);
 
-pub(crate) struct Replicas {
+pub(crate) struct RoutingTable {
+    pub node: Arc<NodeContext>,
     root: Arc<Replica>,
     /// Invariant: has the root, and each group that any routes name.
-    by_group: [OnceLock<Box<Router>>; GROUPS_MAX],
-    /// One version of the routes for each router. Invariant: set up to `latest`.
+    by_group: [OnceLock<Box<GroupHandle>>; GROUPS_MAX],
+    /// One version of the routes for each handle. Invariant: set up to `latest`.
     routes: [OnceLock<Box<Routes>>; GROUPS_MAX],
     latest: AtomicUsize,
-    /// Held while a router is added.
+    /// Held while a handle is added.
     adding: Mutex<()>,
 }
 
-impl Replicas {
-    /// `router` is the router of `root`.
-    pub fn new(root: Arc<Replica>, router: Router) -> Self {
-        let replicas = Self {
+impl RoutingTable {
+    /// `handle` is the handle of `root`.
+    pub fn new(root: Arc<Replica>, handle: GroupHandle) -> Self {
+        let table = Self {
+            node: root.shared.node.clone(),
             root,
             by_group: std::array::from_fn(|_| OnceLock::new()),
             routes: std::array::from_fn(|_| OnceLock::new()),
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
         };
-        replicas.routes[0].get_or_init(|| Box::new(Routes::new(0, &[router.partition])));
-        replicas.by_group[0].get_or_init(|| Box::new(router));
-        replicas
+        table.routes[0].get_or_init(|| Box::new(Routes::new(0, &[handle.partition])));
+        table.by_group[0].get_or_init(|| Box::new(handle));
+        table
     }
 
     /// Lets the node's evictor reach all groups.
     pub fn connect_evictor(self: &Arc<Self>) {
         let groups = Arc::downgrade(self);
-        self.root.leader.evictor.connect(groups, self.root.shared.new_broadcast());
+        self.root.leader.evictor.connect(groups, self.node.new_broadcast());
     }
 
     /// Routes the keys of a partition to it, unless one of its descendants has them. Without a
     /// replica that is `serving`, the requests go to other nodes.
     pub fn add(&self, partition: Partition, serving: Option<Arc<Replica>>) {
-        let router = Box::new(self.root_router().for_partition(partition, serving));
+        let handle = Box::new(self.root_handle().for_partition(partition, serving));
         let _adding = self.adding.lock();
-        let was_set = self.by_group[partition.group.index()].set(router).is_err();
+        let was_set = self.by_group[partition.group.index()].set(handle).is_err();
         assert!(!was_set, "a node adds each group once");
-        let partitions = Vec::from_iter(self.routers().map(|router| router.partition));
+        let partitions = Vec::from_iter(self.handles().map(|handle| handle.partition));
         let version = partitions.len() - 1;
         self.routes[version].get_or_init(|| Box::new(Routes::new(version, &partitions)));
         self.latest.store(version, Release);
         // After the routes, so that a request which leaves a parent finds the child.
-        for router in self.routers() {
-            let own = router.partition;
+        for handle in self.handles() {
+            let own = handle.partition;
             if partitions
                 .iter()
                 .any(|other| other.group > own.group && own.scope.includes(other.scope))
             {
-                router.gauges().own.has_children.store(true, Relaxed);
+                handle.gauges().own.has_children.store(true, Relaxed);
             }
         }
     }
@@ -85,60 +88,60 @@ impl Replicas {
     }
 
     #[inline]
-    pub fn root_router(&self) -> &Router {
+    pub fn root_handle(&self) -> &GroupHandle {
         self.of(GroupId::ROOT)
     }
 
     #[inline]
-    pub fn router(&self, group: GroupId) -> Option<&Router> {
+    pub fn handle(&self, group: GroupId) -> Option<&GroupHandle> {
         self.by_group[group.index()].get().map(Box::as_ref)
     }
 
-    /// Returns the router of a group that routes name.
+    /// Returns the handle of a group that routes name.
     #[inline]
-    pub fn of(&self, group: GroupId) -> &Router {
-        self.router(group).expect("routes name only groups that were added")
+    pub fn of(&self, group: GroupId) -> &GroupHandle {
+        self.handle(group).expect("routes name only groups that were added")
     }
 
-    /// Returns the routers of all groups in the order of their numbers, including groups that have
+    /// Returns the handles of all groups in the order of their numbers, including groups that have
     /// split.
-    pub fn routers(&self) -> impl Iterator<Item = &Router> {
+    pub fn handles(&self) -> impl Iterator<Item = &GroupHandle> {
         self.by_group.iter().filter_map(OnceLock::get).map(Box::as_ref)
     }
 
-    /// Returns the routers of the groups that have keys: the root alone, or the partitions.
-    pub fn serving(&self) -> impl Iterator<Item = &Router> {
+    /// Returns the handles of the groups that have keys: the root alone, or the partitions.
+    pub fn serving(&self) -> impl Iterator<Item = &GroupHandle> {
         self.routes().groups().map(|group| self.of(group))
     }
 
     /// Returns the node's own replica of a group, also if it joins or has stopped.
-    pub fn get(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.router(group)?.replica()
+    pub fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.handle(group)?.replica()
     }
 
-    /// As [`Self::get`], for all groups by their numbers.
-    pub fn all(&self) -> impl Iterator<Item = Arc<Replica>> {
-        self.routers().filter_map(Router::replica)
+    /// As [`Self::replica`], for all groups by their numbers.
+    pub fn replicas(&self) -> impl Iterator<Item = Arc<Replica>> {
+        self.handles().filter_map(GroupHandle::replica)
     }
 
     /// Returns the root, and then the node's own replicas of the partitions that have keys.
     pub fn root_and_partitions(&self) -> impl Iterator<Item = Arc<Replica>> {
-        let partitions = self.serving().filter(|router| !router.group_id().is_root());
-        std::iter::once(self.root.clone()).chain(partitions.filter_map(Router::replica))
+        let partitions = self.serving().filter(|handle| !handle.group_id().is_root());
+        std::iter::once(self.root.clone()).chain(partitions.filter_map(GroupHandle::replica))
     }
 
     /// Returns the one among [`Self::serving`] that is likely to serve a read soonest.
-    pub fn nearest(&self) -> &Router {
+    pub fn nearest(&self) -> &GroupHandle {
         match self.routes().is_split() {
-            true => self.serving().min_by_key(|it| distance(it)).unwrap_or(self.root_router()),
-            false => self.root_router(),
+            true => self.serving().min_by_key(|it| distance(it)).unwrap_or(self.root_handle()),
+            false => self.root_handle(),
         }
     }
 
     /// Returns [`Self::serving`], beginning with [`Self::nearest`].
-    pub fn by_distance(&self) -> Vec<&Router> {
+    pub fn by_distance(&self) -> Vec<&GroupHandle> {
         let mut all = Vec::from_iter(self.serving());
-        all.sort_by_cached_key(|router| distance(router));
+        all.sort_by_cached_key(|handle| distance(handle));
         all
     }
 
@@ -148,7 +151,7 @@ impl Replicas {
         if !self.routes().is_split() {
             return root.store_stats();
         }
-        let mut all = Vec::from_iter(self.serving().map(|router| router.gauges().current()));
+        let mut all = Vec::from_iter(self.serving().map(|handle| handle.gauges().current()));
         // The figures of other nodes have no settings, and version 0.
         all.sort_by_cached_key(|gauges| Reverse(gauges.placement().shared_version));
         let is_root_newest = root.placement().shared_version >= all[0].placement().shared_version;
@@ -168,20 +171,20 @@ impl Replicas {
             level: sum.level.max(stats.level),
         };
         let MachineStats { log_time_ms, level, .. } = self.root.shared.gauges.stats();
-        let own = self.serving().filter_map(Router::replica);
+        let own = self.serving().filter_map(GroupHandle::replica);
         own.map(|replica| replica.shared.gauges.stats())
             .fold(MachineStats { log_time_ms, level, ..MachineStats::default() }, add)
     }
 
     /// Describes the root and then each partition, for the lag of a standby node.
     pub fn progress(&self) -> Vec<GroupProgress> {
-        let describe = |router: &Router| GroupProgress {
-            partition: router.partition,
-            log_time_ms: router.gauges().current().log_time_ms(),
-            applied: router.applied(),
+        let describe = |handle: &GroupHandle| GroupProgress {
+            partition: handle.partition,
+            log_time_ms: handle.gauges().current().log_time_ms(),
+            applied: handle.applied(),
         };
-        let partitions = self.serving().filter(|router| !router.group_id().is_root());
-        std::iter::once(self.root_router()).chain(partitions).map(describe).collect()
+        let partitions = self.serving().filter(|handle| !handle.group_id().is_root());
+        std::iter::once(self.root_handle()).chain(partitions).map(describe).collect()
     }
 
     /// As [`Self::progress`], without the partitions whose data this node lacks.
@@ -193,8 +196,8 @@ impl Replicas {
 
     /// Returns the partitions that have had no leader for longer than an ordinary election.
     /// Clients do not need the root's leader.
-    pub fn lost(&self) -> impl Iterator<Item = &Router> {
-        self.serving().filter(|router| router.leader_loss().is_some())
+    pub fn lost(&self) -> impl Iterator<Item = &GroupHandle> {
+        self.serving().filter(|handle| handle.leader_loss().is_some())
     }
 
     #[inline]
@@ -210,10 +213,10 @@ impl Replicas {
     /// Waits until there are newer routes than `stale`. Returns false if the request gives up.
     #[cold]
     pub fn wait_for_routes(&self, stale: &Routes, since: Instant, is_wanted: IsWanted) -> bool {
-        let root = self.root_router();
+        let root = self.root_handle();
         while self.routes().version() == stale.version() {
-            let has_ended = since.elapsed() >= root.leader_wait_timeout
-                || root.root().front_state.is_stopping();
+            let has_ended =
+                since.elapsed() >= root.leader_wait_timeout || root.node().is_stopping();
             if has_ended || !is_wanted() {
                 return false;
             }
@@ -223,21 +226,21 @@ impl Replicas {
     }
 }
 
-impl Groups for Replicas {
+impl Groups for RoutingTable {
     fn has_leader(&self, group: GroupId) -> bool {
-        self.router(group).is_some_and(|it| it.leader().is_some() && it.has_live_leader())
+        self.handle(group).is_some_and(|it| it.leader().is_some() && it.has_live_leader())
     }
 
     fn attempt(&self, group: GroupId, request: &Request<Batch>) -> ExecuteResult {
-        let router = self.router(group).ok_or(NO_LEADER)?;
-        let executed = router.route(request, &|| false)?;
+        let handle = self.handle(group).ok_or(NO_LEADER)?;
+        let executed = handle.route(request, &|| false)?;
         if !request.read_only {
-            router.catch_up();
+            handle.catch_up();
         }
         Ok(executed)
     }
 }
 
-fn distance(router: &Router) -> impl Ord + use<> {
-    (!router.is_leader(), !router.has_leader(), router.remote().is_some())
+fn distance(handle: &GroupHandle) -> impl Ord + use<> {
+    (!handle.is_leader(), !handle.has_leader(), handle.remote().is_some())
 }

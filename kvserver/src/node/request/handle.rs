@@ -26,9 +26,9 @@ use super::forward::Stale;
 use super::leader::opens_session;
 use super::replica::Replica;
 use super::sessions::SessionPool;
+use crate::node::context::NodeContext;
 use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
-use crate::node::shared::Shared;
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -40,12 +40,13 @@ const ELECTION_POLL: Duration = Duration::from_millis(2);
 const ELECTION_WAIT: Duration = Duration::from_millis(100);
 
 /// A node has one for each group that it knows, with or without a replica, until it stops.
-pub(crate) struct Router {
+pub(crate) struct GroupHandle {
     /// The partition, with the scope that it had at its start.
     pub partition: Partition,
     /// How long a request waits for a leader.
     pub leader_wait_timeout: Duration,
     pub sessions: SessionPool,
+    node: Arc<NodeContext>,
     root: Arc<Replica>,
     /// `None` for the root, whose replica never changes.
     access: Option<Access>,
@@ -55,17 +56,18 @@ pub(crate) struct Router {
 }
 
 /// What knows the group's leader on this node now.
-enum Source<'a> {
+pub(crate) enum Source<'a> {
     Own(Arc<Replica>),
     Remote(&'a Remote),
 }
 
-impl Router {
+impl GroupHandle {
     pub fn of_root(root: Arc<Replica>, settings: &Settings, proposal_bytes_max: usize) -> Self {
         Self {
             partition: root.shared.partition,
             leader_wait_timeout: Duration::from_millis(settings.no_leader_wait_ms),
             sessions: SessionPool::new(proposal_bytes_max),
+            node: root.shared.node.clone(),
             root,
             access: None,
             is_election_watched: StdMutex::default(),
@@ -80,6 +82,7 @@ impl Router {
             leader_wait_timeout: self.leader_wait_timeout,
             sessions: SessionPool::new(self.sessions.proposal_bytes_max),
             access: Some(Access::new(partition, self.root.shared.clone(), serving)),
+            node: self.node.clone(),
             root: self.root.clone(),
             is_election_watched: StdMutex::default(),
             election_watch_ended: Condvar::default(),
@@ -119,7 +122,7 @@ impl Router {
                 _ => break failure,
             }
             if received.elapsed() >= self.leader_wait_timeout
-                || (received.elapsed() >= STOP_WAIT && self.root.shared.front_state.is_stopping())
+                || (received.elapsed() >= STOP_WAIT && self.node.is_stopping())
                 || self.has_passed_on(&request.commands)
             {
                 break failure;
@@ -160,7 +163,7 @@ impl Router {
     #[cold]
     fn outlives_replica(&self) -> bool {
         let root = &self.root.shared;
-        self.access.is_some() && !root.front_state.is_stopping() && root.is_running()
+        self.access.is_some() && !root.node.is_stopping() && root.is_running()
     }
 
     #[inline]
@@ -170,7 +173,7 @@ impl Router {
 
     #[inline]
     pub fn gauges(&self) -> &GroupGauges {
-        self.root.shared.node_gauges.of(self.partition.group)
+        self.node.gauges.of(self.partition.group)
     }
 
     /// See [`Gauges::has_children`](crate::node::replica::Gauges::has_children).
@@ -208,7 +211,7 @@ impl Router {
         self.access.as_ref().filter(|access| access.serving().is_none()).map(|it| &*it.remote)
     }
 
-    fn source(&self) -> Source<'_> {
+    pub fn source(&self) -> Source<'_> {
         match &self.access {
             Some(access) => access.serving().map_or(Source::Remote(&access.remote), Source::Own),
             None => Source::Own(self.root.clone()),
@@ -254,7 +257,7 @@ impl Router {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.leader() == Some(self.root.shared.id)
+        self.leader() == Some(self.node.id)
     }
 
     /// See [`Shared::leader_loss`].
@@ -326,9 +329,8 @@ impl Router {
         }
     }
 
-    /// Returns the root's handles, with what all groups of the node share.
     #[inline]
-    pub fn root(&self) -> &Shared {
-        &self.root.shared
+    pub fn node(&self) -> &NodeContext {
+        &self.node
     }
 }

@@ -1,0 +1,56 @@
+//! What a node has once, whatever its groups are. `shared.rs` has what it has for each group.
+
+use std::sync::Arc;
+
+use squall_api::features;
+use squall_api::partitions::GroupId;
+use squall_kvserver_frontend::SharedState;
+use squall_raft::core::types::NodeId;
+
+use super::cluster::{Broadcast, Clock, FeatureLevels, Members, Origins, Peers, Sites};
+use super::replica::{NodeGauges, TierSlot};
+
+pub(super) struct NodeContext {
+    pub id: NodeId,
+    /// All nodes of the cluster. The root group has them as its members, and keeps this current.
+    pub members: Arc<Members>,
+    /// The connections to those nodes, which the root group uses, too.
+    pub peers: Arc<Peers>,
+    pub front_state: Arc<SharedState>,
+    pub gauges: NodeGauges,
+    pub sites: Arc<Sites>,
+    pub origins: Arc<Origins>,
+    pub clock: Arc<Clock>,
+    pub levels: FeatureLevels,
+    /// Empty until the node has a `hot_bytes_max`.
+    pub tier: TierSlot,
+}
+
+impl NodeContext {
+    /// Whether the node has begun to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.front_state.is_stopping()
+    }
+
+    /// Returns the cluster's feature level, which the root group records.
+    pub fn level(&self) -> u32 {
+        self.gauges.of(GroupId::ROOT).own.level()
+    }
+
+    /// Whether the cluster's feature level may admit partitions. A new node is at the first level
+    /// until it has caught up, so the levels of its peers count, too.
+    pub fn may_have_partitions(&self) -> bool {
+        self.level().max(self.levels.lowest_known()) >= features::PARTITIONS
+    }
+
+    /// Returns the log time of the latest entry of any group.
+    pub fn latest_log_time_ms(&self) -> u64 {
+        self.gauges.iter().map(|gauges| gauges.log_time_ms()).max().unwrap_or(0)
+    }
+
+    /// Creates a sender with its own record of the members that do not respond.
+    pub fn new_broadcast(&self) -> Broadcast {
+        let Self { peers, members, sites, front_state, .. } = self;
+        Broadcast::new(front_state.owner, peers.clone(), members.clone(), sites.clone())
+    }
+}
