@@ -19,7 +19,7 @@ pub(super) struct ReplicaCount {
 /// The state that all Redis connections of a node share.
 pub struct FrontEnd {
     options: FrontEndOptions,
-    pub(super) cluster: Arc<dyn Cluster>,
+    pub(super) cluster: Cluster,
     pub(super) shared: Arc<SharedState>,
     pub(super) config: Config,
     pub(super) command_logs: CommandLogs,
@@ -33,7 +33,7 @@ pub struct FrontEnd {
 impl FrontEnd {
     #[doc(hidden)]
     pub fn of_cluster(
-        cluster: Arc<dyn Cluster>,
+        cluster: Cluster,
         shared: Arc<SharedState>,
         options: FrontEndOptions,
         node: NodeLimits,
@@ -69,7 +69,7 @@ impl FrontEnd {
 
     /// Whether the node can serve clients, or soon will: it is neither cut off nor stopping.
     pub(super) fn is_available(&self) -> bool {
-        !self.shared.is_stopping() && self.cluster.leader_loss().is_none()
+        !self.shared.is_stopping() && self.cluster.status.leader_loss().is_none()
     }
 
     /// Counts a request that came through the RPC port.
@@ -93,7 +93,7 @@ impl FrontEnd {
         &self,
         requests: impl IntoIterator<Item = BroadcastRequest<'a>>,
     ) -> Vec<Vec<Frame>> {
-        self.broadcast_with(|broadcast| self.cluster.broadcast(broadcast), requests)
+        self.broadcast_with(|broadcast| self.cluster.broadcaster.broadcast(broadcast), requests)
     }
 
     /// As [`Self::broadcast`], but the requests overtake no earlier ones of this function.
@@ -101,7 +101,10 @@ impl FrontEnd {
         &self,
         requests: impl IntoIterator<Item = BroadcastRequest<'a>>,
     ) -> Vec<Vec<Frame>> {
-        self.broadcast_with(|broadcast| self.cluster.broadcast_in_order(broadcast), requests)
+        self.broadcast_with(
+            |broadcast| self.cluster.broadcaster.broadcast_in_order(broadcast),
+            requests,
+        )
     }
 
     pub(super) fn broadcast_with<'a>(

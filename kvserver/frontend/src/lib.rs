@@ -49,8 +49,8 @@ mod unix_socket;
 
 pub use self::clients::{Addresses, Clients, OutputBuffer};
 pub use self::cluster::{
-    BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, Part, Partitioner,
-    SyncedCopies,
+    BackendError, BatchKind, Broadcaster, ClientSession, Cluster, Division, Executor, Feeds,
+    IsWanted, LeaderLoss, Part, Replication, Route, Routing, Selected, Status, SyncedCopies,
 };
 pub use self::compat::Backend;
 use self::connection::Connection;

@@ -116,7 +116,9 @@ impl<Q, R> Bundler<Q, R> {
         state.open.tasks.push(thread::current());
         state.open.bytes += bytes;
         if state.open.bytes >= FULL_BYTES || (position == 0 && Self::gather(&mut state, &results)) {
-            self.run(state, position, run);
+            let (requests, members, _flight) = self.close(state, position);
+            let results = run(requests).into_iter().map(Some).collect();
+            *members.results.lock() = Some(results);
         } else {
             if position > 0 {
                 state.wake_opener(was_worthwhile);
@@ -144,21 +146,17 @@ impl<Q, R> Bundler<Q, R> {
         is_open(state)
     }
 
-    /// Closes the open bundle, and runs it.
-    fn run(
+    /// Closes the open bundle, for the task at position `runner` to run it. The flight must end
+    /// before the members do, so that the next bundle is on its way while this one's tasks reply.
+    fn close(
         &self,
         mut state: MutexGuard<State<Q, R>>,
         runner: usize,
-        run: impl FnOnce(Vec<Q>) -> Vec<R>,
-    ) {
+    ) -> (Vec<Q>, Members<R>, Flight<'_, Q, R>) {
         let count = state.open.requests.len();
         let Bundle { requests, tasks, results, .. } =
             std::mem::replace(&mut state.open, Bundle::with_capacity(count));
-        let members = Members { tasks, runner, results };
-        // Ends first, so that the next bundle is on its way while this one's tasks reply.
-        let _flight = self.begin_flight(state, count);
-        let results = run(requests).into_iter().map(Some).collect();
-        *members.results.lock() = Some(results);
+        (requests, Members { tasks, runner, results }, self.begin_flight(state, count))
     }
 
     fn begin_flight(

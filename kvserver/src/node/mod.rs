@@ -11,15 +11,15 @@
 //   directory   where clients reach the members, and whether this node is cut off
 //   partitions  starts, splits, moves and deletes the replicas
 //   options     the configuration of each layer
-//   routing     takes a request to the groups that have its keys
+//   routing     divides a request, and sends each part until its group has taken it
 //   upkeep      background tasks of a replica
-//   request     the path of a request within a group, to the leader and into the log
+//   request     one attempt at a request in one group: to the leader, and into the log
 //   remote      the leader, events and figures of a partition that the node lacks
 //   shared      the handles of one replica, which all parts above use
 //   context     the handles of the node
 //   cluster     the other members: connections, clocks, disks and feature levels
 //   replica     this node's state machine, and what its applier publishes
-//   bundler, error, marker, oneshot
+//   bundler, error, marker, notify, oneshot, parallel
 mod admin;
 mod bundler;
 mod cluster;
@@ -28,8 +28,10 @@ mod directory;
 mod error;
 mod gateway;
 mod marker;
+mod notify;
 mod oneshot;
 mod options;
+mod parallel;
 mod partitions;
 mod remote;
 mod replica;

@@ -17,7 +17,7 @@ use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 use super::admin::{self, Admin, AdminServer, History};
 use super::directory::Directory;
 use super::error::NodeError;
-use super::gateway::Gateway;
+use super::gateway::{self, NodeStatus};
 use super::options::{self, NodeOptions};
 use super::partitions::{self, Partitions};
 use super::request::SpanQueue;
@@ -189,25 +189,20 @@ impl<'a> Startup<'a> {
         let table = &partitions.table;
         let shared = &table.root().shared;
         let starts_split = file.server.partitions > 1;
-        let dispatcher = Arc::new(Dispatcher { table: table.clone(), starts_split });
+        let dispatcher = Dispatcher { table: table.clone(), starts_split };
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
         let directory =
             Arc::new(Directory::new(table.clone(), file, &self.config.address(self.node)));
-        let gateway = Gateway {
-            shared: shared.clone(),
+        let status = NodeStatus {
             table: table.clone(),
-            dispatcher: dispatcher.clone(),
-            spans: spans.clone(),
-            broadcast: partitions.node.new_broadcast(),
-            messages: Default::default(),
             directory: directory.clone(),
             cluster_id: settings.cluster_id_short(),
             redis_port: self.node.redis_port,
             started,
         };
         let front_end = FrontEnd::of_cluster(
-            Arc::new(gateway),
+            gateway::connect(dispatcher.clone(), spans.clone(), status),
             partitions.node.front_state.clone(),
             FrontEndOptions::of_settings(settings),
             options::node_limits(settings, &file.server, self.node.id, &self.dir),

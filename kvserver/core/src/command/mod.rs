@@ -17,6 +17,7 @@
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
 //! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
 //! | `reach.rs`, `partition.rs` | Which partition runs a call; the commands of a split. |
+//! | `marker.rs` | The frames that stand in the place of a reply. |
 //! | `values.rs` | Which values a call needs in memory. |
 //! | `acl/`, `budget.rs`, `quota.rs` | Permissions; the memory of an entry, and of a user. |
 //! | `shortage.rs`, `refusal.rs`, `panics.rs` | Full memory or disks; oversized requests; bugs. |
@@ -39,6 +40,7 @@ mod key_spec;
 mod keyspace;
 mod local;
 mod lookup;
+mod marker;
 pub mod migrate;
 mod panics;
 mod partition;
@@ -77,10 +79,12 @@ pub use keyspace::revision::SEVERAL_REVISIONS;
 pub use keyspace::slots::merge_slot_stats;
 pub use local::{ClusterCommand, Local, SentinelCommand, Topic};
 pub use lookup::NUMBERS;
+pub(crate) use marker::Marker;
+pub use marker::Place;
 pub use partition::{Seal, encode_layout};
 pub use put_back::Settlement;
 pub use random::Random;
-pub use reach::{Elsewhere, Footprint, Merge, Reach, Slots};
+pub use reach::{Footprint, Merge, Reach, Slots};
 pub(crate) use receipt::{attach_delivery_mode, attach_receipt};
 pub use receipt::{detach_delivery_mode, detach_receipt};
 pub use refusal::{Refusal, refusal_reply};

@@ -288,26 +288,3 @@ impl Placement {
         })
     }
 }
-
-/// The reply of a script without declared keys, whose first key belongs to another partition. The
-/// script was undone, and its node runs it again there.
-pub struct Elsewhere {
-    pub database: u8,
-    pub slot: u16,
-}
-
-impl Elsewhere {
-    const PREFIX: &str = "CROSSSLOT Script attempted to access a key that it has not declared: ";
-
-    pub(super) fn encode(self) -> Frame {
-        error!("{}database {}, slot {}", Self::PREFIX, self.database, self.slot)
-    }
-
-    pub fn decode(reply: &Frame) -> Option<Self> {
-        let Frame::Error(text) = reply else { return None };
-        let place = text.strip_prefix(Self::PREFIX)?.strip_prefix("database ")?;
-        let (database, slot) = place.split_once(", slot ")?;
-        let database = database_index(database.as_bytes()).ok()? as u8;
-        Some(Self { database, slot: slot.parse().ok()? })
-    }
-}

@@ -9,7 +9,7 @@ use squall_script::Host;
 use super::acl::Denial;
 use super::prelude::*;
 use super::{
-    Call, Caller, Elsewhere, Footprint, Group, Local, Random, Slots, Spec, flag, size_cost,
+    Call, Caller, Footprint, Group, Local, Marker, Place, Random, Slots, Spec, flag, size_cost,
 };
 use crate::store::Store;
 use crate::store::users::Edition;
@@ -147,7 +147,9 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         // Unlike an error, the end of the steps cannot be caught.
         self.steps = usize::MAX;
         let reply = match (databases.first(), slots) {
-            (Some(database), Slots::One(slot)) if is_first => Elsewhere { database, slot }.encode(),
+            (Some(database), Slots::One(slot)) if is_first => {
+                Marker::Elsewhere(Place { database, slot }).encode()
+            }
             _ => self.footprint.refusal(),
         };
         Err(self.misplaced.get_or_insert(reply).clone())

@@ -4,13 +4,7 @@
 //! without the calls that fail. For other callers the leader does that, with a *placeholder* in the
 //! position of each such call.
 
-use super::prelude::*;
 use super::{Call, Flags, flag};
-
-/// A command of connections, which no client can put into the log. Replicas of every release
-/// execute it alike: it changes nothing, and has this reply.
-const PLACEHOLDER: &str = "asking";
-const PLACEHOLDER_REPLY: Frame = Frame::error("ERR 'asking' is not a command of the store");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -42,15 +36,5 @@ impl Shortage {
     /// Whether `call` runs and may end the shortage at once. Disks need a snapshot first.
     pub fn may_end_with(self, call: &Call) -> bool {
         self == Shortage::Memory && !call.is_query() && !self.refuses(call)
-    }
-
-    /// Returns the call that takes the position of a refused one in an entry.
-    pub fn placeholder() -> Call {
-        Call::of(PLACEHOLDER, &[])
-    }
-
-    /// Whether a placeholder has produced `reply`, perhaps in an earlier attempt of the request.
-    pub fn is_placeholder_reply(reply: &Frame) -> bool {
-        *reply == PLACEHOLDER_REPLY
     }
 }

@@ -1,8 +1,7 @@
 //! What a batch returns to its client, and how that is stored and sent.
 //!
 //! The session table and the RPC between nodes carry one frame for each call. A call without a
-//! reply gets a marker, which no command replies. The markers are part of those formats, and only
-//! this file knows them.
+//! reply gets a marker there; see `command/marker.rs`.
 //!
 //! [`NOT_KEPT`] is no marker, but an error for clients. It counts as a stop only for a blocking
 //! command, whose node has another way to the reply.
@@ -11,17 +10,7 @@ use core::ops::ControlFlow;
 
 use super::sessions::NOT_KEPT;
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, NeedsLog, Waiting};
-
-/// Marks a call that is blocked or postponed.
-const PENDING: Frame = Frame::Push(Vec::new());
-/// These mark the call that needs the log. All later ones are [`PENDING`].
-const NEEDS_LOG_TO_WRITE: Frame = Frame::error("NEEDSLOG the command writes");
-const NEEDS_LOG_TO_LOAD: Frame = Frame::error("NEEDSLOG the script must be loaded");
-/// The only item of a push that marks the call at which a partition has stopped. A reply with a
-/// receipt has more items.
-const MOVED: i64 = 1;
-const UNKNOWN_SCRIPT: i64 = 2;
+use crate::command::{Batch, Call, Marker, NeedsLog, Place, Waiting};
 
 /// The result of a batch.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -114,15 +103,15 @@ impl BatchOutcome {
     #[inline]
     fn append_markers(&mut self, batch: &Batch) {
         let Some(stop) = self.stop else { return };
+        let pending = Marker::Pending.encode();
         self.replies.push(match stop {
-            Stop::Blocked | Stop::Postponed | Stop::Refused | Stop::Outgrown => PENDING,
-            Stop::NeedsLog(NeedsLog::Writes) => NEEDS_LOG_TO_WRITE,
-            Stop::NeedsLog(NeedsLog::LoadsScript) => NEEDS_LOG_TO_LOAD,
+            Stop::Blocked | Stop::Postponed | Stop::Refused | Stop::Outgrown => pending.clone(),
+            Stop::NeedsLog(reason) => Marker::NeedsLog(reason).encode(),
             Stop::ReplyNotKept => NOT_KEPT,
-            Stop::Moved => Frame::Push(vec![MOVED.into()]),
-            Stop::UnknownScript => Frame::Push(vec![UNKNOWN_SCRIPT.into()]),
+            Stop::Moved => Marker::Moved.encode(),
+            Stop::UnknownScript => Marker::UnknownScript.encode(),
         });
-        self.replies.resize(self.replies.len().max(batch.calls.len()), PENDING);
+        self.replies.resize(self.replies.len().max(batch.calls.len()), pending);
     }
 
     /// Reverses [`Self::encode`] for a batch that ran in the log.
@@ -132,44 +121,55 @@ impl BatchOutcome {
             return Self::stopped(Vec::new(), Stop::ReplyNotKept);
         }
         let mut stop = None;
-        while frames.pop_if(|frame| *frame == PENDING).is_some() {
+        while frames.pop_if(|frame| Marker::decode(frame) == Some(Marker::Pending)).is_some() {
             stop = Some(if may_block { Stop::Blocked } else { Stop::Postponed });
         }
-        if let Some(marked) = frames.last().and_then(stop_of_partition) {
-            frames.pop();
-            stop = Some(marked);
-        }
-        Self { replies: frames, stop }
-    }
-
-    /// Whether `frames` encode [`Stop::Moved`].
-    #[inline]
-    pub fn is_moved(frames: &[Frame]) -> bool {
-        frames.first().and_then(stop_of_partition) == Some(Stop::Moved)
+        let marked = match frames.last().and_then(Marker::decode) {
+            Some(Marker::Moved) => Stop::Moved,
+            Some(Marker::UnknownScript) => Stop::UnknownScript,
+            _ => return Self { replies: frames, stop },
+        };
+        frames.pop();
+        Self::stopped(frames, marked)
     }
 
     /// Reverses [`Self::encode`] for a batch that ran as a read. A script that imitates the marker
     /// only makes itself run again in the log, where its reply counts as it is.
     pub fn decode_read(frames: Vec<Frame>, batch: &Batch) -> Self {
         let mut outcome = Self::decode(frames, batch);
-        let reason = match outcome.replies.last() {
-            Some(last) if *last == NEEDS_LOG_TO_WRITE => NeedsLog::Writes,
-            Some(last) if *last == NEEDS_LOG_TO_LOAD => NeedsLog::LoadsScript,
-            _ => return outcome,
+        if let Some(Marker::NeedsLog(reason)) = outcome.replies.last().and_then(Marker::decode) {
+            outcome.replies.pop();
+            outcome.stop = Some(Stop::NeedsLog(reason));
+        }
+        outcome
+    }
+
+    /// Returns where `batch` must run again, if it is a script without declared keys that has met a
+    /// key of another partition first. The script was undone.
+    #[inline]
+    pub fn place_of_first_key(&self, batch: &Batch) -> Option<Place> {
+        let (None, [call], [reply]) = (self.stop, &batch.calls[..], &self.replies[..]) else {
+            return None;
         };
-        outcome.replies.pop();
-        Self::stopped(outcome.replies, Stop::NeedsLog(reason))
+        let Marker::Elsewhere(place) = Marker::decode(reply)? else { return None };
+        (call.runs_script() && call.keys().next().is_none()).then_some(place)
+    }
+
+    /// Whether a [placeholder](Call::placeholder) has run in the position of the first call.
+    pub fn begins_with_placeholder(&self) -> bool {
+        self.replies.first().is_some_and(is_of_placeholder)
+    }
+
+    /// Takes the replies, with `None` where a placeholder has run. That may have been in an earlier
+    /// attempt of the request.
+    pub fn take_replies(&mut self) -> impl Iterator<Item = Option<Frame>> + use<> {
+        let replies = core::mem::take(&mut self.replies).into_iter();
+        replies.map(|reply| (!is_of_placeholder(&reply)).then_some(reply))
     }
 }
 
-#[inline]
-fn stop_of_partition(frame: &Frame) -> Option<Stop> {
-    let Frame::Push(items) = frame else { return None };
-    match items[..] {
-        [Frame::Integer(MOVED)] => Some(Stop::Moved),
-        [Frame::Integer(UNKNOWN_SCRIPT)] => Some(Stop::UnknownScript),
-        _ => None,
-    }
+fn is_of_placeholder(reply: &Frame) -> bool {
+    Marker::decode(reply) == Some(Marker::Placeholder)
 }
 
 #[cfg(test)]
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn errors_of_a_logged_pipeline_are_replies() {
-        for error in [NEEDS_LOG_TO_WRITE, NOT_KEPT] {
+        for error in [Marker::NeedsLog(NeedsLog::Writes).encode(), NOT_KEPT] {
             let outcome = BatchOutcome::decode(vec![error.clone()], &batch(1, Waiting::Never));
             assert_eq!(outcome, BatchOutcome::complete(vec![error]));
         }

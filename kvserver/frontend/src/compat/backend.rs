@@ -9,11 +9,11 @@ use squall_kvserver_core::command::{Batch, Call, Local};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::{Frame, Reply};
 
-use crate::change_feed::{Compacted, Filter, Page};
-use crate::trace_parent::TraceParent;
+use crate::change_feed::{Compacted, Filter, Page, Selection};
+use crate::cluster::{SingleStore, cluster_of};
 use crate::{
-    BackendError, BatchKind, ClientSession, Cluster, FrontEnd, FrontEndOptions, IsWanted,
-    NodeLimits, ServerInfo, SharedState, StoreStats,
+    BackendError, BatchKind, ClientSession, FrontEnd, FrontEndOptions, NodeLimits, ServerInfo,
+    SharedState, StoreStats,
 };
 
 /// Executes commands for a program with its own store. Only database 0 exists, and nothing blocks.
@@ -56,20 +56,24 @@ impl FrontEnd {
     /// Creates a front end for `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
         let shared = Arc::new(SharedState::new(Default::default(), options.password.as_ref()));
-        Self::of_cluster(Arc::new(Standalone(backend)), shared, options, NodeLimits::default())
+        Self::of_cluster(
+            cluster_of(Arc::new(Standalone(backend))),
+            shared,
+            options,
+            NodeLimits::default(),
+        )
     }
 }
 
 /// A [`Backend`] as a cluster without other nodes, users, sessions or snapshots.
 struct Standalone(Arc<dyn Backend>);
 
-impl Cluster for Standalone {
+impl SingleStore for Standalone {
     fn execute(
         &self,
         session: &mut ClientSession,
-        batch: Arc<Batch>,
+        batch: &Batch,
         kind: BatchKind,
-        _: IsWanted,
     ) -> Result<BatchOutcome, BackendError> {
         let selects = |call: &Call| call.spec.is(Local::Select);
         if batch.database != 0 || batch.all_calls().any(selects) {
@@ -79,64 +83,16 @@ impl Cluster for Standalone {
         Ok(BatchOutcome::complete(replies.into_iter().map(Frame::from).collect()))
     }
 
-    fn execute_traced(
-        &self,
-        session: &mut ClientSession,
-        batch: Arc<Batch>,
-        kind: BatchKind,
-        is_wanted: IsWanted,
-        _: &TraceParent,
-    ) -> Result<BatchOutcome, BackendError> {
-        self.execute(session, batch, kind, is_wanted)
+    fn changes(&self, selection: &Selection, seen: u64, wait: Duration) -> Result<Page, Compacted> {
+        self.0.changes(seen, selection.filter, selection.count_max, wait)
     }
 
-    fn repeat(&self, _: (u128, u64), _: Arc<Batch>) -> Result<Option<BatchOutcome>, BackendError> {
-        Ok(None)
-    }
-
-    fn release(&self, _: &mut ClientSession) {}
-
-    fn runs_scripts_as_reads(&self) -> bool {
-        false
-    }
-
-    fn broadcast(&self, _: &Frame) -> Vec<Frame> {
-        Vec::new()
-    }
-
-    fn broadcast_in_order(&self, _: &Frame) -> Vec<Frame> {
-        Vec::new()
-    }
-
-    fn broadcast_one_way(&self, _: &Frame) {}
-
-    fn changes(
-        &self,
-        _database: u8,
-        seen: u64,
-        filter: &Filter,
-        count_max: usize,
-        wait: Duration,
-    ) -> Result<Page, Compacted> {
-        self.0.changes(seen, filter, count_max, wait)
-    }
-
-    fn catch_up(&self) {}
-
-    fn committed_index(&self) -> Option<u64> {
-        Some(0)
-    }
-
-    fn users_after(&self, _: u64, _: IsWanted) -> Result<Option<Bytes>, BackendError> {
-        Ok(None)
+    fn committed_index(&self) -> u64 {
+        0
     }
 
     fn has_leader(&self) -> bool {
         false
-    }
-
-    fn memory_refusal(&self) -> Option<String> {
-        None
     }
 
     fn info(&self) -> ServerInfo {

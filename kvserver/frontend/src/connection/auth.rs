@@ -204,7 +204,7 @@ impl Connection<'_> {
 
     /// Fetches the leader's users if there is a leader. A node must stay diagnosable without one.
     pub fn try_fetch_users(&mut self) {
-        if self.front.cluster.has_leader() {
+        if self.front.cluster.status.has_leader() {
             _ = self.fetch_users(self.front.shared.access.version());
         }
     }
@@ -213,8 +213,8 @@ impl Connection<'_> {
     /// `known_version`.
     pub fn fetch_users(&mut self, known_version: u64) -> Result<Option<Bytes>, Frame> {
         let requested_at = Instant::now();
-        let newer = self.while_connected(|cluster, _, is_wanted| {
-            cluster.users_after(known_version, is_wanted)
+        let newer = self.while_connected(|executor, _, is_wanted| {
+            executor.users_after(known_version, is_wanted)
         })?;
         if let Some(encoded) = &newer {
             let users = decode_users(encoded).ok_or(Frame::error("ERR unreadable users"))?;

@@ -13,7 +13,7 @@ use super::Connection;
 use super::hand_over::{HandOver, RETRY_PAUSE, Served, Taken};
 use super::replies::Replies;
 use crate::clients::BlockedMail;
-use crate::{BackendError, BatchKind};
+use crate::{BackendError, BatchKind, Part};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,7 +34,8 @@ impl Connection<'_> {
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
         let batch = Arc::new(Batch { waiting, ..self.batch(vec![call.clone()]) });
-        let (reply, served) = match self.send_to_cluster(Arc::clone(&batch), BatchKind::Write) {
+        let part = Part { batch: Arc::clone(&batch), kind: BatchKind::Write, route: None };
+        let (reply, served) = match self.send_to_cluster(&part) {
             Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {
                 (self.wait_for_reply(&batch, deadline, REPEAT_INTERVAL), Served::AfterWait)
             }
@@ -46,9 +47,7 @@ impl Connection<'_> {
             Err(error) => (error.into(), Served::AtOnce),
         };
         shared.blocked.remove(token);
-        if self.front.cluster.is_split() {
-            self.note_partition_of(&batch);
-        }
+        self.note_partition_of(&part);
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
         let (reply, mode) = detach_delivery_mode(reply);
@@ -90,7 +89,7 @@ impl Connection<'_> {
             } else {
                 Arc::clone(batch)
             };
-            match cluster.repeat(session, request) {
+            match cluster.executor.repeat(session, request) {
                 Ok(Some(outcome)) if outcome.stop == Some(Stop::Blocked) => {
                     repeat_after = REPEAT_INTERVAL;
                 }
@@ -98,7 +97,7 @@ impl Connection<'_> {
                     break unblocked.unwrap_or(Frame::NilArray);
                 }
                 Ok(Some(outcome)) => {
-                    cluster.release(&mut self.session);
+                    cluster.executor.release(&mut self.session);
                     return self.final_reply(outcome);
                 }
                 Err(error) if self.may_retry(&error) => {
@@ -109,7 +108,7 @@ impl Connection<'_> {
                 Ok(None) | Err(_) => return self.abandon_wait(),
             }
         };
-        cluster.release(&mut self.session);
+        cluster.executor.release(&mut self.session);
         if reply == Frame::NilArray && self.is_closing {
             // It has not timed out. If the node stops, the client sees the connection end.
             self.replies = Replies::Off;

@@ -1,15 +1,15 @@
 //! Has the cluster execute a connection's batches. Nothing here writes a reply.
 //!
-//! Each step calls the next:
+//! A batch takes three steps:
 //!
-//! 1. `execute_each` makes a failure the reply to each call. `execute_all` returns it.
-//! 2. `read_or_write` chooses whether the batch needs the log, and checks the result.
-//! 3. `send_to_cluster` adds the client's trace, and ends the wait if the client leaves.
+//! 1. `part` chooses whether it needs the log.
+//! 2. `send_to_cluster` adds the client's trace, and ends the wait if the client leaves.
+//! 3. `outcome_of_each` checks the result, and makes a failure the reply to each call.
 
 use std::cell::Cell;
 use std::slice;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Batch, Call, Caller, Merge, flag};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
@@ -17,9 +17,13 @@ use squall_kvserver_core::store::users::{DEFAULT_USER, Limit};
 use squall_resp::Frame;
 
 use super::Connection;
+use super::script_reads::{is_worth_a_try, note_need_of_log};
 use crate::change_feed::SlotRange;
+use crate::clients::Client;
 use crate::shared::NO_AUTH;
-use crate::{BackendError, BatchKind, ClientSession, Cluster, IsWanted, LeaderLoss, Part};
+use crate::{
+    BackendError, BatchKind, ClientSession, Executor, FrontEnd, IsWanted, LeaderLoss, Part, Route,
+};
 
 /// A client that sends a command and closes at once must not lose it to a leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_millis(100);
@@ -51,6 +55,33 @@ impl From<BatchError> for Frame {
             }
         }
     }
+}
+
+/// Notices that a client has left while its request waits for a leader.
+struct Departure<'a> {
+    front: &'a FrontEnd,
+    client: &'a Client,
+    received: Instant,
+    has_left: Cell<bool>,
+}
+
+impl<'a> Departure<'a> {
+    fn watch(front: &'a FrontEnd, client: &'a Client, session: &ClientSession) -> Self {
+        Self { front, client, received: session.received, has_left: Cell::new(false) }
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.has_left.set(
+            self.received.elapsed() >= TRANSFER_WAIT
+                && !self.front.shared.is_stopping()
+                && self.client.has_stopped_sending(),
+        );
+        !self.has_left.get()
+    }
+}
+
+fn needs_log(outcome: &BatchOutcome) -> bool {
+    matches!(outcome.stop, Some(Stop::NeedsLog(_)))
 }
 
 impl Connection<'_> {
@@ -87,51 +118,58 @@ impl Connection<'_> {
             || (user.name != DEFAULT_USER && matches!(calls, [call] if call.may_block()))
     }
 
-    /// Executes a batch of a pipeline. Its failure becomes the reply to each call, except to those
-    /// that can run despite a lack of memory or disk space.
-    pub(super) fn execute_each(&mut self, batch: &Arc<Batch>) -> BatchOutcome {
-        let result = self.read_or_write(batch);
-        self.outcome_of_each(batch, result)
+    /// Chooses whether a batch needs the log. Scripts may be tried without it.
+    #[inline]
+    pub(super) fn part(&self, batch: Arc<Batch>, route: Option<Route>) -> Part {
+        let is_read = (batch.has(flag::LUA) && is_worth_a_try(self.front, &batch))
+            || batch.calls.iter().all(Call::is_query);
+        Part { batch, kind: if is_read { BatchKind::Read } else { BatchKind::Write }, route }
     }
 
-    /// Completes what [`Cluster::execute_parts`] has returned for a part, as [`Self::execute_each`]
-    /// would have.
-    pub(super) fn finish_part(
+    /// Has the cluster execute a part, unless the client leaves while that waits for a leader.
+    #[inline]
+    pub(super) fn send_to_cluster(&mut self, part: &Part) -> Result<BatchOutcome, BackendError> {
+        if self.has_left {
+            return Err(BackendError::NoLeader);
+        }
+        let departure = Departure::watch(self.front, &self.client, &self.session);
+        let (executor, trace) = (&self.front.cluster.executor, self.trace_parent.as_ref());
+        let result = executor.execute(&mut self.session, part, trace, &|| departure.is_wanted());
+        self.close_after_wait(departure.has_left.get(), result.as_ref().err());
+        // After a try as a read, the write belongs to the same trace.
+        if !result.as_ref().is_ok_and(needs_log) {
+            self.trace_parent = None;
+        }
+        result
+    }
+
+    /// Checks the result of a part of a pipeline. A failure becomes the reply to each call, except
+    /// to those that can run despite a lack of memory or disk space.
+    #[inline]
+    pub(super) fn outcome_of_each(
         &mut self,
         part: &Part,
         result: Result<BatchOutcome, BackendError>,
     ) -> BatchOutcome {
-        match result {
-            Ok(outcome) if matches!(outcome.stop, Some(Stop::NeedsLog(_))) => {
-                self.note_need_of_log(&part.batch, &outcome);
-                self.execute_each(&part.batch)
-            }
-            result => {
-                let result = result.map_err(BatchError::from);
-                let result =
-                    result.and_then(|done| self.check_outcome(&part.batch, part.kind, done));
-                self.outcome_of_each(&part.batch, result)
-            }
+        match self.check_result(part, result) {
+            Ok(outcome) => outcome,
+            Err(BatchError::Cluster(error)) => self.execute_despite_shortage(&part.batch, error),
+            Err(error) => BatchOutcome::complete(vec![error.into(); part.batch.calls.len()]),
         }
     }
 
-    #[inline]
-    fn outcome_of_each(
-        &mut self,
-        batch: &Batch,
-        result: Result<BatchOutcome, BatchError>,
-    ) -> BatchOutcome {
-        match result {
-            Ok(outcome) => outcome,
-            Err(BatchError::Cluster(error)) => self.execute_despite_shortage(batch, error),
-            Err(error) => BatchOutcome::complete(vec![error.into(); batch.calls.len()]),
-        }
+    /// Takes steps 2 and 3 for a part of a pipeline.
+    pub(super) fn execute_each(&mut self, part: &Part) -> BatchOutcome {
+        let result = self.send_to_cluster(part);
+        self.outcome_of_each(part, result)
     }
 
     /// Executes all calls of a batch, or none.
     pub fn execute_all(&mut self, batch: &Arc<Batch>) -> Result<Vec<Frame>, Frame> {
         debug_assert!(!batch.may_postpone);
-        let mut outcome = self.read_or_write(batch)?;
+        let part = self.part(Arc::clone(batch), None);
+        let result = self.send_to_cluster(&part);
+        let mut outcome = self.check_result(&part, result)?;
         match outcome.stop {
             None => Ok(outcome.replies),
             Some(Stop::Refused) => Err(outcome.replies.remove(0)),
@@ -147,10 +185,11 @@ impl Connection<'_> {
         merge: Merge,
     ) -> Result<Frame, Frame> {
         let batch = Arc::new(self.batch(vec![call]));
-        let outcome = self.while_connected(|cluster, session, is_wanted| {
-            cluster.read_in_slots(session, Arc::clone(&batch), slots, merge, is_wanted)
-        })?;
-        Ok(self.check_outcome(&batch, BatchKind::Read, outcome)?.replies.remove(0))
+        let result = self.while_connected(|executor, session, is_wanted| {
+            executor.read_in_slots(session, Arc::clone(&batch), slots, merge, is_wanted)
+        });
+        let part = Part { batch, kind: BatchKind::Read, route: None };
+        Ok(self.check_result(&part, result)?.replies.remove(0))
     }
 
     /// Executes one call on behalf of a local command. An error reply is an `Err`.
@@ -172,83 +211,62 @@ impl Connection<'_> {
     }
 
     #[inline]
-    fn read_or_write(&mut self, batch: &Arc<Batch>) -> Result<BatchOutcome, BatchError> {
-        let (kind, outcome) = if batch.has(flag::LUA)
-            && let Some(outcome) = self.try_as_read(batch)?
-        {
-            (BatchKind::Read, outcome)
-        } else {
-            let only_reads = batch.calls.iter().all(Call::is_query);
-            let kind = if only_reads { BatchKind::Read } else { BatchKind::Write };
-            (kind, self.send_to_cluster(Arc::clone(batch), kind)?)
-        };
-        self.check_outcome(batch, kind, outcome)
-    }
-
-    #[inline]
-    fn check_outcome(
+    fn check_result(
         &mut self,
-        batch: &Batch,
-        kind: BatchKind,
-        outcome: BatchOutcome,
+        part: &Part,
+        result: Result<BatchOutcome, BackendError>,
     ) -> Result<BatchOutcome, BatchError> {
-        match kind {
-            BatchKind::Write => {
-                if self.front.cluster.is_split() {
-                    self.note_partition_of(batch);
-                }
-                self.wait_for_pushes_of(batch);
-            }
+        let outcome = result?;
+        match part.kind {
+            BatchKind::Read if needs_log(&outcome) => return self.execute_in_log(part, &outcome),
             BatchKind::Read if self.has_lost_login() => return Err(BatchError::LoginLost),
             BatchKind::Read => {}
+            BatchKind::Write => {
+                self.note_partition_of(part);
+                self.wait_for_pushes_of(&part.batch);
+            }
         }
-        if outcome.fits(batch) { Ok(outcome) } else { Err(BatchError::WrongReplyCount) }
+        if outcome.fits(&part.batch) { Ok(outcome) } else { Err(BatchError::WrongReplyCount) }
     }
 
-    #[inline]
-    pub(super) fn send_to_cluster(
+    /// Executes a part in the log, because its try as a read has ended with `stopped`.
+    #[cold]
+    fn execute_in_log(
         &mut self,
-        batch: Arc<Batch>,
-        kind: BatchKind,
-    ) -> Result<BatchOutcome, BackendError> {
-        if self.has_left {
-            return Err(BackendError::NoLeader);
-        }
-        let parent = self.trace_parent.take();
-        self.while_connected(|cluster, session, is_wanted| match parent {
-            None => cluster.execute(session, batch, kind, is_wanted),
-            Some(parent) => cluster.execute_traced(session, batch, kind, is_wanted, &parent),
-        })
+        read: &Part,
+        stopped: &BatchOutcome,
+    ) -> Result<BatchOutcome, BatchError> {
+        note_need_of_log(self.front, &read.batch, stopped);
+        let write = Part { batch: read.batch.clone(), kind: BatchKind::Write, route: read.route };
+        let result = self.send_to_cluster(&write);
+        self.check_result(&write, result)
     }
 
-    /// Runs a request that stops waiting for a leader when the client leaves. The connection then
-    /// ends: its commands must not run after the election, when the client may have repeated them.
+    /// As [`Self::send_to_cluster`], for the executor's other requests.
+    pub(super) fn while_connected<R>(
+        &mut self,
+        request: impl FnOnce(&dyn Executor, &mut ClientSession, IsWanted) -> Result<R, BackendError>,
+    ) -> Result<R, BackendError> {
+        let departure = Departure::watch(self.front, &self.client, &self.session);
+        let executor = &*self.front.cluster.executor;
+        let result = request(executor, &mut self.session, &|| departure.is_wanted());
+        self.close_after_wait(departure.has_left.get(), result.as_ref().err());
+        result
+    }
+
+    /// Ends the connection if its client has left: its commands must not run after the election,
+    /// when the client may have repeated them.
     ///
     /// It also ends after a wait in vain at a node that is cut off, so that the client moves on.
     #[inline]
-    pub(super) fn while_connected<R>(
-        &mut self,
-        request: impl FnOnce(&dyn Cluster, &mut ClientSession, IsWanted) -> Result<R, BackendError>,
-    ) -> Result<R, BackendError> {
-        let received = self.session.received;
-        let has_left = Cell::new(false);
-        let is_wanted = || {
-            has_left.set(
-                received.elapsed() >= TRANSFER_WAIT
-                    && !self.front.shared.is_stopping()
-                    && self.client.has_stopped_sending(),
-            );
-            !has_left.get()
-        };
-        let result = request(&*self.front.cluster, &mut self.session, &is_wanted);
-        if has_left.get() {
+    fn close_after_wait(&mut self, has_left: bool, failure: Option<&BackendError>) {
+        if has_left {
             self.has_left = true;
             self.is_closing = true;
         }
-        if let Err(BackendError::NoLeader | BackendError::Uncertain(_)) = result {
-            self.is_closing |= self.front.cluster.leader_loss().is_some();
+        if let Some(BackendError::NoLeader | BackendError::Uncertain(_)) = failure {
+            self.is_closing |= self.front.cluster.status.leader_loss().is_some();
         }
-        result
     }
 
     /// Fails if the node is cut off or is stopping, for a command that does not need one.
@@ -256,7 +274,7 @@ impl Connection<'_> {
         if self.front.shared.is_stopping() {
             return Err(BackendError::Stopping);
         }
-        let Some(loss) = self.front.cluster.leader_loss() else { return Ok(()) };
+        let Some(loss) = self.front.cluster.status.leader_loss() else { return Ok(()) };
         self.is_closing |= loss == LeaderLoss::Lasting;
         Err(BackendError::NoLeader)
     }

@@ -12,7 +12,7 @@ use squall_resp::Frame;
 
 use super::Connection;
 use crate::cluster::ALWAYS_WANTED;
-use crate::{BackendError, BatchKind, LeaderLoss};
+use crate::{BackendError, BatchKind, LeaderLoss, Part};
 
 /// The pause before a failed request is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -140,15 +140,15 @@ impl Connection<'_> {
             let session = &mut self.session;
             session.received = Instant::now();
             let result = if may_have_run {
-                let result = cluster.repeat((session.client_id, session.seq), Arc::clone(batch));
+                let result =
+                    cluster.executor.repeat((session.client_id, session.seq), Arc::clone(batch));
                 if result.is_ok() {
-                    cluster.release(session);
+                    cluster.executor.release(session);
                 }
                 result
             } else {
-                cluster
-                    .execute(session, Arc::clone(batch), BatchKind::Write, ALWAYS_WANTED)
-                    .map(Some)
+                let part = Part { batch: Arc::clone(batch), kind: BatchKind::Write, route: None };
+                cluster.executor.execute(session, &part, None, ALWAYS_WANTED).map(Some)
             };
             match result.map(|outcome| outcome?.replies.pop()) {
                 Ok(Some(Frame::Error(text))) => return Err(text.into_owned()),
@@ -166,7 +166,7 @@ impl Connection<'_> {
 
     /// Sends the client away once the partition of `batch` has had no leader for long.
     pub(super) fn disconnect_if_stranded(&mut self, batch: &Batch) {
-        if self.front.cluster.leader_loss_for(batch) == Some(LeaderLoss::Lasting) {
+        if self.front.cluster.status.leader_loss_for(batch) == Some(LeaderLoss::Lasting) {
             self.front.clients().disconnect(&self.client);
             self.is_closing = true;
         }

@@ -11,7 +11,7 @@ use squall_kvserver_core::command::{Batch, Call, Local, flag};
 use super::Connection;
 use super::progress::{Goal, NodeProgress};
 use super::publish::count_receivers_request;
-use crate::BroadcastRequest;
+use crate::{BroadcastRequest, Part};
 
 /// A node that lags further must not hold up the clients of the others.
 const LAG_MAX: Duration = Duration::from_millis(500);
@@ -22,14 +22,14 @@ impl Connection<'_> {
     pub(super) fn wait_for_own_writes(&self, call: &Call) {
         // A client that waits for a PONG expects all earlier pushes before it.
         if call.spec.has(flag::CATCH_UP) || (call.spec.is(Local::Ping) && self.receives_pushes()) {
-            self.front.cluster.catch_up();
+            self.front.cluster.executor.catch_up();
         }
     }
 
     /// Follows a write, so that the pushes that it causes precede its replies.
     pub(super) fn wait_for_pushes_of(&mut self, write: &Batch) {
         if self.caching.is_on() || self.subscriptions.is_listening() {
-            self.front.cluster.catch_up();
+            self.front.cluster.executor.catch_up();
         }
         if write.has(flag::LUA | flag::PUBSUB) {
             self.has_logged_messages = true;
@@ -40,14 +40,19 @@ impl Connection<'_> {
         }
     }
 
-    /// Follows a write in a store with partitions.
+    /// Follows a write, so that `WAIT` knows its partition.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    pub(super) fn note_partition_of(&mut self, write: &Batch) {
+    pub(super) fn note_partition_of(&mut self, Part { batch: write, route, .. }: &Part) {
+        let routing = &self.front.cluster.routing;
+        if !routing.is_split() {
+            return;
+        }
         if std::mem::take(&mut self.has_waited_for_writes) {
             self.written_groups.clear();
         }
-        let cluster = &self.front.cluster;
-        let own = write.calls.first().and_then(|call| cluster.partitioner()(write.database, call));
+        // A write that was routed to the root has followed the first split.
+        let routed = route.map(|route| route.group).filter(|group| !group.is_root());
+        let own = routed.or_else(|| routing.group_of(write.database, write.calls.first()?));
         let mut note = |group| {
             if !self.written_groups.contains(&group) {
                 self.written_groups.push(group);
@@ -55,7 +60,7 @@ impl Connection<'_> {
         };
         match own {
             Some(group) => note(group),
-            None => cluster.served_ranges(write.database).into_iter().for_each(|(_, it)| note(it)),
+            None => routing.served_ranges(write.database).into_iter().for_each(|(_, it)| note(it)),
         }
     }
 
@@ -68,10 +73,10 @@ impl Connection<'_> {
     /// split, or without writes, those of its database count, too.
     pub fn groups_to_wait_for(&self) -> Vec<GroupId> {
         let cluster = &self.front.cluster;
-        let mut groups = cluster.groups();
+        let mut groups = cluster.routing.groups();
         let has_split = self.written_groups.iter().any(|group| !groups.contains(group));
         let of_database = match has_split || self.written_groups.is_empty() {
-            true => cluster.served_ranges(self.database),
+            true => cluster.routing.served_ranges(self.database),
             false => Vec::new(),
         };
         groups.retain(|group| {

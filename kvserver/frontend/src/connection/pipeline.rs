@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::{Batch, Call, flag};
-use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_resp::Frame;
 
 use super::Connection;
 use super::publish::publish;
+use crate::Division;
 
 /// The pipeline is drained at either limit, even if more requests have arrived.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1024;
@@ -103,31 +103,26 @@ impl Connection<'_> {
     /// Executes the collected calls and writes their replies. The store may postpone the end of a
     /// batch, which then becomes the next one.
     pub fn drain_pipeline(&mut self) {
-        if self.pipeline.is_empty() {
-            return;
+        match self.pipeline.calls.first() {
+            None => return,
+            Some(first) if publishes(first) => return self.drain_messages(),
+            Some(_) => {}
         }
         let mut calls = self.pipeline.take();
         while !calls.is_empty() && !self.has_left {
-            if !publishes(&calls[0])
-                && let Err(error) = self.confirm_access(&calls)
-            {
+            if let Err(error) = self.confirm_access(&calls) {
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
-            if calls.len() > 1
-                && self.front.cluster.is_split()
-                && !publishes(&calls[0])
-                && !self.has_one_partition(&calls)
-            {
-                return self.drain_divided(calls);
-            }
+            let route = match self.front.cluster.routing.divide(self.database, &calls) {
+                Division::Whole(route) => route,
+                Division::Parts(parts) => return self.drain_divided(calls, parts),
+            };
             let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
             let batch = self.shared_batch(calls, has_scripts);
-            let mut outcome = if publishes(&batch.calls[0]) {
-                self.wait_for_logged_messages(&batch.calls);
-                BatchOutcome::complete(publish(self.front, &batch.calls))
-            } else {
-                self.execute_each(&batch)
-            };
+            let part = self.part(batch, route);
+            let result = self.send_to_cluster(&part);
+            let mut outcome = self.outcome_of_each(&part, result);
+            let batch = part.batch;
             if has_scripts {
                 self.finish_postponed(&batch, &mut outcome);
             }
@@ -138,6 +133,17 @@ impl Connection<'_> {
             }
             calls = postponed.to_vec();
             self.recycle(batch);
+        }
+    }
+
+    /// Publishes the collected messages, which bypass the log.
+    #[inline(never)] // As `shared_batch`.
+    fn drain_messages(&mut self) {
+        let calls = self.pipeline.take();
+        if !self.has_left {
+            self.wait_for_logged_messages(&calls);
+            self.reply_to(&calls, publish(self.front, &calls));
+            self.recycle_calls(calls);
         }
     }
 
@@ -160,14 +166,18 @@ impl Connection<'_> {
     /// free theirs together, which overflows the allocator's cache.
     #[inline(never)] // As `shared_batch`.
     fn recycle(&mut self, mut batch: Arc<Batch>) {
-        debug_assert!(self.pipeline.is_empty());
         let Some(Batch { calls, .. }) = Arc::get_mut(&mut batch) else { return };
-        let mut calls = std::mem::take(calls);
+        self.recycle_calls(std::mem::take(calls));
+        self.pipeline.spare_batch = Some(batch);
+    }
+
+    #[inline]
+    fn recycle_calls(&mut self, mut calls: Vec<Call>) {
+        debug_assert!(self.pipeline.is_empty());
         calls.drain(..).for_each(|call| self.parser.recycle(call.args));
         if calls.capacity() <= SPARE_CALLS_MAX {
             self.pipeline.calls = calls;
         }
-        self.pipeline.spare_batch = Some(batch);
     }
 
     /// Counts calls that have ended in the statistics, and writes their replies.

@@ -25,10 +25,10 @@ impl Goal {
     /// Sends one broadcast, and returns the progress of each node that responds. Each of `further`
     /// has a number as its result. After a split the goal is set again, since the parent retires.
     pub fn poll(&mut self, front: &FrontEnd, further: &[BroadcastRequest]) -> Vec<NodeProgress> {
-        let groups = front.cluster.groups();
+        let groups = front.cluster.routing.groups();
         let requests = groups.iter().map(|group| BroadcastRequest::AppliedIndex(*group));
         let broadcast = BroadcastRequest::encode_all(requests.chain(further.iter().cloned()));
-        let mut responses = front.cluster.broadcast(&broadcast);
+        let mut responses = front.cluster.broadcaster.broadcast(&broadcast);
         responses.push(front.shared.respond(&broadcast));
         let numbers_of = |response: &Frame| match response {
             Frame::Array(results) => Some(Vec::from_iter(integers(results))),

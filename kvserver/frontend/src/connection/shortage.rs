@@ -78,6 +78,7 @@ impl Connection<'_> {
 
     fn execute_part(&mut self, whole: &Batch, calls: Vec<Call>) -> BatchOutcome {
         let Batch { may_postpone, trial_steps, .. } = *whole;
-        self.execute_each(&Arc::new(Batch { may_postpone, trial_steps, ..self.batch(calls) }))
+        let batch = Batch { may_postpone, trial_steps, ..self.batch(calls) };
+        self.execute_each(&self.part(Arc::new(batch), None))
     }
 }

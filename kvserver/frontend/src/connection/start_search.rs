@@ -34,14 +34,14 @@ impl Starts {
     }
 
     /// Records the indexes until it has all, or until `is_wanted` fails.
-    fn find(&self, cluster: &dyn Cluster, is_wanted: &(dyn Fn() -> bool + Sync)) {
+    fn find(&self, cluster: &Cluster, is_wanted: &(dyn Fn() -> bool + Sync)) {
         let newest = Mutex::new(GroupId::default());
         let record = |entry: EntryId| {
             self.iter().for_each(|start| start.record(entry));
             let mut newest = newest.lock();
             *newest = entry.group.max(*newest);
         };
-        if cluster.report_committed(is_wanted, &record) {
+        if cluster.feeds.report_committed(is_wanted, &record) {
             let newest = newest.into_inner();
             self.iter().for_each(|start| start.complete(newest));
         }
@@ -58,12 +58,12 @@ pub(super) struct StartSearch {
 }
 
 impl StartSearch {
-    fn spawn(cluster: Arc<dyn Cluster>, own: Starts, deadline: Instant) -> Self {
+    fn spawn(cluster: Cluster, own: Starts, deadline: Instant) -> Self {
         let (starts, (running, ended)) = (Arc::new(own.clone()), mpsc::channel());
         let wanted = Arc::downgrade(&starts);
         squall_hook::spawn_named("redis-subscribe", move || {
             let _running = running;
-            own.find(&*cluster, &|| wanted.strong_count() > 0);
+            own.find(&cluster, &|| wanted.strong_count() > 0);
         });
         Self { starts, ended, deadline }
     }
@@ -73,8 +73,8 @@ impl StartSearch {
     }
 
     /// Whether a confirmation would wait in vain. The search continues after it.
-    fn lacks_only_lost_groups(&self, cluster: &dyn Cluster) -> bool {
-        let (mut groups, lost) = (cluster.groups(), cluster.lost_groups());
+    fn lacks_only_lost_groups(&self, cluster: &Cluster) -> bool {
+        let (mut groups, lost) = (cluster.routing.groups(), cluster.routing.lost_groups());
         groups.retain(|group| !lost.contains(group));
         !lost.is_empty() && self.starts.iter().all(|start| start.has_all(&groups))
     }
@@ -97,7 +97,7 @@ impl Connection<'_> {
         let search = StartSearch::spawn(cluster.clone(), starts, deadline);
         // A connection that has waited in vain waits only for the partitions that have a leader.
         if deadline <= now + LEADER_WAIT_MIN {
-            search.starts.find(&**cluster, &|| false);
+            search.starts.find(cluster, &|| false);
         }
         self.subscriptions.search = Some(search);
     }
@@ -110,7 +110,7 @@ impl Connection<'_> {
             && search.starts.iter().any(|start| !start.is_confirmed())
             && Instant::now() < search.deadline
             && !search.ends_within(pause)
-            && !search.lacks_only_lost_groups(&*self.front.cluster)
+            && !search.lacks_only_lost_groups(&self.front.cluster)
         {
             if self.can_hold_replies() && self.peek_request().is_some_and(is_change) {
                 return;

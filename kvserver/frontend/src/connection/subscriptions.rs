@@ -104,6 +104,6 @@ impl Connection<'_> {
         let request = BroadcastRequest::ShowToMonitors(Cow::Owned(line));
         let broadcast = BroadcastRequest::encode_all([request]);
         self.front.shared.respond(&broadcast);
-        self.front.cluster.broadcast_one_way(&broadcast);
+        self.front.cluster.broadcaster.broadcast_one_way(&broadcast);
     }
 }

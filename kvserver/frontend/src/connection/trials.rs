@@ -38,7 +38,7 @@ impl Connection<'_> {
 
     fn run_trial(&mut self, calls: Vec<Call>, steps: u64) -> BatchOutcome {
         let batch = Batch { may_postpone: true, trial_steps: Some(steps), ..self.batch(calls) };
-        self.execute_each(&Arc::new(batch))
+        self.execute_each(&self.part(Arc::new(batch), None))
     }
 
     /// Runs ever longer trials of a script, until one completes or a `KILL` arrives.

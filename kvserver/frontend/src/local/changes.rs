@@ -105,7 +105,7 @@ pub fn check_revision(connection: &Connection, call: &Call) -> Parsed<()> {
     if call.is_bare_revision() && !connection.caching.is_on() {
         let Connection { front, database, .. } = connection;
         front.shared.crossings.count_whole(*database, call.spec);
-        ensure!(!front.cluster.is_divided(*database), SEVERAL_REVISIONS);
+        ensure!(!front.cluster.routing.is_divided(*database), SEVERAL_REVISIONS);
     }
     Ok(())
 }
@@ -123,12 +123,12 @@ pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.front.shared.crossings.count_whole(database, command);
     }
     let has_all = |own: &SlotRange| own.contains(slots.start()) && own.contains(slots.end());
-    let partitions = connection.front.cluster.slot_ranges(database);
+    let partitions = connection.front.cluster.routing.slot_ranges(database);
     ensure!(partitions.iter().any(|(own, _)| has_all(own)), SEVERAL_REVISIONS);
     // Earlier replies must not wait for the next change.
     connection.flush();
     let selection = Selection { database, slots, filter: &filter, count_max };
-    let page = connection.front.cluster.selected_changes(&selection, seen, wait);
+    let page = connection.front.cluster.feeds.changes(&selection, seen, wait);
     // The wait does not make a request slow.
     connection.session.received = Instant::now();
     // The user may have lost the permission during the wait.

@@ -33,14 +33,15 @@ pub fn admit(connection: &Connection, call: &Call) -> Parsed<()> {
     refuse_other_databases(call)?;
     let Some(key) = call.keys().next() else { return Ok(()) };
     let cluster = &connection.front.cluster;
-    if cluster.leads_key(key) {
+    if cluster.routing.leads_key(key) {
         return Ok(());
     }
     let slot = key_slot(key) as u16;
     if is_served_without_leading(connection, call, slot) {
         return Ok(());
     }
-    let topology = cluster.confirmed_topology(Leaders::OfSlot(slot), connection.session.received);
+    let topology =
+        cluster.status.confirmed_topology(Leaders::OfSlot(slot), connection.session.received);
     let partition = topology.partitions.iter().find(|partition| partition.slots.contains(&slot));
     match partition.and_then(|partition| topology.primary_of(partition)) {
         Some(primary) if primary.member.id != topology.own_id => Err(moved(slot, primary)),
@@ -51,10 +52,10 @@ pub fn admit(connection: &Connection, call: &Call) -> Parsed<()> {
 
 fn is_served_without_leading(connection: &Connection, call: &Call, slot: u16) -> bool {
     let cluster = &connection.front.cluster;
-    let own_slots = || OwnSlots::of(&cluster.topology());
+    let own_slots = || OwnSlots::of(&cluster.status.topology());
     if call.spec.has(flag::PUBSUB) {
         // The replicas of a shard serve its channels, too; see `shared/own_slots.rs`.
-        return !cluster.is_divided(0)
+        return !cluster.routing.is_divided(0)
             || matches!(call.spec.action.local, Some(Local::Unsubscribe(_)))
             || own_slots().is_some_and(|own| own.routes(slot));
     }
@@ -88,11 +89,11 @@ pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes])
     ensure!(connection.client.port == Port::Cluster, NO_CLUSTER);
     let cluster = &connection.front.cluster;
     let since = connection.session.received;
-    let confirmed = || cluster.confirmed_topology(Leaders::OfAllSlots, since);
+    let confirmed = || cluster.status.confirmed_topology(Leaders::OfAllSlots, since);
     match command {
         // No slot ever migrates.
         ClusterCommand::Asking => Ok(Frame::OK),
-        ClusterCommand::Change if cluster.is_divided(0) => Err(Frame::error(
+        ClusterCommand::Change if cluster.routing.is_divided(0) => Err(Frame::error(
             "ERR Raft manages this cluster: use `kvctl member` or `kvctl database split`",
         )),
         ClusterCommand::Change => Err(Frame::error(
@@ -100,14 +101,16 @@ pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes])
              transfer`",
         )),
         ClusterCommand::Empty => Ok(Frame::EMPTY),
-        ClusterCommand::FailureReports => count_failure_reports(&cluster.topology(), &args[2]),
+        ClusterCommand::FailureReports => {
+            count_failure_reports(&cluster.status.topology(), &args[2])
+        }
         ClusterCommand::Info => Ok(info(&confirmed())),
         ClusterCommand::Myid => {
-            let topology = cluster.topology();
+            let topology = cluster.status.topology();
             Ok(topology.node_name(topology.own_id).into())
         }
         ClusterCommand::Myshardid => {
-            let topology = cluster.topology();
+            let topology = cluster.status.topology();
             Ok(topology.shard_name(Shards::of(&topology).own().map_or(0, Shard::first_slot)).into())
         }
         ClusterCommand::Nodes if is_lettuce(connection) => {

@@ -98,7 +98,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::LatencyHistory => latency::history(connection, args),
         Local::LatencyLatest => latency::latest(connection),
         Local::LatencyReset => latency::reset(connection, args),
-        Local::Lolwut => fixed::lolwut(connection.front.cluster.redis_version(), args),
+        Local::Lolwut => fixed::lolwut(connection.front.cluster.status.redis_version(), args),
         Local::MemoryDoctor => memory::advice(connection),
         Local::MemoryStats => memory::stats(connection),
         Local::Migrate => migrate::migrate(connection, args),

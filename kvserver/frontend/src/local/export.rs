@@ -77,14 +77,14 @@ fn parse_revisions(list: &[u8]) -> Parsed<BTreeMap<GroupId, u64>> {
 pub(super) fn current_view(connection: &mut Connection) -> Parsed<ExportView> {
     let cluster = &connection.front.cluster;
     if let Some(groups) = &connection.copying().groups {
-        let view = cluster.export_view_of(groups)?;
+        let view = cluster.feeds.export_view_of(groups)?;
         return view.ok_or(Frame::error("TRYAGAIN a partition has moved or split"));
     }
     // As any read, this waits for a leader. The view itself waits for those of partitions.
-    if !connection.front.cluster.is_split() {
+    if !connection.front.cluster.routing.is_split() {
         connection.execute_call(Call::of("revision", &[]))?;
     }
-    Ok(connection.front.cluster.export_view()?)
+    Ok(connection.front.cluster.feeds.export_view()?)
 }
 
 fn changes(connection: &mut Connection) -> Parsed<ExportView> {
@@ -136,7 +136,7 @@ fn changed_keys(
     let cluster = &connection.front.cluster;
     let mut keys = BTreeSet::new();
     while seen < last {
-        let page = cluster.changes_of_group(group, database, seen);
+        let page = cluster.feeds.changes_of_group(group, database, seen);
         let page = page.map_err(|_| error!("COMPACTED the change feed has moved on"))?;
         for change in &page.changes {
             let Some(key) = change.key() else {

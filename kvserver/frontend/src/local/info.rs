@@ -102,15 +102,15 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         front,
         port,
         role: Role::for_info(connection),
-        info: &front.cluster.info(),
+        info: &front.cluster.status.info(),
         store: &store_stats(connection),
         text: String::new(),
     };
     let sections = if port == Port::Sentinel { SENTINEL_SECTIONS } else { SECTIONS };
     for &Section { title, add_fields, is_default } in sections {
         let exists = match title {
-            PARTITIONS => front.cluster.is_split(),
-            TIERS => front.cluster.tiers().is_some(),
+            PARTITIONS => front.cluster.routing.is_split(),
+            TIERS => front.cluster.status.tiers().is_some(),
             _ => true,
         };
         if exists && (wants_all || is_named(title) || (wants_default && is_default)) {
@@ -125,7 +125,7 @@ fn server(report: &mut Report) {
     let info = report.info;
     let hz = report.front.config.remembered(("hz", "10"));
     report.add(&[
-        ("redis_version", &report.front.cluster.redis_version()),
+        ("redis_version", &report.front.cluster.status.redis_version()),
         ("squall_version", &env!("CARGO_PKG_VERSION")),
         ("redis_git_sha1", &"00000000"),
         ("redis_git_dirty", &0),
@@ -183,7 +183,7 @@ fn clients(report: &mut Report) {
 /// the data scales its own limit, so the ratio says how full it is.
 fn maxmemory(Report { front, store, info, .. }: &Report) -> u64 {
     let replicated = store.settings.get(Setting::MemoryBytesMax);
-    if !front.cluster.is_spread() {
+    if !front.cluster.replication.is_spread() {
         return front.config.memory_bytes_max(replicated);
     }
     let scaled = u128::from(front.config.memory_bytes_max(0)) * u128::from(store.bytes);
@@ -198,7 +198,7 @@ fn memory(report: &mut Report) {
     let peak = store.peak_bytes.max(store.used_bytes());
     let percent =
         |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
-    let allocated = allocated_bytes(store, report.front.cluster.tiers());
+    let allocated = allocated_bytes(store, report.front.cluster.status.tiers());
     let excess_bytes = resident as i64 - allocated as i64;
     let fragmentation = resident as f64 / allocated as f64;
     for (name, bytes) in [
@@ -258,7 +258,7 @@ fn human_size(bytes: u64) -> String {
 
 /// Reports the Raft log as the append-only file, and snapshots as RDB saves.
 fn persistence(report: &mut Report) {
-    let write_status = if report.front.cluster.is_disk_full() { "err" } else { "ok" };
+    let write_status = if report.front.cluster.status.is_disk_full() { "err" } else { "ok" };
     let state = report.front.shared.stats.lock();
     let is_saving = u8::from(state.saves_in_progress > 0);
     let status = if state.failed_saves > 0 { "err" } else { "ok" };
@@ -414,7 +414,7 @@ fn cluster(report: &mut Report) {
 }
 
 fn sentinel(report: &mut Report) {
-    let master = master_summary(&report.front.cluster.topology());
+    let master = master_summary(&report.front.cluster.status.topology());
     report.add(&[("sentinel_masters", &1), ("sentinel_tilt", &0), ("master0", &master)]);
 }
 
@@ -491,7 +491,7 @@ fn raft(report: &mut Report) {
 }
 
 fn partitions(report: &mut Report) {
-    let all = report.front.cluster.partitions();
+    let all = report.front.cluster.status.partitions();
     let led = all.iter().filter(|each| each.leader == Some(report.info.node_id)).count();
     report.add(&[("partitions", &all.len()), ("partitions_led", &led)]);
     for PartitionInfo { partition, leader, term, applied_index, revision, keys, bytes } in all {
@@ -508,7 +508,7 @@ fn partitions(report: &mut Report) {
 }
 
 fn tiers(report: &mut Report) {
-    let Some(tiers) = report.front.cluster.tiers() else { return };
+    let Some(tiers) = report.front.cluster.status.tiers() else { return };
     let counts = tiers.counts;
     report.add(&[
         ("tier_hot_bytes_max", &tiers.hot_bytes_max),
@@ -538,11 +538,11 @@ fn keyspace(report: &mut Report) {
     let (cluster, mut databases) = (&report.front.cluster, report.store.databases);
     // Cluster clients add up the counts of the primaries.
     if report.port == Port::Cluster
-        && cluster.is_divided(0)
-        && let Some(own) = OwnSlots::of(&cluster.topology())
+        && cluster.routing.is_divided(0)
+        && let Some(own) = OwnSlots::of(&cluster.status.topology())
     {
         databases = Default::default();
-        databases[0] = cluster.keyspace_of(&own.share);
+        databases[0] = cluster.status.keyspace_of(&own.share);
     }
     report.text += &DatabaseStats::describe_all(databases.into_iter(), report.store.log_time_ms());
 }

@@ -36,7 +36,8 @@ pub fn object(connection: &mut Connection, args: &[Bytes], command: Local) -> Ou
     let position = connection.transaction.position();
     if command == Local::ObjectFreq {
         let settings = position.and_then(|position| position.settings);
-        let policy = settings.unwrap_or_else(|| front.cluster.store_stats().settings).eviction();
+        let policy =
+            settings.unwrap_or_else(|| front.cluster.status.store_stats().settings).eviction();
         ensure!(
             policy.is_some_and(|policy| policy.order == EvictionOrder::Lfu),
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
@@ -49,10 +50,10 @@ pub fn object(connection: &mut Connection, args: &[Bytes], command: Local) -> Ou
 /// Returns the statistics of the store. Within a transaction, its size and its keys are those that
 /// the store's own `INFO` has shown at the command's position.
 pub fn store_stats(connection: &Connection) -> StoreStats {
-    let mut stats = connection.front.cluster.store_stats();
+    let mut stats = connection.front.cluster.status.store_stats();
     // The reply of one partition lacks the keys of the others.
     let position =
-        connection.transaction.position().filter(|_| !connection.front.cluster.is_split());
+        connection.transaction.position().filter(|_| !connection.front.cluster.routing.is_split());
     let reply = position.and_then(|position| position.reply.as_ref());
     let Some(Frame::Verbatim(text) | Frame::Bulk(text)) = reply else { return stats };
     let text = String::from_utf8_lossy(text);
@@ -119,7 +120,7 @@ pub fn stats(connection: &mut Connection) -> Outcome {
     let keys = store.databases.iter().map(|database| database.keys as u64).sum::<u64>();
     let used = store.used_bytes();
     let peak = store.peak_bytes.max(used);
-    let allocated = allocated_bytes(&store, connection.front.cluster.tiers());
+    let allocated = allocated_bytes(&store, connection.front.cluster.status.tiers());
     Ok(Frame::fields([
         ("peak.allocated", peak.into()),
         ("total.allocated", used.into()),
@@ -143,11 +144,11 @@ pub fn stats(connection: &mut Connection) -> Outcome {
 
 /// `MEMORY DOCTOR`
 pub fn advice(connection: &mut Connection) -> Outcome {
-    let data_mib = connection.front.cluster.store_stats().bytes >> 20;
+    let data_mib = connection.front.cluster.status.store_stats().bytes >> 20;
     let resident = ResidentMemory::read();
     let resident_mib = resident.bytes >> 20;
     let peak_mib = resident.peak_bytes >> 20;
-    let cold = connection.front.cluster.tiers().map_or_else(String::new, |tiers| {
+    let cold = connection.front.cluster.status.tiers().map_or_else(String::new, |tiers| {
         format!(", of which {} MiB are only on disk", tiers.cold_bytes >> 20)
     });
     Ok(Frame::text(&format!(

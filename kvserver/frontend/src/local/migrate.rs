@@ -115,7 +115,7 @@ pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         }
     }
     // Also after a failure, since the target has these keys.
-    let is_divided = connection.front.cluster.is_divided(connection.database);
+    let is_divided = connection.front.cluster.routing.is_divided(connection.database);
     let fit_one_entry =
         |a: &Call, b: &Call| !is_divided || key_slot(&a.args[1]) == key_slot(&b.args[1]);
     for calls in deletions.chunk_by(fit_one_entry).flat_map(|run| run.chunks(DELETIONS_PER_ENTRY)) {

@@ -57,12 +57,12 @@ enum Step {
 /// Refuses calls that may add data while the store is full.
 fn check_memory(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
     let may_grow = calls.iter().any(|call| call.spec.has(flag::DENYOOM));
-    if !may_grow || front.cluster.memory_refusal().is_none() {
+    if !may_grow || front.cluster.executor.memory_refusal().is_none() {
         return Ok(());
     }
     // The client may just have deleted keys.
-    front.cluster.catch_up();
-    match front.cluster.memory_refusal() {
+    front.cluster.executor.catch_up();
+    match front.cluster.executor.memory_refusal() {
         Some(reason) => Err(BackendError::OutOfMemory(reason).into()),
         None => Ok(()),
     }

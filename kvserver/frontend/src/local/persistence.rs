@@ -15,7 +15,7 @@ const BACKGROUND_SAVES_MAX: usize = 2;
 
 /// Counts a save as in progress at once, and returns the function that performs it.
 fn begin_save(front: &FrontEnd) -> impl FnOnce() -> Outcome + use<> {
-    let cluster = Arc::clone(&front.cluster);
+    let cluster = front.cluster.clone();
     let shared = Arc::clone(&front.shared);
     let mut stats = shared.stats.lock();
     stats.saves_in_progress += 1;
@@ -23,9 +23,9 @@ fn begin_save(front: &FrontEnd) -> impl FnOnce() -> Outcome + use<> {
     drop(stats);
     move || {
         // Read first: the snapshot has at least this revision.
-        let revision = cluster.store_stats().revision;
+        let revision = cluster.status.store_stats().revision;
         let started = Instant::now();
-        let result = cluster.save();
+        let result = cluster.replication.save();
         let mut stats = shared.stats.lock();
         stats.saves_in_progress -= 1;
         stats.saving_since = (stats.saves_in_progress > 0).then(Instant::now);

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub fn is_sent_to_each_primary(connection: &Connection, call: &Call) -> bool {
     connection.client.port == Port::Cluster
         && call.spec.action.reach == Reach::Shared
-        && connection.front.cluster.is_divided(0)
+        && connection.front.cluster.routing.is_divided(0)
 }
 
 pub fn execute(connection: &mut Connection, call: &Call) -> Outcome {

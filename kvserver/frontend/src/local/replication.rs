@@ -29,13 +29,13 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (mut applied, mut committed) = (Goal::default(), None);
     poll(connection, &args[2], |connection| {
         let front = connection.front;
-        let replicas = if front.cluster.is_spread() {
+        let replicas = if front.cluster.replication.is_spread() {
             let SyncedCopies { is_local, others } = synced_copies(connection, &mut committed);
             (others + usize::from(is_local)).saturating_sub(1)
         } else {
             let nodes = applied.poll(front, &[]);
             let nodes = nodes.iter().filter(|node| node.has_reached_goal).count();
-            nodes.saturating_sub(1) + front.cluster.standby_copies(applied.entries())
+            nodes.saturating_sub(1) + front.cluster.replication.standby_copies(applied.entries())
         } as i64;
         (replicas.into(), replicas >= wanted)
     })
@@ -62,8 +62,8 @@ fn synced_copies(connection: &Connection, goal: &mut Option<Vec<EntryId>>) -> Sy
     let (cluster, groups) = (&connection.front.cluster, connection.groups_to_wait_for());
     // A group that has split retires, and its children have all its writes.
     goal.take_if(|goal| !has_groups(goal, &groups));
-    *goal = goal.take().or_else(|| cluster.committed_indexes(&groups));
-    goal.as_ref().map(|goal| cluster.synced_copies(goal)).unwrap_or_default()
+    *goal = goal.take().or_else(|| cluster.replication.committed_indexes(&groups));
+    goal.as_ref().map(|goal| cluster.replication.synced_copies(goal)).unwrap_or_default()
 }
 
 /// Repeats `count` until it reports that its reply is enough, or until the timeout.
@@ -111,7 +111,7 @@ pub fn failover(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         }
     }
     let cluster = &connection.front.cluster;
-    let members = cluster.member_addresses();
+    let members = cluster.replication.member_addresses();
     ensure!(members.len() > 1, "ERR FAILOVER requires connected replicas.");
     ensure!(
         !is_forced || (has_timeout && target.is_some()),
@@ -125,7 +125,7 @@ pub fn failover(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         let unknown = Frame::error("ERR FAILOVER target HOST and PORT is not a replica.");
         found.map(|member| member.node.id).ok_or(unknown)
     };
-    cluster.transfer_leadership(target.map(find).transpose()?)?;
+    cluster.replication.transfer_leadership(target.map(find).transpose()?)?;
     Ok(Frame::OK)
 }
 
@@ -154,7 +154,7 @@ fn responding_replicas(front: &FrontEnd) -> usize {
         return count.replicas;
     }
     let counted_at = Instant::now();
-    let replicas = front.cluster.broadcast(&Frame::EMPTY).len();
+    let replicas = front.cluster.broadcaster.broadcast(&Frame::EMPTY).len();
     *cached = Some(ReplicaCount { counted_at, replicas });
     replicas
 }

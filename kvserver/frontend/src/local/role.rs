@@ -40,7 +40,14 @@ impl Role {
             port,
             offset: member.applied_index,
         };
-        front.cluster.topology().replicas().filter(|it| it.member.is_up).map(describe).collect()
+        front
+            .cluster
+            .status
+            .topology()
+            .replicas()
+            .filter(|it| it.member.is_up)
+            .map(describe)
+            .collect()
     }
 
     pub fn of(front: &FrontEnd, port: Port) -> Self {
@@ -65,11 +72,13 @@ impl Role {
         if !front.is_available() {
             return Role::CutOff;
         }
-        if port != Port::Cluster && follower == FollowerRole::Master && !front.cluster.is_standby()
+        if port != Port::Cluster
+            && follower == FollowerRole::Master
+            && !front.cluster.status.is_standby()
         {
             return Role::Master;
         }
-        let topology = front.cluster.topology();
+        let topology = front.cluster.status.topology();
         let primary = match port {
             Port::Cluster => Shards::of(&topology).own().map(|shard| shard.primary),
             _ => topology.primary(port),
@@ -84,7 +93,8 @@ impl Role {
 
 /// Returns the applied index, or the sum of the partitions' ones.
 pub fn replication_offset(front: &FrontEnd, info: &ServerInfo) -> u64 {
-    let applied = front.cluster.partitions().into_iter().map(|partition| partition.applied_index);
+    let applied =
+        front.cluster.status.partitions().into_iter().map(|partition| partition.applied_index);
     applied.reduce(u64::saturating_add).unwrap_or(info.raft_applied_index)
 }
 
@@ -92,9 +102,9 @@ pub fn replication_offset(front: &FrontEnd, info: &ServerInfo) -> u64 {
 pub fn role(connection: &mut Connection) -> Outcome {
     let Connection { front, client, .. } = connection;
     if client.port == Port::Sentinel {
-        return Ok(array!["sentinel", array![front.cluster.topology().sentinel_name]]);
+        return Ok(array!["sentinel", array![front.cluster.status.topology().sentinel_name]]);
     }
-    let offset = replication_offset(front, &front.cluster.info());
+    let offset = replication_offset(front, &front.cluster.status.info());
     let role = Role::of(front, client.port);
     let describe = |it: Replica| array![it.host, it.port.to_string(), it.offset.to_string()];
     let replicas = Frame::array(role.replicas(front, client.port).into_iter().map(describe));

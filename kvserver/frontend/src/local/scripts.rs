@@ -31,10 +31,10 @@ fn blocking_script(connection: &Connection, call: &Call) -> Option<Arc<LongScrip
     let is_overdue = |script: &LongScript| {
         threshold_ms > 0 && script.started.elapsed().as_millis() >= threshold_ms as u128
     };
-    let partition_of = front.cluster.partitioner();
+    let partition_of = |database, call: &Call| front.cluster.routing.group_of(database, call);
     let needed = partition_of(database, call).filter(|_| call.keys().next().is_some());
     let is_in_the_way = |script: &LongScript| match partition_of(script.database, &script.call) {
-        _ if !front.cluster.is_split() => true,
+        _ if !front.cluster.routing.is_split() => true,
         Some(group) => needed == Some(group),
         // It declares no keys, so it may use any partition of its database.
         None => needed.is_some() && script.database == database,

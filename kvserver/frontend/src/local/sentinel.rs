@@ -17,7 +17,7 @@ const REPLICA_PRIORITY: u32 = 100;
 /// whose handshake succeeds.
 pub fn refuse_without_master(connection: &Connection) -> Parsed<()> {
     let cluster = &connection.front.cluster;
-    let topology = cluster.confirmed_topology(Leaders::Any, connection.session.received);
+    let topology = cluster.status.confirmed_topology(Leaders::Any, connection.session.received);
     ensure!(topology.leader_id.is_some(), Frame::from(BackendError::NoLeader));
     Ok(())
 }
@@ -44,8 +44,8 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
         "ERR unknown command 'sentinel' at this port; use the Sentinel port (node0sentinelport)"
     );
     let cluster = &connection.front.cluster;
-    let confirmed = || cluster.confirmed_topology(Leaders::Any, connection.session.received);
-    let topology = cluster.topology();
+    let confirmed = || cluster.status.confirmed_topology(Leaders::Any, connection.session.received);
+    let topology = cluster.status.topology();
     let is_named = args.get(2).is_some_and(|name| *name == topology.sentinel_name);
     match command {
         SentinelCommand::Change => Err(Frame::error(

@@ -161,7 +161,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     };
     Ok(Frame::fields([
         ("server", "redis".into()),
-        ("version", connection.front.cluster.redis_version().into()),
+        ("version", connection.front.cluster.status.redis_version().into()),
         ("proto", version.into()),
         ("id", connection.client.id.into()),
         ("mode", port.mode().into()),

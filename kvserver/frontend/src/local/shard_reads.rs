@@ -18,7 +18,7 @@ pub fn is_limited(connection: &Connection, call: &Call) -> bool {
     connection.client.port == Port::Cluster
         && call.merge().is_some()
         && matches!(call.spec.name, "dbsize" | "keys" | "scan" | "randomkey" | "cluster|slot-stats")
-        && connection.front.cluster.is_divided(0)
+        && connection.front.cluster.routing.is_divided(0)
 }
 
 pub fn read(connection: &mut Connection, call: &Call) -> Outcome {
@@ -51,9 +51,10 @@ fn scan(connection: &mut Connection, mut call: Call, own: &[SlotRange]) -> Outco
 /// Waits while a partition elects its leader, since no primary might count its keys.
 fn own_slots(connection: &Connection) -> Parsed<OwnSlots> {
     let cluster = &connection.front.cluster;
-    let mut topology = cluster.topology();
+    let mut topology = cluster.status.topology();
     if Shards::complete(&topology).is_err() {
-        topology = cluster.confirmed_topology(Leaders::OfAllSlots, connection.session.received);
+        topology =
+            cluster.status.confirmed_topology(Leaders::OfAllSlots, connection.session.received);
     }
     let shards = Shards::complete(&topology)?;
     let (shard, own) = shards.own().zip(OwnSlots::of(&topology)).ok_or(BackendError::NoLeader)?;

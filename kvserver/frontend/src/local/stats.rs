@@ -9,7 +9,7 @@ use crate::shared::Baseline;
 /// `CONFIG RESETSTAT`
 pub fn reset(connection: &mut Connection) -> Outcome {
     let shared = &connection.front.shared;
-    let store = connection.front.cluster.store_stats();
+    let store = connection.front.cluster.status.store_stats();
     let baseline = Baseline {
         expired_keys: store.expired_keys,
         evicted_keys: store.evicted_keys,

@@ -107,12 +107,12 @@ fn start(connection: &mut Connection, options: TrackingOptions) -> Parsed<()> {
     let prefixes = all_prefixes(connection, mode, prefixes);
     check_prefixes(&prefixes, provided)?;
     // Tracking has the same feature level as users.
-    if !front.cluster.store_stats().has_users {
+    if !front.cluster.status.store_stats().has_users {
         // An empty write of that level waits for it, or explains its lack.
         connection.execute_call(Call::internal(Internal::Evict, []))?;
     }
     // After a failure, the clients drop their caches once it succeeds.
-    front.cluster.follow_keys();
+    front.cluster.feeds.follow_keys();
     let client = Arc::clone(&connection.client);
     // As in Redis, 0 stands for tracking without a redirection.
     client.state().redirect = Some(redirect.as_ref().map_or(0, |target| target.id));

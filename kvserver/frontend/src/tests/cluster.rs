@@ -1,9 +1,8 @@
-//! A [`Cluster`] of one state machine. It runs batches as a node does, without Raft and sessions.
+//! A store of one state machine. It runs batches as a node does, without Raft and sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use squall_api::features::LEVEL;
 use squall_api::limits::SessionLimits;
@@ -12,13 +11,11 @@ use squall_kvserver_core::state_machine::{
     BatchOutcome, Entry, KvStateMachine, LeaderMemory, LogPosition, MachineOptions, Observer,
     Proposal, RemovalCounts,
 };
-use squall_resp::Frame;
 
-use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
-use crate::trace_parent::TraceParent;
+use crate::change_feed::{ChangeFeed, Compacted, Page, Selection};
+use crate::cluster::SingleStore;
 use crate::{
-    ApplyObserver, BackendError, BatchKind, ClientSession, Cluster, IsWanted, ServerInfo,
-    SharedState, StoreStats,
+    ApplyObserver, BackendError, BatchKind, ClientSession, ServerInfo, SharedState, StoreStats,
 };
 
 const NOW_MS: u64 = 1000;
@@ -82,83 +79,33 @@ impl TestCluster {
     }
 }
 
-impl Cluster for TestCluster {
+impl SingleStore for TestCluster {
     fn execute(
         &self,
         _: &mut ClientSession,
-        batch: Arc<Batch>,
+        batch: &Batch,
         kind: BatchKind,
-        _: IsWanted,
     ) -> Result<BatchOutcome, BackendError> {
         self.batches.lock().push((batch.calls.len(), kind));
         if let Some(error) = self.failure.lock().clone() {
             return Err(error);
         }
         Ok(match kind {
-            BatchKind::Read => self.read(&batch),
-            BatchKind::Write => self.write(&batch),
+            BatchKind::Read => self.read(batch),
+            BatchKind::Write => self.write(batch),
         })
     }
 
-    fn execute_traced(
-        &self,
-        session: &mut ClientSession,
-        batch: Arc<Batch>,
-        kind: BatchKind,
-        is_wanted: IsWanted,
-        _: &TraceParent,
-    ) -> Result<BatchOutcome, BackendError> {
-        self.execute(session, batch, kind, is_wanted)
+    fn changes(&self, selection: &Selection, seen: u64, wait: Duration) -> Result<Page, Compacted> {
+        self.change_feed.read_selected(selection, seen, wait)
     }
 
-    fn repeat(&self, _: (u128, u64), _: Arc<Batch>) -> Result<Option<BatchOutcome>, BackendError> {
-        Ok(None)
-    }
-
-    fn release(&self, _: &mut ClientSession) {}
-
-    fn runs_scripts_as_reads(&self) -> bool {
-        false
-    }
-
-    fn broadcast(&self, _: &Frame) -> Vec<Frame> {
-        Vec::new()
-    }
-
-    fn broadcast_in_order(&self, _: &Frame) -> Vec<Frame> {
-        Vec::new()
-    }
-
-    fn broadcast_one_way(&self, _: &Frame) {}
-
-    fn changes(
-        &self,
-        database: u8,
-        seen: u64,
-        filter: &Filter,
-        count_max: usize,
-        wait: Duration,
-    ) -> Result<Page, Compacted> {
-        self.change_feed.read_in(database, seen, filter, count_max, wait)
-    }
-
-    fn catch_up(&self) {}
-
-    fn committed_index(&self) -> Option<u64> {
-        Some(self.replica.lock().applied_index)
-    }
-
-    fn users_after(&self, _: u64, _: IsWanted) -> Result<Option<Bytes>, BackendError> {
-        // The observer has installed them already.
-        Ok(None)
+    fn committed_index(&self) -> u64 {
+        self.replica.lock().applied_index
     }
 
     fn has_leader(&self) -> bool {
         true
-    }
-
-    fn memory_refusal(&self) -> Option<String> {
-        None
     }
 
     fn info(&self) -> ServerInfo {

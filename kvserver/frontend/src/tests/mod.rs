@@ -28,7 +28,12 @@ impl Fixture {
         let cluster = Arc::new(TestCluster::new(Arc::clone(&shared)));
         let limits = Limits { key_bytes_max: 10, value_bytes_max: 100, request_bytes_max: 1 << 20 };
         let options = FrontEndOptions { password, limits, ..FrontEndOptions::default() };
-        let front = FrontEnd::of_cluster(cluster.clone(), shared, options, NodeLimits::default());
+        let front = FrontEnd::of_cluster(
+            crate::cluster::cluster_of(cluster.clone()),
+            shared,
+            options,
+            NodeLimits::default(),
+        );
         Self { cluster, front }
     }
 

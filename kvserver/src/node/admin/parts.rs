@@ -27,7 +27,7 @@ pub(crate) struct Admin {
     /// The handles of the root group's replica.
     pub root: Arc<Shared>,
     pub partitions: Arc<Partitions>,
-    pub dispatcher: Arc<Dispatcher>,
+    pub dispatcher: Dispatcher,
     pub directory: Arc<Directory>,
     pub front_end: Arc<FrontEnd>,
     /// `None` unless traces are exported.

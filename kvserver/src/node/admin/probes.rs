@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use super::http::{Response, Status};
 use super::query::Query;
 use crate::node::directory::Directory;
+use crate::node::parallel::in_parallel;
 use crate::node::replica::Query as Read;
 use crate::node::request::{GroupHandle, Stale};
-use crate::node::routing::{RoutingTable, in_parallel};
+use crate::node::routing::RoutingTable;
 use crate::node::shared::Shared;
 
 /// The time for all checks of one request.

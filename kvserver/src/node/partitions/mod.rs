@@ -72,9 +72,10 @@ use self::settings::FileValue;
 use super::context::NodeContext;
 use super::error::NodeError;
 use super::options::{self, NodeOptions};
+use super::parallel::in_parallel;
 use super::replica::stop_group;
 use super::request::{GroupHandle, Replica};
-use super::routing::{RoutingTable, in_parallel};
+use super::routing::RoutingTable;
 use super::upkeep::{self, Comparisons};
 
 /// How long a node that the root has removed waits until the partitions have removed it, too.
@@ -121,9 +122,12 @@ impl Partitions {
         files::note_committed_seals(&mut root, &mut inventory.stored);
         let root = Arc::new(factory.start(root, None, Backlog::serving())?);
         let settings = &factory.file.cluster.settings;
-        let handle =
-            GroupHandle::of_root(root.clone(), settings, options::proposal_bytes_max(settings));
-        let table = Arc::new(RoutingTable::new(root, handle));
+        let handle = GroupHandle::of_root(root.clone(), options::proposal_bytes_max(settings));
+        let table = Arc::new(RoutingTable::new(
+            root,
+            handle,
+            Duration::from_millis(settings.no_leader_wait_ms),
+        ));
         table.connect_evictor();
         let partitions = Arc::new(Self {
             node: factory.node.clone(),

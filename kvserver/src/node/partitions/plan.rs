@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::features;
-use squall_api::partitions::{NodeReport, PartitionMap, Scope, SplitRequest, SplitResponse};
-use squall_client::execute::{ExecuteFailure, Request, needs_upgrade};
-use squall_kvserver_core::command::{Batch, Call, Internal};
+use squall_api::partitions::{
+    GroupId, NodeReport, PartitionMap, Scope, SplitRequest, SplitResponse,
+};
+use squall_client::execute::{ExecuteFailure, needs_upgrade};
+use squall_kvserver_core::command::{Call, Internal};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use super::Partitions;
+use crate::node::request::Request;
 
 /// A command that the split would refuse prevents it for this long.
 const CROSSING_SECONDS_MAX: u64 = 24 * 60 * 60;
@@ -75,9 +78,8 @@ impl Partitions {
         new: &PartitionMap,
     ) -> Result<bool, ExecuteFailure> {
         let call = Call::internal(Internal::Remap, [old.encode().into(), new.encode().into()]);
-        let request = Request::of(None, Batch { calls: vec![call], ..Batch::default() });
-        let executed = self.table.root_handle().route(&request, &|| true)?;
-        Ok(executed.replies == [Frame::Integer(1)])
+        let outcome = self.table.send_to_group(GroupId::ROOT, Request::write(call), &|| true)?;
+        Ok(outcome.replies == [Frame::Integer(1)])
     }
 }
 

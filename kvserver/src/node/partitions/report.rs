@@ -13,8 +13,8 @@ use squall_raft::core::{PeerStatus, ProgressState};
 use squall_rpc::{Method, UNTRACED};
 
 use super::Partitions;
+use crate::node::parallel::in_parallel;
 use crate::node::request::Replica;
-use crate::node::routing::in_parallel;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// With less free space a node cannot begin another log. Idle replicas do not notice that.

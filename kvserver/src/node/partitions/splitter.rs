@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use squall_api::features;
 use squall_api::partitions::{NodeReport, Partition, PartitionMap, Split, Stage, Survey};
-use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Seal};
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::Seal;
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use super::Partitions;
 use super::roster::Roster;
+use crate::node::request::Request;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
@@ -175,8 +176,9 @@ impl<'a> Splitter<'a> {
             members: (*self.members).clone(),
             candidates: first_candidates(self.map, split, &ready),
         };
-        let request = Request::of(None, Batch { calls: vec![seal.to_call()], ..Batch::default() });
-        Ok(parent.route(&request, &|| true)?.replies == [Frame::OK])
+        let request = Request::write(seal.to_call());
+        Ok(self.partitions.table.send_to_group(parent.group_id(), request, &|| true)?.replies
+            == [Frame::OK])
     }
 }
 

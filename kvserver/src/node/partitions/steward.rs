@@ -15,8 +15,9 @@ use squall_raft::core::{MemberChange, Membership, Status};
 use super::Partitions;
 use super::fresh_snapshots::FreshSnapshots;
 use super::roster::{Roster, seats_of};
+use crate::node::parallel::in_parallel;
 use crate::node::request::{GroupHandle, Replica};
-use crate::node::routing::{in_parallel, share_from_own_root};
+use crate::node::routing::share_from_own_root;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// While a partition changes its members.

@@ -6,16 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use squall_api::partitions::Partition;
-use squall_client::execute::Request;
-use squall_kvserver_core::command::Batch;
 use squall_kvserver_frontend::LeaderLoss;
 use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::NodeId;
 
+use super::bundles;
 use super::failure::NO_LEADER;
 use super::forward::{Destination, Forwarder};
 use super::replica::Replica;
-use super::{ExecuteResult, bundles};
+use super::types::{ExecuteResult, Request};
 use crate::node::remote::Remote;
 use crate::node::shared::Shared;
 
@@ -103,24 +102,9 @@ impl Access {
         gauges.own.checks.skip_periodic();
     }
 
-    /// Makes one attempt at `hint`, or else at the leader that this node knows. Also returns which
-    /// node that was.
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    pub(super) fn attempt(
-        &self,
-        hint: Option<NodeId>,
-        request: &Request<Batch>,
-    ) -> (Option<NodeId>, ExecuteResult) {
-        if let Some(replica) = self.serving() {
-            let leader = hint.or(replica.shared.leader());
-            return (leader, replica.attempt(leader, request));
-        }
-        let leader = hint.or(self.remote.leader());
-        (leader, leader.map_or(Err(NO_LEADER), |leader| self.forward(leader, request)))
-    }
-
+    /// Sends a request to the leader of a partition that no replica of this node serves.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    fn forward(&self, leader: NodeId, request: &Request<Batch>) -> ExecuteResult {
+    pub(super) fn forward(&self, leader: NodeId, request: &Request) -> ExecuteResult {
         let Remote { node, partition, .. } = &*self.remote;
         let (term, _) = self.remote.leadership();
         let may_still_lead = &|| match self.serving() {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use squall_api::features;
 use squall_api::limits::Limits;
-use squall_client::execute::{ExecuteFailure, Request, needs_upgrade};
+use squall_client::execute::{ExecuteFailure, needs_upgrade};
 use squall_kvserver_core::command::Batch;
 
+use super::types::Request;
 use crate::node::shared::Shared;
 
 /// How long a command waits for its feature level: the members of a new cluster connect in turn.
@@ -31,13 +32,13 @@ pub(super) fn check_disk_space(shared: &Shared, batch: &Batch) -> Result<(), Exe
 /// to, if any: the first writes of a new cluster come before the first round of upkeep.
 pub(super) fn wait_for_level(
     shared: &Shared,
-    request: &Request<Batch>,
+    request: &Request,
     value_bytes_max: u64,
 ) -> Result<Option<u32>, ExecuteFailure> {
     if shared.gauges.level() >= features::LEVEL {
         return Ok(None);
     }
-    let needed = level_needed(&request.commands, value_bytes_max);
+    let needed = level_needed(&request.batch, value_bytes_max);
     loop {
         let raised = shared.level_to_raise();
         if raised.unwrap_or(shared.gauges.level()) >= needed {

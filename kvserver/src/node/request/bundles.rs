@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use squall_api::features;
-use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, flag};
 
 use super::failure;
+use super::types::Request;
 use crate::node::bundler::{Bundler, REQUEST_BYTES_MAX};
 use crate::node::shared::Shared;
 
@@ -19,19 +20,19 @@ const REQUEST_HEAD_BYTES: usize = 32;
 const SCRIPT_BYTES: usize = 512;
 
 /// Returns the size of a write that should join a bundle at this node.
-pub(super) fn joining_bytes(shared: &Shared, request: &Request<Batch>) -> Option<usize> {
+pub(super) fn joining_bytes(shared: &Shared, request: &Request) -> Option<usize> {
     // Bundles in flight may never commit on full disks, and a refusal must not wait for them.
     write_bytes(request, shared.gauges.level()).filter(|_| !shared.disks.may_block_writes())
 }
 
 /// Returns the size of a write that a bundle may have in a cluster at `level`.
 #[inline]
-pub(super) fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize> {
-    let batch = &*request.commands;
+pub(super) fn write_bytes(request: &Request, level: u32) -> Option<usize> {
+    let batch = &*request.batch;
     let is_supported =
         level >= features::SAFEGUARDS && (level >= features::LEVEL || batch.level() <= level);
     // The session makes a member that is in doubt independent of the others: it retries alone.
-    if !is_supported || request.session.is_none() || request.read_only {
+    if !is_supported || request.session.is_none() || request.is_read() {
         return None;
     }
     let mut script_bytes = 0;
@@ -48,7 +49,7 @@ pub(super) fn write_bytes(request: &Request<Batch>, level: u32) -> Option<usize>
 #[inline]
 pub(super) fn read<R>(
     bundler: &Bundler<Arc<Batch>, Result<R, ExecuteFailure>>,
-    request: &Request<Batch>,
+    request: &Request,
     read_all: impl FnOnce(Vec<Arc<Batch>>) -> Result<Vec<R>, ExecuteFailure>,
 ) -> Result<R, ExecuteFailure> {
     let run = |batches: Vec<_>| {
@@ -58,7 +59,7 @@ pub(super) fn read<R>(
             Err(failure) => failure::for_each(count, &failure),
         }
     };
-    let batch = Arc::clone(&request.commands);
+    let batch = Arc::clone(&request.batch);
     let is_quick =
         batch.calls.iter().all(|call| call.spec.has(flag::FAST) && call.inner.is_empty());
     let result = match small_bytes(request, 0).filter(|_| is_quick) {
@@ -68,8 +69,8 @@ pub(super) fn read<R>(
     result.unwrap_or_else(|| Err(failure::lost_bundle()))
 }
 
-fn small_bytes(request: &Request<Batch>, extra_bytes: usize) -> Option<usize> {
-    let bytes = REQUEST_HEAD_BYTES + request.commands.bytes() + extra_bytes;
+fn small_bytes(request: &Request, extra_bytes: usize) -> Option<usize> {
+    let bytes = REQUEST_HEAD_BYTES + request.batch.bytes() + extra_bytes;
     (bytes <= REQUEST_BYTES_MAX && request.trace.is_none()).then_some(bytes)
 }
 

@@ -3,14 +3,14 @@
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use squall_client::execute::{ExecuteFailure, Executed, Request, needs_upgrade};
+use squall_client::execute::{ExecuteFailure, needs_upgrade};
 use squall_kvserver_core::command::{Batch, flag};
 use squall_raft::core::types::{Index, NodeId};
-use squall_resp::Frame;
 
 use super::failure::{NO_LEADER, from_read_error, from_unserved};
 use super::forward::{Destination, Forwarder, Stale};
 use super::read_index::{self, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
+use super::types::{ExecuteResult, Request};
 use super::{bundles, cold};
 use crate::node::bundler::Bundler;
 use crate::node::oneshot;
@@ -38,25 +38,18 @@ impl Follower {
 
     /// Serves a read from this node's state if that is recent enough, and forwards it otherwise.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    pub(super) fn read(
-        &self,
-        leader: NodeId,
-        request: &Request<Batch>,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
+    pub(super) fn read(&self, leader: NodeId, request: &Request) -> ExecuteResult {
         let mut served = bundles::read(&self.reads, request, |batches| self.read_all(batches))?;
         if let Some(read) = served.take_if(|served| matches!(served, Err(Unserved::Cold(_)))) {
-            served = Some(cold::finish_read(&self.shared, &request.commands, read)?);
+            served = Some(cold::finish_read(&self.shared, &request.batch, read)?);
         }
         // Another node has the value. This one is about to restart.
         match served.filter(|served| !matches!(served, Err(Unserved::Unreadable))) {
             // Only the leader can advance log time.
             Some(Err(Unserved::NeedsTick)) => self.forward(leader, request),
-            Some(served) => {
-                let replies = served.map_err(from_unserved)?.encode(&request.commands);
-                Ok(Executed { replies, times: None })
-            }
+            Some(served) => Ok(served.map_err(from_unserved)?.into()),
             // Only this node's applier can register the keys for its invalidations.
-            None if is_from_tracking_client(&request.commands) => {
+            None if is_from_tracking_client(&request.batch) => {
                 Err(ExecuteFailure::Unreachable("this node lags behind".into()))
             }
             None => self.forward(leader, request),
@@ -89,13 +82,9 @@ impl Follower {
 
     /// Sends a request to the leader, and waits for its replies.
     #[inline(never)] // As `read`.
-    pub(super) fn forward(
-        &self,
-        leader: NodeId,
-        request: &Request<Batch>,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
+    pub(super) fn forward(&self, leader: NodeId, request: &Request) -> ExecuteResult {
         let Some(client) = self.shared.peers.client(leader) else { return Err(NO_LEADER) };
-        let batch = &*request.commands;
+        let batch = &*request.batch;
         let to = Destination {
             client,
             group: self.shared.partition.group,

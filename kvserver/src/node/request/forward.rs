@@ -9,25 +9,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::features;
 use squall_api::partitions::GroupId;
-use squall_client::execute::{
-    ExecuteFailure, Origin, Request, by_names, decode_response, session_to_wire,
-};
+use squall_client::execute::ExecuteFailure;
 use squall_fiber::offload_if;
-use squall_kvserver_core::command::{Batch, LONG_COST};
-use squall_rpc::proto::kv::BatchRequest;
-use squall_rpc::{Client, Method, proto};
+use squall_kvserver_core::command::LONG_COST;
+use squall_rpc::{Client, Method};
 
+use super::failure;
 use super::read_index::LEADER_TIMEOUT;
-use super::rpc::{Forwarded, send, send_bundle};
-use super::{ExecuteResult, failure};
+use super::types::{ExecuteResult, Request};
+use super::wire::{Forwarded, request_to_wire, response_from_wire, send, send_bundle};
 use crate::node::bundler::Bundler;
 
 /// Short, because a node that lags or is cut off must stay diagnosable.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// What the encoding of a batch usually needs beyond its arguments.
-const BATCH_HEAD_BYTES: usize = 32;
 
 /// Why this node may lack the effects of acknowledged writes.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,23 +61,23 @@ impl Forwarder {
     pub fn forward(
         &self,
         to: &Destination,
-        request: &Request<Batch>,
+        request: &Request,
         bundled_bytes: Option<usize>,
     ) -> ExecuteResult {
         let Destination { ref client, group, level, may_still_lead: is_wanted } = *to;
-        let is_long = request.commands.cost() >= LONG_COST;
-        let message = offload_if(is_long, || encode(request, group, level));
+        let is_long = request.batch.cost() >= LONG_COST;
+        let message = offload_if(is_long, || request_to_wire(request, group, level));
         let result = match bundled_bytes {
             Some(bytes) => {
                 let method = Method::KV_EXECUTE_BUNDLE.of_group(group.into());
                 let send_all =
                     |requests| send_bundle(client, (method, requests), LEADER_TIMEOUT, is_wanted);
                 let forwarded = self.writes.execute(message.1.clone(), bytes, send_all);
-                finish_forwarded(forwarded, message, is_wanted)
+                finish_forwarded(forwarded, request, message, is_wanted)
             }
-            None => send(client, message, request.trace, LEADER_TIMEOUT, is_wanted),
+            None => send(client, request, message, LEADER_TIMEOUT, is_wanted),
         };
-        if result.is_ok() && !request.read_only {
+        if result.is_ok() && !request.is_read() {
             self.writes_completed.fetch_add(1, Relaxed);
         }
         result
@@ -101,31 +96,18 @@ impl Forwarder {
     }
 }
 
-/// Encodes a request for the RPC that every member has, if it can be.
-fn encode(request: &Request<Batch>, group: GroupId, level: u32) -> (Method, Bytes) {
-    let batch = &*request.commands;
-    if level.max(batch.level()) < features::TYPES && group.is_root() {
-        return by_names(request, batch.flatten(), Origin::Follower);
-    }
-    let (client_id, seq) = session_to_wire(request.session);
-    let mut encoded = Vec::with_capacity(BATCH_HEAD_BYTES + batch.bytes());
-    batch.encode(&mut encoded);
-    let read_only = request.read_only;
-    let message = BatchRequest { client_id, seq, batch: encoded.into(), read_only };
-    (Method::KV_EXECUTE_BATCH.of_group(group.into()), proto::encode(&message))
-}
-
 /// Returns the result of a write that was forwarded in a bundle.
 #[inline(never)] // Its frame would deepen the stack of every connection.
 fn finish_forwarded(
     forwarded: Option<Result<Forwarded, ExecuteFailure>>,
+    request: &Request,
     message: (Method, Bytes),
     is_wanted: &dyn Fn() -> bool,
 ) -> ExecuteResult {
     match forwarded.ok_or_else(failure::lost_bundle)?? {
-        Forwarded::Response(response) => decode_response(response),
+        Forwarded::Response(response) => response_from_wire(response, request),
         // The write has run, so no failure of this call may say otherwise.
-        Forwarded::Held(holder) => send(&holder, message, None, LEADER_TIMEOUT, is_wanted)
+        Forwarded::Held(holder) => send(&holder, request, message, LEADER_TIMEOUT, is_wanted)
             .map_err(|failure| ExecuteFailure::Indefinite(failure.to_string())),
     }
 }

@@ -1,41 +1,30 @@
-//! Routes a request to the node that can execute it, and repeats it across a change of leaders.
-//!
-//! A request keeps its session and sequence number across attempts, and the session table runs it
-//! once. So attempts with an unknown outcome are retried, which hides a failover from clients, and
-//! also a replica that comes or goes.
+//! A node's way to one group: through its own replica, or through the other nodes.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::{GroupId, Partition};
-use squall_client::config::Settings;
-use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Reach};
-use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Caller, Reach, flag};
+use squall_kvserver_core::state_machine::Stop;
+use squall_kvserver_frontend::LeaderLoss;
 use squall_kvserver_frontend::sync::{Condvar, StdMutex};
-use squall_kvserver_frontend::{IsWanted, LeaderLoss};
-use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId, Term};
 
-use super::ExecuteResult;
 use super::access::Access;
-use super::failure::{NO_LEADER, without_doubt};
+use super::failure::NO_LEADER;
 use super::forward::Stale;
-use super::leader::opens_session;
 use super::replica::Replica;
 use super::sessions::SessionPool;
+use super::types::{Attempt, Request};
 use crate::node::context::NodeContext;
 use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
 
-/// The pause between attempts while no leader is known.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// While the node stops, a request waits no longer than this for a leader.
-const STOP_WAIT: Duration = Duration::from_secs(5);
 const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter than [`RETRY_PAUSE`], so that after an election a subscription precedes most writes.
+/// Shorter than the pause between the attempts of a write, so that after an election a
+/// subscription precedes most writes.
 const ELECTION_POLL: Duration = Duration::from_millis(2);
 const ELECTION_WAIT: Duration = Duration::from_millis(100);
 
@@ -43,8 +32,6 @@ const ELECTION_WAIT: Duration = Duration::from_millis(100);
 pub(crate) struct GroupHandle {
     /// The partition, with the scope that it had at its start.
     pub partition: Partition,
-    /// How long a request waits for a leader.
-    pub leader_wait_timeout: Duration,
     pub sessions: SessionPool,
     node: Arc<NodeContext>,
     root: Arc<Replica>,
@@ -62,10 +49,9 @@ pub(crate) enum Source<'a> {
 }
 
 impl GroupHandle {
-    pub fn of_root(root: Arc<Replica>, settings: &Settings, proposal_bytes_max: usize) -> Self {
+    pub fn of_root(root: Arc<Replica>, proposal_bytes_max: usize) -> Self {
         Self {
             partition: root.shared.partition,
-            leader_wait_timeout: Duration::from_millis(settings.no_leader_wait_ms),
             sessions: SessionPool::new(proposal_bytes_max),
             node: root.shared.node.clone(),
             root,
@@ -75,11 +61,10 @@ impl GroupHandle {
         }
     }
 
-    /// Returns a router like this one for a partition; see [`Access::new`].
+    /// Returns a handle like this one for a partition; see [`Access::new`].
     pub fn for_partition(&self, partition: Partition, serving: Option<Arc<Replica>>) -> Self {
         Self {
             partition,
-            leader_wait_timeout: self.leader_wait_timeout,
             sessions: SessionPool::new(self.sessions.proposal_bytes_max),
             access: Some(Access::new(partition, self.root.shared.clone(), serving)),
             node: self.node.clone(),
@@ -89,81 +74,76 @@ impl GroupHandle {
         }
     }
 
-    /// Executes a request wherever the leader is, and retries attempts that are safe to repeat.
-    ///
-    /// # Errors
-    /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader, or when the
-    /// request is no longer wanted, or belongs to a child of the group now. `Indefinite` if a
-    /// write may have run. Refusals are final.
-    pub fn route(&self, request: &Request<Batch>, is_wanted: IsWanted) -> ExecuteResult {
-        let may_repeat =
-            request.read_only || (request.session.is_some() && !opens_session(request));
-        let received = request.received;
-        let mut request = Cow::Borrowed(request);
-        // The failure of the latest attempt that may have run.
-        let mut in_doubt: Option<ExecuteFailure> = None;
-        // The leader that the latest attempt was referred to.
-        let mut hint = None;
-        let last_failure = loop {
-            let (leader, result) = self.attempt(hint.take(), &request);
-            let failure = match result {
-                // Only the group's children can tell whether the earlier attempt has run.
-                Ok(executed) if in_doubt.is_some() && BatchOutcome::is_moved(&executed.replies) => {
-                    NO_LEADER
-                }
-                Ok(executed) => return Ok(executed),
-                Err(failure) => failure,
-            };
-            match &failure {
-                ExecuteFailure::NotLeader { leader: other } if *other != leader => hint = *other,
-                ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => {}
-                ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
-                ExecuteFailure::Stopped if self.outlives_replica() => {}
-                _ => break failure,
-            }
-            if received.elapsed() >= self.leader_wait_timeout
-                || (received.elapsed() >= STOP_WAIT && self.node.is_stopping())
-                || self.has_passed_on(&request.commands)
+    /// Makes one attempt at the node `hint`, or else at the leader that this node knows.
+    #[inline]
+    pub fn attempt(&self, hint: Option<NodeId>, request: &Request) -> Attempt {
+        let serving = self.access.as_ref().and_then(Access::serving);
+        let own = if self.access.is_some() { serving.as_deref() } else { Some(&*self.root) };
+        let leader = hint.or_else(|| own.map_or_else(|| self.leader(), |own| own.shared.leader()));
+        let result = match (leader, own, &self.access) {
+            (Some(id), Some(own), _) if id == self.node.id => match request.is_read() {
+                true => own.leader.read(request),
+                false => own.leader.write(request),
+            },
+            (Some(id), Some(own), _)
+                if request.is_read() && !request.batch.has(flag::AT_LEADER) =>
             {
-                break failure;
+                own.follower.read(id, request)
             }
-            if in_doubt.is_some() && planted(Bug::RetryWithoutSession) {
-                request.to_mut().session = None;
-            }
-            if hint.is_none() {
-                self.unquiesce();
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            if !is_wanted() {
-                break failure;
-            }
-            // The wait for a leader belongs to no stage of the write.
-            request.to_mut().received = Instant::now();
+            (Some(id), Some(own), _) => own.follower.forward(id, request),
+            (Some(id), None, Some(access)) => access.forward(id, request),
+            _ => Err(NO_LEADER),
         };
-        // Even an expired session leaves an earlier attempt in doubt.
-        let failure = in_doubt.unwrap_or(last_failure);
-        // A read has no effect that could be in doubt.
-        Err(if request.read_only { without_doubt(failure) } else { failure })
+        match result {
+            Ok(executed) if executed.outcome.stop == Some(Stop::Moved) => Attempt::StaleRoute,
+            Ok(executed) => Attempt::Done(executed),
+            Err(failure) => self.classify(failure, request, leader),
+        }
     }
 
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    fn attempt(
+    /// Returns what the failure of an attempt at the node `tried` means for the next one.
+    #[cold]
+    fn classify(
         &self,
-        hint: Option<NodeId>,
-        request: &Request<Batch>,
-    ) -> (Option<NodeId>, ExecuteResult) {
-        if let Some(access) = &self.access {
-            return access.attempt(hint, request);
+        failure: ExecuteFailure,
+        request: &Request,
+        tried: Option<NodeId>,
+    ) -> Attempt {
+        let no_leader = |failure| Attempt::NoLeader { hint: None, failure };
+        match failure {
+            ExecuteFailure::NotLeader { leader } => {
+                Attempt::NoLeader { hint: leader.filter(|_| leader != tried), failure }
+            }
+            ExecuteFailure::Unreachable(_) => no_leader(failure),
+            // A read has no effect that could be in doubt.
+            ExecuteFailure::Indefinite(_) if request.is_read() => no_leader(NO_LEADER),
+            ExecuteFailure::Indefinite(_) => Attempt::InDoubt(failure),
+            ExecuteFailure::Session(error) => Attempt::NoSession(error),
+            ExecuteFailure::Stopped
+                if self.outlives_replica() || self.has_passed_on(&request.batch) =>
+            {
+                no_leader(failure)
+            }
+            _ => Attempt::Rejected(failure),
         }
-        let leader = hint.or(self.root.shared.leader());
-        (leader, self.root.attempt(leader, request))
+    }
+
+    /// Tells this group what the user of a write has in the others, if that has a limit.
+    #[inline]
+    pub fn add_bytes_elsewhere(&self, write: &mut Arc<Batch>) {
+        let Some(caller) = &write.caller else { return };
+        let others = self.node.gauges.except(self.group_id());
+        let bytes_elsewhere = others.map(|(_, gauges)| gauges.user_bytes(&caller.user)).sum();
+        if bytes_elsewhere != caller.bytes_elsewhere {
+            let caller = Arc::new(Caller { bytes_elsewhere, ..Caller::clone(caller) });
+            Arc::make_mut(write).caller = Some(caller);
+        }
     }
 
     /// Whether a replica that has stopped has only left this node, which keeps running.
     #[cold]
     fn outlives_replica(&self) -> bool {
-        let root = &self.root.shared;
-        self.access.is_some() && !root.node.is_stopping() && root.is_running()
+        self.access.is_some() && !self.node.is_stopping() && self.root.shared.is_running()
     }
 
     #[inline]

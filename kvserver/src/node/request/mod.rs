@@ -1,14 +1,15 @@
-//! The path of a request from its arrival at a node to its replies.
+//! One attempt at a request in one group. `routing/` chooses the group, and repeats attempts.
 //!
-//! 1. [`GroupHandle::write`] numbers the write of a Redis client, so that it runs once.
-//! 2. [`GroupHandle::route`] finds the leader, and repeats attempts.
-//! 3. An attempt is `Follower::read` on this node, `Follower::forward`, or [`Leader::execute`].
-//!    A node without a replica always forwards (`access.rs`). Small requests make their attempts in
-//!    bundles, and each retries by itself.
+//! [`GroupHandle::attempt`] takes one of three ways, and returns an [`Attempt`]:
 //!
-//! A request that another node has forwarded starts at [`Leader::execute`]: its sender has done the
-//! earlier steps. So does a `KvClient`'s request until the first split. After that, it starts at
-//! the dispatcher (`routing/client_batch.rs`), which enters step 2 for each partition.
+//! - On the leader, `leader/` proposes a write, or serves a read.
+//! - A follower reads its own state, and forwards a write (`follower.rs`).
+//! - A node without a replica forwards all requests (`access.rs`).
+//!
+//! Small requests make their attempts in bundles, and each is repeated by itself.
+//!
+//! A request that another node has forwarded starts at [`Leader::execute`], because its sender
+//! repeats it. So does the request of a `KvClient` until the first split.
 
 mod access;
 mod admission;
@@ -22,28 +23,25 @@ mod handle;
 mod leader;
 mod memory;
 mod messages;
-mod numbered;
+mod opening;
 mod placeholders;
 mod read_index;
 mod replica;
-mod rpc;
 mod sessions;
 mod spans;
-
-use squall_client::execute::{ExecuteFailure, Executed};
-use squall_resp::Frame;
+mod types;
+mod wire;
 
 pub(super) use self::eviction::{Evictor, Groups};
 pub(super) use self::failure::{NO_LEADER, lost_bundle};
 pub(super) use self::forward::Stale;
 pub(super) use self::handle::{GroupHandle, Source};
-pub(super) use self::leader::{Leader, Write, opens_session};
+pub(super) use self::leader::{Leader, Write};
 pub(super) use self::messages::Messages;
-pub(super) use self::placeholders::execute_admitted;
+pub(super) use self::placeholders::{Extent, send_admitted, shortage_of};
 pub(super) use self::read_index::serve_read_index;
 pub(super) use self::replica::Replica;
-pub(super) use self::rpc::response_to_wire;
-pub(super) use self::sessions::group_of_session;
+pub(super) use self::sessions::{discard_session, group_of_session};
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
-
-pub(super) type ExecuteResult = Result<Executed<Frame>, ExecuteFailure>;
+pub(super) use self::types::{Attempt, ExecuteResult, Executed, Request};
+pub(super) use self::wire::response_to_wire;

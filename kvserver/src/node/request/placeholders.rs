@@ -1,17 +1,17 @@
-//! Runs the rest of a refused batch for callers that do not divide it themselves: `KvClient`, and
-//! nodes of earlier releases. The RPC service calls it on the leader.
+//! Runs the rest of a batch that a group has refused for lack of memory or disk space, for senders
+//! that do not divide it themselves: `KvClient`, and nodes of earlier releases.
 //!
 //! The batch stays one entry with one reply for each call, so a retry gets the session's replies
-//! whichever attempt has run. A placeholder takes the position of each refused call. Replicas of
-//! every release execute it alike: it fails, and changes nothing.
+//! whichever attempt has run. A placeholder takes the position of each refused call. A group
+//! refuses before it looks at the session, so only an entry without those calls shows whether an
+//! earlier attempt has run them.
 
-use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, Shortage, flag};
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Call, Shortage, flag};
 use squall_kvserver_frontend::BackendError;
 use squall_resp::Frame;
 
-use super::leader::Leader;
-use crate::node::replica::Gauges;
+use super::types::Request;
 
 /// The reply to a retry that is admitted after an attempt with placeholders has run.
 const EARLIER_REFUSAL: Frame =
@@ -19,50 +19,108 @@ const EARLIER_REFUSAL: Frame =
 /// Memory and disks may both be full.
 const SHORTAGES_MAX: usize = 2;
 
-/// As [`Leader::execute`], but a shortage fails only the calls that need space.
-pub(crate) fn execute_admitted(
-    leader: &Leader,
-    gauges: &Gauges,
-    request: &Request<Batch>,
-) -> Result<Executed<Frame>, ExecuteFailure> {
-    let mut result = leader.execute(request);
-    let mut refusal_reply = EARLIER_REFUSAL;
-    for _ in 0..SHORTAGES_MAX {
-        let Err(refusal) = &result else { break };
-        let Some(batch) = with_placeholders(&request.commands, refusal, gauges.level()) else {
-            break;
-        };
-        refusal_reply = BackendError::from(refusal.clone()).into();
-        result = leader.execute(&Request { commands: batch.into(), ..request.clone() });
-    }
-    let mut executed = result?;
-    for reply in &mut executed.replies {
-        if Shortage::is_placeholder_reply(reply) {
-            *reply = refusal_reply.clone();
-        }
-    }
-    Ok(executed)
+/// How many groups a batch goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// The batch can fail as a whole.
+    OneGroup,
+    /// Other groups may have run their calls, so each call needs its own reply.
+    SeveralGroups,
 }
 
-/// Replaces the calls that `refusal` concerns. Returns `None` if the batch must fail as a whole.
+/// Returns the shortage that has caused a failure, if any.
+pub(crate) fn shortage_of(failure: &ExecuteFailure) -> Option<Shortage> {
+    match failure {
+        ExecuteFailure::OutOfMemory(_) => Some(Shortage::Memory),
+        ExecuteFailure::DiskFull(_) => Some(Shortage::Disk),
+        _ => None,
+    }
+}
+
+/// Has `send` run a request, and after a shortage again without the calls that need space. Also
+/// returns the reply for each call in whose position a placeholder has run.
+pub(crate) fn send_admitted<R>(
+    request: &Request,
+    extent: Extent,
+    level: u32,
+    mut send: impl FnMut(&Request) -> Result<R, ExecuteFailure>,
+) -> Result<(R, Frame), ExecuteFailure> {
+    let mut result = send(request);
+    let (mut rest, mut refusal_reply) = (None, EARLIER_REFUSAL);
+    for _ in 0..SHORTAGES_MAX {
+        let Err(refusal) = &result else { break };
+        let refused: &Request = rest.as_ref().unwrap_or(request);
+        let admitted = shortage_of(refusal)
+            .filter(|_| Call::placeholder().level() <= level)
+            .and_then(|shortage| without_refused(&refused.batch, shortage, extent));
+        let Some(admitted) = admitted else { break };
+        refusal_reply = BackendError::from(refusal.clone()).into();
+        result = send(rest.insert(request.with_batch(admitted)));
+    }
+    Ok((result?, refusal_reply))
+}
+
+/// Replaces the calls that `shortage` refuses. Returns `None` if the batch must fail as a whole.
 #[cold]
-fn with_placeholders(batch: &Batch, refusal: &ExecuteFailure, level: u32) -> Option<Batch> {
-    let shortage = match refusal {
-        ExecuteFailure::OutOfMemory(_) => Shortage::Memory,
-        ExecuteFailure::DiskFull(_) => Shortage::Disk,
-        _ => return None,
-    };
-    let placeholder = Shortage::placeholder();
+fn without_refused(batch: &Batch, shortage: Shortage, extent: Extent) -> Option<Batch> {
     // The later steps of an import would publish a key that lacks a part.
     let is_import = batch.has(flag::IMPORT);
-    if is_import || !shortage.divides(&batch.calls) || placeholder.level() > level {
+    if extent == Extent::OneGroup && (is_import || !shortage.divides(&batch.calls)) {
         return None;
     }
     let mut batch = batch.clone();
-    for call in &mut batch.calls {
-        if shortage.refuses(call) {
-            *call = placeholder.clone();
-        }
+    for call in batch.calls.iter_mut().filter(|call| is_import || shortage.refuses(call)) {
+        *call = Call::placeholder();
     }
     Some(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use squall_api::features::LEVEL;
+    use squall_kvserver_frontend::BatchKind;
+
+    use super::*;
+
+    /// Returns the commands of each attempt at a group with `shortages`, and the refusal's reply.
+    fn attempts(lines: &str, extent: Extent, shortages: &[Shortage]) -> (Vec<String>, String) {
+        let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect();
+        let batch = Batch::from(Vec::from_iter(lines.split("; ").map(words)));
+        let mut sent = Vec::new();
+        let result = send_admitted(&Request::new(BatchKind::Write, batch), extent, LEVEL, |it| {
+            sent.push(Vec::from_iter(it.batch.calls.iter().map(|call| call.spec.name)).join(" "));
+            match shortages.iter().find(|shortage| it.batch.has(shortage.refused_flags())) {
+                Some(Shortage::Memory) => Err(ExecuteFailure::OutOfMemory("full".into())),
+                Some(_) => Err(ExecuteFailure::DiskFull("full".into())),
+                None => Ok(()),
+            }
+        });
+        match result {
+            Ok(((), Frame::Error(reply))) => (sent, reply.into_owned()),
+            _ => (sent, "fails".into()),
+        }
+    }
+
+    #[test]
+    fn only_the_calls_that_need_space_are_left_out() {
+        use Extent::{OneGroup, SeveralGroups};
+        use Shortage::{Disk, Memory};
+        let mixed = "SET a 1; EVAL return 0; DEL b";
+        for (lines, extent, shortages, expected, reply) in [
+            (mixed, OneGroup, &[Memory][..], &["set eval del", "asking eval del"][..], "OOM full"),
+            (
+                mixed,
+                OneGroup,
+                &[Memory, Disk],
+                &["set eval del", "asking eval del", "asking asking del"],
+                "DISKFULL full",
+            ),
+            ("SET a 1; SET b 1", OneGroup, &[Memory], &["set set"], "fails"),
+            ("SET a 1", SeveralGroups, &[Memory], &["set", "asking"], "OOM full"),
+        ] {
+            let (sent, refusal) = attempts(lines, extent, shortages);
+            assert_eq!(sent, expected, "{lines}");
+            assert_eq!(refusal, reply, "{lines}");
+        }
+    }
 }

@@ -15,7 +15,7 @@ use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
 
 use super::failure::from_read_error;
-use super::rpc::failure_to_wire;
+use super::wire::failure_to_wire;
 use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Query, RaftGroup};

@@ -4,13 +4,8 @@ use std::sync::Arc;
 
 use squall_api::partitions::GroupId;
 use squall_client::config::Settings;
-use squall_client::execute::Request;
-use squall_kvserver_core::command::{Batch, flag};
-use squall_raft::core::types::NodeId;
 
-use super::ExecuteResult;
 use super::eviction::Evictor;
-use super::failure::NO_LEADER;
 use super::follower::Follower;
 use super::leader::Leader;
 use crate::node::shared::Shared;
@@ -46,21 +41,5 @@ impl Replica {
     /// Whether it has a snapshot on disk. Blocks for the disk.
     pub fn is_saved(&self) -> bool {
         self.shared.group.open_snapshot().is_ok()
-    }
-
-    #[inline(always)] // A frame of its own would deepen the stack of every connection.
-    pub(super) fn attempt(
-        &self,
-        leader: Option<NodeId>,
-        request: &Request<Batch>,
-    ) -> ExecuteResult {
-        match leader {
-            Some(id) if id == self.shared.id => self.leader.execute(request),
-            Some(id) if request.read_only && !request.commands.has(flag::AT_LEADER) => {
-                self.follower.read(id, request)
-            }
-            Some(id) => self.follower.forward(id, request),
-            None => Err(NO_LEADER),
-        }
     }
 }

@@ -14,7 +14,7 @@ use squall_api::partitions::GroupId;
 use squall_kvserver_frontend::ClientSession;
 
 /// The `client_id` of a connection that has no session.
-pub(super) const NO_SESSION: u128 = 0;
+const NO_SESSION: u128 = 0;
 /// Beyond this many reserved sessions, the pool forgets the oldest connection's session.
 const RESERVED_MAX: usize = 4096;
 
@@ -24,8 +24,13 @@ pub(crate) fn group_of_session(connection: &ClientSession) -> Option<GroupId> {
     GroupId::new(connection.client_id as u8).filter(|_| connection.client_id != NO_SESSION)
 }
 
+/// Takes the connection's session from it, for good.
+pub(crate) fn discard_session(connection: &mut ClientSession) {
+    connection.client_id = NO_SESSION;
+}
+
 pub(crate) struct SessionPool {
-    pub(super) idle: Mutex<Idle>,
+    idle: Mutex<Idle>,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
     pub(super) waiting_bytes: AtomicUsize,
     pub(super) proposal_bytes_max: usize,
@@ -33,19 +38,12 @@ pub(crate) struct SessionPool {
 
 /// The open sessions that no connection has.
 #[derive(Default)]
-pub(super) struct Idle {
+struct Idle {
     /// The most recently used is last.
     free: Vec<Session>,
     /// Each reserved session, by the id of the only connection that may have it; see
     /// [`SessionPool::reserve`].
     reserved: BTreeMap<u64, Session>,
-}
-
-impl Idle {
-    #[inline]
-    pub fn take_for(&mut self, connection: &ClientSession) -> Option<Session> {
-        self.reserved.remove(&connection.id).or_else(|| self.free.pop())
-    }
 }
 
 #[derive(Clone, Copy)]
@@ -66,6 +64,17 @@ impl Session {
 impl SessionPool {
     pub(super) fn new(proposal_bytes_max: usize) -> Self {
         Self { idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
+    }
+
+    /// Lends the connection a session, unless it has one. Returns false if the pool has none.
+    #[inline]
+    pub fn lend(&self, connection: &mut ClientSession) -> bool {
+        if connection.client_id != NO_SESSION {
+            return true;
+        }
+        let idle = &mut *self.idle.lock();
+        let session = idle.reserved.remove(&connection.id).or_else(|| idle.free.pop());
+        session.map(|session| session.lend_to(connection)).is_some()
     }
 
     /// Returns a connection's session to the pool.

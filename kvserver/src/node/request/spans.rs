@@ -9,10 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use squall_client::config::Settings;
-use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::Batch;
+use squall_client::execute::ExecuteFailure;
 use squall_kvserver_frontend::TraceParent;
 use squall_resp::Frame;
+
+use super::types::Request;
 
 /// Requests in one export. All nodes' together must fit in `replica/traces.rs`.
 const QUEUE_MAX: usize = 100;
@@ -72,12 +73,12 @@ impl SpanQueue {
     #[cold]
     pub fn record(
         &self,
-        request: &Request<Batch>,
+        request: &Request,
         parent: &TraceParent,
         took: Duration,
         replies: Result<&[Frame], &ExecuteFailure>,
     ) {
-        let batch = &request.commands;
+        let batch = &request.batch;
         let Some(entry_trace) = request.trace else { return };
         let Some(first) = batch.calls.first() else { return };
         let trace_id = match parent.trace_id {

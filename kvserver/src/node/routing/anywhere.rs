@@ -8,74 +8,56 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use squall_client::execute::{ExecuteFailure, Request};
 use squall_hook::spawn_named;
-use squall_kvserver_core::command::Batch;
-use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::IsWanted;
-use squall_resp::Frame;
 
-use super::dispatch::Dispatcher;
-use crate::node::request::{GroupHandle, NO_LEADER};
+use super::dispatch::{Dispatched, Dispatcher};
+use super::numbering::Numbering;
+use super::part::{Part, Successor};
+use super::table::RoutingTable;
+use crate::node::request::{NO_LEADER, Request};
 
 /// The wait before a further partition gets the read.
 const HEDGE_DELAY: Duration = Duration::from_millis(50);
 
-/// `None` if the partition has split.
-type Replies = Result<Option<Vec<Frame>>, ExecuteFailure>;
-
 impl Dispatcher {
-    /// Returns the replies of the first partition that responds.
-    pub fn read_anywhere(
-        &self,
-        request: &Request<Batch>,
-        is_wanted: IsWanted,
-    ) -> Result<Vec<Frame>, ExecuteFailure> {
-        loop {
-            let routes = self.table.routes();
-            let replies = match routes.is_split() {
-                true => self.read_hedged(request, is_wanted)?,
-                false => read_at(self.table.root_handle(), request, is_wanted)?,
-            };
-            if let Some(replies) = replies {
-                return Ok(replies);
-            }
-            if !self.table.wait_for_routes(routes, request.received, is_wanted) {
-                return Err(NO_LEADER);
-            }
+    /// Returns the outcome of the first partition that responds.
+    pub fn read_anywhere(&self, request: &Request, is_wanted: IsWanted) -> Dispatched {
+        let routes = self.table.routes();
+        let by_distance = self.table.by_distance();
+        let mut untried = by_distance.iter().map(|handle| Part {
+            request: request.clone(),
+            route: routes.route_to(handle.group_id()),
+            successor: Successor::Any,
+        });
+        if by_distance.len() == 1
+            && let Some(only) = untried.next()
+        {
+            return read(&self.table, &only, is_wanted);
         }
-    }
-
-    fn read_hedged(&self, request: &Request<Batch>, is_wanted: IsWanted) -> Replies {
-        let mut untried = self.table.by_distance().into_iter().map(GroupHandle::group_id);
         let has_ended = Arc::new(AtomicBool::new(false));
         let (sender, results) = mpsc::channel();
-        let replies = loop {
-            if let Some(group) = untried.next() {
-                let (table, request) = (Arc::clone(&self.table), request.clone());
+        let result = loop {
+            if let Some(part) = untried.next() {
+                let table = Arc::clone(&self.table);
                 let (has_ended, sender) = (Arc::clone(&has_ended), sender.clone());
                 spawn_named("read-anywhere", move || {
-                    let is_wanted = || !has_ended.load(Relaxed);
                     // Another partition may have responded first.
-                    _ = sender.send(read_at(table.of(group), &request, &is_wanted));
+                    _ = sender.send(read(&table, &part, &|| !has_ended.load(Relaxed)));
                 });
             }
             // A partition fails only after the whole wait for a leader, which the others had too.
             match results.recv_timeout(HEDGE_DELAY) {
-                Ok(replies) => break replies,
+                Ok(result) => break result,
                 Err(_) if is_wanted() => {}
                 Err(_) => break Err(NO_LEADER),
             }
         };
         has_ended.store(true, Relaxed);
-        replies
+        result
     }
 }
 
-fn read_at(handle: &GroupHandle, request: &Request<Batch>, is_wanted: IsWanted) -> Replies {
-    match handle.route(request, is_wanted) {
-        Ok(executed) => Ok(Some(executed.replies).filter(|it| !BatchOutcome::is_moved(it))),
-        Err(_) if handle.has_passed_on(&request.commands) => Ok(None),
-        Err(failure) => Err(failure),
-    }
+fn read(table: &RoutingTable, part: &Part, is_wanted: IsWanted) -> Dispatched {
+    table.send(part, &mut Numbering::AsGiven, is_wanted)?.into_outcome()
 }

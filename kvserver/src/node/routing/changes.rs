@@ -36,7 +36,7 @@ impl RoutingTable {
             };
             let has_child = || {
                 handle.has_children()
-                    && self.wait_for_routes(routes, Instant::now(), &|| !left().is_zero())
+                    && self.wait_for_routes(routes.version(), Instant::now(), &|| !left().is_zero())
             };
             // The wait at another node is short, and a replica that leaves ends all waits.
             let is_cut_short = || {

@@ -5,21 +5,20 @@
 //! the other partitions' calls. So the replies keep their positions, however a split divides the
 //! calls between two attempts.
 
-use std::sync::Arc;
-
+use squall_api::SessionError;
 use squall_api::partitions::{DatabaseSet, Partition};
-use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{
-    Batch, Call, Footprint, Reach, SEVERAL_REVISIONS, Shortage, flag,
-};
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, SEVERAL_REVISIONS};
 use squall_kvserver_core::state_machine::BatchOutcome;
-use squall_kvserver_frontend::{BackendError, ClientSession, IsWanted};
+use squall_kvserver_frontend::{BackendError, ClientSession, IsWanted, Route};
 use squall_resp::Frame;
 
-use super::dispatch::Dispatcher;
+use super::dispatch::{Dispatched, Dispatcher};
+use super::fan_out::Gathered;
 use super::merge::merge_replies;
+use super::numbering::Numbering;
 use super::routes::{Routes, Target};
-use crate::node::request::{ExecuteResult, NO_LEADER, lost_bundle, opens_session};
+use crate::node::request::{Extent, NO_LEADER, Request, lost_bundle, send_admitted};
 
 /// The client repeats a request itself, and does not tell when it leaves.
 const ALWAYS: IsWanted = &|| true;
@@ -51,19 +50,45 @@ impl<'a> Steps<'a> {
                 .any(|step| !selects(step.0) && role(routes, partition, *step) != Role::None)
     }
 
-    fn calls_for(&self, routes: &Routes, partition: &Partition) -> Vec<Call> {
-        let call_for = |step: &(&Call, u8)| match role(routes, partition, *step) {
-            Role::Runs => step.0.clone(),
-            Role::MayHaveReply | Role::None => Shortage::placeholder(),
+    /// Returns the batch of `partition`. `admitted` has the calls of the steps, or placeholders.
+    fn batch_for(&self, admitted: &Batch, routes: &Routes, partition: &Partition) -> Batch {
+        let call_for = |(step, call): (&(&Call, u8), &Call)| match role(routes, partition, *step) {
+            Role::Runs => call.clone(),
+            Role::MayHaveReply | Role::None => Call::placeholder(),
         };
-        self.0.iter().map(call_for).collect()
+        let mut calls = Vec::from_iter(self.0.iter().zip(&admitted.calls).map(call_for));
+        let merges = self.0.iter().any(|(call, _)| call.merge().is_some());
+        calls.extend(merges.then(|| signature(partition)));
+        Batch { calls, has_sought_scripts: true, ..Batch::default() }
+    }
+
+    /// Picks the replies that are a partition's own. `refusal` is the reply to a call that was left
+    /// out for lack of space.
+    fn own_replies(
+        &self,
+        mut outcome: BatchOutcome,
+        (routes, partition): (&Routes, &Partition),
+        refusal: &Frame,
+    ) -> Result<Replies, ExecuteFailure> {
+        if outcome.replies.len() < self.0.len() {
+            return Err(lost_bundle());
+        }
+        // A group that had all keys has run the batch without a signature.
+        let author = outcome.replies.get(self.0.len()).cloned();
+        let own =
+            |(reply, step): (Option<Frame>, &(&Call, u8))| match role(routes, partition, *step) {
+                Role::Runs => reply.or_else(|| Some(refusal.clone())),
+                Role::MayHaveReply => reply,
+                Role::None => None,
+            };
+        Ok(Replies { by_call: outcome.take_replies().zip(&self.0).map(own).collect(), author })
     }
 }
 
 /// The replies of one partition.
-struct Part {
+struct Replies {
     /// One reply for each call; `None` where the call is another partition's.
-    replies: Vec<Option<Frame>>,
+    by_call: Vec<Option<Frame>>,
     /// The reply to the [`signature`], which a batch has if it merges replies.
     author: Option<Frame>,
 }
@@ -103,59 +128,40 @@ fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -
 impl Dispatcher {
     /// Whether a client's batch needs [`Self::execute_for_client`].
     pub fn routes_clients(&self) -> bool {
-        let is_new = || self.table.root().shared.gauges.store_stats().revision == 0;
-        self.table.routes().is_split() || (self.starts_split && is_new())
+        self.is_before_first_split() || self.table.routes().is_split()
     }
 
     /// Runs a client's batch. `connection` stands for the client in this node's own requests.
     pub fn execute_for_client(
         &self,
+        request: &Request,
         connection: &mut ClientSession,
-        request: &Request<Batch>,
-    ) -> ExecuteResult {
+    ) -> Dispatched {
         // This node may not be a member yet, and the client can try the others.
         if self.is_before_first_split() && self.table.root().shared.leader().is_none() {
             return Err(NO_LEADER);
         }
         self.wait_for_first_split(request.received, ALWAYS)?;
-        let mut request = request.clone();
-        if request.commands.all_calls().any(|call| call.script_digest().is_some()) {
-            request.commands = Arc::new(self.with_sought_scripts(&request.commands, ALWAYS)?);
-        }
-        let steps = Steps::of(&request.commands);
+        let request = match request.batch.all_calls().any(|call| call.script_digest().is_some()) {
+            true => &self.with_sought_scripts(request, ALWAYS)?,
+            false => request,
+        };
+        let steps = Steps::of(&request.batch);
         let routes = self.table.routes();
         let partitions = routes.groups().map(|group| &self.table.of(group).partition);
-        let is_divided =
-            partitions.filter(|partition| steps.concern(routes, partition)).count() > 1;
-        if is_divided {
-            self.check_sessions(&request, &steps)?;
+        let extent = match partitions.filter(|partition| steps.concern(routes, partition)).count() {
+            0 | 1 => Extent::OneGroup,
+            _ => Extent::SeveralGroups,
+        };
+        if extent == Extent::SeveralGroups {
+            self.check_sessions(request, &steps)?;
         }
         // Later calls may use what these load.
         let leading = steps.0.iter().take_while(|(call, _)| is_shared(call));
         let mut replies =
             Vec::from_iter(leading.map(|(call, _)| self.change_shared(connection, call)));
-        let merges = steps.0.iter().any(|(call, _)| call.merge().is_some());
-        let run = |routes: &Routes, partition: &Partition, _: IsWanted| {
-            let mut calls = steps.calls_for(routes, partition);
-            calls.extend(merges.then(|| signature(partition)));
-            let Some(replies) = self.send_admitted(partition, &request, calls, is_divided)? else {
-                return Ok(None);
-            };
-            let own = |(reply, step): (Frame, &(&Call, u8))| {
-                let is_own = role(routes, partition, *step) != Role::None;
-                (is_own && !Shortage::is_placeholder_reply(&reply)).then_some(reply)
-            };
-            let author = replies.get(steps.0.len()).cloned();
-            Ok(Some(Part { replies: replies.into_iter().zip(&steps.0).map(own).collect(), author }))
-        };
-        // When a lost partition returns, it refuses the session, and the client opens another.
-        let skips_lost = opens_session(&request) && self.table.nearest().has_leader();
-        let is_needed = |routes: &Routes, partition: &Partition| {
-            steps.concern(routes, partition)
-                && !(skips_lost && self.table.of(partition.group).leader_loss().is_some())
-        };
-        let mut parts = self.on_each(&request, ALWAYS, is_needed, run)?;
-        self.check_root(&request.commands, ALWAYS)?;
+        let mut parts = self.run_steps(request, &steps, extent)?;
+        self.check_root(&request.batch, ALWAYS)?;
 
         for (at, (call, database)) in steps.0.iter().enumerate().skip(replies.len()) {
             let mut given = take_replies(&mut parts, at);
@@ -169,103 +175,72 @@ impl Dispatcher {
                 (_, None) => Footprint::of([*call], *database).refusal(),
             });
         }
-        Ok(Executed { replies, times: None })
+        Ok(BatchOutcome::complete(replies))
+    }
+
+    /// Sends each partition its calls. One that lacks memory or disk space gets them again, without
+    /// those that need it.
+    fn run_steps(
+        &self,
+        request: &Request,
+        steps: &Steps,
+        extent: Extent,
+    ) -> Result<Vec<Replies>, ExecuteFailure> {
+        // When a lost partition returns, it refuses the session, and the client opens another.
+        let skips_lost = request.opens_session() && self.table.nearest().has_leader();
+        let (mut gathered, mut open) = (Gathered::default(), vec![Route::UNSPLIT]);
+        let admitted = send_admitted(request, extent, self.table.node.level(), |admitted| {
+            let request_for = |routes: &Routes, partition: &Partition| {
+                let is_skipped =
+                    skips_lost && self.table.of(partition.group).leader_loss().is_some();
+                (steps.concern(routes, partition) && !is_skipped).then(|| {
+                    request.with_batch(steps.batch_for(&admitted.batch, routes, partition))
+                })
+            };
+            let round = self.table.scatter(&open, &request_for, &mut Numbering::AsGiven, ALWAYS);
+            open = round.failed.iter().map(|(route, _)| *route).collect();
+            gathered.done.extend(round.done);
+            gathered.failed = round.failed;
+            gathered.failure().cloned().map_or(Ok(()), Err)
+        });
+        let outcomes = gathered.into_outcomes(request.kind)?;
+        let ((), refusal) = admitted?;
+        let own = |(route, outcome): (Route, _)| {
+            let place = (self.table.routes_of(route), &self.table.of(route.group).partition);
+            steps.own_replies(outcome, place, &refusal)
+        };
+        outcomes.into_iter().map(own).collect()
     }
 
     /// Fails if a partition has forgotten the session, before any other runs its part of a write.
     /// The number of the previous request runs nothing.
-    fn check_sessions(
-        &self,
-        request: &Request<Batch>,
-        steps: &Steps,
-    ) -> Result<(), ExecuteFailure> {
+    fn check_sessions(&self, request: &Request, steps: &Steps) -> Result<(), ExecuteFailure> {
         // Number 1 would open a session. After it, all partitions have the session.
         let Some((id, seq @ 3..)) = request.session else { return Ok(()) };
-        let touch = |_: &Routes, partition: &Partition, _: IsWanted| {
-            match self.send(partition, request, Some((id, seq - 1)), vec![Shortage::placeholder()])
-            {
-                // The session is ahead of that number: this request has run there.
-                Err(
-                    ExecuteFailure::Refused(_)
-                    | ExecuteFailure::Session(squall_api::SessionError::Stale { .. }),
-                ) => Ok(Some(())),
-                result => Ok(result?.map(drop)),
-            }
-        };
-        let without_effect = Request { read_only: true, ..request.clone() };
-        let is_needed = |routes: &Routes, partition: &Partition| steps.concern(routes, partition);
-        self.on_each(&without_effect, ALWAYS, is_needed, touch).map(drop)
-    }
-
-    /// As [`Self::send`]. A lack of memory or disk space fails only the calls that need it.
-    ///
-    /// The partition refuses before it looks at the session, so only an entry without those calls
-    /// shows whether an earlier attempt has run them.
-    fn send_admitted(
-        &self,
-        partition: &Partition,
-        request: &Request<Batch>,
-        calls: Vec<Call>,
-        is_divided: bool,
-    ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
-        let (shortage, refusal) =
-            match self.send(partition, request, request.session, calls.clone()) {
-                Err(refusal @ ExecuteFailure::OutOfMemory(_)) => (Shortage::Memory, refusal),
-                Err(refusal @ ExecuteFailure::DiskFull(_)) => (Shortage::Disk, refusal),
-                result => return result,
-            };
-        // The later steps of an import would publish a key that lacks a part.
-        let is_import = request.commands.has(flag::IMPORT);
-        if !is_divided && (is_import || !shortage.divides(&calls)) {
-            return Err(refusal);
-        }
-        let placeholder = Shortage::placeholder();
-        let is_refused = |call: &Call| {
-            shortage.refuses(call) || (is_import && call.spec.number != placeholder.spec.number)
-        };
-        let admitted = calls.iter().map(|call| if is_refused(call) { &placeholder } else { call });
-        let mut replies =
-            self.send(partition, request, request.session, admitted.cloned().collect())?;
-        for (reply, call) in replies.iter_mut().flatten().zip(&calls) {
-            if is_refused(call) && Shortage::is_placeholder_reply(reply) {
-                *reply = BackendError::from(refusal.clone()).into();
-            }
-        }
-        Ok(replies)
-    }
-
-    /// Returns `None` if the partition has split, and nothing has run.
-    fn send(
-        &self,
-        partition: &Partition,
-        request: &Request<Batch>,
-        session: Option<(u128, u64)>,
-        calls: Vec<Call>,
-    ) -> Result<Option<Vec<Frame>>, ExecuteFailure> {
-        use ExecuteFailure::{NotLeader, Stopped, Unreachable};
-        let handle = self.table.of(partition.group);
-        // A group that had all keys has run the batch without a signature.
-        let replies_min = calls.len().min(request.commands.calls.len());
+        let calls = vec![Call::placeholder()];
         let batch = Batch { calls, has_sought_scripts: true, ..Batch::default() };
-        let part = Request { session, commands: Arc::new(batch), ..request.clone() };
-        match handle.route(&part, ALWAYS) {
-            Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
-            Ok(executed) if executed.replies.len() < replies_min => Err(lost_bundle()),
-            Ok(executed) => Ok(Some(executed.replies)),
-            Err(NotLeader { .. } | Unreachable(_) | Stopped)
-                if handle.has_passed_on(&part.commands) =>
-            {
-                Ok(None)
-            }
-            Err(failure) => Err(failure),
-        }
+        let previous = Request { session: Some((id, seq - 1)), ..request.with_batch(batch) };
+        let request_for = |routes: &Routes, partition: &Partition| {
+            steps.concern(routes, partition).then(|| previous.clone())
+        };
+        let gathered = &mut self.table.scatter(
+            &[Route::UNSPLIT],
+            &request_for,
+            &mut Numbering::AsGiven,
+            ALWAYS,
+        );
+        // A session that is ahead of that number has run this request. The wire has no other form
+        // for that than a refusal.
+        gathered.failed.retain(|(_, failure)| {
+            use ExecuteFailure::{Refused, Session};
+            !matches!(failure, Refused(_) | Session(SessionError::Stale { .. }))
+        });
+        gathered.failure().cloned().map_or(Ok(()), Err)
     }
 
     /// The client has no session in the root, so its retry repeats the change.
     fn change_shared(&self, connection: &mut ClientSession, call: &Call) -> Frame {
-        let mut request =
-            Request::of(None, Batch { calls: vec![call.clone()], ..Batch::default() });
-        match self.execute_split(connection, &mut request, ALWAYS) {
+        match self.execute(Request::write(call.clone()), None, connection, ALWAYS) {
             Ok(mut outcome) => outcome.replies.pop().unwrap_or(Frame::Nil),
             Err(failure) => BackendError::from(failure).into(),
         }
@@ -277,9 +252,9 @@ fn is_shared(call: &Call) -> bool {
 }
 
 /// Takes the replies to the call at position `at`, one of each author.
-fn take_replies(parts: &mut [Part], at: usize) -> Vec<Frame> {
+fn take_replies(parts: &mut [Replies], at: usize) -> Vec<Frame> {
     let (mut replies, mut authors) = (Vec::new(), Vec::new());
-    for Part { replies: own, author } in parts {
+    for Replies { by_call: own, author } in parts {
         if let Some(reply) = own.get_mut(at).and_then(Option::take)
             && !authors.contains(&&*author)
         {

@@ -1,30 +1,40 @@
 //! Takes each request to the groups that have its keys.
 //!
+//! A request is divided into *parts*, one for each group. `send.rs` sends a part, and is the only
+//! loop that follows a new leader or a split. Its header says what happens to a write in doubt.
+//!
 //! | file | job |
 //! |---|---|
-//! | `replicas.rs`, `routes.rs` | The groups and the node's replicas; which group has a key. |
-//! | `dispatch.rs` | Runs a connection's batch, and carries it across a split. |
-//! | `anywhere.rs` | Runs a read at the partition that responds first. |
-//! | `gather.rs`, `merge.rs` | Runs a batch on several partitions; makes one reply of theirs. |
+//! | `table.rs`, `routes.rs` | The groups that the node knows; which of them has a key. |
+//! | `dispatch.rs` | Makes the parts of a connection's batch. |
+//! | `all_keys.rs`, `merge.rs` | Makes those of a call for all keys; makes one reply of theirs. |
+//! | `client_batch.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
+//! | `anywhere.rs` | Makes those of a read that any partition can serve. |
+//! | `fan_out.rs` | Sends several parts in parallel. |
+//! | `send.rs`, `retry.rs` | Sends one part; decides whether and where to send it again. |
+//! | `part.rs`, `numbering.rs` | A part's group after a split; its session and number. |
 //! | `shared_state.rs`, `scripts.rs` | Copies users, settings and functions; and loaded scripts. |
-//! | `client_batch.rs` | Runs the batch of a `KvClient`, which has its own session. |
 //! | `changes.rs` | Finds the feed that has a watcher's next changes. |
 //!
 //! Routes may be out of date. A group checks each request against its own scope, and one that has
-//! split replies `Stop::Moved`.
+//! split refuses it: `Attempt::StaleRoute`.
 
+mod all_keys;
 mod anywhere;
 mod changes;
 mod client_batch;
 mod dispatch;
-mod gather;
+mod fan_out;
 mod merge;
+mod numbering;
+mod part;
+mod retry;
 mod routes;
 mod scripts;
+mod send;
 mod shared_state;
 mod table;
 
 pub(super) use self::dispatch::Dispatcher;
-pub(super) use self::gather::in_parallel;
 pub(super) use self::shared_state::share_from_own_root;
 pub(super) use self::table::RoutingTable;

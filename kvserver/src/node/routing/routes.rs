@@ -1,8 +1,14 @@
-//! Which group has each key, as far as this node has started the groups. It never changes.
+//! Which group has each key, as far as this node has started the groups. A version of the routes
+//! never changes. Before the first split it has one entry: the root has all keys.
+
+use std::collections::BTreeSet;
 
 use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Merge, Reach, Slots, scanned_slot};
+use squall_kvserver_core::command::{
+    Batch, Call, Footprint, Merge, Place, Reach, Slots, flag, scanned_slot,
+};
 use squall_kvserver_frontend::change_feed::SlotRange;
+use squall_kvserver_frontend::{Division, Route, Selected};
 
 pub(crate) struct Routes {
     /// 0 while the root is the only replica.
@@ -60,6 +66,26 @@ impl Routes {
     #[inline]
     pub fn is_split(&self) -> bool {
         self.version > 0
+    }
+
+    #[inline]
+    pub fn route_to(&self, group: GroupId) -> Route {
+        Route { group, version: self.version }
+    }
+
+    pub fn route_of(&self, Place { database, slot }: Place) -> Route {
+        self.route_to(self.partition(database, slot).group)
+    }
+
+    /// Returns the partitions that have the keys which `group` had in the `earlier` routes.
+    pub fn heirs(&self, group: GroupId, earlier: &Routes) -> impl Iterator<Item = &Partition> {
+        let mut heirs = BTreeSet::new();
+        for (database, ranges) in (0..).zip(&self.ranges) {
+            // A split only divides ranges, so the first slot of a range stands for all.
+            let had = |(first, _): &&(u16, _)| earlier.partition(database, *first).group == group;
+            heirs.extend(ranges.iter().filter(had).map(|(_, partition)| partition.group));
+        }
+        self.partitions.iter().filter(move |partition| heirs.contains(&partition.group))
     }
 
     /// Returns the groups that have keys.
@@ -144,10 +170,61 @@ impl Routes {
         }
     }
 
+    /// Divides a pipeline by partitions, and finds the partition of each call once.
+    #[inline]
+    pub fn divide(&self, database: u8, calls: &[Call]) -> Division {
+        if !self.is_split() {
+            return Division::Whole(Some(Route::UNSPLIT));
+        }
+        let mut groups = calls.iter().map(|call| self.group_in_pipeline(call, database));
+        let Some(first) = groups.next().flatten() else {
+            return match calls {
+                [_] => Division::Whole(None),
+                _ => Division::Parts(vec![Selected { route: None, positions: vec![0] }]),
+            };
+        };
+        // Most pipelines are short, and have one partition. Those allocate nothing.
+        let mut later = (1..).zip(&mut groups);
+        let Some((common, next)) = later.find(|(_, group)| *group != Some(first)) else {
+            return Division::Whole(Some(self.route_to(first)));
+        };
+        let all = std::iter::repeat_n(Some(first), common).chain([next]).chain(groups);
+        Division::Parts(self.select(calls.iter().zip(all)))
+    }
+
+    /// Gathers calls by their groups, up to the first one that must wait for all earlier ones.
+    fn select<'a>(
+        &self,
+        calls: impl Iterator<Item = (&'a Call, Option<GroupId>)>,
+    ) -> Vec<Selected> {
+        let mut parts: Vec<Selected> = Vec::new();
+        let mut loaders = BTreeSet::new();
+        for (at, (call, group)) in calls.enumerate() {
+            let Some(group) = group else { break };
+            // A script that an earlier call loads in another partition must be there first.
+            if call.script_digest().is_some() && loaders.iter().any(|loader| *loader != group) {
+                break;
+            }
+            if call.spec.has(flag::LUA)
+                && !call.spec.has(flag::CALLS_FUNCTION)
+                && call.script_digest().is_none()
+            {
+                loaders.insert(group);
+            }
+            let route = Some(self.route_to(group));
+            match parts.iter_mut().find(|part| part.route == route) {
+                Some(part) => part.positions.push(at),
+                None => parts.push(Selected { route, positions: vec![at] }),
+            }
+        }
+        parts
+    }
+
     #[inline]
     pub fn target(&self, batch: &Batch) -> Target {
         let database = batch.database;
         match &batch.calls[..] {
+            _ if !self.is_split() => Target::One(GroupId::ROOT),
             [call] => self.target_of_call(call, database),
             [first, rest @ ..] if batch.may_postpone => {
                 let group = self.group_in_pipeline(first, database);
@@ -162,7 +239,7 @@ impl Routes {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use squall_api::partitions::PartitionMap;
 
     use super::*;
@@ -172,18 +249,74 @@ mod tests {
         PartitionMap::default().plan(0, 2).unwrap().splits.remove(0).children
     }
 
-    fn target(routes: &Routes, database: u8, line: &str) -> Target {
-        let call = Call::find(line.split(' ').map(|word| word.to_owned().into()).collect());
-        routes.target_of_call(&call.unwrap(), database)
+    pub fn after_split() -> Routes {
+        Routes::new(3, &[&[Partition::UNSPLIT], &children()[..]].concat())
     }
 
-    fn one(group: u8) -> Target {
-        Target::One(GroupId::new(group).unwrap())
+    fn call(line: &str) -> Call {
+        Call::find(line.split(' ').map(|word| word.to_owned().into()).collect()).unwrap()
+    }
+
+    pub fn pipeline(lines: &str) -> Batch {
+        let calls = lines.split("; ").map(call).collect();
+        Batch { calls, may_postpone: true, ..Batch::default() }
+    }
+
+    pub fn group(number: u8) -> GroupId {
+        GroupId::new(number).unwrap()
+    }
+
+    fn target(routes: &Routes, database: u8, line: &str) -> Target {
+        routes.target_of_call(&call(line), database)
+    }
+
+    fn one(number: u8) -> Target {
+        Target::One(group(number))
+    }
+
+    #[test]
+    fn pipeline_is_divided_up_to_a_call_that_must_wait() {
+        let routes = after_split();
+        let route = |number: Option<u8>| number.map(|number| routes.route_to(group(number)));
+        let parts = |all: &[(Option<u8>, &[usize])]| {
+            let select = |(group, positions): &(_, &[_])| Selected {
+                route: route(*group),
+                positions: positions.to_vec(),
+            };
+            Division::Parts(all.iter().map(select).collect())
+        };
+        for (lines, expected) in [
+            ("GET a; GET {a}2", Division::Whole(route(Some(3)))),
+            ("DBSIZE", Division::Whole(None)),
+            ("GET a; GET a; GET b; GET a", parts(&[(Some(3), &[0, 1, 3]), (Some(2), &[2])])),
+            ("GET a; DBSIZE; GET b", parts(&[(Some(3), &[0])])),
+            ("DBSIZE; GET a", parts(&[(None, &[0])])),
+            ("EVAL return 1 a; GET b; EVALSHA 00 1 b", parts(&[(Some(3), &[0]), (Some(2), &[1])])),
+        ] {
+            assert_eq!(routes.divide(0, &pipeline(lines).calls), expected, "{lines}");
+            let unsplit = Routes::new(0, &[Partition::UNSPLIT]).divide(0, &pipeline(lines).calls);
+            assert_eq!(unsplit, Division::Whole(Some(Route::UNSPLIT)));
+        }
+    }
+
+    #[test]
+    fn heirs_have_the_keys_that_a_group_had() {
+        let unsplit = Routes::new(0, &[Partition::UNSPLIT]);
+        let (begun, ended) = (Routes::new(1, &[Partition::UNSPLIT, children()[2]]), after_split());
+        let heirs = |routes: &Routes, number, earlier| {
+            Vec::from_iter(routes.heirs(group(number), earlier).map(|it| u8::from(it.group)))
+        };
+        assert_eq!(heirs(&unsplit, 0, &unsplit), [0]);
+        assert_eq!(heirs(&begun, 0, &unsplit), [0, 3]);
+        assert_eq!(heirs(&ended, 0, &unsplit), [1, 2, 3]);
+        // Group 3 has had its own part already.
+        assert_eq!(heirs(&ended, 0, &begun), [1, 2]);
+        assert_eq!(heirs(&ended, 3, &begun), [3]);
     }
 
     #[test]
     fn calls_go_to_the_partition_of_their_keys() {
-        let routes = Routes::new(3, &[&[Partition::UNSPLIT], &children()[..]].concat());
+        let routes = after_split();
         // The slot of `a` is 15495, and that of `b` 3300.
         for (database, line, expected) in [
             (0, "GET a", one(3)),

@@ -9,29 +9,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use squall_api::partitions::Partition;
-use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, flag};
-use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::IsWanted;
 use squall_resp::Frame;
 
 use super::dispatch::Dispatcher;
-use super::routes::Routes;
+use super::numbering::Numbering;
+use super::part::{Part, Successor};
+use super::send::Sent;
+use crate::node::parallel::in_parallel;
 use crate::node::replica::visit;
-use crate::node::request::{GroupHandle, NO_LEADER};
+use crate::node::request::{GroupHandle, NO_LEADER, Request};
 
 impl Dispatcher {
-    /// Returns the batch with the text of each script that any partition has.
+    /// Returns the request with the text of each script that any partition has.
     ///
     /// # Errors
     /// A partition that has a leader, and may have a missing script, cannot be read.
     #[cold]
     pub(super) fn with_sought_scripts(
         &self,
-        batch: &Batch,
+        request: &Request,
         is_wanted: IsWanted,
-    ) -> Result<Batch, ExecuteFailure> {
+    ) -> Result<Request, ExecuteFailure> {
+        let batch = &*request.batch;
         let digests: BTreeSet<Bytes> =
             batch.all_calls().filter_map(Call::script_digest).cloned().collect();
         let mut texts = self.find_scripts(&digests);
@@ -50,7 +52,7 @@ impl Dispatcher {
             call.inner.iter_mut().for_each(|inner| insert_text(inner, &texts));
             insert_text(call, &texts);
         }
-        Ok(batch)
+        Ok(request.with_batch(batch))
     }
 
     /// Reads a script's text from all partitions, linearizably, until one has it.
@@ -59,33 +61,37 @@ impl Dispatcher {
         digest: &Bytes,
         is_wanted: IsWanted,
     ) -> Result<Option<Bytes>, ExecuteFailure> {
-        let calls = vec![Call::of("script|show", std::slice::from_ref(digest))];
-        let request = Request::of(None, Batch { calls, ..Batch::default() });
-        let request = Request { read_only: true, ..request };
-        let found = OnceLock::new();
-        let read = |_: &Routes, partition: &Partition, is_wanted: IsWanted| {
-            let handle = self.table.of(partition.group);
-            let is_lost = || handle.leader_loss().is_some();
-            if is_lost() {
-                return Ok(Some(()));
+        let request = Request::read(Call::of("script|show", std::slice::from_ref(digest)));
+        let (routes, found) = (self.table.routes(), OnceLock::new());
+        // Unlike other fan-outs, this one ends with the first text. Returns whether it has split.
+        let read = |group, is_wanted: IsWanted| {
+            let handle = self.table.of(group);
+            let is_needed = || found.get().is_none() && handle.leader_loss().is_none();
+            if !is_needed() {
+                return Ok(false);
             }
-            match handle.route(&request, &|| found.get().is_none() && !is_lost() && is_wanted()) {
-                Ok(executed) if BatchOutcome::is_moved(&executed.replies) => Ok(None),
-                Ok(executed) => {
-                    if let [Frame::Bulk(text)] = &executed.replies[..] {
+            let (request, route) = (request.clone(), routes.route_to(group));
+            let part = Part { request, route, successor: Successor::All };
+            match self.table.send(&part, &mut Numbering::AsGiven, &|| is_needed() && is_wanted()) {
+                Ok(Sent::Done(executed)) => {
+                    if let [Frame::Bulk(text)] = &executed.outcome.replies[..] {
                         found.get_or_init(|| text.clone());
                     }
-                    Ok(Some(()))
+                    Ok(false)
                 }
-                Err(_) if handle.has_passed_on(&request.commands) => Ok(None),
-                Err(_) if !handle.has_live_leader() && is_wanted() => Ok(Some(())),
+                Ok(Sent::Divided) => Ok(true),
+                Err(_) if !handle.has_live_leader() && !handle.has_children() && is_wanted() => {
+                    Ok(false)
+                }
                 Err(failure) => Err(failure),
             }
         };
-        let all_read = self.on_each(&request, is_wanted, |_, _| true, read);
+        let have_split: Result<Vec<bool>, _> =
+            in_parallel(routes.groups().collect(), is_wanted, read).into_iter().collect();
         match found.into_inner() {
             Some(text) => Ok(Some(text)),
-            None => all_read.map(|_| None),
+            None if have_split?.contains(&true) => self.read_script(digest, is_wanted),
+            None => Ok(None),
         }
     }
 

@@ -4,60 +4,67 @@
 //! partition has the change. If it fails, each partition's leader copies them from its own root.
 
 use bytes::Bytes;
-use squall_api::partitions::DatabaseSet;
-use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
+use squall_api::partitions::{DatabaseSet, GroupId};
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Call, Internal, Merge, Reach};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
-use super::dispatch::{Dispatcher, changes_shared};
+use super::dispatch::Dispatcher;
 use crate::node::replica::visit;
-use crate::node::request::Replica;
+use crate::node::request::{Replica, Request};
 
 impl Dispatcher {
-    /// Returns the outcome of a batch that the root has run, once the partitions have its changes.
-    pub fn share_changes<Outcome>(
+    /// Follows a request that the root has run, and waits until the partitions have its changes.
+    #[inline]
+    pub fn share_changes(
         &self,
-        outcome: Outcome,
-        session: &mut ClientSession,
-        request: &Request<Batch>,
+        request: &Request,
+        connection: &mut ClientSession,
         is_wanted: IsWanted,
-    ) -> Result<Outcome, ExecuteFailure> {
-        let root = &self.table.root().shared;
-        let may_be_split =
-            || self.table.routes().is_split() || self.table.node.may_have_partitions();
-        if request.read_only
-            || !changes_shared(&request.commands)
-            || !may_be_split()
-            || planted(Bug::SharedChangeNotAwaited)
-        {
-            return Ok(outcome);
+    ) -> Result<(), ExecuteFailure> {
+        if request.is_read() || !changes_shared(&request.batch) {
+            return Ok(());
         }
-        match self.share(session, is_wanted) {
-            Err(failure)
-                if self.table.routes().is_split() || !root.gauges.placement().is_unsplit() =>
-            {
+        self.share_if_split(connection, is_wanted)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn share_if_split(
+        &self,
+        connection: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Result<(), ExecuteFailure> {
+        let is_split = || self.table.routes().is_split();
+        let may_be_split = is_split() || self.table.node.may_have_partitions();
+        if !may_be_split || planted(Bug::SharedChangeNotAwaited) {
+            return Ok(());
+        }
+        let root = &self.table.root().shared;
+        match self.share(connection, is_wanted) {
+            Err(failure) if is_split() || !root.gauges.placement().is_unsplit() => {
                 let reason = format!("some partitions may lack the change so far: {failure}");
                 Err(ExecuteFailure::Indefinite(reason))
             }
-            _ => Ok(outcome),
+            _ => Ok(()),
         }
     }
 
     fn share(
         &self,
-        session: &mut ClientSession,
+        connection: &mut ClientSession,
         is_wanted: IsWanted,
     ) -> Result<(), ExecuteFailure> {
-        let read = Request { read_only: true, ..request_of(Call::internal(Internal::Shared, [])) };
-        let replies = self.table.root_handle().route(&read, is_wanted)?.replies;
+        let read = Request::read(Call::internal(Internal::Shared, []));
+        let replies = self.table.send_to_group(GroupId::ROOT, read, is_wanted)?.replies;
         let [Frame::Array(reply)] = &replies[..] else { return Err(unexpected(&replies)) };
         // Without a state, the root has not split: its children will inherit the change.
         let [Frame::Integer(version), Frame::Bulk(state)] = &reply[..] else { return Ok(()) };
         let write = share_request(*version as u64, state.clone());
         let outcome =
-            self.execute_merged(DatabaseSet::ALL, Merge::Same, session, &write, is_wanted)?;
+            self.execute_merged(&write, DatabaseSet::ALL, Merge::Same, connection, is_wanted)?;
         if outcome.replies == [Frame::OK] { Ok(()) } else { Err(unexpected(&outcome.replies)) }
     }
 }
@@ -78,12 +85,13 @@ pub(crate) fn share_from_own_root(root: &Replica, partition: &Replica) {
     }
 }
 
-fn share_request(version: u64, state: Bytes) -> Request<Batch> {
-    request_of(Call::internal(Internal::Share, [version.to_string().into(), state]))
+fn share_request(version: u64, state: Bytes) -> Request {
+    Request::write(Call::internal(Internal::Share, [version.to_string().into(), state]))
 }
 
-fn request_of(call: Call) -> Request<Batch> {
-    Request::of(None, Batch { calls: vec![call], ..Batch::default() })
+#[inline]
+fn changes_shared(batch: &Batch) -> bool {
+    batch.all_calls().any(|call| call.spec.action.reach == Reach::Shared)
 }
 
 fn unexpected(replies: &[Frame]) -> ExecuteFailure {

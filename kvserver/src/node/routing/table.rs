@@ -12,21 +12,22 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::partitions::{GROUPS_MAX, GroupId, Partition};
-use squall_client::execute::Request;
-use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::MachineStats;
-use squall_kvserver_frontend::{IsWanted, StoreStats};
+use squall_kvserver_frontend::{IsWanted, Route, StoreStats};
 
 use super::routes::Routes;
 use crate::node::cluster::GroupProgress;
 use crate::node::context::NodeContext;
-use crate::node::request::{ExecuteResult, GroupHandle, Groups, NO_LEADER, Replica};
+use crate::node::notify::Notify;
+use crate::node::request::{Attempt, GroupHandle, Groups, NO_LEADER, Replica, Request};
 
-/// How often a request checks whether the children of a split have started.
-const ROUTES_POLL: Duration = Duration::from_millis(2);
+/// How often a request that waits for routes checks whether it should give up.
+const WANTED_POLL: Duration = Duration::from_millis(50);
 
 pub(crate) struct RoutingTable {
     pub node: Arc<NodeContext>,
+    /// How long a request waits for a leader.
+    pub leader_wait_timeout: Duration,
     root: Arc<Replica>,
     /// Invariant: has the root, and each group that any routes name.
     by_group: [OnceLock<Box<GroupHandle>>; GROUPS_MAX],
@@ -35,18 +36,21 @@ pub(crate) struct RoutingTable {
     latest: AtomicUsize,
     /// Held while a handle is added.
     adding: Mutex<()>,
+    added: Notify,
 }
 
 impl RoutingTable {
     /// `handle` is the handle of `root`.
-    pub fn new(root: Arc<Replica>, handle: GroupHandle) -> Self {
+    pub fn new(root: Arc<Replica>, handle: GroupHandle, leader_wait_timeout: Duration) -> Self {
         let table = Self {
             node: root.shared.node.clone(),
+            leader_wait_timeout,
             root,
             by_group: std::array::from_fn(|_| OnceLock::new()),
             routes: std::array::from_fn(|_| OnceLock::new()),
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
+            added: Notify::default(),
         };
         table.routes[0].get_or_init(|| Box::new(Routes::new(0, &[handle.partition])));
         table.by_group[0].get_or_init(|| Box::new(handle));
@@ -80,6 +84,7 @@ impl RoutingTable {
                 handle.gauges().own.has_children.store(true, Relaxed);
             }
         }
+        self.added.notify();
     }
 
     #[inline]
@@ -205,24 +210,27 @@ impl RoutingTable {
         self.routes[self.latest.load(Acquire)].get().expect("they are set before they count")
     }
 
-    /// Returns the routes from before the first split.
-    pub(super) fn first_routes(&self) -> &Routes {
-        self.routes[0].get().expect("they are set from the start")
+    /// Returns the routes that have chosen `route`.
+    #[inline]
+    pub(super) fn routes_of(&self, route: Route) -> &Routes {
+        self.routes[route.version].get().expect("a route comes from this table")
     }
 
-    /// Waits until there are newer routes than `stale`. Returns false if the request gives up.
+    /// Waits until the routes are newer than version `stale`. Returns false if the request, which
+    /// has waited `since` then, gives up.
     #[cold]
-    pub fn wait_for_routes(&self, stale: &Routes, since: Instant, is_wanted: IsWanted) -> bool {
-        let root = self.root_handle();
-        while self.routes().version() == stale.version() {
-            let has_ended =
-                since.elapsed() >= root.leader_wait_timeout || root.node().is_stopping();
-            if has_ended || !is_wanted() {
+    pub fn wait_for_routes(&self, stale: usize, since: Instant, is_wanted: IsWanted) -> bool {
+        loop {
+            let seen = self.added.version();
+            if self.routes().version() != stale {
+                return true;
+            }
+            let left = self.leader_wait_timeout.saturating_sub(since.elapsed());
+            if left.is_zero() || self.node.is_stopping() || !is_wanted() {
                 return false;
             }
-            std::thread::sleep(ROUTES_POLL);
+            self.added.wait(seen, left.min(WANTED_POLL));
         }
-        true
     }
 }
 
@@ -231,13 +239,15 @@ impl Groups for RoutingTable {
         self.handle(group).is_some_and(|it| it.leader().is_some() && it.has_live_leader())
     }
 
-    fn attempt(&self, group: GroupId, request: &Request<Batch>) -> ExecuteResult {
-        let handle = self.handle(group).ok_or(NO_LEADER)?;
-        let executed = handle.route(request, &|| false)?;
-        if !request.read_only {
-            handle.catch_up();
+    fn attempt(&self, group: GroupId, request: &Request) -> Attempt {
+        let Some(handle) = self.handle(group) else { return Attempt::Rejected(NO_LEADER) };
+        let attempt = handle.attempt(None, request);
+        match attempt {
+            Attempt::Done(_) if !request.is_read() => handle.catch_up(),
+            Attempt::NoLeader { .. } => handle.unquiesce(),
+            _ => {}
         }
-        Ok(executed)
+        attempt
     }
 }
 

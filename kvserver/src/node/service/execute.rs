@@ -10,12 +10,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use squall_api::features;
 use squall_api::limits::Limits;
-use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, Call, Local, flag, is_large_message};
-use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_core::store::AnySetting;
-use squall_kvserver_frontend::{BackendError, ClientSession, Completed, FrontEnd, TraceParent};
+use squall_kvserver_frontend::{
+    BackendError, BatchKind, ClientSession, Completed, FrontEnd, TraceParent,
+};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
 use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
@@ -25,7 +27,7 @@ use super::held::HeldResponses;
 use crate::node::admin::Admin;
 use crate::node::context::NodeContext;
 use crate::node::request::{
-    ExecuteResult, Replica, SpanQueue, Write, execute_admitted, response_to_wire,
+    ExecuteResult, Extent, Replica, Request, SpanQueue, Write, response_to_wire, send_admitted,
 };
 use crate::node::routing::Dispatcher;
 
@@ -34,7 +36,7 @@ const BUNDLE_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct ExecuteService {
     node: Arc<NodeContext>,
-    dispatcher: Arc<Dispatcher>,
+    dispatcher: Dispatcher,
     front_end: Arc<FrontEnd>,
     spans: Option<Arc<SpanQueue>>,
     limits: Limits,
@@ -74,14 +76,15 @@ impl ExecuteService {
             Method::KV_EXECUTE => self.decode_commands(body, received),
             _ => decode_batch(body),
         })?;
-        let result = match decoded.into_request(received, NonZeroU64::new(context.trace_id)) {
-            Ok(request) => match request.session.and_then(|id| self.held.take(id)) {
-                Some(response) => return Ok(response),
-                None => self.execute(replica, context, &request),
-            },
-            Err(reason) => Err(ExecuteFailure::Refused(reason)),
+        let request = match decoded.into_request(received, NonZeroU64::new(context.trace_id)) {
+            Ok(request) => request,
+            Err(reason) => return Ok(failure_response(ExecuteFailure::Refused(reason))),
         };
-        Ok(self.encode_response(result, method))
+        if let Some(response) = request.session.and_then(|id| self.held.take(id)) {
+            return Ok(response);
+        }
+        let result = self.execute(replica, context, &request);
+        Ok(self.encode_response(result, &request.batch, method))
     }
 
     /// Serves the writes that a follower has bundled, with one log entry.
@@ -91,7 +94,7 @@ impl ExecuteService {
         let decode = |body| {
             let request = decode_batch(body)?.into_request(received, None).map_err(failed)?;
             // The follower has chosen the requests, and has checked the feature level.
-            if request.session.is_none() || request.read_only {
+            if request.session.is_none() || request.is_read() {
                 return Err(failed("a bundle has only writes with sessions"));
             }
             Ok(Write { request, parsed: received })
@@ -102,7 +105,8 @@ impl ExecuteService {
         let mut bundle = BundleResponse::default();
         let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;
         for (position, (write, result)) in (0..).zip(writes.iter().zip(results)) {
-            let mut response = self.encode_response(result, Method::KV_EXECUTE_BATCH);
+            let mut response =
+                self.encode_response(result, &write.request.batch, Method::KV_EXECUTE_BATCH);
             if let Some(id) = write.request.session.filter(|_| response.len() > bytes_left) {
                 self.held.hold(id, std::mem::take(&mut response));
                 bundle.held.push(position);
@@ -115,8 +119,7 @@ impl ExecuteService {
 
     /// Refers the sender to the `leader` of a group that this node lacks.
     pub fn refer(&self, method: Method, body: Bytes, leader: Option<u64>) -> Result<Bytes, Status> {
-        let referral = Err(ExecuteFailure::NotLeader { leader });
-        let response = self.encode_response(referral, Method::KV_EXECUTE_BATCH);
+        let response = failure_response(ExecuteFailure::NotLeader { leader });
         if method != Method::KV_EXECUTE_BUNDLE {
             return Ok(response);
         }
@@ -159,7 +162,7 @@ impl ExecuteService {
         &self,
         replica: &Replica,
         context: &CallContext,
-        request: &Request<Batch>,
+        request: &Request,
     ) -> ExecuteResult {
         let peer = &context.peer;
         let result = if context.method == Method::KV_EXECUTE {
@@ -176,25 +179,27 @@ impl ExecuteService {
     }
 
     /// Executes a request whose sender knows nothing of partitions.
-    fn execute_by_names(&self, peer: &PeerIdentity, request: &Request<Batch>) -> ExecuteResult {
+    fn execute_by_names(&self, peer: &PeerIdentity, request: &Request) -> ExecuteResult {
         let connection = &mut ClientSession::new(0, peer.addr);
-        self.node.front_state.crossings.count_each(&request.commands.calls, 0);
+        self.node.front_state.crossings.count_each(&request.batch.calls, 0);
+        // Until the first split, the client finds the leader by itself, which spares it a hop.
         if !self.dispatcher.routes_clients() {
             let executed = execute_as_leader(self.dispatcher.table.root(), peer, request)?;
-            if !BatchOutcome::is_moved(&executed.replies) {
-                return self.dispatcher.share_changes(executed, connection, request, &|| true);
+            if executed.outcome.stop != Some(Stop::Moved) {
+                self.dispatcher.share_changes(request, connection, &|| true)?;
+                return Ok(executed);
             }
         }
-        self.dispatcher.execute_for_client(connection, request)
+        Ok(self.dispatcher.execute_for_client(request, connection)?.into())
     }
 
     /// Adds a client's request to the statistics and the traces.
-    fn record(&self, peer: &PeerIdentity, request: &Request<Batch>, result: &ExecuteResult) {
+    fn record(&self, peer: &PeerIdentity, request: &Request, result: &ExecuteResult) {
         let (replies, times) = match result {
-            Ok(executed) => (&executed.replies, &executed.times),
+            Ok(executed) => (&executed.outcome.replies, &executed.times),
             Err(failure) => (&vec![BackendError::from(failure.clone()).into()], &None),
         };
-        let calls = &request.commands.calls;
+        let calls = &request.batch.calls;
         let took = request.received.elapsed();
         let client = &|| format!("KvClient ({})", peer.addr.ip());
         self.front_end.count(&Completed { calls, replies, took, times, client });
@@ -207,51 +212,50 @@ impl ExecuteService {
                 request,
                 &parent,
                 took,
-                result.as_ref().map(|executed| &executed.replies[..]),
+                result.as_ref().map(|executed| &executed.outcome.replies[..]),
             );
         }
     }
 
     /// Encodes a result within the RPC layer's limit.
-    fn encode_response(&self, result: ExecuteResult, method: Method) -> Bytes {
+    fn encode_response(&self, result: ExecuteResult, batch: &Batch, method: Method) -> Bytes {
         let bytes_max = self.limits.body_bytes_max();
-        let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
-        let count = replies.len();
+        let replies = result.as_ref().map_or(&[][..], |executed| &executed.outcome.replies);
         // Counted first: replies share their values, so their encoding can be of any size.
         let bytes_min = replies.iter().map(Frame::encoded_bytes_min).sum();
         if bytes_min > bytes_max {
             offload_if(true, || drop(result));
-            return too_large(count, bytes_min, bytes_max, method);
+            return too_large(batch, bytes_min, bytes_max, method);
         }
-        let encode = || proto::encode(&response_to_wire(result, method));
+        let encode = || proto::encode(&response_to_wire(result, batch, method));
         let response = offload_if(is_large_message(bytes_min), encode);
         if response.len() > bytes_max {
-            return too_large(count, response.len(), bytes_max, method);
+            return too_large(batch, response.len(), bytes_max, method);
         }
         response
     }
 }
 
-fn execute_as_leader(
-    replica: &Replica,
-    peer: &PeerIdentity,
-    request: &Request<Batch>,
-) -> ExecuteResult {
+fn execute_as_leader(replica: &Replica, peer: &PeerIdentity, request: &Request) -> ExecuteResult {
     let leader = &replica.leader;
     // A node of this level divides a refused batch itself; a client has no level.
     if peer.feature_level >= features::SAFEGUARDS {
-        leader.execute(request)
-    } else {
-        execute_admitted(leader, &replica.shared.gauges, request)
+        return leader.execute(request);
     }
+    let level = replica.shared.gauges.level();
+    let (mut executed, refusal) =
+        send_admitted(request, Extent::OneGroup, level, |admitted| leader.execute(admitted))?;
+    let replies = executed.outcome.take_replies();
+    executed.outcome.replies = replies.map(|it| it.unwrap_or_else(|| refusal.clone())).collect();
+    Ok(executed)
+}
+
+fn failure_response(failure: ExecuteFailure) -> Bytes {
+    proto::encode(&response_to_wire(Err(failure), &Batch::default(), Method::KV_EXECUTE_BATCH))
 }
 
 impl Decoded {
-    fn into_request(
-        self,
-        received: Instant,
-        trace: Option<NonZeroU64>,
-    ) -> Result<Request<Batch>, String> {
+    fn into_request(self, received: Instant, trace: Option<NonZeroU64>) -> Result<Request, String> {
         let session = match (&self.client_id[..], self.seq) {
             ([], 0) => None,
             ([], _) => return Err("a request number without a client id".into()),
@@ -261,8 +265,8 @@ impl Decoded {
                 Some((u128::from_be_bytes(id), seq))
             }
         };
-        let commands = Arc::new(self.batch?);
-        Ok(Request { session, commands, read_only: self.read_only, received, trace })
+        let kind = if self.read_only { BatchKind::Read } else { BatchKind::Write };
+        Ok(Request { batch: Arc::new(self.batch?), kind, session, received, trace })
     }
 }
 
@@ -300,13 +304,13 @@ fn is_stored_setting(call: &Call) -> bool {
     }
 }
 
-/// Encodes `count` error replies. The caller would retry a failure, with the same result.
+/// Encodes an error reply to each call. The caller would retry a failure, with the same result.
 #[cold]
-fn too_large(count: usize, bytes: usize, bytes_max: usize, method: Method) -> Bytes {
+fn too_large(batch: &Batch, bytes: usize, bytes_max: usize, method: Method) -> Bytes {
     let text = format!(
         "ERR executed, but the replies have {bytes} bytes together, and nodes pass on {bytes_max} \
          at most: ask for less at once, or connect to the leader"
     );
-    let replies = vec![Frame::Error(text.into()); count];
-    proto::encode(&response_to_wire(Ok(Executed { replies, times: None }), method))
+    let replies = vec![Frame::Error(text.into()); batch.calls.len()];
+    proto::encode(&response_to_wire(Ok(BatchOutcome::complete(replies).into()), batch, method))
 }

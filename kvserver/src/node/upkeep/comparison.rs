@@ -15,15 +15,15 @@ use squall_api::features;
 use squall_api::partitions::GroupId;
 use squall_api::status::{Check, Comparison, ComparisonResult};
 use squall_client::config::ServerSettings;
-use squall_client::execute::Request;
 use squall_health::InspectRequest;
 use squall_kvserver_core::command::Batch;
+use squall_kvserver_frontend::BatchKind;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
 use crate::node::cluster::Peers;
 use crate::node::replica::PERIODIC_CHECK;
-use crate::node::request::Leader;
+use crate::node::request::{Leader, Request};
 use crate::node::shared::Shared;
 
 /// The bounds of the pause between two rounds of the task.
@@ -213,7 +213,9 @@ impl<'a> Task<'a> {
             return;
         }
         let command = vec![Bytes::from("CHECK"), Bytes::from(PERIODIC_CHECK.to_string())];
-        if let Err(failure) = leader.execute(&Request::of(None, Batch::from(vec![command]))) {
+        if let Err(failure) =
+            leader.execute(&Request::new(BatchKind::Write, Batch::from(vec![command])))
+        {
             log::debug!("skipped a consistency check of the replicas: {failure}");
         }
     }

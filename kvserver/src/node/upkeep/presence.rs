@@ -14,14 +14,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_client::execute::Request;
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Owner, Waiting};
 use squall_kvserver_core::state_machine::Presence;
+use squall_kvserver_frontend::BatchKind;
 use squall_raft::core::types::Term;
 use squall_rpc::{Method, UNTRACED};
 
-use crate::node::request::Replica;
+use crate::node::request::{Replica, Request};
 use crate::node::shared::Shared;
 
 /// How long a node holds the open call.
@@ -119,7 +119,7 @@ impl Prober {
         if self.leads(term) {
             let batch = Batch { waiting: Waiting::Absent(absent), ..Batch::default() };
             // After a failure the owners are still listed, and the next round finds them.
-            let _ = self.replica.leader.execute(&Request::of(None, batch));
+            let _ = self.replica.leader.execute(&Request::new(BatchKind::Write, batch));
         }
     }
 }

@@ -82,14 +82,14 @@ fn find_matches(all: &Parameters, patterns: &[Bytes]) -> Vec<Match> {
 pub fn current_settings(connection: &mut Connection) -> Settings {
     let cluster = &connection.front.cluster;
     // Every partition has each change that was acknowledged, so one is enough.
-    if cluster.has_leader()
-        && let Some((slots, _)) = cluster.served_ranges(connection.database).first()
+    if cluster.status.has_leader()
+        && let Some((slots, _)) = cluster.routing.served_ranges(connection.database).first()
     {
         let slot = ["SLOT".into(), slots.start().to_string().into()];
-        let options = if cluster.is_split() { &slot[..] } else { &[] };
+        let options = if cluster.routing.is_split() { &slot[..] } else { &[] };
         let _ = connection.execute_call(Call::of("revision", options));
     }
-    connection.front.cluster.store_stats().settings
+    connection.front.cluster.status.store_stats().settings
 }
 
 /// `CONFIG SET name value [name value]...`. One wrong name or value leaves all unchanged.

@@ -195,8 +195,12 @@ impl Parameter {
             Parameter::ClientMemory => {
                 let bytes_max = match value.strip_suffix(b"%") {
                     Some(percent) => {
-                        let limit =
-                            front.cluster.store_stats().settings.get(Setting::MemoryBytesMax);
+                        let limit = front
+                            .cluster
+                            .status
+                            .store_stats()
+                            .settings
+                            .get(Setting::MemoryBytesMax);
                         front.config.memory_bytes_max(limit) / 100 * integer(percent)? as u64
                     }
                     None => text.parse().unwrap_or(u64::MAX),

@@ -24,7 +24,7 @@ use squall_kvserver_core::store::users::Users;
 
 use self::table::Table;
 pub(crate) use self::table::{Tracker, for_resp2};
-use crate::cluster::{ALWAYS_WANTED, BatchKind, ClientSession, Cluster};
+use crate::cluster::{ALWAYS_WANTED, BatchKind, ClientSession, Cluster, Part};
 use crate::sync::{StdMutex, StdMutexGuard};
 
 /// The sum of these two stays below the 2 s of staleness that `docs/caching.md` guarantees.
@@ -83,18 +83,13 @@ impl Tracking {
     }
 
     /// Adds or replaces a tracker. The watchdog reads from `cluster` with copies of `session`.
-    pub fn start(
-        self: &Arc<Self>,
-        tracker: Tracker,
-        cluster: &Arc<dyn Cluster>,
-        session: &ClientSession,
-    ) {
+    pub fn start(self: &Arc<Self>, tracker: Tracker, cluster: &Cluster, session: &ClientSession) {
         let mut table = self.lock();
         table.add_tracker(tracker);
         let has_watchdog = self.is_used.swap(true, Relaxed);
         if !has_watchdog {
             let tracking = Arc::clone(self);
-            let cluster = Arc::clone(cluster);
+            let cluster = cluster.clone();
             let session = session.clone();
             spawn_named("tracking-watchdog", move || tracking.run_watchdog(&cluster, &session));
         }
@@ -147,7 +142,7 @@ impl Tracking {
 
     /// Runs while any client tracks. A linearizable read proves that this node has applied every
     /// write that was acknowledged before the read began.
-    fn run_watchdog(&self, cluster: &Arc<dyn Cluster>, session: &ClientSession) {
+    fn run_watchdog(&self, cluster: &Cluster, session: &ClientSession) {
         let current_at = Arc::new(Mutex::new(Instant::now()));
         loop {
             // A probe may hang. It holds the second reference until it ends.
@@ -173,20 +168,16 @@ impl Tracking {
 ///
 /// A lost partition is left out. The clients have dropped their caches since its last read, because
 /// a loss takes longer than [`LAG_MAX`], and they cannot read its keys again.
-fn spawn_probe(
-    cluster: &Arc<dyn Cluster>,
-    session: &ClientSession,
-    current_at: &Arc<Mutex<Instant>>,
-) {
-    let cluster = Arc::clone(cluster);
+fn spawn_probe(cluster: &Cluster, session: &ClientSession, current_at: &Arc<Mutex<Instant>>) {
+    let cluster = cluster.clone();
     let current_at = Arc::clone(current_at);
     let mut session = ClientSession { received: Instant::now(), ..session.clone() };
     spawn_named("tracking-probe", move || {
-        let (groups, lost) = (cluster.groups(), cluster.lost_groups());
+        let (groups, lost) = (cluster.routing.groups(), cluster.routing.lost_groups());
         let mut probed = BTreeSet::new();
         // Whole databases may share a partition.
-        let mut databases =
-            (0..DATABASES).filter(|database| probed.insert(cluster.slot_ranges(*database)[0].1));
+        let mut databases = (0..DATABASES)
+            .filter(|database| probed.insert(cluster.routing.slot_ranges(*database)[0].1));
         let is_current = databases.all(|database| {
             let read = Batch {
                 calls: vec![Call::of("revision", &[])],
@@ -195,21 +186,27 @@ fn spawn_probe(
                 caller: Some(Arc::default()),
                 ..Batch::default()
             };
-            let (read, mut ranges) = (Arc::new(read), cluster.slot_ranges(database));
+            let (read, mut ranges) = (Arc::new(read), cluster.routing.slot_ranges(database));
             let count = ranges.len();
             ranges.retain(|(_, group)| !lost.contains(group));
             if ranges.len() == count {
-                return cluster.execute(&mut session, read, BatchKind::Read, ALWAYS_WANTED).is_ok();
+                let part = Part { batch: read, kind: BatchKind::Read, route: None };
+                return cluster.executor.execute(&mut session, &part, None, ALWAYS_WANTED).is_ok();
             }
             let slots = Vec::from_iter(ranges.into_iter().map(|(slots, _)| slots));
             slots.is_empty()
                 || cluster
+                    .executor
                     .read_in_slots(&mut session, read, &slots, Merge::Revision, ALWAYS_WANTED)
                     .is_ok()
         });
         // The reads may have missed the child of a split, or a partition that has returned.
-        let is_unchanged = || cluster.groups() == groups && cluster.lost_groups() == lost;
-        if is_current && cluster.follow_keys() && is_unchanged() && cluster.leader_loss().is_none()
+        let is_unchanged =
+            || cluster.routing.groups() == groups && cluster.routing.lost_groups() == lost;
+        if is_current
+            && cluster.feeds.follow_keys()
+            && is_unchanged()
+            && cluster.status.leader_loss().is_none()
         {
             *current_at.lock() = session.received;
         }

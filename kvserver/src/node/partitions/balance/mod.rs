@@ -27,14 +27,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::partitions::{Layout, Overview, Seat, SeatState};
-use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Internal, encode_layout};
+use squall_kvserver_frontend::BatchKind;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use self::attendance::Attendance;
 use self::situation::{Newcomers, Situation};
 use super::Partitions;
+use crate::node::request::Request;
 
 /// How often the task checks whether it has work.
 const TICK: Duration = Duration::from_millis(100);
@@ -156,7 +158,7 @@ impl Partitions {
         let arguments =
             [situation.map.version().to_string().into(), encode_layout(&situation.layout)];
         let calls = vec![Call::internal(Internal::Relayout, arguments)];
-        let request = Request::of(None, Batch { calls, ..Batch::default() });
-        Ok(self.table.root().leader.execute(&request)?.replies == [Frame::Integer(1)])
+        let request = Request::new(BatchKind::Write, Batch { calls, ..Batch::default() });
+        Ok(self.table.root().leader.execute(&request)?.outcome.replies == [Frame::Integer(1)])
     }
 }

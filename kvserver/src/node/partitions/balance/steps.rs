@@ -10,8 +10,8 @@ use squall_rpc::proto::kv::{MembersRequest, MembersResponse, members_request};
 use squall_rpc::{Method, UNTRACED, proto};
 
 use super::situation::{Situation, WARM_UP, group_of};
+use crate::node::parallel::in_parallel;
 use crate::node::partitions::Partitions;
-use crate::node::routing::in_parallel;
 
 /// Longer than a transfer takes with usual election timeouts.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -29,9 +29,9 @@ use super::factory::Inventory;
 use super::files::{self, Stored};
 use super::roster;
 use crate::node::error::NodeError;
+use crate::node::parallel::in_parallel;
 use crate::node::replica::{stop_group, visit};
 use crate::node::request::{GroupHandle, Replica};
-use crate::node::routing::in_parallel;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// While a split or a move is in progress.

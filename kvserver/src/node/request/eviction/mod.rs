@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use squall_api::partitions::GroupId;
-use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_hook::spawn_named;
-use squall_kvserver_core::command::{Batch, Call, Internal, Random};
+use squall_kvserver_core::command::{Call, Internal, Random};
 use squall_kvserver_core::store::{Eviction as Policy, EvictionOrder};
 use squall_kvserver_frontend::BroadcastRequest;
 use squall_raft::bugs::{Bug, planted};
@@ -30,8 +30,9 @@ use self::candidate::{Candidate, items};
 use self::revisions::RevisionTimes;
 use self::turn::Turns;
 use super::memory::MemoryLimits;
-use super::{ExecuteResult, NO_LEADER, failure};
+use super::{NO_LEADER, failure};
 use crate::node::cluster::Broadcast;
+use crate::node::request::types::{Attempt, Request};
 use crate::node::shared::Shared;
 
 const CANDIDATES_PER_VICTIM: usize = 5;
@@ -51,7 +52,7 @@ pub(crate) trait Groups: Send + Sync {
     fn has_leader(&self, group: GroupId) -> bool;
 
     /// Makes one attempt. After a write, the group's gauges on this node show its effect.
-    fn attempt(&self, group: GroupId, request: &Request<Batch>) -> ExecuteResult;
+    fn attempt(&self, group: GroupId, request: &Request) -> Attempt;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -312,8 +313,10 @@ fn execute_call(
     group: GroupId,
     call: Call,
 ) -> Result<(GroupId, Vec<Frame>), ExecuteFailure> {
-    let read_only = call.is_query();
-    let batch = Batch { calls: vec![call], ..Batch::default() };
-    let request = Request { read_only, ..Request::of(None, batch) };
-    Ok((group, groups.attempt(group, &request).map_err(failure::without_doubt)?.replies))
+    let request = if call.is_query() { Request::read(call) } else { Request::write(call) };
+    match groups.attempt(group, &request) {
+        // The group has no keys to evict. The next round finds its children.
+        Attempt::StaleRoute => Ok((group, Vec::new())),
+        other => Ok((group, other.into_result().map_err(failure::without_doubt)?.outcome.replies)),
+    }
 }

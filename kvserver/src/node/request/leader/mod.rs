@@ -11,18 +11,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use squall_client::config::Settings;
-use squall_client::execute::{ExecuteFailure, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_client::latency::{Latencies, Stage};
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_frontend::sync::StdMutex;
 
 use self::in_flight::InFlight;
 pub(crate) use self::write::Write;
-use super::ExecuteResult;
 use super::eviction::{Eviction, Evictor};
 use super::memory::MemoryLimits;
 use crate::node::bundler::Bundler;
 use crate::node::replica::Served;
+use crate::node::request::types::{ExecuteResult, Request};
 use crate::node::shared::Shared;
 
 pub(crate) struct Leader {
@@ -38,11 +38,6 @@ pub(crate) struct Leader {
     pub memory: MemoryLimits,
     /// The latencies of the writes that this node has led.
     latencies: Arc<Latencies>,
-}
-
-/// As [`Request::opens_session`], for a parsed batch.
-pub(crate) fn opens_session(request: &Request<Batch>) -> bool {
-    request.commands.calls.is_empty() && matches!(request.session, Some((_, 1)))
 }
 
 impl Leader {
@@ -62,8 +57,8 @@ impl Leader {
 
     /// Executes a request. Blocks until it is applied, rejected or in doubt.
     #[inline]
-    pub fn execute(&self, request: &Request<Batch>) -> ExecuteResult {
-        if request.read_only { self.read(request) } else { self.write(request) }
+    pub fn execute(&self, request: &Request) -> ExecuteResult {
+        if request.is_read() { self.read(request) } else { self.write(request) }
     }
 
     /// Evicts keys until the store is within its limits, or for a limited time.
@@ -75,7 +70,7 @@ impl Leader {
     }
 
     /// Records the steps of a request that is about to be answered, if it is traced.
-    fn trace(&self, request: &Request<Batch>, proposed: Instant) {
+    fn trace(&self, request: &Request, proposed: Instant) {
         if let Some(trace) = request.trace {
             let steps = [
                 (Stage::Parse, request.received),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::Proposal;
 
@@ -12,10 +12,11 @@ use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
 use crate::node::request::failure::{self, from_propose_error, from_read_error, from_unserved};
-use crate::node::request::{ExecuteResult, bundles, cold};
+use crate::node::request::types::{ExecuteResult, Request};
+use crate::node::request::{bundles, cold};
 
 impl Leader {
-    pub(super) fn read(&self, request: &Request<Batch>) -> ExecuteResult {
+    pub fn read(&self, request: &Request) -> ExecuteResult {
         // Untraced reads skip the clock.
         let started = request.trace.map_or(request.received, |_| Instant::now());
         let read_all = |batches| self.read_at_time(batches, self.log_time_ms(Purpose::Observe)?);
@@ -23,9 +24,9 @@ impl Leader {
             served @ Ok(_) => served,
             Err(reason) => self.read_again(request, reason)?,
         };
-        let replies = served.map_err(from_unserved)?.encode(&request.commands);
+        let outcome = served.map_err(from_unserved)?;
         self.trace(request, started);
-        Ok(Executed { replies, times: None })
+        Ok(outcome.into())
     }
 
     pub(super) fn log_time_ms(&self, purpose: Purpose) -> Result<u64, ExecuteFailure> {
@@ -55,12 +56,8 @@ impl Leader {
 
     /// Removes what has kept a read from running: cold values, and a lag of log time.
     #[cold]
-    fn read_again(
-        &self,
-        request: &Request<Batch>,
-        reason: Unserved,
-    ) -> Result<Served, ExecuteFailure> {
-        let finish = |served| cold::finish_read(&self.shared, &request.commands, served);
+    fn read_again(&self, request: &Request, reason: Unserved) -> Result<Served, ExecuteFailure> {
+        let finish = |served| cold::finish_read(&self.shared, &request.batch, served);
         let mut served = finish(Err(reason))?;
         if let Err(Unserved::NeedsTick) = served {
             served = finish(self.read_after_tick(request)?)?;
@@ -72,10 +69,10 @@ impl Leader {
     }
 
     /// Repeats a read after log time has reached its time.
-    fn read_after_tick(&self, request: &Request<Batch>) -> Result<Served, ExecuteFailure> {
+    fn read_after_tick(&self, request: &Request) -> Result<Served, ExecuteFailure> {
         let now_ms = self.log_time_ms(Purpose::Observe)?;
         let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());
         tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
-        Ok(self.read_at_time(vec![Arc::clone(&request.commands)], now_ms)?.remove(0))
+        Ok(self.read_at_time(vec![Arc::clone(&request.batch)], now_ms)?.remove(0))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use squall_api::features;
-use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_client::execute::ExecuteFailure;
 use squall_client::latency::{EntryLatencies, StageTimestamps};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
@@ -14,19 +14,20 @@ use squall_kvserver_core::state_machine::{Admission, Entry, LeaderMemory, Propos
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::ProposeError;
 
+use super::Leader;
 use super::in_flight::Reservation;
-use super::{Leader, opens_session};
 use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Output, Parsed, Served};
 use crate::node::request::admission::{check_disk_space, wait_for_level};
 use crate::node::request::eviction::Eviction;
 use crate::node::request::failure::{self, from_propose_error, from_unserved};
-use crate::node::request::{ExecuteResult, bundles, cold};
+use crate::node::request::types::{ExecuteResult, Executed, Request};
+use crate::node::request::{bundles, cold};
 
 /// A write on its way into the log.
 pub(crate) struct Write {
-    pub request: Request<Batch>,
+    pub request: Request,
     /// When it has reached the leader's request path.
     pub parsed: Instant,
 }
@@ -92,8 +93,9 @@ fn encode_bundle(requests: &Parsed) -> Bytes {
 }
 
 impl Leader {
-    pub(super) fn write(&self, request: &Request<Batch>) -> ExecuteResult {
-        let _prepared = self.prepare([&request.commands].into_iter())?;
+    /// Proposes a write, with others if it is small, and waits until it is applied.
+    pub fn write(&self, request: &Request) -> ExecuteResult {
+        let _prepared = self.prepare([&request.batch].into_iter())?;
         let write = Write { request: request.clone(), parsed: Instant::now() };
         match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
@@ -106,7 +108,7 @@ impl Leader {
 
     /// As [`Self::write_bundle`], for the writes that a follower has sent together.
     pub fn write_forwarded(&self, writes: &[Write]) -> Vec<ExecuteResult> {
-        match self.prepare(writes.iter().map(|write| &write.request.commands)) {
+        match self.prepare(writes.iter().map(|write| &write.request.batch)) {
             Ok(_prepared) => self.write_bundle(writes),
             Err(failure) => failure::for_each(writes.len(), &failure),
         }
@@ -125,7 +127,7 @@ impl Leader {
     /// Proposes writes as one entry, and returns the result of each. They must have sessions,
     /// and no traces. One that is refused does not hold up the others.
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
-        let batches = writes.iter().map(|write| &*write.request.commands);
+        let batches = writes.iter().map(|write| &*write.request.batch);
         let reserved = self.in_flight.reserve(self, batches);
         let (verdicts, admitted) = self.admit_all(writes);
         let proposed =
@@ -136,7 +138,7 @@ impl Leader {
     /// Returns whether each write is admitted, and the requests of the entry.
     #[inline(never)] // As `encode_bundle`.
     fn admit_all(&self, writes: &[Write]) -> (Vec<Verdict>, Parsed) {
-        let batches = || writes.iter().map(|write| &*write.request.commands);
+        let batches = || writes.iter().map(|write| &*write.request.batch);
         let now_ms = match self.log_time_ms(purpose_of(batches())) {
             Ok(now_ms) => now_ms,
             Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
@@ -145,9 +147,9 @@ impl Leader {
         let admission = self.admission(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
         let admit = |Write { request, .. }: &Write| {
-            memory.admit(&request.commands)?;
-            check_disk_space(&self.shared, &request.commands)?;
-            let proposal = self.proposal(request, now_ms, Arc::clone(&request.commands));
+            memory.admit(&request.batch)?;
+            check_disk_space(&self.shared, &request.batch)?;
+            let proposal = self.proposal(request, now_ms, Arc::clone(&request.batch));
             admitted.push(Entry::admitted(proposal, admission, admitted.len() as u32));
             Ok(())
         };
@@ -181,7 +183,7 @@ impl Leader {
 
     #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
-        let reserved = self.in_flight.reserve(self, [&*write.request.commands].into_iter());
+        let reserved = self.in_flight.reserve(self, [&*write.request.batch].into_iter());
         let entry = self.admit_and_encode(&write.request)?;
         let mut applied = self.wait_for(self.propose(entry, None))?;
         drop(reserved);
@@ -203,9 +205,9 @@ impl Leader {
     }
 
     /// Returns the log entry of a write, in the format that all members read.
-    fn admit_and_encode(&self, request: &Request<Batch>) -> Result<Bytes, ExecuteFailure> {
+    fn admit_and_encode(&self, request: &Request) -> Result<Bytes, ExecuteFailure> {
         let gauges = &self.shared.gauges;
-        let batch = &*request.commands;
+        let batch = &*request.batch;
         let now_ms = self.log_time_ms(purpose_of([batch].into_iter()))?;
         let memory = self.make_room([batch].into_iter());
         memory.admit(batch)?;
@@ -227,7 +229,7 @@ impl Leader {
         Ok(offload_if(batch.cost() >= LONG_COST, encode))
     }
 
-    fn proposal<B>(&self, request: &Request<Batch>, now_ms: u64, commands: B) -> Proposal<B> {
+    fn proposal<B>(&self, request: &Request, now_ms: u64, commands: B) -> Proposal<B> {
         let value_bytes_max = self.value_bytes_max;
         Proposal {
             session: request.session,
@@ -301,14 +303,14 @@ impl Leader {
     fn finish(&self, write: &Write, applied: &mut Applied) -> Option<ExecuteResult> {
         let Write { ref request, parsed } = *write;
         let served = applied.results.next().expect("an entry has a result for each request");
-        let replies = match served {
+        let outcome = match served {
             Ok(outcome) if outcome.stop == Some(Stop::Outgrown) => return None,
-            Ok(outcome) => outcome.encode(&request.commands),
+            Ok(outcome) => outcome,
             Err(reason) => return Some(Err(from_unserved(reason))),
         };
         self.trace(request, applied.proposed);
-        let latencies = applied.latencies.as_mut().filter(|_| !opens_session(request));
+        let latencies = applied.latencies.as_mut().filter(|_| !request.opens_session());
         let times = latencies.map(|latencies| latencies.record(request.received, parsed));
-        Some(Ok(Executed { replies, times }))
+        Some(Ok(Executed { outcome, times }))
     }
 }

@@ -1,38 +1,73 @@
-//! The nodes' part of the RPC that executes commands: forwarding a request, and encoding a result.
+//! Requests and results in the RPC between nodes. There, an outcome is one frame for each call.
 //!
-//! The types, and the part that clients also need, are in `squall_client::execute`.
+//! The part that clients also need is in `squall_client::execute`.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::SessionError;
+use squall_api::partitions::GroupId;
+use squall_api::{SessionError, features};
 use squall_client::execute::{
-    ExecuteFailure, Executed, decode_response, from_rpc_error, with_released_types,
+    self, ExecuteFailure, Origin, by_names, decode_response, from_rpc_error, session_to_wire,
+    with_released_types,
 };
 use squall_client::latency::StageTimes;
+use squall_kvserver_core::command::Batch;
+use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::BatchKind;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
-use squall_rpc::proto::kv::{BundleRequest, BundleResponse, ExecuteError, ExecuteResponse};
+use squall_rpc::proto::kv::{
+    BatchRequest, BundleRequest, BundleResponse, ExecuteError, ExecuteResponse,
+};
 use squall_rpc::{Client, Method, UNTRACED, proto};
 
 use super::failure::{self, NO_LEADER};
+use super::types::{ExecuteResult, Executed, Request};
 
 /// Space for the digits of a number or a length, which `Frame::encoded_bytes_min` leaves out.
 const DIGITS_BYTES: usize = 24;
+/// What the encoding of a batch usually needs beyond its arguments.
+const BATCH_HEAD_BYTES: usize = 32;
 
-/// Sends an encoded request to the leader, and waits for the replies while `is_wanted`.
+/// Encodes a request for the RPC that every member has, if it can be.
+pub(super) fn request_to_wire(request: &Request, group: GroupId, level: u32) -> (Method, Bytes) {
+    let (batch, read_only) = (&*request.batch, request.is_read());
+    if level.max(batch.level()) < features::TYPES && group.is_root() {
+        let head =
+            execute::Request::<()> { read_only, ..execute::Request::of(request.session, ()) };
+        return by_names(&head, batch.flatten(), Origin::Follower);
+    }
+    let (client_id, seq) = session_to_wire(request.session);
+    let mut encoded = Vec::with_capacity(BATCH_HEAD_BYTES + batch.bytes());
+    batch.encode(&mut encoded);
+    let message = BatchRequest { client_id, seq, batch: encoded.into(), read_only };
+    (Method::KV_EXECUTE_BATCH.of_group(group.into()), proto::encode(&message))
+}
+
+/// Decodes the leader's response to `request`.
+pub(super) fn response_from_wire(response: Bytes, request: &Request) -> ExecuteResult {
+    let execute::Executed { replies, times } = decode_response(response)?;
+    let outcome = match request.kind {
+        BatchKind::Read => BatchOutcome::decode_read(replies, &request.batch),
+        BatchKind::Write => BatchOutcome::decode(replies, &request.batch),
+    };
+    Ok(Executed { outcome, times })
+}
+
+/// Sends the `message` of a request to the leader, and waits for the outcome while `is_wanted`.
 pub(super) fn send(
     client: &Client,
+    request: &Request,
     (method, body): (Method, Bytes),
-    trace: Option<NonZeroU64>,
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<Executed<Frame>, ExecuteFailure> {
-    let trace_id = trace.map_or(UNTRACED, NonZeroU64::get);
+) -> ExecuteResult {
+    let trace_id = request.trace.map_or(UNTRACED, NonZeroU64::get);
     let response = client.call_while(method, body, timeout, trace_id, is_wanted);
-    decode_response(response.map_err(from_rpc_error)?)
+    response_from_wire(response.map_err(from_rpc_error)?, request)
 }
 
 /// What the leader returns for a request of a bundle.
@@ -73,14 +108,19 @@ pub(super) fn send_bundle(
     (0..).zip(responses).map(result).collect()
 }
 
-/// Encodes the result of a request that arrived by `method`.
+/// Encodes the result of a `batch` that arrived by `method`.
 pub(crate) fn response_to_wire(
-    result: Result<Executed<Frame>, ExecuteFailure>,
+    result: ExecuteResult,
+    batch: &Batch,
     method: Method,
 ) -> ExecuteResponse {
     match result {
-        Ok(Executed { replies, times }) => ExecuteResponse {
-            replies: replies.into_iter().map(|reply| reply_to_wire(reply, method)).collect(),
+        Ok(Executed { outcome, times }) => ExecuteResponse {
+            replies: outcome
+                .encode(batch)
+                .into_iter()
+                .map(|it| reply_to_wire(it, method))
+                .collect(),
             error: None,
             stage_us: times.map_or_else(Vec::new, StageTimes::to_wire),
         },

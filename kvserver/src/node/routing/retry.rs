@@ -1,0 +1,173 @@
+//! Decides what follows an attempt at a request. It has no clock, lock or socket: `send.rs` gathers
+//! the facts, and acts.
+
+use squall_raft::core::types::NodeId;
+
+use crate::node::request::Attempt;
+
+/// Where a write that may have run can be sent again without running twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Repeatable {
+    /// The write has no session.
+    Nowhere,
+    /// A `KvClient` has numbered it. After a split, that client repeats it.
+    InGroup,
+    /// This node has numbered it. The children of a split have copies of the parent's sessions.
+    AlsoInChildren,
+}
+
+/// What is known about a request after an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts {
+    pub repeatable: Repeatable,
+    /// This attempt or an earlier one may have run the request.
+    pub is_in_doubt: bool,
+    /// The request is for keys, and so for whichever group has them.
+    pub follows_keys: bool,
+    /// This node already routes to a child of the group, which may never respond again.
+    pub has_split: bool,
+    /// The request's session comes from the node's pool, where it may have expired.
+    pub has_pooled_session: bool,
+    /// The request has waited for a leader for as long as it may.
+    pub is_late: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Return the attempt's result, or the doubt about an earlier attempt.
+    Stop,
+    /// Send the request to this node at once.
+    Redirect(NodeId),
+    /// Pause, and send it to the leader that this node knows then.
+    AwaitLeader,
+    /// Wait for newer routes, and continue at the group's children.
+    FollowSplit,
+    /// Number the write in another session.
+    RenewSession,
+}
+
+pub(super) fn next(attempt: &Attempt, facts: &Facts) -> Next {
+    let may_repeat =
+        |needed: &[Repeatable]| !facts.is_in_doubt || needed.contains(&facts.repeatable);
+    let after_split = match facts.follows_keys && may_repeat(&[Repeatable::AlsoInChildren]) {
+        true => Next::FollowSplit,
+        false => Next::Stop,
+    };
+    match attempt {
+        Attempt::Done(_) | Attempt::Rejected(_) => Next::Stop,
+        // Another session would not know whether an earlier attempt has run.
+        Attempt::NoSession(_) if facts.has_pooled_session && !facts.is_in_doubt => {
+            Next::RenewSession
+        }
+        Attempt::NoSession(_) => Next::Stop,
+        // A parent refuses before it looks at the session, so this ends no earlier doubt.
+        Attempt::StaleRoute => after_split,
+        _ if facts.has_split => after_split,
+        _ if facts.is_late => Next::Stop,
+        _ if !may_repeat(&[Repeatable::InGroup, Repeatable::AlsoInChildren]) => Next::Stop,
+        Attempt::NoLeader { hint: Some(leader), .. } => Next::Redirect(*leader),
+        Attempt::NoLeader { hint: None, .. } | Attempt::InDoubt(_) => Next::AwaitLeader,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use squall_api::SessionError;
+    use squall_client::execute::ExecuteFailure;
+
+    use super::Next::{AwaitLeader, FollowSplit, Redirect, RenewSession, Stop};
+    use super::*;
+    use crate::node::request::{Executed, NO_LEADER};
+
+    const ATTEMPTS: [&str; 7] =
+        ["done", "stale route", "no leader", "referred", "in doubt", "no session", "rejected"];
+
+    fn attempt(name: &str) -> Attempt {
+        match name {
+            "done" => Attempt::Done(Executed::default()),
+            "stale route" => Attempt::StaleRoute,
+            "no leader" => Attempt::NoLeader { hint: None, failure: NO_LEADER },
+            "referred" => Attempt::NoLeader { hint: Some(2), failure: NO_LEADER },
+            "in doubt" => Attempt::InDoubt(ExecuteFailure::Indefinite(String::new())),
+            "no session" => Attempt::NoSession(SessionError::Expired { seq: 1 }),
+            "rejected" => Attempt::Rejected(ExecuteFailure::OutOfMemory(String::new())),
+            _ => panic!("{name} is no attempt"),
+        }
+    }
+
+    /// Without words, the facts are those of a Redis client's write.
+    fn facts(words: &str) -> Facts {
+        let has = |word| words.split(' ').any(|given| given == word);
+        Facts {
+            repeatable: match (has("sessionless"), has("kvclient")) {
+                (true, _) => Repeatable::Nowhere,
+                (_, true) => Repeatable::InGroup,
+                _ => Repeatable::AlsoInChildren,
+            },
+            is_in_doubt: has("doubt"),
+            follows_keys: !has("fixed"),
+            has_split: has("split"),
+            has_pooled_session: has("pooled"),
+            is_late: has("late"),
+        }
+    }
+
+    #[test]
+    fn each_result_has_its_next_step() {
+        for (name, words, expected) in [
+            ("done", "doubt split late", Stop),
+            ("rejected", "", Stop),
+            ("rejected", "split", Stop),
+            // A new leader.
+            ("no leader", "", AwaitLeader),
+            ("no leader", "sessionless", AwaitLeader),
+            ("no leader", "late", Stop),
+            ("referred", "", Redirect(2)),
+            ("referred", "doubt kvclient", Redirect(2)),
+            ("referred", "late", Stop),
+            ("in doubt", "doubt", AwaitLeader),
+            ("in doubt", "doubt kvclient", AwaitLeader),
+            ("in doubt", "doubt sessionless", Stop),
+            ("in doubt", "doubt late", Stop),
+            // A split.
+            ("stale route", "", FollowSplit),
+            ("stale route", "kvclient", FollowSplit),
+            ("stale route", "sessionless", FollowSplit),
+            ("stale route", "fixed", Stop),
+            ("no leader", "split", FollowSplit),
+            ("no leader", "split late", FollowSplit),
+            ("no leader", "split fixed", Stop),
+            ("referred", "split", FollowSplit),
+            // A split, while the write is in doubt.
+            ("stale route", "doubt", FollowSplit),
+            ("stale route", "doubt kvclient", Stop),
+            ("in doubt", "doubt split", FollowSplit),
+            ("in doubt", "doubt split kvclient", Stop),
+            ("in doubt", "doubt split sessionless", Stop),
+            // A session that has expired.
+            ("no session", "pooled", RenewSession),
+            ("no session", "pooled doubt", Stop),
+            ("no session", "", Stop),
+        ] {
+            assert_eq!(next(&attempt(name), &facts(words)), expected, "{name}, with: {words}");
+        }
+    }
+
+    #[test]
+    fn write_in_doubt_goes_only_where_its_number_is_known() {
+        let words = ["sessionless", "kvclient", "fixed", "split", "pooled", "late"];
+        for chosen in 0..1 << words.len() {
+            let some = (0..words.len()).filter(|bit| chosen >> bit & 1 == 1).map(|bit| words[bit]);
+            let facts = facts(&Vec::from_iter(some.chain(["doubt"])).join(" "));
+            for name in ATTEMPTS {
+                let is_safe = match next(&attempt(name), &facts) {
+                    Stop => true,
+                    Redirect(_) | AwaitLeader => facts.repeatable != Repeatable::Nowhere,
+                    FollowSplit => facts.repeatable == Repeatable::AlsoInChildren,
+                    RenewSession => false,
+                };
+                assert!(is_safe, "{name}, with {facts:?}");
+            }
+        }
+    }
+}
