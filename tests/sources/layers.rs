@@ -56,7 +56,7 @@ const LAYERS: [(&str, &[&str]); 3] = [
 ];
 
 /// The modules of `kvserver/src/node/`. Each may use only those after it.
-const NODE_PARTS: &str = "start service admin gateway directory partitions options routing upkeep \
+const NODE_PARTS: &str = "start service admin gateway directory partitions options upkeep routing \
     request remote shared context cluster replica bundler error marker notify oneshot parallel";
 
 /// The modules of a crate and their imports, without tests.

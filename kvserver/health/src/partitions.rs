@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use squall_api::partitions::{
-    GroupId, NodeReport, Partition, ReplicaReport, Scope, SeatState, Survey,
+    AssignmentState, GroupId, NodeReport, Partition, ReplicaReport, Scope, Survey,
 };
 use squall_api::status::NodeStatus;
 
@@ -151,9 +151,9 @@ impl Examination<'_> {
     /// Whether a node is to have a partition's data now, so its replica neither joins nor leaves.
     fn has_settled(&self, node: u64, partition: &Partition) -> bool {
         let layout = self.survey.newest().map(|report| &report.layout);
-        let seats = layout.and_then(|layout| layout.seats(partition.group, partition.parent));
+        let seats = layout.and_then(|layout| layout.assignments(partition.group, partition.parent));
         seats.is_none_or(|seats| {
-            seats.iter().any(|seat| seat.node == node && seat.state == SeatState::Settled)
+            seats.iter().any(|seat| seat.node == node && seat.state == AssignmentState::Settled)
         })
     }
 

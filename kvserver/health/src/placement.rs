@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use squall_api::partitions::{
-    GroupId, NodeState, NodeView, Overview, PartitionView, SeatState, StepKind,
+    AssignmentState, GroupId, NodeState, NodeView, Overview, PartitionView, StepKind,
 };
 
 use crate::finding::{Texts, Values, Wording, list, rough_period};
@@ -43,7 +43,7 @@ pub fn rack_dependent_partitions(overview: &Overview) -> Vec<GroupId> {
         return Vec::new();
     }
     let depends = |view: &&PartitionView| {
-        let staying = view.seats.iter().filter(|seat| seat.state != SeatState::Leaving);
+        let staying = view.seats.iter().filter(|seat| seat.state != AssignmentState::Leaving);
         let nodes = staying.filter_map(|seat| overview.node(seat.node));
         let voters = Vec::from_iter(nodes.filter(|node| !node.is_standby));
         let mut by_rack = BTreeMap::<_, usize>::new();

@@ -10,8 +10,8 @@ use squall_api::partitions::GroupId;
 use squall_archive::{Archive, ArchiveError, LogName, Point, SnapshotName, StoredSnapshot};
 use squall_client::kvctl::replayer::{Job, Step};
 use squall_kvserver_core::state_machine::{
-    EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Offspring, Proposal,
-    ProposalError,
+    EncodedBundle, Entry, KvStateMachine, LogPosition, MachineOptions, Proposal, ProposalError,
+    SplitResult,
 };
 use squall_kvserver_core::store;
 use squall_raft::bugs::{Bug, planted};
@@ -144,7 +144,8 @@ impl State {
 
     /// Takes the states of the children, if a replay has applied the seal.
     pub fn take_children(&mut self) -> Vec<(GroupId, State)> {
-        let Some(Offspring { seal, position, children, .. }) = self.machine.take_offspring() else {
+        let Some(SplitResult { seal, position, children, .. }) = self.machine.take_split_result()
+        else {
             return Vec::new();
         };
         let last = SnapshotMeta { index: position.index, term: position.term };

@@ -3,7 +3,7 @@
 //! Each host restores by itself, so the result may depend only on the backup and on the file.
 
 use squall_api::partitions::{
-    DATABASES, Layout, NodeRecord, Partition, Scope, Seat, WEIGHT_DEFAULT,
+    Assignment, DATABASES, Layout, NodeRecord, Partition, Scope, WEIGHT_DEFAULT,
 };
 use squall_balancer::{self as balancer, Action, Cluster, Health, Holder, Node, NodeId};
 
@@ -30,7 +30,8 @@ pub(super) fn plan_layout(
         steps.into_iter().for_each(|step| apply(&mut cluster, step.action));
     }
     for ((partition, _), placed) in partitions.iter().zip(cluster.partitions) {
-        let mut seats = Vec::from_iter(placed.holders.iter().map(|it| Seat::founding(it.node)));
+        let mut seats =
+            Vec::from_iter(placed.holders.iter().map(|it| Assignment::founding(it.node)));
         seats.sort_by_key(|seat| seat.node);
         layout.groups.insert(partition.group, seats);
     }

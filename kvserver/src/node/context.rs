@@ -8,7 +8,12 @@ use squall_kvserver_frontend::SharedState;
 use squall_raft::core::types::NodeId;
 
 use super::cluster::{Broadcast, Clock, FeatureLevels, Members, Origins, Peers, Sites};
+use super::notify::Notify;
 use super::replica::{NodeGauges, TierSlot};
+
+/// How many groups of a node write a snapshot at once. More would take disk and cores from the
+/// logs.
+pub(super) const SNAPSHOT_WRITERS_MAX: usize = 2;
 
 pub(super) struct NodeContext {
     pub id: NodeId,
@@ -24,6 +29,10 @@ pub(super) struct NodeContext {
     pub levels: FeatureLevels,
     /// Empty until the node has a `hot_bytes_max`.
     pub tier: TierSlot,
+    /// Wakes the tasks that follow the groups. It counts each change of the root's map or layout,
+    /// of the routes, of a node's site, and of a group's members, leader or scope, and each end of
+    /// a replica.
+    pub changes: Arc<Notify>,
 }
 
 impl NodeContext {

@@ -11,8 +11,8 @@
 //   directory   where clients reach the members, and whether this node is cut off
 //   partitions  starts, splits, moves and deletes the replicas
 //   options     the configuration of each layer
+//   upkeep      background tasks of the replicas
 //   routing     divides a request, and sends each part until its group has taken it
-//   upkeep      background tasks of a replica
 //   request     one attempt at a request in one group: to the leader, and into the log
 //   remote      the leader, events and figures of a partition that the node lacks
 //   shared      the handles of one replica, which all parts above use
@@ -137,7 +137,7 @@ impl Node {
     pub fn stop(&self) {
         let Parts { partitions, rpc, redis_servers, admin, history } = &self.parts;
         let NodeContext { id, front_state, .. } = &*partitions.node;
-        partitions.hand_over();
+        partitions.transfer_leaderships();
         partitions.table.replicas().for_each(|replica| replica.shared.change_feed.close());
         front_state.set_stopping();
         // Only the groups' stop ends the wait for a leader that is cut off, or for a full disk.

@@ -7,13 +7,13 @@ use squall_kvserver_frontend::sync::{Condvar, StdMutex};
 /// Counts changes. A task takes the [`Self::version`] before it reads the state, so that it misses
 /// no later change.
 #[derive(Debug, Default)]
-pub(super) struct Notify {
+pub(crate) struct Notify {
     version: StdMutex<Version>,
     changed: Condvar,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Version(u64);
+pub(crate) struct Version(u64);
 
 impl Notify {
     pub fn version(&self) -> Version {
@@ -26,8 +26,13 @@ impl Notify {
         self.changed.notify_all();
     }
 
-    /// Waits for a change after `seen`, at most for `timeout`.
-    pub fn wait(&self, seen: Version, timeout: Duration) {
+    /// Waits for a change after `seen`.
+    pub fn wait(&self, seen: Version) {
+        drop(self.changed.wait_while(self.version.lock(), |now| *now == seen));
+    }
+
+    /// As [`Self::wait`], at most for `timeout`.
+    pub fn wait_for(&self, seen: Version, timeout: Duration) {
         drop(self.changed.wait_timeout_while(self.version.lock(), timeout, |now| *now == seen));
     }
 }

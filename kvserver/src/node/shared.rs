@@ -75,6 +75,12 @@ impl Shared {
         !self.has_children() && !self.node.gauges.of(self.partition.group).is_remote.load(Relaxed)
     }
 
+    /// Tells `WAIT` how far the replica has come. That compares all partitions, also those that
+    /// have had no request since their snapshot.
+    pub fn publish_progress(&self) {
+        self.node.front_state.raise_applied_index(self.partition.group, self.group.applied());
+    }
+
     /// Whether the group runs. Blocks until the Raft loop has responded.
     pub fn is_running(&self) -> bool {
         self.group.status().is_some()

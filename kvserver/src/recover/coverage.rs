@@ -1,6 +1,8 @@
 //! Chooses the rebuilt groups that have each key exactly once, or names the missing partitions.
 
-use squall_api::partitions::{GroupId, Partition, PartitionMap, Scope, Seat, SeatState, Stage};
+use squall_api::partitions::{
+    Assignment, AssignmentState, GroupId, Partition, PartitionMap, Scope, Stage,
+};
 use squall_kvserver_core::store::Placement;
 use squall_raft::core::types::NodeId;
 
@@ -19,8 +21,9 @@ fn size(scope: Scope) -> u32 {
 /// Whether the state from its parent's seal stands for a group of which `survivors` have no log.
 /// It does if one has stopped before it created the files, and not if the group lives elsewhere.
 pub(super) fn may_begin_at_seal(root: &Placement, group: GroupId, survivors: &[NodeId]) -> bool {
-    let has_survived =
-        |seat: &Seat| seat.state != SeatState::Joining && survivors.contains(&seat.node);
+    let has_survived = |seat: &Assignment| {
+        seat.state != AssignmentState::Joining && survivors.contains(&seat.node)
+    };
     let has_split = root.map.stage_of(group) > Some(Stage::Planned);
     !has_split
         && root.layout().groups.get(&group).is_none_or(|seats| seats.iter().any(has_survived))
@@ -61,7 +64,7 @@ pub(super) fn check_complete(groups: &[RecoveredGroup]) -> Result<(), RecoverErr
     let root = &groups[0].placement;
     let layout = root.layout();
     let describe = |Partition { group, parent, scope, .. }| {
-        let seats = layout.seats(group, parent).unwrap_or_default().iter();
+        let seats = layout.assignments(group, parent).unwrap_or_default().iter();
         let nodes = Vec::from_iter(seats.map(|seat| seat.node.to_string())).join(" ");
         let place = if nodes.is_empty() { nodes } else { format!(", last at node {nodes}") };
         format!("  partition {group} ({scope}){place}")

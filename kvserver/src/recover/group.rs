@@ -9,7 +9,7 @@ use squall_api::limits::SessionLimits;
 use squall_api::partitions::{GroupId, Partition};
 use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::{
-    Entry, KvStateMachine, LogPosition, MachineOptions, Offspring,
+    Entry, KvStateMachine, LogPosition, MachineOptions, SplitResult,
 };
 use squall_kvserver_core::store::Placement;
 use squall_raft::RaftError;
@@ -38,7 +38,7 @@ pub(super) struct StoppedGroup {
 pub(super) struct Replayed {
     pub machine: KvStateMachine,
     /// The result of its seal, if the replay has applied that.
-    offspring: Option<Offspring>,
+    split_result: Option<SplitResult>,
     pub report: RecoveredGroup,
 }
 
@@ -253,7 +253,7 @@ impl Replayed {
             damage: Vec::new(),
             committed_time_ms: 0,
         };
-        let mut state = Self { machine, offspring: None, report };
+        let mut state = Self { machine, split_result: None, report };
         state.report.committed_time_ms = state.time_ms();
         state
     }
@@ -268,8 +268,8 @@ impl Replayed {
             .map_err(RecoverError::Unreadable)?;
         drop(self.machine.take_notifications());
         self.machine.take_changes().for_each(drop);
-        if let Some(offspring) = self.machine.take_offspring() {
-            self.offspring = Some(offspring);
+        if let Some(split_result) = self.machine.take_split_result() {
+            self.split_result = Some(split_result);
         }
         self.check_level()
     }
@@ -281,7 +281,7 @@ impl Replayed {
 
     /// Takes the states that its seal has created, if the replay has applied that.
     pub fn take_children(&mut self) -> Vec<Self> {
-        let Some(Offspring { position, children, .. }) = self.offspring.take() else {
+        let Some(SplitResult { position, children, .. }) = self.split_result.take() else {
             return Vec::new();
         };
         let seal = SnapshotMeta { index: position.index, term: position.term };

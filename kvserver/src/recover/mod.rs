@@ -379,7 +379,7 @@ fn open_root(dir: &Path) -> Result<StoppedGroup, RecoverError> {
 /// Lists the partitions of a node, without those that it has begun to delete.
 fn partitions_in(dir: &Path) -> io::Result<Vec<GroupId>> {
     let retired = files::retired_groups(dir)?;
-    let vacated = files::vacated_seats(dir)?;
+    let vacated = files::vacated_assignments(dir)?;
     let is_seated = |own: &Marker| vacated.get(&own.partition.group) < Some(&own.epoch);
     let groups = Marker::list(dir)?.into_iter().filter(is_seated).map(|own| own.partition.group);
     Ok(groups.filter(|group| !retired.contains(group)).collect())

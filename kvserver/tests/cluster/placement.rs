@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use squall_api::partitions::{GroupId, NodeState, Operation, Overview, SeatState};
+use squall_api::partitions::{AssignmentState, GroupId, NodeState, Operation, Overview};
 use squall_client::execute::ExecuteFailure;
 use squall_client::{KvClient, KvClientError};
 
@@ -254,7 +254,7 @@ fn interrupted_move_is_undone_or_finished() {
         cluster.wait_for_overview("the copy is on its way", |overview| {
             let mut seats = overview.moving().flat_map(|view| &view.seats);
             seats.any(|seat| {
-                seat.state == SeatState::Joining
+                seat.state == AssignmentState::Joining
                     && seat.transfer.is_some_and(|it| it.sent_bytes > 0)
             })
         })

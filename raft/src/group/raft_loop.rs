@@ -531,8 +531,11 @@ impl<M: StateMachine> RaftLoop<M> {
         if let Some(observer) = &self.config.observer {
             observer.role_changed(self.core.id(), soft_state);
         }
-        self.soft_state = soft_state;
+        let before = std::mem::replace(&mut self.soft_state, soft_state);
         self.shared.publish(soft_state);
+        if before.leader != leader {
+            self.transport.leader_changed();
+        }
         if role == Role::Leader {
             return;
         }

@@ -135,6 +135,9 @@ pub trait Transport: Send + Sync + 'static {
     /// Announces new members before the first message to them. They may exclude this node.
     fn members_changed(&self, members: &Membership) {}
 
+    /// Announces that [`GroupHandle::leader`](super::GroupHandle::leader) has a new value.
+    fn leader_changed(&self) {}
+
     /// Returns whether a peer has reported a full disk. The log keeps no entries for such a peer,
     /// because a snapshot may be smaller.
     fn is_disk_full(&self, peer: NodeId) -> bool {

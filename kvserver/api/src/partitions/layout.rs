@@ -25,9 +25,9 @@ pub struct Layout {
     /// is 0.
     pub replicas: [u8; DATABASES as usize],
     pub nodes: BTreeMap<u64, NodeRecord>,
-    /// By partition. Invariant: a node has at most one seat in each. A new partition is missing
-    /// for a moment; see [`Self::seats`].
-    pub groups: BTreeMap<GroupId, Vec<Seat>>,
+    /// By partition. Invariant: a node has at most one assignment in each. A new partition is
+    /// missing for a moment; see [`Self::assignments`].
+    pub groups: BTreeMap<GroupId, Vec<Assignment>>,
     /// The balancer begins no step.
     pub is_paused: bool,
     /// From `kvctl config set`. It and the next two fields are empty below feature level 7.
@@ -44,7 +44,7 @@ pub struct Layout {
 /// A new start of a partition that has lost its quorum, from a state that one node has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// The epoch of that node's seat.
+    /// The epoch of that node's assignment.
     pub epoch: u64,
     /// The entry after which the new log begins. It also identifies the state.
     pub index: u64,
@@ -110,12 +110,12 @@ pub fn check_place_name(name: &str) -> Result<(), String> {
 
 /// A node's place in a partition. The node keeps the replica's files for as long as it has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct Assignment {
     pub node: u64,
     /// The version of the layout that has created it; 0 if it dates from the first split or from a
     /// restore. The children of a split inherit it.
     pub epoch: u64,
-    pub state: SeatState,
+    pub state: AssignmentState,
     /// An operator has chosen the node, so the replica does not move only for the balance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pinned: bool,
@@ -123,7 +123,7 @@ pub struct Seat {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SeatState {
+pub enum AssignmentState {
     /// The node receives the data, and may not vote yet.
     Joining,
     Settled,
@@ -131,22 +131,22 @@ pub enum SeatState {
     Leaving,
 }
 
-impl Seat {
-    /// Returns the seat of a node that has had the partition from its start.
+impl Assignment {
+    /// Returns the assignment of a node that has had the partition from its start.
     pub fn founding(node: u64) -> Self {
-        Self { node, epoch: 0, state: SeatState::Settled, is_pinned: false }
+        Self { node, epoch: 0, state: AssignmentState::Settled, is_pinned: false }
     }
 
     /// Whether the node is to be a member once the current change has ended.
     pub fn is_wanted(&self) -> bool {
-        self.state != SeatState::Leaving
+        self.state != AssignmentState::Leaving
     }
 }
 
-/// Returns the incarnation with which a node takes a seat. A replica that was deleted has
+/// Returns the incarnation with which a node takes an assignment. A replica that was deleted has
 /// forgotten its votes, so a later one on the same disk must be another member. The result is 0
 /// only for 0, which stands for an unknown disk.
-pub fn incarnation_of_seat(of_node: u64, epoch: u64) -> u64 {
+pub fn incarnation_of_assignment(of_node: u64, epoch: u64) -> u64 {
     if of_node == 0 { 0 } else { of_node.wrapping_add(epoch).max(1) }
 }
 
@@ -155,10 +155,17 @@ impl Layout {
         self.version > 0
     }
 
-    /// Returns the seats of a partition. One that is not listed yet has those of its `parent`.
-    /// With `None`, every member of the root has a [founding seat](Seat::founding).
-    pub fn seats(&self, group: GroupId, parent: GroupId) -> Option<&[Seat]> {
+    /// Returns the assignments of a partition. One that is not listed yet has those of its
+    /// `parent`. With `None`, every member of the root has a [founding
+    /// assignment](Assignment::founding).
+    pub fn assignments(&self, group: GroupId, parent: GroupId) -> Option<&[Assignment]> {
         self.groups.get(&group).or(self.groups.get(&parent)).map(Vec::as_slice)
+    }
+
+    /// The released name of [`Self::assignments`].
+    #[deprecated = "use `assignments`"]
+    pub fn seats(&self, group: GroupId, parent: GroupId) -> Option<&[Assignment]> {
+        self.assignments(group, parent)
     }
 
     /// Returns the replicas of a partition at each site: the most that any of its databases has.
@@ -175,6 +182,9 @@ impl Layout {
 
     /// Whether any replica joins or leaves.
     pub fn is_moving(&self) -> bool {
-        self.groups.values().flatten().any(|seat| seat.state != SeatState::Settled)
+        self.groups
+            .values()
+            .flatten()
+            .any(|assignment| assignment.state != AssignmentState::Settled)
     }
 }

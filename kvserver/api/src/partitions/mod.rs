@@ -8,6 +8,7 @@ mod map;
 mod overview;
 mod recovery;
 mod redundancy;
+mod renamed;
 mod report;
 mod scope;
 mod seal;
@@ -16,16 +17,17 @@ mod slot;
 mod survey;
 
 pub use self::layout::{
-    Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Rebuild, Seat, SeatState, WEIGHT_DEFAULT,
-    WEIGHT_MAX, check_place_name, incarnation_of_seat,
+    Assignment, AssignmentState, Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Rebuild,
+    WEIGHT_DEFAULT, WEIGHT_MAX, check_place_name, incarnation_of_assignment,
 };
 pub use self::map::{PartitionMap, PlanError, Split, Stage};
 pub use self::overview::{
-    NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView, Preview, SeatView,
-    StepKind, StepView, Transfer,
+    AssignmentView, NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView,
+    Preview, StepKind, StepView, Transfer,
 };
 pub use self::recovery::{GENERATION_SHIFT, LogEnd, LogEnds, RecoveryRequest, Takeover};
 pub use self::redundancy::{CAUGHT_UP_ENTRIES_MAX, Redundancy};
+pub use self::renamed::{Seat, SeatState, SeatView, incarnation_of_seat};
 pub use self::report::{
     Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport, SplitRequest,
     SplitResponse,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Partition, Redundancy, SeatState, Setting, SettingView};
+use super::{AssignmentState, GroupId, Partition, Redundancy, Setting, SettingView};
 
 /// A change of the layout. A repetition changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,13 +162,13 @@ pub struct PartitionView {
     pub replicas_wanted: usize,
     pub replicas_up: usize,
     /// By node.
-    pub seats: Vec<SeatView>,
+    pub seats: Vec<AssignmentView>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SeatView {
+pub struct AssignmentView {
     pub node: u64,
-    pub state: SeatState,
+    pub state: AssignmentState,
     pub is_pinned: bool,
     /// As the partition's leader reports it.
     pub is_voter: bool,
@@ -220,7 +220,7 @@ impl Overview {
 
     /// Returns the partitions in which a replica joins or leaves.
     pub fn moving(&self) -> impl Iterator<Item = &PartitionView> {
-        let moves = |seat: &SeatView| seat.state != SeatState::Settled;
+        let moves = |assignment: &AssignmentView| assignment.state != AssignmentState::Settled;
         self.partitions.iter().filter(move |view| view.seats.iter().any(moves))
     }
 

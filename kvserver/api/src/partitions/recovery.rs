@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::GroupId;
 
-/// A rebuilt partition begins a *generation*: its terms have the epoch of its first seat from this
-/// bit on. So they exceed all earlier terms, and its messages differ from those of old replicas.
+/// A rebuilt partition begins a *generation*: its terms have the epoch of its first assignment from
+/// this bit on. So they exceed all earlier terms, and its messages differ from those of old
+/// replicas.
 pub const GENERATION_SHIFT: u32 = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -102,7 +102,7 @@ impl Survey<'_> {
         let known = leader.or_else(|| self.furthest(group));
         let (voters, learners) = match known {
             Some(known) => (known.voters.clone(), known.learners.clone()),
-            None => self.seated(partition),
+            None => self.assigned(partition),
         };
         let is_ready = |id: &u64| self.report(*id).is_some_and(|it| is_ready(it, group, leader));
         let (ready, unready): (Vec<_>, Vec<_>) =
@@ -143,10 +143,10 @@ impl Survey<'_> {
     }
 
     /// Returns the voters and learners by the layout, for a partition that no node reports.
-    fn seated(&self, Partition { group, parent, .. }: Partition) -> (Vec<u64>, Vec<u64>) {
-        let seats = self.newest().and_then(|report| report.layout.seats(group, parent));
+    fn assigned(&self, Partition { group, parent, .. }: Partition) -> (Vec<u64>, Vec<u64>) {
+        let assignments = self.newest().and_then(|report| report.layout.assignments(group, parent));
         let standbys = self.standbys();
-        let nodes = seats.unwrap_or_default().iter().map(|seat| seat.node);
+        let nodes = assignments.unwrap_or_default().iter().map(|assignment| assignment.node);
         nodes.partition(|id| !standbys.contains(id))
     }
 }

@@ -65,7 +65,7 @@ pub struct NodeReport {
     pub settings: BTreeMap<String, u64>,
     /// The most that its partitions can have together, by `memory_bytes_max` and by its disk.
     pub capacity_bytes: Option<u64>,
-    /// By group, the epoch of the last seat whose files it has deleted or lost.
+    /// By group, the epoch of the last assignment whose files it has deleted or lost.
     pub vacated: BTreeMap<GroupId, u64>,
     /// The running ones by group, so the root comes first. With a layout, it may lack partitions.
     pub replicas: Vec<ReplicaReport>,

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use squall_api::partitions::{NodeReport, Partition, Seat, SeatState};
+use squall_api::partitions::{Assignment, AssignmentState, NodeReport, Partition};
 
 use super::AdminClient;
 
 /// The seats of each partition, without those whose data are still on their way.
 #[doc(hidden)]
-pub struct Seats(BTreeMap<u8, Vec<Seat>>);
+pub struct Seats(BTreeMap<u8, Vec<Assignment>>);
 
 impl Seats {
     /// Returns `None` if every node has every partition.
@@ -17,8 +17,11 @@ impl Seats {
             return None;
         }
         let of_partition = |Partition { group, parent, .. }| {
-            let seats = report.layout.seats(group, parent)?.iter().copied();
-            Some((group.into(), seats.filter(|seat| seat.state != SeatState::Joining).collect()))
+            let seats = report.layout.assignments(group, parent)?.iter().copied();
+            Some((
+                group.into(),
+                seats.filter(|seat| seat.state != AssignmentState::Joining).collect(),
+            ))
         };
         report.map.partitions().into_iter().map(of_partition).collect::<Option<_>>().map(Self)
     }
@@ -35,7 +38,7 @@ impl Seats {
     pub fn retain(&mut self, later: &Self) {
         for (group, seats) in &mut self.0 {
             let Some(later) = later.0.get(group) else { continue };
-            let key = |seat: &Seat| (seat.node, seat.epoch);
+            let key = |seat: &Assignment| (seat.node, seat.epoch);
             seats.retain(|seat| later.iter().any(|other| key(other) == key(seat)));
         }
     }

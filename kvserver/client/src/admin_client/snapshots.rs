@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_api::partitions::{GroupId, NodeReport, PartitionMap, ReplicaReport, SeatState};
+use squall_api::partitions::{AssignmentState, GroupId, NodeReport, PartitionMap, ReplicaReport};
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactRequest, CompactResponse};
 use squall_rpc::{Method, RpcError};
 
@@ -263,8 +263,8 @@ impl AdminClient {
 pub(super) fn holders(report: &NodeReport, group: GroupId) -> Vec<u64> {
     let mut partitions = report.map.splits.iter().flat_map(|split| &split.children);
     let partition = partitions.find(|partition| partition.group == group);
-    let seats = partition.and_then(|partition| report.layout.seats(group, partition.parent));
+    let seats = partition.and_then(|partition| report.layout.assignments(group, partition.parent));
     let mut seats = seats.unwrap_or_default().to_vec();
-    seats.sort_by_key(|seat| seat.state == SeatState::Joining);
+    seats.sort_by_key(|seat| seat.state == AssignmentState::Joining);
     seats.iter().map(|seat| seat.node).collect()
 }

@@ -58,7 +58,7 @@ pub use proposal::Proposal;
 pub use query::ScriptRead;
 pub use snapshot::{MachineView, SnapshotSummary};
 #[doc(hidden)]
-pub use split::Offspring;
+pub use split::SplitResult;
 pub use waiters::{Presence, Wakeup, WakeupCause};
 
 /// Options that must be equal on all replicas, or they diverge.
@@ -104,7 +104,7 @@ pub struct KvStateMachine {
     /// Not replicated: a used interpreter gives the same results as a new one.
     engine: Engine,
     /// The output of a seal, until the node takes it.
-    offspring: Option<Box<Offspring>>,
+    split_result: Option<Box<SplitResult>>,
 }
 
 impl KvStateMachine {
@@ -119,7 +119,7 @@ impl KvStateMachine {
             level: LEVEL_FIRST,
             trace: None,
             engine: Engine::default(),
-            offspring: None,
+            split_result: None,
         }
     }
 

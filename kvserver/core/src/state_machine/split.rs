@@ -17,7 +17,7 @@ use crate::command::{Seal, acl, encode_layout};
 /// The result of a seal, for the node to start the children with.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Offspring {
+pub struct SplitResult {
     pub seal: Seal,
     /// The children's logs continue after it.
     pub position: LogPosition,
@@ -29,8 +29,8 @@ impl KvStateMachine {
     /// Takes the children, if the last entry was a seal.
     #[doc(hidden)]
     #[inline]
-    pub fn take_offspring(&mut self) -> Option<Offspring> {
-        self.offspring.take().map(|offspring| *offspring)
+    pub fn take_split_result(&mut self) -> Option<SplitResult> {
+        self.split_result.take().map(|split_result| *split_result)
     }
 
     /// See [`Store::prepare_split`](crate::store::Store::prepare_split).
@@ -99,11 +99,11 @@ impl KvStateMachine {
             sessions: self.sessions.clone(),
             trace: None,
             engine: Engine::default(),
-            offspring: None,
+            split_result: None,
             ..*self
         };
         let children = stores.into_iter().zip(waiters).map(child).collect();
-        self.offspring = Some(Offspring { seal, position, children }.into());
+        self.split_result = Some(SplitResult { seal, position, children }.into());
     }
 
     fn record_seal(&mut self, split: &Split, position: LogPosition) {

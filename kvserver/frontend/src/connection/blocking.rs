@@ -1,4 +1,4 @@
-//! Runs a blocking command for a connection, and waits for its reply. `hand_over.rs` makes sure
+//! Runs a blocking command for a connection, and waits for its reply. `delivery.rs` makes sure
 //! that the elements in that reply are not lost.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_resp::Frame;
 
 use super::Connection;
-use super::hand_over::{HandOver, RETRY_PAUSE, Served, Taken};
+use super::delivery::{Delivery, RETRY_PAUSE, Served, Taken};
 use super::replies::Replies;
 use crate::clients::BlockedMail;
 use crate::{BackendError, BatchKind, Part};
@@ -26,10 +26,10 @@ impl Connection<'_> {
     pub fn run_blocking(&mut self, call: Call) {
         let timeout = call.timeout_ms().map(Duration::from_millis);
         let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
-        while self.block_once(&call, deadline) == HandOver::Returned && !self.is_closing {}
+        while self.block_once(&call, deadline) == Delivery::Returned && !self.is_closing {}
     }
 
-    fn block_once(&mut self, call: &Call, deadline: Option<Instant>) -> HandOver {
+    fn block_once(&mut self, call: &Call, deadline: Option<Instant>) -> Delivery {
         let shared = &self.front.shared;
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
@@ -53,13 +53,13 @@ impl Connection<'_> {
         let (reply, mode) = detach_delivery_mode(reply);
         let (reply, undo) = detach_receipt(reply);
         if let Some(undo) = undo {
-            return self.hand_over(Taken { request: &batch, reply, undo, mode, served });
+            return self.deliver(Taken { request: &batch, reply, undo, mode, served });
         }
         // The cluster checks the user when the client wakes. This adds a denial to `ACL LOG`.
         let denial = reply.is_error().then(|| self.recheck(&batch.calls).err()).flatten();
         let reply = self.recorded(call, denial.unwrap_or(reply));
         self.send_reply_to(call, reply);
-        HandOver::Done
+        Delivery::Done
     }
 
     /// Waits for the reply to a blocked request, and repeats the request if none arrives. Returns

@@ -243,10 +243,10 @@ impl Connection<'_> {
     }
 
     /// As [`Self::send_to_cluster`], for the executor's other requests.
-    pub(super) fn while_connected<R>(
-        &mut self,
-        request: impl FnOnce(&dyn Executor, &mut ClientSession, IsWanted) -> Result<R, BackendError>,
-    ) -> Result<R, BackendError> {
+    pub(super) fn while_connected<R, F>(&mut self, request: F) -> Result<R, BackendError>
+    where
+        F: FnOnce(&dyn Executor, &mut ClientSession, IsWanted) -> Result<R, BackendError>,
+    {
         let departure = Departure::watch(self.front, &self.client, &self.session);
         let executor = &*self.front.cluster.executor;
         let result = request(executor, &mut self.session, &|| departure.is_wanted());

@@ -18,6 +18,8 @@ use squall_client::config::ConfigFile;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
+use crate::node::notify::Notify;
+
 /// After this long without a report, the silence counts as lag: writes may be missing.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
@@ -83,6 +85,8 @@ struct State {
     overridden: BTreeMap<NodeId, Option<String>>,
     /// Follows from the other fields.
     standbys: BTreeMap<NodeId, Standby>,
+    /// Learns of each new name that a node reports.
+    changes: Arc<Notify>,
 }
 
 struct Standby {
@@ -97,10 +101,10 @@ struct Standby {
 }
 
 impl Sites {
-    pub fn new(file: &ConfigFile) -> Self {
+    pub fn new(file: &ConfigFile, changes: Arc<Notify>) -> Self {
         let named = |id: &NodeId| Some((*id, file.site_of(*id)?.to_owned()));
         let names = file.server.nodes.keys().filter_map(named).collect();
-        Self(Mutex::new(State { names, ..State::default() }))
+        Self(Mutex::new(State { names, changes, ..State::default() }))
     }
 
     pub(super) fn set_members(&self, members: Arc<Membership>) {
@@ -262,6 +266,7 @@ impl State {
         {
             self.names.insert(id, site.to_owned());
             self.find_standbys();
+            self.changes.notify();
         }
     }
 

@@ -22,11 +22,12 @@ use super::peers::Peers;
 use super::sites::Sites;
 use super::snapshots::{self, ChunkSizes};
 use super::wire;
+use crate::node::notify::Notify;
 use crate::node::replica::{Gauges, RaftGroup, TierSlot};
 
 pub(crate) struct RaftTransport {
     pub group: GroupId,
-    /// The epoch of the replica's seat.
+    /// The epoch of the replica's assignment.
     pub epoch: u64,
     /// This member votes also while it is empty; see `Raft::vote_by_incarnation`.
     pub votes_by_incarnation: bool,
@@ -41,6 +42,7 @@ pub(crate) struct RaftTransport {
     pub copies: Arc<Copies>,
     pub tier: TierSlot,
     pub gauges: Arc<Gauges>,
+    pub changes: Arc<Notify>,
 }
 
 impl RaftTransport {
@@ -110,8 +112,8 @@ impl RaftTransport {
     }
 
     /// Whether a message is not from before a rebuild of the partition, nor from after one that has
-    /// ended this replica's seat. Old replicas could otherwise elect a leader among themselves in a
-    /// new term, which would overwrite the new log.
+    /// ended this replica's assignment. Old replicas could otherwise elect a leader among
+    /// themselves in a new term, which would overwrite the new log.
     #[inline]
     fn is_own_generation(&self, group: &RaftGroup, term: Term) -> bool {
         let generation = term >> GENERATION_SHIFT;
@@ -146,6 +148,11 @@ impl Transport for RaftTransport {
         }
         self.peers.learn_members(members);
         self.copies.keep_learners(members);
+        self.changes.notify();
+    }
+
+    fn leader_changed(&self) {
+        self.changes.notify();
     }
 
     fn is_disk_full(&self, peer: NodeId) -> bool {

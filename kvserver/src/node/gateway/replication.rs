@@ -57,7 +57,14 @@ impl Replication for NodeReplication {
 
     fn is_spread(&self) -> bool {
         let members = self.table.node.members.get().ids().count();
-        self.table.root().shared.gauges.layout().groups.values().any(|seats| seats.len() < members)
+        self.table
+            .root()
+            .shared
+            .gauges
+            .layout()
+            .groups
+            .values()
+            .any(|assignments| assignments.len() < members)
     }
 
     fn member_addresses(&self) -> Vec<MemberAddress> {

@@ -1,6 +1,5 @@
 //! Opens a group's files, and assembles its replica with the parts that all groups of a node share.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -12,7 +11,7 @@ use squall_api::partitions::{GroupId, Partition};
 use squall_client::config::{ConfigFile, MemberAddress};
 use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Owner;
-use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Offspring};
+use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SplitResult};
 use squall_kvserver_frontend::change_feed::ChangeFeed;
 use squall_kvserver_frontend::{ApplyObserver, Backlog, SharedState};
 use squall_raft::RaftError;
@@ -22,13 +21,14 @@ use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
 use super::hot_limit::ChosenHotLimit;
-use super::{roster, takeover};
+use super::{takeover, target_membership};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Origins, Pace, Peers,
     RaftTransport, Sites,
 };
-use crate::node::context::NodeContext;
+use crate::node::context::{NodeContext, SNAPSHOT_WRITERS_MAX};
 use crate::node::error::NodeError;
+use crate::node::notify::Notify;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
     LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, TierSlot, Traces,
@@ -80,9 +80,6 @@ impl Startup {
     }
 }
 
-/// How many groups write a snapshot at once. More would take disk and cores from the logs.
-pub(super) const SNAPSHOT_WRITERS_MAX: usize = 2;
-
 pub(super) struct Factory {
     pub file: Arc<ConfigFile>,
     pub startup: Startup,
@@ -90,7 +87,7 @@ pub(super) struct Factory {
     /// The incarnation of the root group's log.
     pub incarnation: u64,
     pub node: Arc<NodeContext>,
-    offspring: mpsc::Sender<Offspring>,
+    split_results: mpsc::Sender<SplitResult>,
     snapshot_turns: Arc<Semaphore>,
     pub pace: Arc<Pace>,
     evictor: Arc<Evictor>,
@@ -98,23 +95,12 @@ pub(super) struct Factory {
     pub chosen_hot_limit: Option<ChosenHotLimit>,
 }
 
-/// The partitions in a node's directory.
-#[derive(Default)]
-pub(super) struct Inventory {
-    pub stored: Vec<Stored>,
-    /// The epoch of each group that has files, also if its log was lost.
-    pub epochs: BTreeMap<GroupId, u64>,
-    pub retired: Vec<GroupId>,
-    /// The epoch of the last seat whose files were deleted or lost.
-    pub vacated: BTreeMap<GroupId, u64>,
-}
-
 impl Factory {
-    /// Opens the root's files. The appliers send the results of seals to `offspring`.
+    /// Opens the root's files. The appliers send the results of seals to `split_results`.
     pub fn open(
         startup: Startup,
         mut options: NodeOptions,
-        offspring: mpsc::Sender<Offspring>,
+        split_results: mpsc::Sender<SplitResult>,
     ) -> Result<(Self, Stored), NodeError> {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
@@ -132,7 +118,8 @@ impl Factory {
         let password = file.cluster.settings.password.as_ref();
         let front_state =
             SharedState::during(Owner { node_id: id, run }, password, &file.server.transition);
-        let sites = Arc::new(Sites::new(&file));
+        let changes = Arc::<Notify>::default();
+        let sites = Arc::new(Sites::new(&file, changes.clone()));
         let mut levels = FeatureLevels::new(id, startup.identity.feature_level, sites.clone());
         if file.server.partitions > 1 {
             levels = levels.assuming(features::PARTITIONS);
@@ -148,6 +135,7 @@ impl Factory {
             clock: Arc::new(Clock::new(id)),
             levels,
             tier: TierSlot::default(),
+            changes,
         });
         let chosen_hot_limit =
             ChosenHotLimit::read(&startup.dir).map_err(|source| startup.system_error(source))?;
@@ -161,7 +149,7 @@ impl Factory {
             startup,
             options,
             incarnation: storage.recovered.incarnation,
-            offspring,
+            split_results,
             snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
         factory.set_hot_limit(hot_limit);
@@ -180,41 +168,8 @@ impl Factory {
         self.node.front_state.has_tier.store(true, Relaxed);
     }
 
-    /// Opens the partitions that the node has, and completes a deletion that was interrupted.
-    pub fn open_partitions(&self) -> Result<Inventory, NodeError> {
-        let Startup { dir, .. } = &self.startup;
-        let system_error = |source| self.startup.system_error(source);
-        let mut found = Inventory {
-            retired: files::retired_groups(dir).map_err(system_error)?,
-            vacated: files::vacated_seats(dir).map_err(system_error)?,
-            ..Inventory::default()
-        };
-        for Marker { partition, epoch, .. } in Marker::list(dir).map_err(system_error)? {
-            let group = partition.group;
-            if found.retired.contains(&group) {
-                files::retire(dir, group).map_err(system_error)?;
-            } else if found.vacated.get(&group).is_none_or(|vacated| *vacated < epoch) {
-                found.epochs.insert(group, epoch);
-                match self.open_partition(partition, epoch)? {
-                    Some(stored) => found.stored.push(stored),
-                    None => drop(found.vacated.insert(group, epoch)),
-                }
-            }
-        }
-        // A power loss may keep the removal of a marker, and undo the removal of the directory.
-        for group in found.retired.iter().filter(|group| files::group_dir(dir, **group).exists()) {
-            files::retire(dir, *group).map_err(system_error)?;
-        }
-        for (group, epoch) in &found.vacated {
-            if !found.epochs.contains_key(group) {
-                files::vacate(dir, *group, *epoch).map_err(system_error)?;
-            }
-        }
-        Ok(found)
-    }
-
-    /// Opens the files of a seat that the node has not vacated, or creates them. Returns `None` if
-    /// its log was lost.
+    /// Opens the files of an assignment that the node has not vacated, or creates them. Returns
+    /// `None` if its log was lost.
     pub fn open_partition(
         &self,
         partition: Partition,
@@ -237,7 +192,7 @@ impl Factory {
             Some(_) => {}
             None => found.create(dir).map_err(system_error)?,
         }
-        storage.recovered.incarnation = roster::incarnation(self.incarnation, epoch);
+        storage.recovered.incarnation = target_membership::incarnation(self.incarnation, epoch);
         let repair = Repair::start(id, &files::group_dir(dir, group), &mut storage)?;
         Ok(Some(Stored { partition, epoch, storage, repair }))
     }
@@ -276,7 +231,8 @@ impl Factory {
             gauges: gauges.clone(),
             change_feed: change_feed.clone(),
             traces: traces.clone(),
-            offspring: self.offspring.clone(),
+            split_results: self.split_results.clone(),
+            changes: self.node.changes.clone(),
         };
         let (state, seed) = child.unzip();
         let machine_options =
@@ -366,6 +322,7 @@ impl Factory {
             chunk_sizes: ChunkSizes::new(settings),
             tier: self.node.tier.clone(),
             gauges: self.node.gauges.of(group).own.clone(),
+            changes: self.node.changes.clone(),
             copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }

@@ -4,15 +4,15 @@
 //! node-<id>/wal/, snapshots/            the root
 //! node-<id>/group-<g>/wal/, snapshots/  a partition; its files have the cluster id XOR g
 //! node-<id>/partition-<hex>-<hex>       a marker: the partition, and the incarnation of its log;
-//!                                       then `-<hex>` with the epoch of its seat, unless that is 0
+//!                                       then `-<hex>` with its epoch, unless that is 0
 //! node-<id>/retired-<g>                 a marker: the group has split, and was deleted
-//! node-<id>/vacated-<g>-<epoch>         a marker: the replica of this seat was deleted
+//! node-<id>/vacated-<g>-<epoch>         a marker: the replica of this assignment was deleted
 //! ```
 //!
-//! A replica's incarnation follows from the incarnation of the node's root and from its seat, so a
-//! partition's leader knows it. A log that was lost must not vote under it again. So the marker
-//! precedes the first vote, a log that differs from its marker never starts, and the replica of a
-//! seat that was deleted is never created again.
+//! A replica's incarnation follows from the incarnation of the node's root and from its assignment,
+//! so a partition's leader knows it. A log that was lost must not vote under it again. So the
+//! marker precedes the first vote, a log that differs from its marker never starts, and the replica
+//! of a assignment that was deleted is never created again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,9 +38,9 @@ pub(crate) fn part_path(dir: &Path, group: GroupId) -> PathBuf {
 }
 
 /// The open files of a group that does not run yet.
-pub(super) struct Stored {
+pub(crate) struct Stored {
     pub partition: Partition,
-    /// The epoch of the replica's seat.
+    /// The epoch of the replica's assignment.
     pub epoch: u64,
     pub storage: Storage,
     pub repair: Repair,
@@ -80,7 +80,7 @@ pub(crate) fn identity(cluster_id: u128, group: GroupId, node_id: NodeId) -> Ide
 pub(crate) struct Marker {
     pub partition: Partition,
     pub incarnation: u64,
-    /// The epoch of the replica's seat.
+    /// The epoch of the replica's assignment.
     pub epoch: u64,
 }
 
@@ -111,6 +111,38 @@ impl Marker {
     }
 }
 
+/// What the markers in a node's directory say about one group.
+#[derive(Default)]
+pub(crate) struct OnDisk {
+    pub marker: Option<Marker>,
+    /// The epoch of the last assignment whose files the node has deleted, or begun to.
+    pub vacated: Option<u64>,
+    pub is_retired: bool,
+}
+
+impl OnDisk {
+    pub fn list(node_dir: &Path) -> io::Result<BTreeMap<GroupId, Self>> {
+        let mut all = BTreeMap::<GroupId, Self>::new();
+        for marker in Marker::list(node_dir)? {
+            let own = all.entry(marker.partition.group).or_default();
+            if own.epoch_of_files().is_none_or(|epoch| epoch < marker.epoch) {
+                own.marker = Some(marker);
+            }
+        }
+        for (group, epoch) in vacated_assignments(node_dir)? {
+            all.entry(group).or_default().vacated = Some(epoch);
+        }
+        for group in retired_groups(node_dir)? {
+            all.entry(group).or_default().is_retired = true;
+        }
+        Ok(all)
+    }
+
+    pub fn epoch_of_files(&self) -> Option<u64> {
+        self.marker.as_ref().map(|marker| marker.epoch)
+    }
+}
+
 /// Creates the empty log of a restored partition, and returns the marker for it.
 pub(crate) fn create_log(
     node_dir: &Path,
@@ -138,18 +170,20 @@ pub(super) fn retire(node_dir: &Path, group: GroupId) -> io::Result<()> {
     delete(node_dir, group)
 }
 
-/// Returns, by group, the epoch of the last seat whose replica the node has deleted or begun to.
-pub(crate) fn vacated_seats(node_dir: &Path) -> io::Result<BTreeMap<GroupId, u64>> {
-    let seat = |name: &String| {
+/// Returns, by group, the epoch of the last assignment whose replica the node has deleted or begun
+/// to.
+pub(crate) fn vacated_assignments(node_dir: &Path) -> io::Result<BTreeMap<GroupId, u64>> {
+    let assignment = |name: &String| {
         let (group, epoch) = name[VACATED_MARKER.len()..].split_once('-')?;
         Some((GroupId::new(group.parse().ok()?)?, epoch.parse().ok()?))
     };
-    let mut seats = Vec::from_iter(marker::list(node_dir, VACATED_MARKER)?.iter().filter_map(seat));
-    seats.sort_unstable();
-    Ok(seats.into_iter().collect())
+    let mut assignments =
+        Vec::from_iter(marker::list(node_dir, VACATED_MARKER)?.iter().filter_map(assignment));
+    assignments.sort_unstable();
+    Ok(assignments.into_iter().collect())
 }
 
-/// As [`retire`], for the replica of a seat. A later seat may create the group again.
+/// As [`retire`], for the replica of an assignment. A later assignment may create the group again.
 pub(super) fn vacate(node_dir: &Path, group: GroupId, epoch: u64) -> io::Result<()> {
     let prefix = format!("{VACATED_MARKER}{group}-");
     let name = format!("{prefix}{epoch}");
@@ -173,12 +207,13 @@ fn delete(node_dir: &Path, group: GroupId) -> io::Result<()> {
 
 /// Raises the commit index of each parent to the seal at which a child's log begins. A child
 /// without a snapshot then gets its state again even if the parent never has another leader.
-pub(super) fn note_committed_seals(root: &mut Stored, partitions: &mut [Stored]) {
-    let seal_of = |child: &Stored| (child.partition.parent, child.storage.recovered.snapshot);
-    let unsaved = partitions.iter().filter(|child| !child.has_snapshot());
-    for (parent, seal) in Vec::from_iter(unsaved.map(seal_of)) {
-        let mut groups = partitions.iter_mut().chain([&mut *root]);
-        let Some(parent) = groups.find(|stored| stored.partition.group == parent) else { continue };
+pub(super) fn note_committed_seals(mut groups: Vec<&mut Stored>) {
+    let is_unsaved = |it: &&&mut Stored| !it.partition.group.is_root() && !it.has_snapshot();
+    let seal_of = |child: &&mut Stored| (child.partition.parent, child.storage.recovered.snapshot);
+    for (parent, seal) in Vec::from_iter(groups.iter().filter(is_unsaved).map(seal_of)) {
+        let Some(parent) = groups.iter_mut().find(|it| it.partition.group == parent) else {
+            continue;
+        };
         let log = &mut parent.storage.recovered;
         if log.entries.iter().any(|entry| entry.position() == seal) {
             log.hard_state.commit = log.hard_state.commit.max(seal.index);

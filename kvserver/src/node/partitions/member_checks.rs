@@ -1,7 +1,7 @@
 //! Whether every partition can follow a change of the root's members.
 //!
-//! A removal takes a node's seats away, and a switch of sites changes which seats vote. The root's
-//! leader checks both beforehand. Nothing here changes a member.
+//! A removal takes a node's assignments away, and a switch of sites changes which assignments vote.
+//! The root's leader checks both beforehand. Nothing here changes a member.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
 use super::Partitions;
-use super::roster::seats_of;
+use super::target_membership::assignments_of;
 use crate::node::cluster::PartitionChecks;
 
 /// The time that the new voters have to apply what each partition's leader had applied.
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Reports = BTreeMap<NodeId, NodeReport>;
 
-/// The voters of a partition's seats, before and after the change.
+/// The voters of a partition's assignments, before and after the change.
 struct Change {
     group: GroupId,
     before: Vec<NodeId>,
@@ -37,9 +37,13 @@ impl PartitionChecks for Partitions {
         let change_of = |partition| {
             let voters = |members: &Membership| {
                 let standbys = self.node.sites.standbys_among(members);
-                let seats = seats_of(&layout, partition, members).into_iter();
+                let assignments = assignments_of(&layout, partition, members).into_iter();
                 // A node that is leaving may be the only one with the data.
-                Vec::from_iter(seats.map(|seat| seat.node).filter(|id| !standbys.contains(id)))
+                Vec::from_iter(
+                    assignments
+                        .map(|assignment| assignment.node)
+                        .filter(|id| !standbys.contains(id)),
+                )
             };
             Change { group: partition.group, before: voters(before), after: voters(after) }
         };

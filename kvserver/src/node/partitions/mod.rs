@@ -13,42 +13,41 @@
 //!
 //! A member that misses the seal starts the children empty, and their leaders send it snapshots.
 //!
-//! The root's *layout* gives each partition its *seats*. A move adds one that joins, and marks one
-//! as leaving. The partition's leader changes its members accordingly, and the old node deletes its
-//! replica once the balancer has removed the seat.
+//! The root's *layout* gives each partition its *assignments*. A move adds one that joins, and
+//! marks one as leaving. The partition's leader changes its members accordingly, and the old node
+//! deletes its replica once the balancer has removed the assignment.
 //!
 //! | file | job |
 //! |---|---|
+//! | `lifecycle/` | On each node: the state machine of each replica. |
 //! | `files.rs`, `factory.rs` | The directories of the groups; assembles a replica from one. |
-//! | `keeper/` | On each node: prepares, starts and deletes replicas. |
-//! | `splitter.rs`, `plan.rs` | On the root's leader: advances a split; on any node: plans one. |
-//! | `steward.rs`, `roster.rs` | On a partition's leader: follows its seats. |
+//! | `split/` | On the root's leader: advances a split; on any node: plans one. |
+//! | `membership.rs`, `target_membership.rs` | On a partition's leader: follows its assignments. |
+//! | `removal.rs` | Takes a node that the root has removed out of its partitions. |
 //! | `fresh_snapshots.rs` | Shortens the log before a copy. |
-//! | `balance/` | On the root's leader: decides the seats and the leaders. |
+//! | `balance/` | On the root's leader: decides the assignments and the leaders. |
 //! | `member_checks.rs` | On the root's leader: whether the partitions can follow a change. |
 //! | `settings.rs`, `hot_limit.rs` | On each node: applies the settings of the layout. |
 //! | `recovery.rs`, `rebuild.rs`, `takeover.rs` | Restart groups that have lost their quorum. |
 //! | `report.rs` | What nodes report to each other and to `kvctl`. |
 
 mod balance;
-mod cooler;
 mod factory;
 pub(crate) mod files;
 mod fresh_snapshots;
 mod hot_limit;
-mod keeper;
+mod lifecycle;
 mod member_checks;
-mod plan;
+mod membership;
 mod rebuild;
 mod recovery;
+mod removal;
 mod report;
-mod roster;
 mod settings;
-mod splitter;
-mod steward;
+mod split;
 mod takeover;
+mod target_membership;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -59,15 +58,13 @@ use squall_hook::spawn_named;
 use squall_kvserver_frontend::Backlog;
 use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::RaftError;
-use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::Role;
 
 use self::balance::Balancer;
 use self::factory::Factory;
 pub(super) use self::factory::Startup;
-use self::files::Stored;
 pub(crate) use self::hot_limit::ChosenHotLimit;
-use self::keeper::Keeper;
+use self::lifecycle::{Inventory, ReplicaManager, Summary};
 use self::settings::FileValue;
 use super::context::NodeContext;
 use super::error::NodeError;
@@ -94,12 +91,7 @@ pub(super) struct Partitions {
     file_values: Vec<FileValue>,
     /// The state of the comparison of replicas, for each group.
     comparisons: Box<[Comparisons; GROUPS_MAX]>,
-    /// The group whose split this node has prepared.
-    prepared: Mutex<Option<GroupId>>,
-    /// By group, the epoch of the last seat whose files this node has deleted or lost.
-    vacated: Mutex<BTreeMap<GroupId, u64>>,
-    /// When this node last gave up a new seat, because it could not create the files.
-    seat_refused_at: Mutex<Option<Instant>>,
+    summary: Mutex<Summary>,
     balancer: Balancer,
     /// Held while replicas are started or deleted. None is once it is true.
     is_stopped: StdMutex<bool>,
@@ -108,7 +100,7 @@ pub(super) struct Partitions {
 }
 
 /// The part of a start that waits until the node's ports are open.
-pub(super) struct Pending(Keeper);
+pub(super) struct Pending(ReplicaManager);
 
 impl Partitions {
     /// Loads the groups from disk, and starts Raft for those that have their state there.
@@ -116,10 +108,9 @@ impl Partitions {
         startup: Startup,
         options: NodeOptions,
     ) -> Result<(Arc<Self>, Pending), NodeError> {
-        let (offspring, seals) = mpsc::channel();
-        let (factory, mut root) = Factory::open(startup, options, offspring)?;
-        let mut inventory = factory.open_partitions()?;
-        files::note_committed_seals(&mut root, &mut inventory.stored);
+        let (split_results, seals) = mpsc::channel();
+        let (factory, mut root) = Factory::open(startup, options, split_results)?;
+        let inventory = Inventory::open(&factory, &mut root)?;
         let root = Arc::new(factory.start(root, None, Backlog::serving())?);
         let settings = &factory.file.cluster.settings;
         let handle = GroupHandle::of_root(root.clone(), options::proposal_bytes_max(settings));
@@ -135,49 +126,36 @@ impl Partitions {
             file_values: FileValue::all(&factory.file, factory.startup.identity.node_id),
             factory,
             comparisons: Box::new(std::array::from_fn(|_| Comparisons::default())),
-            prepared: Mutex::default(),
-            vacated: Mutex::new(std::mem::take(&mut inventory.vacated)),
-            seat_refused_at: Mutex::default(),
+            summary: Mutex::default(),
             balancer: Balancer::default(),
             is_stopped: StdMutex::default(),
             failure: OnceLock::new(),
         });
         // The partitions need the root's members, which its Raft loop reports first of all.
         let _ = partitions.table.root().shared.group.status();
-        let saved;
-        let has_state = |stored: &Stored| {
-            stored.has_snapshot() || (planted(Bug::ChildStartsEmpty) && stored.has_run())
-        };
-        (saved, inventory.stored) = inventory.stored.into_iter().partition(has_state);
-        let start = |stored| partitions.factory.start(stored, None, Backlog::serving());
-        let mut result = Ok(());
-        for started in in_parallel(saved, &|| true, |stored, _| start(stored)) {
-            match started {
-                Ok(replica) => {
-                    partitions.table.add(replica.shared.partition, Some(Arc::new(replica)))
-                }
-                Err(error) => result = result.and(Err(error)),
-            }
-        }
-        result.inspect_err(|_| partitions.stop())?;
-        let keeper = Keeper::new(partitions.clone(), seals, inventory);
-        Ok((partitions, Pending(keeper)))
+        let manager = ReplicaManager::start(partitions.clone(), inventory, seals);
+        let manager = manager.inspect_err(|_| partitions.stop())?;
+        Ok((partitions, Pending(manager)))
     }
 
     /// Starts the background tasks. Each ends by itself once its groups have stopped.
-    pub fn start_tasks(self: &Arc<Self>, Pending(keeper): Pending) {
+    pub fn start_tasks(self: &Arc<Self>, Pending(manager): Pending) {
         self.table.replicas().for_each(|replica| self.start_tasks_of(&replica));
         let root = &self.table.root().shared;
         let spawn = |name: &str, task: fn(&Arc<Self>)| {
             let partitions = self.clone();
             spawn_named(root.task_name(name), move || task(&partitions));
         };
-        spawn("splitter", |all| splitter::run(all));
-        spawn("steward", |all| steward::run(all));
+        spawn("splitter", |all| split::run(all));
+        spawn("membership", |all| membership::run(all));
+        spawn("removal", |all| removal::run(all));
+        spawn("replica-upkeep", |all| {
+            upkeep::tend_replicas(&all.table, &all.factory.file.cluster.settings);
+        });
         spawn("balancer", |all| balance::run(all));
         spawn("settings", settings::follow);
         spawn("progress", |all| all.report_progress());
-        spawn_named(root.task_name("keeper"), move || keeper.run());
+        spawn_named(root.task_name("replica-manager"), move || manager.run());
     }
 
     fn start_tasks_of(self: &Arc<Self>, replica: &Arc<Replica>) {
@@ -185,7 +163,7 @@ impl Partitions {
             let (partitions, own) = (self.clone(), replica.clone());
             spawn_named(replica.shared.task_name(name), move || task(&partitions, &own));
         };
-        spawn("upkeep", |_, replica| upkeep::run_rounds(replica));
+        spawn("upkeep", |all, replica| upkeep::run_rounds(replica, all.table.root()));
         spawn("free-space", |_, replica| upkeep::free_space(&replica.shared));
         spawn("comparison", |all, replica| {
             all.comparisons(replica.group_id()).run(
@@ -194,9 +172,13 @@ impl Partitions {
                 all.settings(),
             );
         });
-        if !replica.group_id().is_root() {
-            spawn("end-watch", Self::watch_end);
-        }
+        spawn("end-watch", Self::watch_end);
+    }
+
+    /// Returns the partitions with keys that this node leads.
+    fn led_partitions(&self) -> Vec<Arc<Replica>> {
+        let is_led = |own: &Arc<Replica>| !own.group_id().is_root() && own.shared.is_leader();
+        self.table.serving().filter_map(GroupHandle::replica).filter(is_led).collect()
     }
 
     fn settings(&self) -> &ServerSettings {
@@ -229,10 +211,13 @@ impl Partitions {
     fn watch_end(&self, replica: &Arc<Replica>) {
         let ended = replica.shared.group.wait();
         match replica.shared.repair.outcome().map_err(Arc::new).and(ended) {
+            // `wait` reports the end of the root.
+            _ if replica.group_id().is_root() => {}
             Ok(()) => {}
             Err(cause) if matches!(*cause, RaftError::Evicted) => self.forget(replica),
             Err(cause) => self.fail(cause),
         }
+        self.node.changes.notify();
     }
 
     /// Sends the requests of a replica that has stopped to the other nodes. Its files stay.
@@ -281,7 +266,7 @@ impl Partitions {
     }
 
     /// Spares the other nodes an election timeout in each group that this node leads.
-    pub fn hand_over(&self) {
+    pub fn transfer_leaderships(&self) {
         let leads = |replica: &Arc<Replica>| replica.shared.group.soft_state().role == Role::Leader;
         in_parallel(self.table.replicas().filter(leads).collect(), &|| true, |replica, _| {
             let (id, group) = (replica.shared.id, replica.group_id());

@@ -1,11 +1,11 @@
 //! A node's part in the recovery of a partition that has lost its quorum.
 //!
 //! `kvctl` makes a state for the partition, and *stages* it at one node. The root then replaces all
-//! seats of the partition by one at that node, which begins its replica with the staged state. The
-//! other nodes delete theirs, and the balancer makes new copies.
+//! assignments of the partition by one at that node, which begins its replica with the staged
+//! state. The other nodes delete theirs, and the balancer makes new copies.
 //!
 //! The state becomes a snapshot whose index and term are above all that the partition has had. So
-//! routers, watchers and archives take it for a later state whose log they have missed.
+//! other nodes, watchers and archives take it for a later state whose log they have missed.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use squall_raft::core::types::{Index, SnapshotMeta};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotReader, SnapshotStore};
 
 use super::factory::Factory;
-use super::{files, roster};
+use super::{files, target_membership};
 use crate::node::marker;
 
 fn prefix(group: GroupId) -> String {
@@ -67,7 +67,7 @@ impl Factory {
         }
         let id = startup.identity.node_id;
         let members = Membership::bootstrap([(id, startup.address.encode())])
-            .bound(&[(id, roster::incarnation(self.incarnation, epoch))]);
+            .bound(&[(id, target_membership::incarnation(self.incarnation, epoch))]);
         let identity = files::identity(self.file.cluster.settings.cluster_id, group, id);
         let dir = files::group_dir(&startup.dir, group).join("snapshots");
         let snapshots = SnapshotStore::open(&dir, identity, SnapshotOptions::default())?;

@@ -13,6 +13,7 @@ use squall_raft::core::{PeerStatus, ProgressState};
 use squall_rpc::{Method, UNTRACED};
 
 use super::Partitions;
+use super::lifecycle::Summary;
 use crate::node::parallel::in_parallel;
 use crate::node::request::Replica;
 
@@ -51,7 +52,7 @@ impl Partitions {
         let root = &self.table.root().shared;
         let own = self.settings().nodes.get(&root.id).cloned().unwrap_or_default();
         let (map, layout) = root.gauges.map_and_layout();
-        let vacated = self.vacated.lock().clone();
+        let Summary { vacated, refused_at, .. } = self.summary.lock().clone();
         let free_bytes = self.disk_free_bytes();
         NodeReport {
             node_id: root.id,
@@ -59,7 +60,7 @@ impl Partitions {
             workers: squall_fiber::current_metrics().workers.len(),
             is_stopping: self.node.is_stopping(),
             lacks_disk: free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
-                || self.seat_refused_at.lock().is_some_and(|at| at.elapsed() < REFUSAL_NOTICE),
+                || refused_at.is_some_and(|at| at.elapsed() < REFUSAL_NOTICE),
             capacity_bytes: self.capacity_bytes(free_bytes),
             map: (*map).clone(),
             layout: (*layout).clone(),
@@ -97,7 +98,7 @@ impl Partitions {
         });
         let needs_snapshot = |it: &&PeerStatus| matches!(it.state, ProgressState::Snapshot { .. });
         // Apart, so that the lock is not held while `is_saved` waits for the disk.
-        let is_prepared = *self.prepared.lock() == Some(replica.group_id());
+        let is_prepared = self.summary.lock().prepared == Some(replica.group_id());
         Some(ReplicaReport {
             partition: shared.partition,
             leader: shared.unless_lost(status.raft.leader),

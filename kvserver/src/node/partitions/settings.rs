@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use squall_api::partitions::{Layout, Setting};
 use squall_client::config::ConfigFile;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 
+use super::Partitions;
 use super::hot_limit::ChosenHotLimit;
-use super::{Partitions, cooler};
+use crate::node::upkeep::control_tier;
 
-const INTERVAL: Duration = Duration::from_millis(250);
 /// Each node applies these from its own file, although the members must agree in them.
 const KEYS_OUTSIDE_THE_LOG: [&str; 3] = ["key_bytes_max", "value_bytes_max", "election_timeout_ms"];
 
@@ -58,8 +57,12 @@ impl Partitions {
 pub(super) fn follow(partitions: &Arc<Partitions>) {
     let (root, factory) = (&partitions.table.root().shared, &partitions.factory);
     let mut hot_limit = factory.chosen_hot_limit;
-    let (mut version, mut has_cooler) = (0, false);
-    while root.is_running() {
+    let (mut version, mut has_controller) = (0, false);
+    loop {
+        let seen = partitions.node.changes.version();
+        if !root.is_running() {
+            return;
+        }
         let layout = root.gauges.layout();
         if std::mem::replace(&mut version, layout.version) != layout.version {
             partitions.node.sites.learn(&layout);
@@ -67,11 +70,13 @@ pub(super) fn follow(partitions: &Arc<Partitions>) {
             factory.pace.set_rate(rate.unwrap_or(factory.file.server.move_bytes_per_second));
             follow_hot_limit(partitions, &layout, &mut hot_limit);
         }
-        if partitions.node.tier.get().is_some() && !std::mem::replace(&mut has_cooler, true) {
-            let partitions = partitions.clone();
-            spawn_named(root.task_name("cooler"), move || cooler::run(&partitions));
+        if partitions.node.tier.get().is_some() && !std::mem::replace(&mut has_controller, true) {
+            let all = partitions.clone();
+            spawn_named(root.task_name("tier-controller"), move || {
+                control_tier(&all.table, &|| all.disk_free_bytes(), &|why| all.fail(why.into()));
+            });
         }
-        std::thread::sleep(INTERVAL);
+        partitions.node.changes.wait(seen);
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn serve_poll(
     let poll: Poll = proto::decode(request)?;
     let mut response = match own {
         Some(own) => respond(own, &poll, Owner { node_id: from, run: poll.run }, bytes_max),
-        None => remote.hearsay(),
+        None => remote.leader_hint(),
     };
     response.children = children.iter().map(|child| child.encode().to_vec().into()).collect();
     let is_large = is_large_message(prost::Message::encoded_len(&response));

@@ -135,9 +135,11 @@ impl Remote {
     /// Returns the other nodes that may have a replica, the most likely first.
     pub(super) fn candidates(&self) -> Vec<NodeId> {
         let (layout, members) = (self.root.gauges.layout(), self.node.members.get());
-        let seats = layout.seats(self.partition.group, self.partition.parent).unwrap_or_default();
+        let assignments =
+            layout.assignments(self.partition.group, self.partition.parent).unwrap_or_default();
         let view = self.view.lock();
-        let likely = view.leader.iter().chain(&view.members).chain(seats.iter().map(|it| &it.node));
+        let likely =
+            view.leader.iter().chain(&view.members).chain(assignments.iter().map(|it| &it.node));
         let mut all = Vec::new();
         // The root may be cut off, so that both lists are out of date.
         for id in likely.copied().chain(members.ids()) {
@@ -149,7 +151,7 @@ impl Remote {
     }
 
     /// Returns what this node can tell another that searches the leader.
-    pub(super) fn hearsay(&self) -> Response {
+    pub(super) fn leader_hint(&self) -> Response {
         let View { term, members, .. } = &*self.view.lock();
         Response { term: *term, members: members.clone(), ..Response::default() }
     }
@@ -175,7 +177,7 @@ impl Remote {
 
     /// Has the node's own replica deliver from now on. Returns false if that has stopped. The
     /// caller must flush the clients' caches once their reads go to that replica.
-    pub fn hand_over(self: &Arc<Self>, own: &Arc<Shared>) -> bool {
+    pub fn start_serving(self: &Arc<Self>, own: &Arc<Shared>) -> bool {
         let (remote, replica) = (self.clone(), own.clone());
         let switch = move |_: &mut _| {
             let Shared { node, backlog, group, partition, .. } = &*replica;
@@ -362,6 +364,8 @@ impl Remote {
         let decode = |child: &bytes::Bytes| Partition::decode(child[..].try_into().ok()?);
         if response.children.len() > view.children.len() {
             view.children = response.children.iter().filter_map(decode).collect();
+            drop(view);
+            self.node.changes.notify();
         }
     }
 

@@ -16,6 +16,7 @@ use squall_kvserver_frontend::StoreStats;
 use super::checks::Checks;
 use super::figures::Figures;
 use super::tier::TierState;
+use crate::node::notify::Notify;
 
 /// Returning less memory is not worth the pause of the allocator.
 const RETURNED_BYTES_MIN: u64 = 4 << 20;
@@ -48,7 +49,8 @@ pub(crate) struct Gauges {
     /// The state of the cold values; used only on a node with `hot_bytes_max`.
     pub tier: Mutex<TierState>,
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
-    /// its state, so no snapshot may replace it. The applier sets it, and the keeper resets it.
+    /// its state, so no snapshot may replace it. The applier sets it, and the replica manager
+    /// resets it.
     pub has_unsaved_children: AtomicBool,
     /// This node routes to one of the group's descendants, so the group has split. Its replica may
     /// still have the keys, if it lags or replays its log.
@@ -69,10 +71,14 @@ struct Details {
 }
 
 impl Details {
-    /// The figures that only a cluster with partitions needs.
+    /// Updates what only a cluster with partitions needs. Returns whether the scope, the map or the
+    /// layout has changed.
     #[inline(never)]
-    fn update_placement(&mut self, store: &Store) {
+    fn update_placement(&mut self, store: &Store) -> bool {
+        let mut has_changed = false;
         if self.placement != *store.placement() {
+            let outline = |it: &Placement| (it.partition, it.map.version(), it.layout_version);
+            has_changed = outline(&self.placement) != outline(store.placement());
             if self.placement.layout_version != store.placement().layout_version {
                 self.layout = Arc::new(store.placement().layout());
             }
@@ -84,6 +90,7 @@ impl Details {
             self.user_bytes
                 .extend(limited.map(|user| (user.name.clone(), store.user_bytes(&user.name))));
         }
+        has_changed
     }
 }
 
@@ -255,9 +262,15 @@ impl Gauges {
         }
     }
 
-    pub(super) fn publish(&self, machine: &KvStateMachine, removed_keys: RemovalCounts) {
+    /// Copies the figures of `machine`, and tells `changes` of a new scope, map or layout.
+    pub(super) fn publish(
+        &self,
+        machine: &KvStateMachine,
+        removed_keys: RemovalCounts,
+        changes: &Notify,
+    ) {
         let store = machine.store();
-        let details = &mut *self.details.lock();
+        let mut details = self.details.lock();
         details.store_stats.update(store, removed_keys);
         if details.presence != *machine.presence() {
             details.presence.clone_from(machine.presence());
@@ -267,8 +280,9 @@ impl Gauges {
             *bytes = database.bytes();
         }
         // A replica that is created again begins with an empty store.
+        let mut has_changed = false;
         if !store.placement().is_default() || !details.placement.is_default() {
-            details.update_placement(store);
+            has_changed = details.update_placement(store);
             self.has_user_bytes.store(!details.user_bytes.is_empty(), Relaxed);
         }
 
@@ -291,5 +305,9 @@ impl Gauges {
         self.log_time_ms.store(stats.log_time_ms, Relaxed);
         self.skew_ms.store(machine.skew_ms(), Relaxed);
         self.tick_due_ms.store(machine.tick_due_ms().unwrap_or(u64::MAX), Relaxed);
+        drop(details);
+        if has_changed {
+            changes.notify();
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The end of a deleted group's log, in memory, for a backup process that has not read it yet.
 //!
 //! A node may delete a parent within milliseconds of its split, and never waits for that process.
-//! The keeper saves the entries, and the RPC `KV_COMMITTED` serves them.
+//! The replica manager saves the entries, and the RPC `KV_COMMITTED` serves them.
 
 use std::time::{Duration, Instant};
 

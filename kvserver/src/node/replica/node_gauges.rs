@@ -32,7 +32,7 @@ pub(crate) struct GroupGauges {
     pub past_scrubs: AtomicU64,
     pub past_damaged_files: AtomicU64,
     /// A bit for each group that has no replica on the fullest node of this one.
-    strangers: [AtomicU64; GROUPS_MAX / u64::BITS as usize],
+    not_colocated: [AtomicU64; GROUPS_MAX / u64::BITS as usize],
 }
 
 impl GroupGauges {
@@ -43,15 +43,15 @@ impl GroupGauges {
 
     /// Whether `other` competes with this group for `memory_bytes_max`.
     #[inline]
-    pub fn is_neighbour(&self, other: GroupId) -> bool {
+    pub fn is_colocated(&self, other: GroupId) -> bool {
         let (word, bit) = (other.index() / u64::BITS as usize, other.index() % u64::BITS as usize);
-        self.strangers[word].load(Relaxed) >> bit & 1 == 0
+        self.not_colocated[word].load(Relaxed) >> bit & 1 == 0
     }
 
-    /// Makes all groups neighbours but these.
-    pub fn set_strangers(&self, strangers: impl Iterator<Item = GroupId>) {
-        let bits = strangers.fold(0_u128, |bits, group| bits | 1 << group.index());
-        for (word, shift) in self.strangers.iter().zip([0, u64::BITS]) {
+    /// Has all groups count as colocated with this one, except these.
+    pub fn set_not_colocated(&self, not_colocated: impl Iterator<Item = GroupId>) {
+        let bits = not_colocated.fold(0_u128, |bits, group| bits | 1 << group.index());
+        for (word, shift) in self.not_colocated.iter().zip([0, u64::BITS]) {
             word.store((bits >> shift) as u64, Relaxed);
         }
     }

@@ -16,7 +16,7 @@ use squall_hook::Rounded;
 use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
 use squall_kvserver_core::state_machine::{
     ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, Observer,
-    Offspring, ProposalError, RemovalCounts, Stop,
+    ProposalError, RemovalCounts, SplitResult, Stop,
 };
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::{ColdValue, SnapshotError, Unreadable};
@@ -30,6 +30,7 @@ use squall_raft::snapshot::StateFile;
 use super::gauges::Gauges;
 use super::tier::{ReplicaTier, TierSlot};
 use super::traces::Traces;
+use crate::node::notify::Notify;
 use crate::node::oneshot;
 
 /// The interval of log lines while a snapshot loads.
@@ -134,7 +135,8 @@ pub(crate) struct Outlets {
     pub gauges: Arc<Gauges>,
     pub change_feed: Arc<ChangeFeed>,
     pub traces: Arc<Traces>,
-    pub offspring: mpsc::Sender<Offspring>,
+    pub split_results: mpsc::Sender<SplitResult>,
+    pub changes: Arc<Notify>,
 }
 
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
@@ -146,7 +148,8 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     /// The highest feature level that this node supports.
     level_max: u32,
     traces: Arc<Traces>,
-    offspring: mpsc::Sender<Offspring>,
+    split_results: mpsc::Sender<SplitResult>,
+    changes: Arc<Notify>,
     /// The cost of the commands since other fibers last ran. Below [`LONG_COST`].
     spent: usize,
     observer: O,
@@ -168,8 +171,8 @@ impl<O: Observer> ReplicatedMachine<O> {
         observer: O,
         seed: u64,
     ) -> Self {
-        let Outlets { gauges, change_feed, traces, offspring } = outlets;
-        gauges.publish(&machine, RemovalCounts::default());
+        let Outlets { gauges, change_feed, traces, split_results, changes } = outlets;
+        gauges.publish(&machine, RemovalCounts::default(), &changes);
         change_feed.restart(machine.revision());
         Self {
             machine,
@@ -177,7 +180,8 @@ impl<O: Observer> ReplicatedMachine<O> {
             change_feed,
             level_max,
             traces,
-            offspring,
+            split_results,
+            changes,
             spent: 0,
             random: Random(seed),
             observer,
@@ -248,13 +252,14 @@ impl<O: Observer> ReplicatedMachine<O> {
         if let Some(number) = self.machine.take_check() {
             self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
         }
-        if let Some(offspring) = self.machine.take_offspring() {
+        if let Some(split_result) = self.machine.take_split_result() {
             self.gauges.has_unsaved_children.store(true, Relaxed);
             self.tier.iter_mut().for_each(|tier| tier.pass_files_on());
-            // Only a node that stops has no keeper. Its next start applies the seal again.
-            let _ = self.offspring.send(offspring);
+            // Only a node that stops has no replica manager. Its next start applies the seal again.
+            let _ = self.split_results.send(split_result);
+            self.changes.notify();
         }
-        self.gauges.publish(&self.machine, removed_keys);
+        self.gauges.publish(&self.machine, removed_keys, &self.changes);
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
@@ -394,7 +399,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         let took = Rounded(started.elapsed());
         log::info!("loaded {keys} keys from a snapshot of {} MiB in {took}", content.mib());
         self.check_level()?;
-        self.gauges.publish(&self.machine, RemovalCounts::default());
+        self.gauges.publish(&self.machine, RemovalCounts::default(), &self.changes);
         self.observer.state_restored(self.machine.store());
         self.change_feed.restart(self.machine.revision());
         Ok(())

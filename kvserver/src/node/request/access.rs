@@ -1,5 +1,6 @@
 //! How a node reaches a partition: through its own replica while that serves, and else through the
-//! other nodes. The keeper switches between the two while requests are in progress.
+//! other nodes. The replica manager switches between the two while requests are in progress. Only
+//! the end of a replica does not wait for that task.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -68,15 +69,19 @@ impl Access {
         debug_assert!(matches!(before, Own::None));
     }
 
-    /// Lets a joining replica serve. Blocks for its applier.
-    pub fn hand_over(&self, replica: &Arc<Replica>) {
+    /// Lets the joining replica serve. Returns false if that has stopped. Blocks for its applier.
+    pub fn start_serving(&self) -> bool {
         let _switching = self.switching.lock();
-        if self.has(replica) && self.serving().is_none() && self.remote.hand_over(&replica.shared) {
-            *self.own.lock() = Own::Serving(replica.clone());
-            // The leader's key requests and this replica's have no common order. Until now reads
-            // went to the leader, whose record of them no longer arrives.
-            replica.shared.node.front_state.tracking.lock().invalidate_all();
+        let Some(replica) = self.replica() else { return false };
+        debug_assert!(self.serving().is_none());
+        if !self.remote.start_serving(&replica.shared) {
+            return false;
         }
+        *self.own.lock() = Own::Serving(replica);
+        // The leader's key requests and this replica's have no common order. Until now reads went
+        // to the leader, whose record of them no longer arrives.
+        self.remote.node.front_state.tracking.lock().invalidate_all();
+        true
     }
 
     fn has(&self, replica: &Arc<Replica>) -> bool {

@@ -25,7 +25,7 @@ const TOLERANCE_DIVISOR: u64 = 16;
 #[derive(Clone, Copy)]
 enum Among {
     /// The partitions on this partition's fullest node.
-    Neighbours,
+    Colocated,
     All,
 }
 
@@ -47,7 +47,7 @@ impl MemoryLimits {
     #[inline]
     fn others(&self, among: Among) -> impl Iterator<Item = (GroupId, &Gauges)> {
         let own = self.node.gauges.of(self.group);
-        let counts = move |group| matches!(among, Among::All) || own.is_neighbour(group);
+        let counts = move |group| matches!(among, Among::All) || own.is_colocated(group);
         self.node.gauges.except(self.group).filter(move |(group, _)| counts(*group))
     }
 
@@ -60,7 +60,7 @@ impl MemoryLimits {
     /// Returns this partition, and those that share the limit which is exceeded most.
     pub fn sharers(&self) -> impl Iterator<Item = (GroupId, &Gauges)> {
         let is_own_limit = self.excess_over_configured() > self.excess_over_maxmemory();
-        let others = self.others(if is_own_limit { Among::Neighbours } else { Among::All });
+        let others = self.others(if is_own_limit { Among::Colocated } else { Among::All });
         std::iter::once((self.group, &*self.gauges)).chain(others)
     }
 
@@ -73,7 +73,7 @@ impl MemoryLimits {
     /// that is left, and of the tolerance beyond the limit.
     pub fn allowance_bytes(&self) -> u64 {
         let limits = [
-            (self.configured_bytes_max, Among::Neighbours),
+            (self.configured_bytes_max, Among::Colocated),
             (self.gauges.maxmemory_bytes(), Among::All),
         ];
         let allowance = |(limit, among): (u64, Among)| {
@@ -95,7 +95,7 @@ impl MemoryLimits {
     /// Returns why the store is full, if it is.
     pub fn refusal(&self) -> Option<String> {
         if self.excess_over_configured() > 0 {
-            let bytes = self.counted_bytes(Among::Neighbours);
+            let bytes = self.counted_bytes(Among::Colocated);
             let bytes_max = self.configured_bytes_max;
             Some(format!(
                 "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete \
@@ -134,7 +134,7 @@ impl MemoryLimits {
 
     #[inline]
     fn excess_over_configured(&self) -> u64 {
-        excess(|| self.counted_bytes(Among::Neighbours), self.configured_bytes_max)
+        excess(|| self.counted_bytes(Among::Colocated), self.configured_bytes_max)
     }
 
     #[inline]

@@ -14,7 +14,7 @@ pub(crate) struct Replica {
     pub shared: Arc<Shared>,
     pub leader: Leader,
     pub follower: Follower,
-    /// The epoch of the seat that this replica fills.
+    /// The epoch of the assignment that this replica fills.
     pub epoch: u64,
 }
 

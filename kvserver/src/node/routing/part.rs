@@ -35,7 +35,7 @@ pub(super) enum Heir {
     Whole(Route),
     /// No single group can run the part any more. But every child has a copy of its parent's
     /// sessions, so this one knows whether the parent has run it, and with which replies.
-    Witness(Route),
+    LookUp(Route),
 }
 
 impl Part {
@@ -48,12 +48,12 @@ impl Part {
                 Target::One(group) => Heir::Whole(routes.route_to(group)),
                 _ => {
                     let first_call = Footprint::of(batch.calls.first(), batch.database);
-                    Heir::Witness(routes.route_to(routes.home(&first_call, batch.database).group))
+                    Heir::LookUp(routes.route_to(routes.home(&first_call, batch.database).group))
                 }
             },
             Successor::OfSlot(place) => Heir::Whole(routes.route_of(place)),
             Successor::Any => Heir::Whole(routes.route_of(first_place(parent))),
-            Successor::All => Heir::Witness(routes.route_of(first_place(parent))),
+            Successor::All => Heir::LookUp(routes.route_of(first_place(parent))),
             Successor::None => Heir::Whole(routes.route_to(parent.group)),
         }
     }
@@ -74,17 +74,17 @@ mod tests {
     fn part_continues_whole_only_at_a_child_that_has_all_its_keys() {
         let routes = after_split();
         let whole = |number| Heir::Whole(routes.route_to(group(number)));
-        let witness = |number| Heir::Witness(routes.route_to(group(number)));
+        let look_up = |number| Heir::LookUp(routes.route_to(group(number)));
         // Group 2 has the key `b` and slot 0, and group 3 has `a`.
         for (lines, successor, expected) in [
             ("SET a 1", Successor::OfKeys, whole(3)),
             ("SET a 1; SET {a}2 1", Successor::OfKeys, whole(3)),
-            ("SET a 1; SET b 1", Successor::OfKeys, witness(3)),
-            ("MSET a 1 b 1", Successor::OfKeys, witness(2)),
-            ("FLUSHALL", Successor::OfKeys, witness(2)),
+            ("SET a 1; SET b 1", Successor::OfKeys, look_up(3)),
+            ("MSET a 1 b 1", Successor::OfKeys, look_up(2)),
+            ("FLUSHALL", Successor::OfKeys, look_up(2)),
             ("EVAL return 0", Successor::OfSlot(Place { database: 0, slot: 9000 }), whole(3)),
             ("ECHO a", Successor::Any, whole(2)),
-            ("FLUSHALL", Successor::All, witness(2)),
+            ("FLUSHALL", Successor::All, look_up(2)),
             ("ECHO a", Successor::None, whole(0)),
         ] {
             let request = Request::new(BatchKind::Write, pipeline(lines));

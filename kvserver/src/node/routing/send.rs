@@ -97,7 +97,7 @@ impl InProgress {
         debug_assert!(self.request.session.is_some() || planted(Bug::RetryWithoutSession));
         self.route = match heir {
             Heir::Whole(route) => route,
-            Heir::Witness(route) => {
+            Heir::LookUp(route) => {
                 self.request = self.request.with_batch(placeholders(&self.request.batch));
                 route
             }
@@ -162,7 +162,7 @@ impl RoutingTable {
                             // Each group has its own pool of sessions.
                             progress.request.session = part.request.session;
                         }
-                        Heir::Witness(_) => return Ok(Sent::Divided),
+                        Heir::LookUp(_) => return Ok(Sent::Divided),
                     }
                 }
                 Next::RenewSession => {

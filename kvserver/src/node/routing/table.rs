@@ -18,7 +18,6 @@ use squall_kvserver_frontend::{IsWanted, Route, StoreStats};
 use super::routes::Routes;
 use crate::node::cluster::GroupProgress;
 use crate::node::context::NodeContext;
-use crate::node::notify::Notify;
 use crate::node::request::{Attempt, GroupHandle, Groups, NO_LEADER, Replica, Request};
 
 /// How often a request that waits for routes checks whether it should give up.
@@ -36,7 +35,6 @@ pub(crate) struct RoutingTable {
     latest: AtomicUsize,
     /// Held while a handle is added.
     adding: Mutex<()>,
-    added: Notify,
 }
 
 impl RoutingTable {
@@ -50,7 +48,6 @@ impl RoutingTable {
             routes: std::array::from_fn(|_| OnceLock::new()),
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
-            added: Notify::default(),
         };
         table.routes[0].get_or_init(|| Box::new(Routes::new(0, &[handle.partition])));
         table.by_group[0].get_or_init(|| Box::new(handle));
@@ -84,7 +81,7 @@ impl RoutingTable {
                 handle.gauges().own.has_children.store(true, Relaxed);
             }
         }
-        self.added.notify();
+        self.node.changes.notify();
     }
 
     #[inline]
@@ -221,7 +218,7 @@ impl RoutingTable {
     #[cold]
     pub fn wait_for_routes(&self, stale: usize, since: Instant, is_wanted: IsWanted) -> bool {
         loop {
-            let seen = self.added.version();
+            let seen = self.node.changes.version();
             if self.routes().version() != stale {
                 return true;
             }
@@ -229,7 +226,7 @@ impl RoutingTable {
             if left.is_zero() || self.node.is_stopping() || !is_wanted() {
                 return false;
             }
-            self.added.wait(seen, left.min(WANTED_POLL));
+            self.node.changes.wait_for(seen, left.min(WANTED_POLL));
         }
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
-//! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`.
+//! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`. It also spawns
+//! `all_replicas.rs` and, once the node has a `hot_bytes_max`, `tier_controller.rs`.
 //!
 //! They are separate tasks because each may block for long: on the log, a disk, a peer or the
 //! resolver.
 
+mod all_replicas;
 mod certificates;
 mod comparison;
 mod free_space;
@@ -15,7 +17,9 @@ mod names;
 mod presence;
 mod rounds;
 mod standby;
+mod tier_controller;
 
+pub(super) use self::all_replicas::tend_replicas;
 pub use self::certificates::reload_certificates;
 pub(super) use self::certificates::watch_certificates;
 pub(super) use self::comparison::Comparisons;
@@ -24,3 +28,4 @@ pub(super) use self::names::resolve_names;
 pub(super) use self::presence::serve_presence;
 pub(super) use self::rounds::run_rounds;
 pub(super) use self::standby::{report_progress, serve_report};
+pub(super) use self::tier_controller::control_tier;

@@ -1,6 +1,7 @@
 //! The task that runs a round of upkeep four times a second.
 //!
-//! The leader raises the feature level, corrects log time, and expires and evicts keys. A node
+//! The leader raises the feature level, corrects log time, and expires and evicts keys. A
+//! partition's leader adds the shared state that the partition has missed. A node
 //! without a leader announces its address, and logs why it waits. Every node watches its clock.
 //!
 //! Each replica has one. The level, the clock and the explanations are the root's concern.
@@ -17,6 +18,7 @@ use super::leader_wait::LeaderWait;
 use super::presence::OwnerWatch;
 use crate::node::cluster::{Purpose, is_clock_off};
 use crate::node::request::Replica;
+use crate::node::routing::share_from_own_root;
 use crate::node::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -26,17 +28,19 @@ const TICKS_MAX: usize = 256;
 struct Upkeep<'a> {
     shared: &'a Shared,
     replica: &'a Replica,
+    root: &'a Replica,
     owner_watch: OwnerWatch,
     leader_wait: LeaderWait,
     /// Whether the wall clock was off in the previous round.
     was_clock_off: bool,
 }
 
-pub(crate) fn run_rounds(replica: &Arc<Replica>) {
+pub(crate) fn run_rounds(replica: &Arc<Replica>, root: &Replica) {
     let shared = &replica.shared;
     let mut upkeep = Upkeep {
         shared,
         replica,
+        root,
         owner_watch: OwnerWatch::new(replica.clone()),
         leader_wait: LeaderWait::default(),
         was_clock_off: false,
@@ -85,6 +89,8 @@ impl Upkeep<'_> {
         }
         if self.shared.partition.group.is_root() {
             self.correct_log_time(now_ms)?;
+        } else if !self.shared.has_children() {
+            share_from_own_root(self.root, self.replica);
         }
         // Without writes log time would stand still, and expired keys would stay in memory.
         for _ in 0..TICKS_MAX {

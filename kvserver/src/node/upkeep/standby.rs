@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::partitions::{Partition, SeatState};
+use squall_api::partitions::{AssignmentState, Partition};
 use squall_client::config::ClusterConfig;
 use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
@@ -76,11 +76,13 @@ pub(crate) fn serve_report(
     let layout = shared.gauges.layout();
     // Another standby node may keep a partition. If none has it yet, all of them lag.
     let is_expected = |Partition { group, parent, .. }| {
-        let Some(seats) = layout.seats(group, parent).filter(|_| !group.is_root()) else {
+        let Some(assignments) = layout.assignments(group, parent).filter(|_| !group.is_root())
+        else {
             return true;
         };
-        let settled = seats.iter().filter(|seat| seat.state == SeatState::Settled);
-        let nodes = settled.map(|seat| seat.node);
+        let settled =
+            assignments.iter().filter(|assignment| assignment.state == AssignmentState::Settled);
+        let nodes = settled.map(|assignment| assignment.node);
         let keepers = Vec::from_iter(nodes.filter(|id| shared.node.sites.is_standby(*id)));
         keepers.is_empty() || keepers.contains(&from)
     };

@@ -153,7 +153,7 @@ mod tests {
             root.applies(1, &logged);
             machine.apply(&applied.data).unwrap();
         }
-        for (group, child) in order.into_iter().zip(machine.take_offspring().unwrap().children) {
+        for (group, child) in order.into_iter().zip(machine.take_split_result().unwrap().children) {
             let mut state = Vec::new();
             child.view().write_snapshot(&mut state).unwrap();
             root.of_group(group).unwrap().state(1, 2, &state);

@@ -19,7 +19,7 @@ impl Replicas {
         self.restore_one();
         assert_eq!(self.apply(0, &Batch { calls: vec![seal.to_call()], ..Batch::default() }), "OK");
         let [first, second] =
-            self.machines.each_mut().map(|parent| parent.take_offspring().unwrap().children);
+            self.machines.each_mut().map(|parent| parent.take_split_result().unwrap().children);
         let pair =
             |(first, second)| Replicas { machines: [first, second], woken: Vec::new(), ..*self };
         first.into_iter().zip(second).map(pair).collect()

@@ -7,47 +7,46 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `situation.rs`, `attendance.rs` | What a round knows; for how long nodes were up or silent. |
-//! | `settle.rs` | Records what has happened: nodes, new partitions, and moves that end. |
+//! | `cluster_view.rs`, `liveness.rs` | What a round knows; for how long nodes were up or silent. |
+//! | `reconcile.rs` | Records what has happened: nodes, new partitions, and moves that end. |
 //! | `steps.rs` | Begins the steps that `squall_balancer` has planned. |
 //! | `settings.rs` | The settings that are in effect. |
 //! | `operations.rs`, `refusal.rs`, `overview.rs` | An operator's changes, and view. |
 
-mod attendance;
+mod cluster_view;
+mod liveness;
 mod operations;
 mod overview;
+mod reconcile;
 mod refusal;
 mod settings;
-mod settle;
-mod situation;
 mod steps;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use squall_api::partitions::{Layout, Overview, Seat, SeatState};
+use squall_api::partitions::{Assignment, AssignmentState, Layout, Overview};
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Internal, encode_layout};
 use squall_kvserver_frontend::BatchKind;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
-use self::attendance::Attendance;
-use self::situation::{Newcomers, Situation};
+use self::cluster_view::{ClusterView, Newcomers};
+use self::liveness::Liveness;
 use super::Partitions;
 use crate::node::request::Request;
 
-/// How often the task checks whether it has work.
-const TICK: Duration = Duration::from_millis(100);
-const IDLE_TICK: Duration = Duration::from_millis(250);
+/// The time between two rounds while a replica moves.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two rounds while nothing changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the balancer keeps between its rounds. None of it outlasts the node's leadership.
 #[derive(Default)]
 pub(super) struct Balancer {
-    attendance: Mutex<Attendance>,
+    liveness: Mutex<Liveness>,
     latest: Mutex<Option<Arc<Overview>>>,
     progress: Mutex<Progress>,
 }
@@ -72,48 +71,57 @@ impl Balancer {
 
 /// Runs until the root has stopped.
 pub(super) fn run(partitions: &Partitions) {
-    let root = &partitions.table.root().shared;
+    let (root, changes) = (&partitions.table.root().shared, &partitions.node.changes);
     // When the last round ended, and the versions that it has seen.
     let mut last: Option<(Instant, (usize, u64))> = None;
-    while root.is_running() {
+    loop {
+        let seen = changes.version();
+        if !root.is_running() {
+            return;
+        }
         let (map, layout) = root.gauges.map_and_layout();
-        let versions = (map.version(), layout.version);
-        let is_needed = root.is_leader() && (layout.exists() || !map.splits.is_empty());
-        let is_due = |(at, seen): (Instant, _)| seen != versions || at.elapsed() >= IDLE_INTERVAL;
-        if !is_needed {
+        if !root.is_leader() || (!layout.exists() && map.splits.is_empty()) {
             *partitions.balancer.latest.lock() = None;
             *partitions.balancer.progress.lock() = Progress::default();
-        } else if layout.is_moving() || last.is_none_or(is_due) {
-            if let Err(failure) = run_round(partitions) {
-                log::debug!("the balancer cannot plan now; retrying: {failure}");
-                partitions.balancer.record_failure();
-            }
-            last = Some((Instant::now(), versions));
+            changes.wait(seen);
+            continue;
         }
-        let is_busy = is_needed && (layout.is_moving() || map.current().is_some());
-        std::thread::sleep(if is_busy { TICK } else { IDLE_TICK });
+        // Only a round shows how far a copy has come, and that a node is silent.
+        let interval = if layout.is_moving() { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        let versions = (map.version(), layout.version);
+        let unchanged_since = last.filter(|(_, known)| *known == versions).map(|(at, _)| at);
+        if let Some(left) = unchanged_since.map(|at| interval.saturating_sub(at.elapsed()))
+            && !left.is_zero()
+        {
+            changes.wait_for(seen, left);
+            continue;
+        }
+        if let Err(failure) = run_round(partitions) {
+            log::debug!("the balancer cannot plan now; retrying: {failure}");
+            partitions.balancer.record_failure();
+        }
+        last = Some((Instant::now(), versions));
     }
 }
 
 fn run_round(partitions: &Partitions) -> Result<(), ExecuteFailure> {
-    let mut situation = partitions.observe_as_leader()?;
-    if let Some(id) = situation.outdated_member() {
+    let mut view = partitions.observe_as_leader()?;
+    if let Some(id) = view.outdated_member() {
         return Err(ExecuteFailure::Refused(needs_layouts(id)));
     }
-    let before = situation.layout.clone();
-    settle::settle(&mut situation);
-    let has_ended_moves = has_ended_moves(&before, &situation.layout);
-    let plan = squall_balancer::plan(&situation.cluster(Newcomers::Wait));
-    let begun =
-        if situation.layout.is_paused { Vec::new() } else { steps::choose(&situation, plan) };
-    begun.iter().for_each(|step| steps::record(&mut situation.layout, step));
-    if situation.layout != before && !partitions.relayout(&mut situation)? {
+    let before = view.layout.clone();
+    reconcile::reconcile(&mut view);
+    let has_ended_moves = has_ended_moves(&before, &view.layout);
+    let plan = squall_balancer::plan(&view.cluster(Newcomers::Wait));
+    let begun = if view.layout.is_paused { Vec::new() } else { steps::choose(&view, plan) };
+    begun.iter().for_each(|step| steps::record(&mut view.layout, step));
+    if view.layout != before && !partitions.relayout(&mut view)? {
         return Ok(());
     }
-    situation.log_changes_since(&before);
-    let has_acted = steps::carry_out(partitions, &situation, begun);
+    view.log_changes_since(&before);
+    let has_acted = steps::carry_out(partitions, &view, begun);
 
-    let mut overview = partitions.describe_situation(&situation);
+    let mut overview = partitions.describe_view(&view);
     let has_work = !overview.is_balanced() || !overview.obstacles.is_empty();
     let transfers =
         overview.partitions.iter().flat_map(|it| &it.seats).filter_map(|it| it.transfer);
@@ -136,12 +144,16 @@ fn needs_layouts(id: NodeId) -> String {
 
 /// Whether a replica has arrived. One that is given up is no progress.
 fn has_ended_moves(before: &Layout, after: &Layout) -> bool {
-    after.groups.iter().any(|(group, seats)| {
-        let was_joining = |seat: &Seat| {
+    after.groups.iter().any(|(group, assignments)| {
+        let was_joining = |assignment: &Assignment| {
             let earlier = before.groups.get(group).into_iter().flatten();
-            earlier.copied().any(|it| it == Seat { state: SeatState::Joining, ..*seat })
+            earlier
+                .copied()
+                .any(|it| it == Assignment { state: AssignmentState::Joining, ..*assignment })
         };
-        seats.iter().any(|seat| seat.state == SeatState::Settled && was_joining(seat))
+        assignments.iter().any(|assignment| {
+            assignment.state == AssignmentState::Settled && was_joining(assignment)
+        })
     })
 }
 
@@ -151,12 +163,11 @@ impl Partitions {
         self.balancer.latest.lock().clone()
     }
 
-    /// Stores the situation's layout as the next version. Returns false if the root's layout or map
-    /// has changed since the situation was observed.
-    fn relayout(&self, situation: &mut Situation) -> Result<bool, ExecuteFailure> {
-        situation.layout.version += 1;
-        let arguments =
-            [situation.map.version().to_string().into(), encode_layout(&situation.layout)];
+    /// Stores the view's layout as the next version. Returns false if the root's layout or map
+    /// has changed since the view was observed.
+    fn relayout(&self, view: &mut ClusterView) -> Result<bool, ExecuteFailure> {
+        view.layout.version += 1;
+        let arguments = [view.map.version().to_string().into(), encode_layout(&view.layout)];
         let calls = vec![Call::internal(Internal::Relayout, arguments)];
         let request = Request::new(BatchKind::Write, Batch { calls, ..Batch::default() });
         Ok(self.table.root().leader.execute(&request)?.outcome.replies == [Frame::Integer(1)])

@@ -5,18 +5,18 @@ use std::time::Duration;
 use squall_api::features;
 use squall_api::partitions::OperationResponse::{self, Done, NotNow, Refused};
 use squall_api::partitions::{
-    DATABASES, GroupId, Layout, NodeRecord, Operation, Partition, PartitionsRequest, Preview,
-    REPLICAS_MAX, Rebuild, Seat, SeatState, WEIGHT_MAX,
+    Assignment, AssignmentState, DATABASES, GroupId, Layout, NodeRecord, Operation, Partition,
+    PartitionsRequest, Preview, REPLICAS_MAX, Rebuild, WEIGHT_MAX,
 };
 use squall_balancer::Health;
 use squall_client::execute::needs_upgrade;
 use squall_raft::core::types::NodeId;
 
+use super::cluster_view::{ClusterView, Newcomers};
 use super::needs_layouts;
+use super::reconcile::reconcile;
 use super::refusal::{Checked, check_name, ensure};
-use super::settle::settle;
-use super::situation::{Newcomers, Situation};
-use super::steps::{joining_seat, reseat};
+use super::steps::{joining_assignment, reassign};
 use crate::node::partitions::Partitions;
 
 /// The leader may make several attempts, each of which waits for the reports.
@@ -52,59 +52,59 @@ impl Partitions {
     }
 
     pub(in crate::node::partitions) fn preview_as_leader(&self, operation: &Operation) -> Preview {
-        let (_, mut situation) = self.situation_after(operation)?;
-        situation.layout.version += 1;
-        Ok(self.describe_situation(&situation))
+        let (_, mut view) = self.situation_after(operation)?;
+        view.layout.version += 1;
+        Ok(self.describe_view(&view))
     }
 
-    /// Returns the root's layout, and the situation with the change.
-    fn situation_after(&self, operation: &Operation) -> Checked<(Layout, Situation)> {
+    /// Returns the root's layout, and the view with the change.
+    fn situation_after(&self, operation: &Operation) -> Checked<(Layout, ClusterView)> {
         let no_leader = |_| NotNow("the root group has no leader with a quorum".into());
-        let mut situation = self.observe_as_leader().map_err(no_leader)?;
+        let mut view = self.observe_as_leader().map_err(no_leader)?;
         let level = match operation {
             Operation::Set { .. } | Operation::SetSite { .. } => features::SETTINGS,
             Operation::Rebuild { .. } => features::RECOVERIES,
             _ => features::LAYOUT,
         };
-        if situation.level < level {
+        if view.level < level {
             return Err(NotNow(needs_upgrade(level)));
         }
-        if let Some(id) = situation.outdated_member() {
+        if let Some(id) = view.outdated_member() {
             return Err(NotNow(needs_layouts(id)));
         }
-        if !situation.are_members_settled {
+        if !view.are_members_settled {
             return Err(NotNow("a membership change is in progress".into()));
         }
-        let before = situation.layout.clone();
-        settle(&mut situation);
-        situation.apply(operation)?;
-        Ok((before, situation))
+        let before = view.layout.clone();
+        reconcile(&mut view);
+        view.apply(operation)?;
+        Ok((before, view))
     }
 
     /// Returns the version that has the change; `None` if the layout has changed meanwhile.
     fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
-        let (before, mut situation) = self.situation_after(operation)?;
-        if situation.layout != before {
-            if !self.relayout(&mut situation).map_err(|it| NotNow(it.to_string()))? {
+        let (before, mut view) = self.situation_after(operation)?;
+        if view.layout != before {
+            if !self.relayout(&mut view).map_err(|it| NotNow(it.to_string()))? {
                 return Ok(None);
             }
             let request = serde_json::to_string(operation).unwrap_or_default();
             log::info!("an operator has changed the replica placement: {request}");
-            situation.log_changes_since(&before);
+            view.log_changes_since(&before);
         }
-        Ok(Some(situation.layout.version))
+        Ok(Some(view.layout.version))
     }
 }
 
-impl Situation {
+impl ClusterView {
     fn apply(&mut self, operation: &Operation) -> Checked {
         match *operation {
             Operation::Move { group, from, to } => self.begin_move(group, from, to)?,
             Operation::Cancel { group } => self.cancel_move(group)?,
             Operation::Unpin { group } => {
                 self.find_partition(group)?;
-                let seats = self.layout.groups.entry(group).or_default();
-                seats.iter_mut().for_each(|seat| seat.is_pinned = false);
+                let assignments = self.layout.groups.entry(group).or_default();
+                assignments.iter_mut().for_each(|assignment| assignment.is_pinned = false);
             }
             Operation::SetNode { node, ref rack, weight } => {
                 set_node(self.record_mut(node)?, rack.as_deref(), weight)?;
@@ -156,10 +156,12 @@ impl Situation {
         let partition = self.find_partition(group)?;
         self.record_mut(from)?;
         let is_draining = self.record_mut(to)?.is_draining;
-        let seats = self.seats(partition);
-        let seat_of = |id| seats.iter().find(|seat| seat.node == id && seat.is_wanted());
-        match (seat_of(from), seat_of(to)) {
-            (None, Some(seat)) if seat.is_pinned => return Ok(()),
+        let assignments = self.assignments(partition);
+        let assignment_of = |id| {
+            assignments.iter().find(|assignment| assignment.node == id && assignment.is_wanted())
+        };
+        match (assignment_of(from), assignment_of(to)) {
+            (None, Some(assignment)) if assignment.is_pinned => return Ok(()),
             (_, Some(_)) => {
                 return Err(Refused(format!(
                     "node {to} already has a replica of partition {group}"
@@ -187,15 +189,16 @@ impl Situation {
         if self.is_busy(partition) {
             return Err(NotNow(format!("partition {group} is moving or splitting")));
         }
-        let joining = Seat { is_pinned: true, ..joining_seat(&self.layout, to) };
-        reseat(&mut self.layout, group, Some(from), Some(joining));
+        let joining = Assignment { is_pinned: true, ..joining_assignment(&self.layout, to) };
+        reassign(&mut self.layout, group, Some(from), Some(joining));
         Ok(())
     }
 
     fn cancel_move(&mut self, group: GroupId) -> Checked {
-        let seats = self.seats(self.find_partition(group)?);
-        let joining = seats.iter().find(|seat| seat.state == SeatState::Joining);
-        let to = joining.map(|seat| seat.node).ok_or_else(|| {
+        let assignments = self.assignments(self.find_partition(group)?);
+        let joining =
+            assignments.iter().find(|assignment| assignment.state == AssignmentState::Joining);
+        let to = joining.map(|assignment| assignment.node).ok_or_else(|| {
             Refused(format!(
                 "partition {group} is not moving; `kvctl partition list` shows its nodes"
             ))
@@ -207,15 +210,16 @@ impl Situation {
                  the replica back"
             )
         })?;
-        reseat(&mut self.layout, group, Some(to), None);
+        reassign(&mut self.layout, group, Some(to), None);
         // That keeps the node which was to leave.
-        settle(self);
+        reconcile(self);
         Ok(())
     }
 
     fn check_space(&self, partition: Partition, id: NodeId) -> Checked {
-        let has =
-            |it: &Partition| *it == partition || self.seats(*it).iter().any(|it| it.node == id);
+        let has = |it: &Partition| {
+            *it == partition || self.assignments(*it).iter().any(|it| it.node == id)
+        };
         let held = self.partitions().into_iter().filter(has);
         let bytes: u64 = held.filter_map(|it| Some(self.newest(it.group)?.bytes)).sum();
         match self.reports.get(&id).and_then(|report| report.capacity_bytes) {
@@ -233,8 +237,8 @@ impl Situation {
         }
         let is_up = self.reports.contains_key(&id);
         for partition in self.partitions() {
-            let (group, seats) = (partition.group, self.seats(partition));
-            if seats.iter().any(|seat| seat.node == id) {
+            let (group, assignments) = (partition.group, self.assignments(partition));
+            if assignments.iter().any(|assignment| assignment.node == id) {
                 ensure(!is_up, || {
                     format!(
                         "node {id} is running and still has replicas; use `kvctl node drain {id} \
@@ -257,7 +261,8 @@ impl Situation {
         Ok(())
     }
 
-    /// Gives the partition one new seat. The nodes of the other seats then delete their replicas.
+    /// Gives the partition one new assignment. The nodes of the other assignments then delete their
+    /// replicas.
     fn rebuild(&mut self, group: GroupId, node: NodeId, index: u64) -> Checked {
         let partition = self.find_partition(group)?;
         if self.layout.rebuilds.get(&group).is_some_and(|last| last.index == index) {
@@ -270,9 +275,12 @@ impl Situation {
         ensure(self.reports.contains_key(&node) && !self.standbys.contains(&node), || {
             format!("node {node} does not respond, or is a standby node")
         })?;
-        let seat = Seat { state: SeatState::Settled, ..joining_seat(&self.layout, node) };
-        self.layout.rebuilds.insert(group, Rebuild { epoch: seat.epoch, index });
-        self.layout.groups.insert(group, vec![seat]);
+        let assignment = Assignment {
+            state: AssignmentState::Settled,
+            ..joining_assignment(&self.layout, node)
+        };
+        self.layout.rebuilds.insert(group, Rebuild { epoch: assignment.epoch, index });
+        self.layout.groups.insert(group, vec![assignment]);
         Ok(())
     }
 

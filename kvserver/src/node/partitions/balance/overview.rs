@@ -1,18 +1,18 @@
-//! Describes a situation, and the plan for it, to an operator.
+//! Describes a view, and the plan for it, to an operator.
 
 use std::time::Duration;
 
 use squall_api::partitions::{
-    GroupId, NodeState, NodeView, Overview, Partition, PartitionView, PartitionsRequest,
-    Redundancy, Seat, SeatView, Setting, StepKind, StepView,
+    Assignment, AssignmentView, GroupId, NodeState, NodeView, Overview, Partition, PartitionView,
+    PartitionsRequest, Redundancy, Setting, StepKind, StepView,
 };
 use squall_balancer::{Action, Health, Step};
 use squall_raft::core::types::NodeId;
 
+use super::cluster_view::{ClusterView, Newcomers, group_of};
 use super::needs_layouts;
-use super::settle::settle;
-use super::situation::{Newcomers, Situation, group_of};
-use crate::node::partitions::{Partitions, splitter};
+use super::reconcile::reconcile;
+use crate::node::partitions::{Partitions, split};
 
 /// The leader confirms that it leads, and waits for the reports.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,66 +26,68 @@ impl Partitions {
 
     /// As [`Self::overview`], without a call to the root's leader.
     pub(in crate::node::partitions) fn own_overview(&self) -> Overview {
-        let Ok(mut situation) = self.observe_as_leader() else {
-            let situation = self.observe();
-            let mut overview = describe(&situation);
+        let Ok(mut view) = self.observe_as_leader() else {
+            let view = self.observe();
+            let mut overview = describe(&view);
             overview
                 .obstacles
                 .push("the root group has no leader, so the balancer does not run".into());
             return overview;
         };
-        if situation.layout.exists() || !situation.map.splits.is_empty() {
-            // The next round would. Seats stay as recorded, since the nodes act only on those.
-            let groups = situation.layout.groups.clone();
-            settle(&mut situation);
-            situation.layout.groups = groups;
+        if view.layout.exists() || !view.map.splits.is_empty() {
+            // The next round would. Assignments stay as recorded, since the nodes act only on
+            // those.
+            let groups = view.layout.groups.clone();
+            reconcile(&mut view);
+            view.layout.groups = groups;
         }
-        self.describe_situation(&situation)
+        self.describe_view(&view)
     }
 
     /// Builds the overview on the root group's leader.
-    pub(super) fn describe_situation(&self, situation: &Situation) -> Overview {
+    pub(super) fn describe_view(&self, view: &ClusterView) -> Overview {
         let stalled_since = self.balancer.progress.lock().stalled_since;
         let mut overview = Overview {
             balancer: Some(self.node.id),
             stalled_seconds: stalled_since.map_or(0, |since| since.elapsed().as_secs()),
-            ..describe(situation)
+            ..describe(view)
         };
-        overview.steps.extend(unfinished_steps(situation));
-        if situation.layout.exists() {
-            let plan = squall_balancer::plan(&situation.cluster(Newcomers::Count));
-            overview.steps.extend(plan.steps.iter().map(|step| step_view(situation, step)));
+        overview.steps.extend(unfinished_steps(view));
+        if view.layout.exists() {
+            let plan = squall_balancer::plan(&view.cluster(Newcomers::Count));
+            overview.steps.extend(plan.steps.iter().map(|step| step_view(view, step)));
             overview.obstacles = plan.obstacles.iter().map(ToString::to_string).collect();
         }
-        overview.obstacles.extend(situation.outdated_member().map(needs_layouts));
-        if splitter::starts_split(self, &situation.map) {
+        overview.obstacles.extend(view.outdated_member().map(needs_layouts));
+        if split::starts_split(self, &view.map) {
             overview.obstacles.push("the split into the file's partitions has not begun".into());
         }
         overview
     }
 }
 
-fn describe(situation: &Situation) -> Overview {
-    let layout = &situation.layout;
-    let survey = situation.survey();
-    let groups = [Partition::UNSPLIT].into_iter().chain(situation.partitions());
+fn describe(view: &ClusterView) -> Overview {
+    let layout = &view.layout;
+    let survey = view.survey();
+    let groups = [Partition::UNSPLIT].into_iter().chain(view.partitions());
     let redundancy = Vec::from_iter(groups.map(|partition| survey.redundancy(partition)));
-    let partitions = situation.partitions().into_iter().zip(&redundancy[1..]);
-    let partitions = Vec::from_iter(partitions.map(|(it, own)| partition_view(situation, it, own)));
+    let partitions = view.partitions().into_iter().zip(&redundancy[1..]);
+    let partitions = Vec::from_iter(partitions.map(|(it, own)| partition_view(view, it, own)));
     Overview {
         version: layout.version,
         is_paused: layout.is_paused,
         replicas: layout.replicas.into(),
-        nodes: situation.members.ids().map(|id| node_view(situation, id, &partitions)).collect(),
+        nodes: view.members.ids().map(|id| node_view(view, id, &partitions)).collect(),
         partitions,
         redundancy,
-        settings: situation.setting_views(),
+        settings: view.setting_views(),
         ..Overview::default()
     }
 }
 
-/// Returns the changes in progress that no seat shows, so that they do not pass for a balance.
-fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
+/// Returns the changes in progress that no assignment shows, so that they do not pass for a
+/// balance.
+fn unfinished_steps(view: &ClusterView) -> Vec<StepView> {
     let step = |kind, group, action: String| StepView {
         kind,
         group,
@@ -95,14 +97,16 @@ fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
         action,
         reason: "it is in progress".into(),
     };
-    if let Some(split) = situation.map.current() {
+    if let Some(split) = view.map.current() {
         let action = format!("finish the split of group {}", split.parent);
         return vec![step(StepKind::Split, None, action)];
     }
     let is_changing = |partition: &Partition| {
-        let is_settled = |seat: &Seat| seat.state == squall_api::partitions::SeatState::Settled;
-        !situation.layout.groups.contains_key(&partition.group)
-            || (situation.is_busy(*partition) && situation.seats(*partition).iter().all(is_settled))
+        let is_settled = |assignment: &Assignment| {
+            assignment.state == squall_api::partitions::AssignmentState::Settled
+        };
+        !view.layout.groups.contains_key(&partition.group)
+            || (view.is_busy(*partition) && view.assignments(*partition).iter().all(is_settled))
     };
     let finish = |Partition { group, .. }| {
         step(
@@ -111,25 +115,25 @@ fn unfinished_steps(situation: &Situation) -> Vec<StepView> {
             format!("finish the membership change of partition {group}"),
         )
     };
-    situation.partitions().into_iter().filter(is_changing).map(finish).collect()
+    view.partitions().into_iter().filter(is_changing).map(finish).collect()
 }
 
 fn partition_view(
-    situation: &Situation,
+    view: &ClusterView,
     partition: Partition,
     redundancy: &Redundancy,
 ) -> PartitionView {
     let group = partition.group;
-    let (leader, newest) = (situation.leader(group), situation.newest(group));
-    let seat_view = |Seat { node, state, is_pinned, .. }| SeatView {
+    let (leader, newest) = (view.leader(group), view.newest(group));
+    let assignment_view = |Assignment { node, state, is_pinned, .. }| AssignmentView {
         node,
         state,
         is_pinned,
         is_voter: leader.or(newest).is_some_and(|replica| replica.voters.contains(&node)),
-        is_up: situation.has_data(node, group),
+        is_up: view.has_data(node, group),
         transfer: leader.and_then(|it| it.transfers.iter().copied().find(|it| it.to == node)),
     };
-    let seats = Vec::from_iter(situation.seats(partition).into_iter().map(seat_view));
+    let assignments = Vec::from_iter(view.assignments(partition).into_iter().map(assignment_view));
     PartitionView {
         partition,
         leader: leader.and_then(|leader| leader.leader),
@@ -138,39 +142,40 @@ fn partition_view(
         revision: newest.map_or(0, |replica| replica.revision),
         replicas_wanted: redundancy.voters_wanted,
         replicas_up: redundancy.voters_ready(),
-        seats,
+        seats: assignments,
     }
 }
 
-fn node_view(situation: &Situation, id: NodeId, partitions: &[PartitionView]) -> NodeView {
-    let record = situation.record(id);
-    let held = || partitions.iter().filter(|view| view.seats.iter().any(|seat| seat.node == id));
+fn node_view(view: &ClusterView, id: NodeId, partitions: &[PartitionView]) -> NodeView {
+    let record = view.record(id);
+    let held =
+        || partitions.iter().filter(|it| it.seats.iter().any(|assignment| assignment.node == id));
     // Before the first split the root has the keys.
-    let root_bytes = situation.replica(id, GroupId::ROOT).map_or(0, |root| root.bytes);
-    let lost_after = Duration::from_millis(situation.setting(Setting::LostAfterMs));
-    let silence = situation.silence(id).filter(|_| !record.is_lost && !partitions.is_empty());
+    let root_bytes = view.replica(id, GroupId::ROOT).map_or(0, |root| root.bytes);
+    let lost_after = Duration::from_millis(view.setting(Setting::LostAfterMs));
+    let silence = view.silence(id).filter(|_| !record.is_lost && !partitions.is_empty());
     NodeView {
         id,
-        state: match situation.health(id, Newcomers::Count) {
+        state: match view.health(id, Newcomers::Count) {
             Health::Up | Health::Unready => NodeState::Up,
             Health::Down => NodeState::Down,
             Health::Lost => NodeState::Lost,
         },
         is_draining: record.is_draining,
-        votes_in_root: situation.members.is_voter(id),
+        votes_in_root: view.members.is_voter(id),
         rack: record.effective_rack().map(str::to_owned),
-        site: record.site.or_else(|| situation.reports.get(&id)?.site.clone()),
-        is_standby: situation.standbys.contains(&id),
+        site: record.site.or_else(|| view.reports.get(&id)?.site.clone()),
+        is_standby: view.standbys.contains(&id),
         weight: record.weight,
         replicas: held().count(),
-        leaders: partitions.iter().filter(|view| view.leader == Some(id)).count(),
-        bytes: root_bytes + held().map(|view| view.bytes).sum::<u64>(),
-        capacity_bytes: situation.reports.get(&id).and_then(|report| report.capacity_bytes),
+        leaders: partitions.iter().filter(|it| it.leader == Some(id)).count(),
+        bytes: root_bytes + held().map(|it| it.bytes).sum::<u64>(),
+        capacity_bytes: view.reports.get(&id).and_then(|report| report.capacity_bytes),
         lost_in_seconds: silence.map(|silence| lost_after.saturating_sub(silence).as_secs()),
     }
 }
 
-fn step_view(situation: &Situation, Step { action, reason }: &Step) -> StepView {
+fn step_view(view: &ClusterView, Step { action, reason }: &Step) -> StepView {
     let of = |partition| Some(group_of(partition));
     let (kind, group, from, to) = match *action {
         Action::Copy { partition, to } => (StepKind::Copy, of(partition), None, Some(to)),
@@ -187,7 +192,7 @@ fn step_view(situation: &Situation, Step { action, reason }: &Step) -> StepView 
         Action::Split { .. } => (StepKind::Split, None, None, None),
     };
     let copied = group.filter(|_| matches!(kind, StepKind::Copy | StepKind::Move));
-    let bytes = copied.and_then(|group| situation.newest(group)).map_or(0, |it| it.bytes);
+    let bytes = copied.and_then(|group| view.newest(group)).map_or(0, |it| it.bytes);
     StepView {
         kind,
         group,

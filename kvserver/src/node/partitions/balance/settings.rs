@@ -1,4 +1,4 @@
-//! The settings in a situation: which value is in effect, and an operator's change of one.
+//! The settings in a view: which value is in effect, and an operator's change of one.
 
 use squall_api::partitions::OperationResponse::Refused;
 use squall_api::partitions::{PARTITION_BYTES_MIN, Setting, SettingView, value_of_files};
@@ -6,10 +6,10 @@ use squall_api::sites::standbys_among;
 use squall_client::config::{ServerSettings, parse_setting};
 use squall_raft::core::types::NodeId;
 
+use super::cluster_view::ClusterView;
 use super::refusal::{Checked, check_name, ensure};
-use super::situation::Situation;
 
-impl Situation {
+impl ClusterView {
     /// Returns the value of a setting of the whole cluster.
     pub fn setting(&self, setting: Setting) -> u64 {
         let chosen = self.layout.chosen.get(&setting).copied();

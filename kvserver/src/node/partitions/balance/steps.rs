@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use squall_api::partitions::{GroupId, Layout, Seat, SeatState, SplitRequest, SplitResponse};
+use squall_api::partitions::{
+    Assignment, AssignmentState, GroupId, Layout, SplitRequest, SplitResponse,
+};
 use squall_balancer::{Action, Plan, Step};
 use squall_raft::core::types::NodeId;
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse, members_request};
 use squall_rpc::{Method, UNTRACED, proto};
 
-use super::situation::{Situation, WARM_UP, group_of};
+use super::cluster_view::{ClusterView, WARM_UP, group_of};
 use crate::node::parallel::in_parallel;
 use crate::node::partitions::Partitions;
 
@@ -17,21 +19,23 @@ use crate::node::partitions::Partitions;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Chooses the first step of each group, as far as each node sends and receives one copy at a time.
-pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
-    if !situation.are_members_settled {
+pub(super) fn choose(view: &ClusterView, plan: Plan) -> Vec<Step> {
+    if !view.are_members_settled {
         return Vec::new();
     }
-    let sender_of = |group| situation.leader(group).and_then(|leader| leader.leader);
+    let sender_of = |group| view.leader(group).and_then(|leader| leader.leader);
     let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
-    let is_lasting = |group| situation.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP);
+    let is_lasting = |group| view.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP);
     // Such a copy can neither end nor be undone, and its target may be needed for a repair.
     let is_stalled = |group| sender_of(group).is_none() && is_lasting(group);
     // The nodes that join in a switch have their copies already.
-    let is_copying = |group| !is_stalled(group) && !situation.has_yet_to_switch(group);
-    for (group, seats) in situation.layout.groups.iter().filter(|(group, _)| is_copying(**group)) {
-        for seat in seats.iter().filter(|seat| seat.state == SeatState::Joining) {
+    let is_copying = |group| !is_stalled(group) && !view.has_yet_to_switch(group);
+    for (group, assignments) in view.layout.groups.iter().filter(|(group, _)| is_copying(**group)) {
+        for assignment in
+            assignments.iter().filter(|assignment| assignment.state == AssignmentState::Joining)
+        {
             senders.extend(sender_of(*group));
-            receivers.insert(seat.node);
+            receivers.insert(assignment.node);
         }
     }
     // The groups that have had a step, chosen or not; and those that have had only drops.
@@ -57,14 +61,14 @@ pub(super) fn choose(situation: &Situation, plan: Plan) -> Vec<Step> {
         // The first split copies the root's members.
         Action::ChangeRootVoter { .. } => {
             seen.insert(GroupId::ROOT)
-                && situation.map.current().is_none_or(|split| !split.parent.is_root())
+                && view.map.current().is_none_or(|split| !split.parent.is_root())
         }
-        Action::Split { .. } => situation.map.current().is_none() && seen.is_empty(),
+        Action::Split { .. } => view.map.current().is_none() && seen.is_empty(),
     };
     plan.steps.into_iter().filter(is_chosen).collect()
 }
 
-/// Records a step that changes seats, for the layout's next version.
+/// Records a step that changes assignments, for the layout's next version.
 pub(super) fn record(layout: &mut Layout, step: &Step) {
     let (partition, from, to) = match step.action {
         Action::Copy { partition, to } => (partition, None, Some(to)),
@@ -72,32 +76,40 @@ pub(super) fn record(layout: &mut Layout, step: &Step) {
         Action::Drop { partition, from } => (partition, Some(from), None),
         _ => return,
     };
-    let joining = to.map(|node| joining_seat(layout, node));
-    reseat(layout, group_of(partition), from, joining);
+    let joining = to.map(|node| joining_assignment(layout, node));
+    reassign(layout, group_of(partition), from, joining);
 }
 
-pub(super) fn joining_seat(layout: &Layout, node: NodeId) -> Seat {
-    Seat { node, epoch: layout.version + 1, state: SeatState::Joining, is_pinned: false }
+pub(super) fn joining_assignment(layout: &Layout, node: NodeId) -> Assignment {
+    Assignment {
+        node,
+        epoch: layout.version + 1,
+        state: AssignmentState::Joining,
+        is_pinned: false,
+    }
 }
 
 /// Has `from` leave a partition, and `joining` take its place.
-pub(super) fn reseat(
+pub(super) fn reassign(
     layout: &mut Layout,
     group: GroupId,
     from: Option<NodeId>,
-    joining: Option<Seat>,
+    joining: Option<Assignment>,
 ) {
-    let seats = layout.groups.entry(group).or_default();
-    for seat in seats.iter_mut().filter(|seat| Some(seat.node) == from) {
-        seat.state = SeatState::Leaving;
+    let assignments = layout.groups.entry(group).or_default();
+    for assignment in assignments.iter_mut().filter(|assignment| Some(assignment.node) == from) {
+        assignment.state = AssignmentState::Leaving;
     }
-    seats.extend(joining);
-    seats.sort_by_key(|seat| seat.node);
-    debug_assert!(seats.is_sorted_by(|seat, next| seat.node < next.node), "a node has one seat");
+    assignments.extend(joining);
+    assignments.sort_by_key(|assignment| assignment.node);
+    debug_assert!(
+        assignments.is_sorted_by(|assignment, next| assignment.node < next.node),
+        "a node has one assignment"
+    );
 }
 
 /// Carries out the steps that need more than the layout. Returns whether any has succeeded.
-pub(super) fn carry_out(partitions: &Partitions, situation: &Situation, steps: Vec<Step>) -> bool {
+pub(super) fn carry_out(partitions: &Partitions, view: &ClusterView, steps: Vec<Step>) -> bool {
     let results = in_parallel(steps, &|| true, |Step { action, reason }, _| {
         let result = match action {
             Action::Copy { .. } | Action::Move { .. } => Ok(false),
@@ -106,7 +118,7 @@ pub(super) fn carry_out(partitions: &Partitions, situation: &Situation, steps: V
                 transfer(partitions, group_of(partition), from, to).map(|()| true)
             }
             Action::ChangeRootVoter { from, to } => {
-                change_root_voter(partitions, situation, from, to).map(|()| true)
+                change_root_voter(partitions, view, from, to).map(|()| true)
             }
             Action::Split { database, count } => {
                 match partitions.plan(SplitRequest { database, count, force: false }) {
@@ -152,14 +164,14 @@ fn transfer(
 
 fn change_root_voter(
     partitions: &Partitions,
-    situation: &Situation,
+    view: &ClusterView,
     from: Option<NodeId>,
     to: Option<NodeId>,
 ) -> Result<(), String> {
-    let (root, members) = (&partitions.table.root().shared, &situation.members);
+    let (root, members) = (&partitions.table.root().shared, &view.members);
     let is_voter = |id: &NodeId| Some(*id) == to || (members.is_voter(*id) && Some(*id) != from);
     let voters = Vec::from_iter(members.ids().filter(is_voter));
-    if 2 * voters.iter().filter(|id| situation.reports.contains_key(id)).count() <= voters.len() {
+    if 2 * voters.iter().filter(|id| view.reports.contains_key(id)).count() <= voters.len() {
         return Err("no majority of the new voters responds".into());
     }
     // An operator's change since the round began must not be undone.
@@ -178,38 +190,38 @@ mod tests {
     use super::*;
 
     /// Returns how many steps are chosen if partition 2 needs a copy at node 4.
-    fn count_copies(situation: &Situation) -> usize {
+    fn count_copies(view: &ClusterView) -> usize {
         let mut plan = Plan::default();
         let reason = Reason::TooFewReplicas { count: 1, wanted: 3 };
         plan.steps.push(Step { action: Action::Copy { partition: 2, to: 4 }, reason });
-        choose(situation, plan).len()
+        choose(view, plan).len()
     }
 
     /// Node 5 leads partition 2, and node 4 joins partition 1.
-    fn busy_target() -> Situation {
-        let mut situation = Situation::silent();
-        situation.add_leader(group_of(2), &[5], &[]);
-        let joining = joining_seat(&situation.layout, 4);
-        situation.layout.groups.insert(group_of(1), vec![Seat::founding(1), joining]);
-        situation
+    fn busy_target() -> ClusterView {
+        let mut view = ClusterView::silent();
+        view.add_leader(group_of(2), &[5], &[]);
+        let joining = joining_assignment(&view.layout, 4);
+        view.layout.groups.insert(group_of(1), vec![Assignment::founding(1), joining]);
+        view
     }
 
     #[test]
     fn copy_of_a_partition_without_a_majority_leaves_its_target_to_others() {
-        let mut situation = busy_target();
+        let mut view = busy_target();
         let mut count_after = |without_leader| {
-            situation.leader_ages.insert(group_of(1), without_leader);
-            count_copies(&situation)
+            view.leader_ages.insert(group_of(1), without_leader);
+            count_copies(&view)
         };
         assert_eq!([Duration::ZERO, WARM_UP].map(&mut count_after), [0, 1]);
     }
 
     #[test]
     fn partition_that_awaits_a_switch_delays_no_repair() {
-        let mut situation = busy_target();
-        situation.add_leader(group_of(1), &[1], &[4]);
-        assert_eq!(count_copies(&situation), 0);
-        situation.standbys.insert(1);
-        assert_eq!(count_copies(&situation), 1);
+        let mut view = busy_target();
+        view.add_leader(group_of(1), &[1], &[4]);
+        assert_eq!(count_copies(&view), 0);
+        view.standbys.insert(1);
+        assert_eq!(count_copies(&view), 1);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `budget.rs` | Divides the limit. `partitions/cooler.rs` applies that. |
+//! | `budget.rs` | Divides the limit. `upkeep/tier_controller.rs` applies that. |
 //! | `pace.rs` | Makes writes wait while snapshots lag. |
 //! | `applier.rs` | Connects one replica's store with its snapshot files. |
 //! | `source.rs` | Reads those files, for many values at once. |

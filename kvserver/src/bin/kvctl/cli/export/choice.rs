@@ -3,7 +3,7 @@
 use std::io;
 
 use anyhow::Result;
-use squall_api::partitions::{GroupId, NodeReport, Partition, Seat, SeatState, Survey};
+use squall_api::partitions::{Assignment, AssignmentState, GroupId, NodeReport, Partition, Survey};
 
 use super::Setback;
 use super::node::Node;
@@ -49,7 +49,7 @@ fn choose(cluster: &Cluster, attempts: usize) -> Result<Option<Vec<Share>>> {
         let share_of = |report: &&NodeReport| {
             let id = report.node_id;
             let has = |it: &&Partition| {
-                let seats = layout.seats(it.group, it.parent);
+                let seats = layout.assignments(it.group, it.parent);
                 let stays = |seats: &[_]| is_settled(seats, id);
                 seats.is_none_or(stays)
                     && report.replica(it.group).is_some_and(|own| !own.is_joining)
@@ -65,6 +65,6 @@ fn choose(cluster: &Cluster, attempts: usize) -> Result<Option<Vec<Share>>> {
     Ok(Some(shares))
 }
 
-fn is_settled(seats: &[Seat], id: u64) -> bool {
-    seats.iter().any(|seat| seat.node == id && seat.state == SeatState::Settled)
+fn is_settled(seats: &[Assignment], id: u64) -> bool {
+    seats.iter().any(|seat| seat.node == id && seat.state == AssignmentState::Settled)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Subcommand, value_parser};
 use serde_json::json;
 use squall_api::partitions::{
-    DATABASES, GroupId, Operation, REPLICAS_MAX, Seat, SeatState, key_slot,
+    Assignment, AssignmentState, DATABASES, GroupId, Operation, REPLICAS_MAX, key_slot,
 };
 
 use self::view::{DatabaseRow, PartitionRow, View};
@@ -254,12 +254,12 @@ fn list_partitions(view: &View, format: OutputFormat) -> Result<()> {
     Ok(())
 }
 
-fn list_seats(seats: &[Seat]) -> String {
-    let name = |seat: &Seat| {
+fn list_seats(seats: &[Assignment]) -> String {
+    let name = |seat: &Assignment| {
         let sign = match seat.state {
-            SeatState::Joining => "+",
-            SeatState::Settled => "",
-            SeatState::Leaving => "-",
+            AssignmentState::Joining => "+",
+            AssignmentState::Settled => "",
+            AssignmentState::Leaving => "-",
         };
         format!("{sign}{}{}", seat.node, if seat.is_pinned { "*" } else { "" })
     };
@@ -267,7 +267,7 @@ fn list_seats(seats: &[Seat]) -> String {
 }
 
 fn print_move(row: &PartitionRow) {
-    let change = |seat: &Seat| {
+    let change = |seat: &Assignment| {
         let transfer = row.transfers.iter().find(|transfer| transfer.to == seat.node);
         describe_change(seat.node, seat.state, transfer.copied())
     };

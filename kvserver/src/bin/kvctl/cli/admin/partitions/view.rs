@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use serde::Serialize;
 use squall_api::partitions::{
-    DATABASES, DatabaseSet, GroupId, Layout, NodeReport, Partition, PartitionMap, ReplicaReport,
-    Scope, Seat, Stage, Survey, Transfer,
+    Assignment, DATABASES, DatabaseSet, GroupId, Layout, NodeReport, Partition, PartitionMap,
+    ReplicaReport, Scope, Stage, Survey, Transfer,
 };
 
 use crate::cli::Cluster;
@@ -40,7 +40,7 @@ pub struct PartitionRow {
     pub standbys_wanted: usize,
     /// By node. Empty if every node has every partition.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub seats: Vec<Seat>,
+    pub seats: Vec<Assignment>,
     /// The snapshots that the leader sends.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<Transfer>,
@@ -106,7 +106,7 @@ impl View {
             let leaders = self.replicas(group).filter(|(id, replica)| replica.leader == Some(*id));
             let leader = leaders.max_by_key(|(_, replica)| replica.term);
             let furthest = self.furthest(group);
-            let mut seats = self.layout.seats(group, parent).unwrap_or_default().to_vec();
+            let mut seats = self.layout.assignments(group, parent).unwrap_or_default().to_vec();
             seats.sort_by_key(|seat| seat.node);
             // A node keeps a replica for a moment after it has lost the seat.
             let has_seat = |id| seats.is_empty() || seats.iter().any(|seat| seat.node == id);
@@ -179,8 +179,9 @@ impl View {
         let split = self.map.current()?;
         let parent = split.parent;
         // The children have the nodes of their parent, which may be gone already.
-        let nodes = split.children.first().and_then(|child| self.layout.seats(child.group, parent));
-        let nodes = nodes.map_or(self.reports.len(), <[Seat]>::len);
+        let nodes =
+            split.children.first().and_then(|child| self.layout.assignments(child.group, parent));
+        let nodes = nodes.map_or(self.reports.len(), <[Assignment]>::len);
         let later =
             self.map.splits.iter().filter(|split| split.stage != Stage::Retired).count() - 1;
         let rest =

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde_json::json;
-use squall_api::partitions::{GroupId, Operation, Overview, SeatState, Transfer};
+use squall_api::partitions::{AssignmentState, GroupId, Operation, Overview, Transfer};
 
 use super::operate;
 use super::watch::{Watch, describe_move};
@@ -79,12 +79,12 @@ impl Move {
         })?;
         let state = |id| view.seats.iter().find(|seat| seat.node == id).map(|seat| seat.state);
         Ok(match (state(from), state(to)) {
-            (_, None | Some(SeatState::Leaving)) => bail!(
+            (_, None | Some(AssignmentState::Leaving)) => bail!(
                 "the cluster has undone the move of partition {group} to node {to}; unless it was \
                  cancelled, `kvctl node list` shows whether that node is up, and its log whether \
                  its disk is full"
             ),
-            (Some(SeatState::Leaving), _) | (_, Some(SeatState::Joining)) => {
+            (Some(AssignmentState::Leaving), _) | (_, Some(AssignmentState::Joining)) => {
                 ControlFlow::Continue(describe_move(view))
             }
             _ => ControlFlow::Break(()),
@@ -93,12 +93,16 @@ impl Move {
 }
 
 /// Says how a node joins or leaves a partition, if it does.
-pub fn describe_change(node: u64, state: SeatState, transfer: Option<Transfer>) -> Option<String> {
+pub fn describe_change(
+    node: u64,
+    state: AssignmentState,
+    transfer: Option<Transfer>,
+) -> Option<String> {
     Some(match (state, transfer) {
-        (SeatState::Settled, _) => return None,
-        (SeatState::Leaving, _) => format!("node {node} leaves"),
-        (SeatState::Joining, None) => format!("node {node} joins"),
-        (SeatState::Joining, Some(Transfer { sent_bytes, total_bytes, .. })) => {
+        (AssignmentState::Settled, _) => return None,
+        (AssignmentState::Leaving, _) => format!("node {node} leaves"),
+        (AssignmentState::Joining, None) => format!("node {node} joins"),
+        (AssignmentState::Joining, Some(Transfer { sent_bytes, total_bytes, .. })) => {
             format!("node {node} joins ({} of {} MiB)", mib(sent_bytes), mib(total_bytes))
         }
     })

@@ -13,7 +13,7 @@ use squall_kvserver_core::command::{Call, Internal};
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
-use super::Partitions;
+use crate::node::partitions::Partitions;
 use crate::node::request::Request;
 
 /// A command that the split would refuse prevents it for this long.
@@ -21,12 +21,12 @@ const CROSSING_SECONDS_MAX: u64 = 24 * 60 * 60;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Partitions {
-    pub(super) fn plan(&self, request: SplitRequest) -> SplitResponse {
+    pub fn plan(&self, request: SplitRequest) -> SplitResponse {
         self.try_plan(request).map_or_else(|refusal| refusal, SplitResponse::Planned)
     }
 
     /// As [`Self::plan`], but the root's map stays as it is.
-    pub(super) fn preview_split(&self, request: SplitRequest) -> SplitResponse {
+    pub fn preview_split(&self, request: SplitRequest) -> SplitResponse {
         self.check(request).map_or_else(|refusal| refusal, |(_, new)| SplitResponse::Planned(new))
     }
 

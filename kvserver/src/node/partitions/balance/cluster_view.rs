@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::{
-    GroupId, Layout, NodeRecord, NodeReport, PARTITIONS_MAX, Partition, PartitionMap,
-    ReplicaReport, Scope, Seat, Stage, Survey,
+    Assignment, GroupId, Layout, NodeRecord, NodeReport, PARTITIONS_MAX, Partition, PartitionMap,
+    ReplicaReport, Scope, Stage, Survey,
 };
 use squall_balancer::{self as balancer, Cluster, Health, Holder};
 use squall_client::execute::ExecuteFailure;
@@ -14,8 +14,8 @@ use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 
 use crate::node::partitions::Partitions;
-use crate::node::partitions::roster::{Roster, seats_of};
-use crate::node::partitions::steward::LAG_ENTRIES_MAX;
+use crate::node::partitions::membership::LAG_ENTRIES_MAX;
+use crate::node::partitions::target_membership::{TargetMembership, assignments_of};
 use crate::node::request::NO_LEADER;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ pub(super) const WARM_UP: Duration = Duration::from_secs(2);
 /// This many voters survive a failure.
 const ROOT_VOTERS_MIN: usize = 3;
 
-pub(super) struct Situation {
+pub(super) struct ClusterView {
     pub map: Arc<PartitionMap>,
     /// The root's, with what the round has changed so far.
     pub layout: Layout,
@@ -56,7 +56,7 @@ pub(super) enum Newcomers {
 
 impl Partitions {
     /// Observes with all that the root has committed. Fails unless this node leads it.
-    pub(super) fn observe_as_leader(&self) -> Result<Situation, ExecuteFailure> {
+    pub(super) fn observe_as_leader(&self) -> Result<ClusterView, ExecuteFailure> {
         let root = self.table.root();
         let is_current = || root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT);
         if root.shared.is_leader() && is_current().is_ok() {
@@ -67,7 +67,7 @@ impl Partitions {
     }
 
     /// Blocks for the reports of the other nodes.
-    pub(super) fn observe(&self) -> Situation {
+    pub(super) fn observe(&self) -> ClusterView {
         let root = &self.table.root().shared;
         let (map, layout) = root.gauges.map_and_layout();
         let status = root.group.status().map(|status| status.raft);
@@ -80,7 +80,7 @@ impl Partitions {
         let term_of = |partition: Partition| {
             (partition.group, survey.leader(partition.group).map_or(0, |leader| leader.term))
         };
-        let (node_ages, leader_ages) = self.balancer.attendance.lock().record(
+        let (node_ages, leader_ages) = self.balancer.liveness.lock().record(
             status.as_ref().map_or(0, |raft| raft.term),
             nodes,
             map.partitions().into_iter().map(term_of),
@@ -89,7 +89,7 @@ impl Partitions {
             report.site.iter().for_each(|site| self.node.sites.record(report.node_id, site));
         }
         self.node.sites.learn(&layout);
-        Situation {
+        ClusterView {
             map,
             layout: Layout::clone(&layout),
             are_members_settled: !members.is_joint()
@@ -105,14 +105,14 @@ impl Partitions {
     }
 }
 
-impl Situation {
+impl ClusterView {
     /// Returns the partitions that have the keys; none before the first split.
     pub fn partitions(&self) -> Vec<Partition> {
         self.map.partitions().into_iter().filter(|partition| !partition.group.is_root()).collect()
     }
 
-    pub fn seats(&self, partition: Partition) -> Vec<Seat> {
-        seats_of(&self.layout, partition, &self.members)
+    pub fn assignments(&self, partition: Partition) -> Vec<Assignment> {
+        assignments_of(&self.layout, partition, &self.members)
     }
 
     pub fn record(&self, id: NodeId) -> NodeRecord {
@@ -165,7 +165,7 @@ impl Situation {
         Survey::of(self.reports.values())
     }
 
-    /// Whether the partition is to split, or its parent has not retired. Its seats stay then.
+    /// Whether the partition is to split, or its parent has not retired. Its assignments stay then.
     pub fn is_splitting(&self, partition: Partition) -> bool {
         self.map.stage_of(partition.group).is_some()
             || self.map.stage_of(partition.parent) != Some(Stage::Retired)
@@ -173,11 +173,12 @@ impl Situation {
 
     /// Whether its members are changing, so that no other change may begin.
     pub fn is_busy(&self, partition: Partition) -> bool {
-        let roster = Roster::of(&self.seats(partition), &self.members, &self.standbys);
+        let target =
+            TargetMembership::of(&self.assignments(partition), &self.members, &self.standbys);
         self.is_splitting(partition)
-            || roster.is_some_and(|roster| match self.leader(partition.group) {
-                Some(leader) => !roster.is_met_by(leader),
-                None => roster.is_joining || !roster.leaving.is_empty(),
+            || target.is_some_and(|target| match self.leader(partition.group) {
+                Some(leader) => !target.is_met_by(leader),
+                None => target.is_joining || !target.leaving.is_empty(),
             })
     }
 
@@ -226,14 +227,16 @@ impl Situation {
 
     fn partition(&self, partition: Partition) -> balancer::Partition {
         let (group, leader) = (partition.group, self.leader(partition.group));
-        let holder = |seat: Seat| Holder {
-            node: seat.node,
-            is_pinned: seat.is_pinned,
-            is_current: self.replica(seat.node, group).zip(leader).is_some_and(|(own, leader)| {
-                !own.is_joining
-                    && own.leader == leader.leader
-                    && own.applied + LAG_ENTRIES_MAX >= leader.applied
-            }),
+        let holder = |assignment: Assignment| Holder {
+            node: assignment.node,
+            is_pinned: assignment.is_pinned,
+            is_current: self.replica(assignment.node, group).zip(leader).is_some_and(
+                |(own, leader)| {
+                    !own.is_joining
+                        && own.leader == leader.leader
+                        && own.applied + LAG_ENTRIES_MAX >= leader.applied
+                },
+            ),
         };
         balancer::Partition {
             id: u8::from(group).into(),
@@ -244,9 +247,9 @@ impl Situation {
             bytes: self.newest(group).map_or(0, |replica| replica.bytes),
             replicas: self.layout.replicas_of(partition.scope).max(1).into(),
             holders: self
-                .seats(partition)
+                .assignments(partition)
                 .into_iter()
-                .filter(Seat::is_wanted)
+                .filter(Assignment::is_wanted)
                 .map(holder)
                 .collect(),
             leader: leader.and_then(|leader| leader.leader),
@@ -262,7 +265,7 @@ pub(super) fn group_of(partition: balancer::PartitionId) -> GroupId {
 }
 
 #[cfg(test)]
-impl Situation {
+impl ClusterView {
     /// Returns one in which nodes 1 to 9 are silent, and the layout is empty.
     pub fn silent() -> Self {
         Self {
@@ -300,14 +303,12 @@ mod tests {
 
     #[test]
     fn report_of_a_build_without_layouts_holds_back_the_first_one() {
-        let mut situation = Situation::silent();
-        situation
-            .reports
-            .insert(1, NodeReport { node_id: 1, incarnation: 7, ..Default::default() });
-        assert_eq!(situation.outdated_member(), None);
-        situation.reports.insert(2, serde_json::from_str(r#"{"node_id":2,"workers":1}"#).unwrap());
-        assert_eq!(situation.outdated_member(), Some(2));
-        situation.layout.version = 1;
-        assert_eq!(situation.outdated_member(), None);
+        let mut view = ClusterView::silent();
+        view.reports.insert(1, NodeReport { node_id: 1, incarnation: 7, ..Default::default() });
+        assert_eq!(view.outdated_member(), None);
+        view.reports.insert(2, serde_json::from_str(r#"{"node_id":2,"workers":1}"#).unwrap());
+        assert_eq!(view.outdated_member(), Some(2));
+        view.layout.version = 1;
+        assert_eq!(view.outdated_member(), None);
     }
 }

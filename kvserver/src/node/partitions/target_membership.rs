@@ -1,29 +1,41 @@
-//! The members that a partition is to have: its seats in the layout, with the addresses and disks
-//! that the root knows. Members at a standby site are learners.
+//! The members that a partition is to have: its assignments in the layout, with the addresses and
+//! disks that the root knows. Members at a standby site are learners.
 
 use std::collections::BTreeSet;
 
-use squall_api::partitions::incarnation_of_seat;
-use squall_api::partitions::{Layout, Partition, ReplicaReport, Seat, SeatState};
+use squall_api::partitions::incarnation_of_assignment;
+use squall_api::partitions::{Assignment, AssignmentState, Layout, Partition, ReplicaReport};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{MemberChange, Membership};
 
-/// Returns the incarnation of a node's replica in the seat of this epoch.
+/// Returns the incarnation of a node's replica in the assignment of this epoch.
 pub(super) fn incarnation(of_node: u64, epoch: u64) -> u64 {
-    if planted(Bug::SeatKeepsIncarnation) { of_node } else { incarnation_of_seat(of_node, epoch) }
+    if planted(Bug::SeatKeepsIncarnation) {
+        of_node
+    } else {
+        incarnation_of_assignment(of_node, epoch)
+    }
 }
 
-/// Returns the seats of a partition among the members of the root.
-pub(super) fn seats_of(layout: &Layout, partition: Partition, root: &Membership) -> Vec<Seat> {
-    match layout.seats(partition.group, partition.parent) {
-        Some(seats) => seats.iter().copied().filter(|seat| root.contains(seat.node)).collect(),
-        None => root.ids().map(Seat::founding).collect(),
+/// Returns the assignments of a partition among the members of the root.
+pub(super) fn assignments_of(
+    layout: &Layout,
+    partition: Partition,
+    root: &Membership,
+) -> Vec<Assignment> {
+    match layout.assignments(partition.group, partition.parent) {
+        Some(assignments) => assignments
+            .iter()
+            .copied()
+            .filter(|assignment| root.contains(assignment.node))
+            .collect(),
+        None => root.ids().map(Assignment::founding).collect(),
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Roster {
+pub(super) struct TargetMembership {
     /// The configuration once the change in progress has ended.
     pub wanted: Membership,
     /// The members that stay until then, each with its incarnation.
@@ -32,16 +44,21 @@ pub(super) struct Roster {
     pub is_joining: bool,
 }
 
-impl Roster {
-    /// Returns `None` if no seat could vote. All `seats` must belong to members of `root`.
-    pub fn of(seats: &[Seat], root: &Membership, standbys: &BTreeSet<NodeId>) -> Option<Self> {
+impl TargetMembership {
+    /// Returns `None` if no assignment could vote. All `assignments` must belong to members of
+    /// `root`.
+    pub fn of(
+        assignments: &[Assignment],
+        root: &Membership,
+        standbys: &BTreeSet<NodeId>,
+    ) -> Option<Self> {
         let (mut voters, mut learners) = (Vec::new(), Vec::new());
         let (mut disks, mut leaving) = (Vec::new(), Vec::new());
-        for seat in seats {
-            let (id, member) = (seat.node, root.get(seat.node)?);
+        for assignment in assignments {
+            let (id, member) = (assignment.node, root.get(assignment.node)?);
             let (address, incarnation) =
-                (member.address.clone(), incarnation(member.incarnation, seat.epoch));
-            if !seat.is_wanted() {
+                (member.address.clone(), incarnation(member.incarnation, assignment.epoch));
+            if !assignment.is_wanted() {
                 leaving.push((id, incarnation));
             } else if standbys.contains(&id) {
                 learners.push(MemberChange::AddLearner { id, address, incarnation });
@@ -51,7 +68,8 @@ impl Roster {
             }
         }
         let wanted = Membership::bootstrap(voters).bound(&disks).changed(&learners).ok()?;
-        let is_joining = seats.iter().any(|seat| seat.state == SeatState::Joining);
+        let is_joining =
+            assignments.iter().any(|assignment| assignment.state == AssignmentState::Joining);
         Some(Self { wanted, leaving, is_joining })
     }
 

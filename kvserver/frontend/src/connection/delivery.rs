@@ -37,7 +37,7 @@ pub(super) struct Taken<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum HandOver {
+pub(super) enum Delivery {
     Done,
     /// The leader has taken this node for dead, and the elements have returned. The client has no
     /// reply yet.
@@ -46,17 +46,17 @@ pub(super) enum HandOver {
 
 impl Connection<'_> {
     /// Sends the reply. If no client receives it, ends the connection and puts the elements back.
-    pub(super) fn hand_over(&mut self, taken: Taken) -> HandOver {
+    pub(super) fn deliver(&mut self, taken: Taken) -> Delivery {
         let Taken { request, reply, undo, mode, served } = taken;
         let mut is_unsettled = mode.is_some();
         if mode == Some(DeliveryMode::AtMostOnce) && !self.has_given_up(served) {
             match self.settle(request, Settlement::Deliver, &undo) {
                 Ok(Frame::Integer(1)) => is_unsettled = false,
-                Ok(_) => return HandOver::Returned,
+                Ok(_) => return Delivery::Returned,
                 Err(failure) => {
                     self.warn_of_loss(&failure);
                     self.is_closing = true;
-                    return HandOver::Done;
+                    return Delivery::Done;
                 }
             }
         }
@@ -68,7 +68,7 @@ impl Connection<'_> {
                 // After a failure the elements return, which this mode allows.
                 let _ = self.settle(request, Settlement::Deliver, &undo);
             }
-            return HandOver::Done;
+            return Delivery::Done;
         }
         let put_back = match is_unsettled {
             true => self.settle(request, Settlement::PutBack, &undo),
@@ -77,7 +77,7 @@ impl Connection<'_> {
         if let Err(failure) = put_back {
             self.warn_of_loss(&failure);
         }
-        HandOver::Done
+        Delivery::Done
     }
 
     /// As in Redis, the end of the input ends a wait. A node that stops ends the input itself.

@@ -8,7 +8,7 @@ use squall_api::partitions::GroupId;
 use squall_raft::core::types::{NodeId, Term};
 
 #[derive(Default)]
-pub(super) struct Attendance {
+pub(super) struct Liveness {
     /// The root group's term.
     term: Term,
     /// Whether the node responds.
@@ -37,7 +37,7 @@ impl<K: Ord + Copy, V: PartialEq> Ages<K, V> {
     }
 }
 
-impl Attendance {
+impl Liveness {
     /// Records a round in the root's `term`: whether each node responds, and the term of each
     /// partition. Returns the ages of both.
     pub fn record(

@@ -1,7 +1,8 @@
 //! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
 //!
 //! Each round divides the room for warm values, starts the snapshot that frees most, and sets the
-//! pace of writes. If a replica has lost cold values, it hands over and restarts the node.
+//! pace of writes. If a replica has lost cold values, the task transfers its leadership and
+//! restarts the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use squall_api::partitions::GroupId;
 use squall_hook::spawn_named;
 use squall_raft::RaftError;
 
-use super::Partitions;
-use super::factory::SNAPSHOT_WRITERS_MAX;
+use crate::node::context::SNAPSHOT_WRITERS_MAX;
 use crate::node::replica::{Query, Tier, TierState};
 use crate::node::request::Replica;
+use crate::node::routing::RoutingTable;
 
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The task checks this often whether the node has stopped.
@@ -24,7 +25,7 @@ const ROUNDS_PER_CHECK: usize = 25;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A transfer of leadership holds the group's writes, so one that fails is repeated only slowly.
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(3);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A replica in one round.
 struct Observed {
@@ -42,42 +43,48 @@ impl Observed {
     }
 }
 
-struct Cooler<'a> {
-    partitions: &'a Partitions,
+struct TierController<'a> {
+    table: &'a RoutingTable,
+    stop_node: &'a dyn Fn(RaftError),
     tier: &'a Tier,
     /// The latest request of a snapshot, and how many the group had begun by then.
     requests: BTreeMap<GroupId, (Instant, u64)>,
     last_round: Instant,
-    handed_over: BTreeMap<GroupId, Instant>,
+    transferred_at: BTreeMap<GroupId, Instant>,
     /// While the limit shrinks: how many snapshots each group had begun before.
     saves_before: Option<BTreeMap<GroupId, u64>>,
 }
 
-pub(super) fn run(partitions: &Partitions) {
-    let root = &partitions.table.root().shared;
-    let Some(tier) = partitions.node.tier.get() else { return };
-    let mut cooler = Cooler {
-        partitions,
+/// Runs until the root has stopped.
+pub(crate) fn control_tier(
+    table: &RoutingTable,
+    disk_free_bytes: &dyn Fn() -> Option<u64>,
+    stop_node: &dyn Fn(RaftError),
+) {
+    let root = &table.root().shared;
+    let Some(tier) = table.node.tier.get() else { return };
+    let mut controller = TierController {
+        table,
+        stop_node,
         tier,
         requests: BTreeMap::new(),
         last_round: Instant::now(),
-        handed_over: BTreeMap::new(),
+        transferred_at: BTreeMap::new(),
         saves_before: None,
     };
     while root.is_running() {
         for _ in 0..ROUNDS_PER_CHECK {
-            cooler.run_round();
+            controller.run_round();
             std::thread::sleep(INTERVAL);
         }
-        tier.close_superseded_files(|| partitions.disk_free_bytes());
+        tier.close_superseded_files(disk_free_bytes);
     }
 }
 
-impl Cooler<'_> {
+impl TierController<'_> {
     fn run_round(&mut self) {
         // A parent that has retired keeps its last figures.
-        let running =
-            self.partitions.table.replicas().filter(|one| !one.shared.group.is_stopping());
+        let running = self.table.replicas().filter(|one| !one.shared.group.is_stopping());
         let all = Vec::from_iter(running.map(Observed::of));
         let unsaved_bytes = all.iter().map(|one| one.unsaved_bytes).sum();
         let warm_bytes = Vec::from_iter(all.iter().map(|one| one.state.sizes.warm_bytes));
@@ -92,7 +99,7 @@ impl Cooler<'_> {
         self.pace_writes(&all, unsaved_bytes);
         self.tier.close_unused_files();
         if let Some(reason) = all.iter().find_map(lost_values) {
-            self.partitions.fail(Arc::new(RaftError::StateLost { reason }));
+            (self.stop_node)(RaftError::StateLost { reason });
         }
     }
 
@@ -164,18 +171,18 @@ impl Cooler<'_> {
             let disks = &one.replica.shared.disks;
             let lacks_space = is_slowed && disks.is_own_short() && disks.has_quorum();
             if lacks_space || one.state.is_damaged {
-                self.hand_over(&one.replica);
+                self.transfer_leadership(&one.replica);
             }
         }
     }
 
     /// The only voter tries snapshots instead: one succeeds once the damaged key is deleted.
-    fn hand_over(&mut self, replica: &Replica) {
-        let (shared, last) = (&replica.shared, self.handed_over.get(&replica.group_id()));
-        if last.is_some_and(|at| at.elapsed() < HAND_OVER_INTERVAL) {
+    fn transfer_leadership(&mut self, replica: &Replica) {
+        let (shared, last) = (&replica.shared, self.transferred_at.get(&replica.group_id()));
+        if last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL) {
             return;
         }
-        self.handed_over.insert(replica.group_id(), Instant::now());
+        self.transferred_at.insert(replica.group_id(), Instant::now());
         let group = shared.group.clone();
         if shared.has_other_voter() {
             spawn_named(shared.task_name("hand-over"), move || {
