@@ -113,7 +113,8 @@ impl Remove {
             overview.node(id).with_context(|| format!("node {id} is not a member"))?;
             let step = self.first_step(overview, id);
             let is_drained = matches!(step, Some(Operation::Drain { .. }));
-            let plan = step.map(|step| admin.preview(step).map_err(advise)).transpose()?;
+            let plan = step.map(|step| admin.preview(step)).transpose();
+            let plan = if is_drained { plan.map_err(advise)? } else { plan? };
             let losing = groups.iter().filter(|group| !is_drained && group.voters.contains(&id));
             let losing = Vec::from_iter(losing.map(|group| group.name()));
             let steps = plan.as_ref().map(|plan| &plan.steps);
@@ -140,9 +141,10 @@ fn is_up(overview: &Overview, id: u64) -> bool {
     overview.node(id).is_some_and(|node| node.state == NodeState::Up)
 }
 
+/// Explains the refusal of a drain.
 fn advise(error: AdminError) -> anyhow::Error {
     match error {
-        AdminError::Refused(reason) if !reason.contains("quorum") => {
+        AdminError::Refused(reason) => {
             anyhow::anyhow!("{reason}. --no-drain accepts fewer replicas")
         }
         error => error.into(),
