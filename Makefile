@@ -57,9 +57,11 @@ test:
 
 # The tests that `make test` ignores because they take long, except those of the next two targets.
 test-long:
-	cargo test --workspace --tests -- --ignored --skip scenario:: --skip upgrade::million
+	cargo test --workspace --tests -- --ignored --skip scenario:: --skip upgrade::million \
+		--skip upgrade::each_node
 
 # A million keys that each commit of RELEASED has written are upgraded and split under load.
+# A release with partitions is also upgraded during splits; 52d8693 has none.
 RELEASED = 52d8693 9930d50
 test-upgrade: bin/kvserver
 	set -e; for commit in $(RELEASED); do \
@@ -67,7 +69,8 @@ test-upgrade: bin/kvserver
 		mkdir -p $$tree; git archive $$commit | tar -x -C $$tree; \
 		(cd $$tree && cargo build --release --bin kvserver --target-dir target); \
 		SQUALL_RELEASED=$$tree/target/release/kvserver SQUALL_CURRENT=$(CURDIR)/bin/kvserver \
-			cargo test --workspace --test cluster -- --ignored --nocapture upgrade::million; \
+			cargo test --workspace --test cluster -- --ignored --nocapture --test-threads 1 \
+			upgrade::million $$(test $$commit = 52d8693 || echo upgrade::each_node); \
 	done
 
 # The simulation's scenarios with debug assertions. `make scenarios` is faster, without them.

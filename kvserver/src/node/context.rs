@@ -30,8 +30,8 @@ pub(super) struct NodeContext {
     /// Empty until the node has a `hot_bytes_max`.
     pub tier: TierSlot,
     /// Wakes the tasks that follow the groups. It counts each change of the root's map or layout,
-    /// of the routes, of a node's site, and of a group's members, leader or scope, and each end of
-    /// a replica.
+    /// of the routes, of a node's site, and of a group's members, leader or scope. It also counts
+    /// each start and end of a replica, each seal, and the children that other nodes report.
     pub changes: Arc<Notify>,
 }
 

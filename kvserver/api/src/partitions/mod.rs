@@ -3,12 +3,12 @@
 //! Group 0, the *root*, has all keys until the first split. From then on it has only the map and
 //! the shared state, and each key belongs to one *partition*.
 
+mod compat;
 mod layout;
 mod map;
 mod overview;
 mod recovery;
 mod redundancy;
-mod renamed;
 mod report;
 mod scope;
 mod seal;
@@ -16,6 +16,7 @@ mod settings;
 mod slot;
 mod survey;
 
+pub use self::compat::{Seat, SeatState, SeatView, incarnation_of_seat};
 pub use self::layout::{
     Assignment, AssignmentState, Layout, NodeRecord, RACK_BYTES_MAX, REPLICAS_MAX, Rebuild,
     WEIGHT_DEFAULT, WEIGHT_MAX, check_place_name, incarnation_of_assignment,
@@ -27,7 +28,6 @@ pub use self::overview::{
 };
 pub use self::recovery::{GENERATION_SHIFT, LogEnd, LogEnds, RecoveryRequest, Takeover};
 pub use self::redundancy::{CAUGHT_UP_ENTRIES_MAX, Redundancy};
-pub use self::renamed::{Seat, SeatState, SeatView, incarnation_of_seat};
 pub use self::report::{
     Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport, SplitRequest,
     SplitResponse,

@@ -165,7 +165,8 @@ impl KvClient {
     /// Executes a batch of Redis commands together, and returns a reply for each.
     ///
     /// In a divided store, the commands of each partition run together, and partitions in any
-    /// order.
+    /// order. [`KvClientError::Uncertain`] may then mean that only some partitions have run theirs.
+    /// A command whose keys have different slots gets the error reply `CROSSSLOT`.
     pub fn execute(
         &self,
         commands: Vec<Vec<Bytes>>,
@@ -196,7 +197,7 @@ impl KvClient {
         state.router.execute(&mut request, self.timeout)
     }
 
-    /// Executes commands as one log entry, exactly once.
+    /// Executes commands exactly once, as one log entry in each partition that they concern.
     #[doc(hidden)]
     pub fn write_batch(
         &self,

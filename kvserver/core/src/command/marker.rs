@@ -93,6 +93,10 @@ impl Call {
     pub fn placeholder() -> Self {
         Call::of(PLACEHOLDER, &[])
     }
+
+    pub fn is_placeholder(&self) -> bool {
+        self.spec.name == PLACEHOLDER
+    }
 }
 
 #[cfg(test)]

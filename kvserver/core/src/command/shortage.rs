@@ -1,7 +1,7 @@
 //! Which calls of a batch fail when memory or disks are full, and which still run.
 //!
 //! The leader admits an entry as a whole. After a refusal, the connection proposes the batch again
-//! without the calls that fail. For other callers the leader does that, with a *placeholder* in the
+//! without the calls that fail. For other callers the node does that, with a *placeholder* in the
 //! position of each such call.
 
 use super::{Call, Flags, flag};

@@ -88,6 +88,8 @@ impl KvStateMachine {
             self.store.count_shared_change();
             return Ok(BatchOutcome::complete(vec![Frame::OK]));
         }
+        // This precedes the session's check, so no late attempt runs in a group that has split.
+        // Whether an earlier one has run, the children know from their copies of the sessions.
         if !self.store.placement.admits(batch) && !planted(Bug::SealedGroupServes) {
             return Ok(BatchOutcome::stopped(Vec::new(), Stop::Moved));
         }

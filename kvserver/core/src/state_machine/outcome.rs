@@ -35,7 +35,8 @@ pub enum Stop {
     /// The only call, a blocking one, has run before, and its reply was too long for the session.
     /// Its node has also received that reply in a [`Wakeup`](super::Wakeup).
     ReplyNotKept,
-    /// The group does not have the keys. The request may have run before the group has split.
+    /// The group does not have the keys, so this attempt has not run. An earlier attempt of the
+    /// request may have run before the group has split.
     Moved,
     /// The call has had no effect: it names a script that only another partition may have.
     UnknownScript,
@@ -45,6 +46,9 @@ pub enum Stop {
     /// No call has run, and the session has no record: the store has grown too much since the
     /// request's admission. The leader admits it again, so no other node sees this.
     Outgrown,
+    /// The call and those after it have not run, and the connection must divide them among the
+    /// partitions again. No group returns it, but the node that routes.
+    Divided,
 }
 
 impl BatchOutcome {
@@ -105,7 +109,9 @@ impl BatchOutcome {
         let Some(stop) = self.stop else { return };
         let pending = Marker::Pending.encode();
         self.replies.push(match stop {
-            Stop::Blocked | Stop::Postponed | Stop::Refused | Stop::Outgrown => pending.clone(),
+            Stop::Blocked | Stop::Postponed | Stop::Refused | Stop::Outgrown | Stop::Divided => {
+                pending.clone()
+            }
             Stop::NeedsLog(reason) => Marker::NeedsLog(reason).encode(),
             Stop::ReplyNotKept => NOT_KEPT,
             Stop::Moved => Marker::Moved.encode(),
@@ -160,8 +166,17 @@ impl BatchOutcome {
         self.replies.first().is_some_and(is_of_placeholder)
     }
 
-    /// Takes the replies, with `None` where a placeholder has run. That may have been in an earlier
-    /// attempt of the request.
+    /// Puts `reply` wherever a placeholder has run in the position of one of `calls` that is none.
+    /// That may have been in an earlier attempt of the request.
+    pub fn replace_placeholders(&mut self, calls: &[Call], reply: &Frame) {
+        for (own, call) in self.replies.iter_mut().zip(calls) {
+            if is_of_placeholder(own) && !call.is_placeholder() {
+                own.clone_from(reply);
+            }
+        }
+    }
+
+    /// Takes the replies, with `None` where a placeholder has run.
     pub fn take_replies(&mut self) -> impl Iterator<Item = Option<Frame>> + use<> {
         let replies = core::mem::take(&mut self.replies).into_iter();
         replies.map(|reply| (!is_of_placeholder(&reply)).then_some(reply))

@@ -38,8 +38,8 @@ pub(crate) const ALWAYS_WANTED: IsWanted = &|| true;
 
 pub trait Executor: Send + Sync {
     /// Executes a part, within the client's `trace` if there is one. While a request is blocked or
-    /// uncertain, `session` names it. A pipeline stops with `Stop::Moved` where it must be divided
-    /// again.
+    /// uncertain, `session` names it. A pipeline stops with `Stop::Divided` where it must be
+    /// divided again.
     fn execute(
         &self,
         session: &mut ClientSession,
@@ -48,7 +48,8 @@ pub trait Executor: Send + Sync {
         is_wanted: IsWanted,
     ) -> Result<BatchOutcome, BackendError>;
 
-    /// As [`Self::execute`], for the parts of a pipeline, in parallel. Returns a result for each.
+    /// As [`Self::execute`], for the parts of a pipeline, in parallel. Each must have a route.
+    /// Returns a result for each.
     fn execute_parts(
         &self,
         session: &mut ClientSession,

@@ -11,7 +11,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::command::{Batch, Call, Caller, Merge, flag};
+use squall_kvserver_core::command::{Batch, Call, Caller, Merge, Shortage, flag};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_core::store::users::{DEFAULT_USER, Limit};
 use squall_resp::Frame;
@@ -153,7 +153,12 @@ impl Connection<'_> {
     ) -> BatchOutcome {
         match self.check_result(part, result) {
             Ok(outcome) => outcome,
-            Err(BatchError::Cluster(error)) => self.execute_despite_shortage(&part.batch, error),
+            Err(BatchError::Cluster(error @ BackendError::OutOfMemory(_))) => {
+                self.execute_despite_shortage(&part.batch, Shortage::Memory, error)
+            }
+            Err(BatchError::Cluster(error @ BackendError::DiskFull(_))) => {
+                self.execute_despite_shortage(&part.batch, Shortage::Disk, error)
+            }
             Err(error) => BatchOutcome::complete(vec![error.into(); part.batch.calls.len()]),
         }
     }

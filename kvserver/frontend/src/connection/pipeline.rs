@@ -100,8 +100,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Executes the collected calls and writes their replies. The store may postpone the end of a
-    /// batch, which then becomes the next one.
+    /// Executes the collected calls and writes their replies. The calls after a `Stop` have not
+    /// run, and become the next batch: the store has postponed them, or a split has divided them.
     pub fn drain_pipeline(&mut self) {
         match self.pipeline.calls.first() {
             None => return,
@@ -126,12 +126,12 @@ impl Connection<'_> {
             if has_scripts {
                 self.finish_postponed(&batch, &mut outcome);
             }
-            let (done, postponed) = batch.calls.split_at(outcome.replies.len());
+            let (done, rest) = batch.calls.split_at(outcome.replies.len());
             self.reply_to(done, outcome.replies);
             if self.has_failed() {
                 return;
             }
-            calls = postponed.to_vec();
+            calls = rest.to_vec();
             self.recycle(batch);
         }
     }
@@ -171,7 +171,7 @@ impl Connection<'_> {
         self.pipeline.spare_batch = Some(batch);
     }
 
-    #[inline]
+    #[inline(always)] // It is most of `recycle`.
     fn recycle_calls(&mut self, mut calls: Vec<Call>) {
         debug_assert!(self.pipeline.is_empty());
         calls.drain(..).for_each(|call| self.parser.recycle(call.args));

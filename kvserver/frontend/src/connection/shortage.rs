@@ -19,17 +19,13 @@ impl Connection<'_> {
     pub(super) fn execute_despite_shortage(
         &mut self,
         batch: &Batch,
+        shortage: Shortage,
         error: BackendError,
     ) -> BatchOutcome {
-        let shortage = match error {
-            BackendError::OutOfMemory(_) => Some(Shortage::Memory),
-            BackendError::DiskFull(_) => Some(Shortage::Disk),
-            _ => None,
-        };
         let error = Frame::from(error);
-        let Some(shortage) = shortage.filter(|shortage| shortage.divides(&batch.calls)) else {
+        if !shortage.divides(&batch.calls) {
             return BatchOutcome::complete(vec![error; batch.calls.len()]);
-        };
+        }
         // As in Redis, a write after a deletion finds the memory that the deletion has freed. So a
         // part ends after each run of calls that may end the shortage.
         let parts: Vec<&[Call]> = batch

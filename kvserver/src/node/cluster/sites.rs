@@ -85,7 +85,7 @@ struct State {
     overridden: BTreeMap<NodeId, Option<String>>,
     /// Follows from the other fields.
     standbys: BTreeMap<NodeId, Standby>,
-    /// Learns of each new name that a node reports.
+    /// Learns of each change of the names.
     changes: Arc<Notify>,
 }
 
@@ -141,6 +141,7 @@ impl Sites {
         }
         if *names != before {
             state.find_standbys();
+            state.changes.notify();
         }
     }
 

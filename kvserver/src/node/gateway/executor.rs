@@ -9,7 +9,7 @@ use squall_kvserver_core::command::{Batch, Call, Internal, Merge};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::change_feed::SlotRange;
 use squall_kvserver_frontend::{
-    BackendError, BatchKind, ClientSession, Executor, IsWanted, Part, Route, TraceParent,
+    BackendError, BatchKind, ClientSession, Executor, IsWanted, Part, TraceParent,
 };
 use squall_resp::Frame;
 
@@ -70,8 +70,7 @@ impl Executor for NodeExecutor {
         parts: &[Part],
         is_wanted: IsWanted,
     ) -> Vec<Result<BatchOutcome, BackendError>> {
-        // The root had all keys once, so a part finds its partition from there.
-        let routed = |it: &Part| (self.request(session, it), it.route.unwrap_or(Route::UNSPLIT));
+        let routed = |it: &Part| (self.request(session, it), it.route.expect("it is not alone"));
         let routed = parts.iter().map(routed).collect();
         let results = self.dispatcher.execute_parts(routed, session, is_wanted);
         results.into_iter().map(|result| Ok(result?)).collect()

@@ -12,7 +12,7 @@
 //! A replica's incarnation follows from the incarnation of the node's root and from its assignment,
 //! so a partition's leader knows it. A log that was lost must not vote under it again. So the
 //! marker precedes the first vote, a log that differs from its marker never starts, and the replica
-//! of a assignment that was deleted is never created again.
+//! of an assignment that was deleted is never created again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -165,7 +165,6 @@ pub(crate) fn retired_groups(node_dir: &Path) -> io::Result<Vec<GroupId>> {
 
 /// Deletes a group whose files are closed. After an error or a crash, call it again.
 pub(super) fn retire(node_dir: &Path, group: GroupId) -> io::Result<()> {
-    debug_assert!(!group.is_root());
     marker::create(node_dir, &format!("{RETIRED_MARKER}{group}"))?;
     delete(node_dir, group)
 }
@@ -194,6 +193,7 @@ pub(super) fn vacate(node_dir: &Path, group: GroupId, epoch: u64) -> io::Result<
 }
 
 fn delete(node_dir: &Path, group: GroupId) -> io::Result<()> {
+    assert!(!group.is_root(), "the root's directory is that of the whole node");
     let dir = group_dir(node_dir, group);
     match squall_fiber::run_blocking(move || fs::remove_dir_all(dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

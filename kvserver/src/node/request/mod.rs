@@ -8,8 +8,9 @@
 //!
 //! Small requests make their attempts in bundles, and each is repeated by itself.
 //!
-//! A request that another node has forwarded starts at [`Leader::execute`], because its sender
-//! repeats it. So does the request of a `KvClient` until the first split.
+//! A request that another node has forwarded starts at [`Leader::execute`] or, in a bundle, at
+//! [`Leader::write_forwarded`], because its sender repeats it. So does the request of a `KvClient`
+//! until the first split.
 
 mod access;
 mod admission;
@@ -38,10 +39,10 @@ pub(super) use self::forward::Stale;
 pub(super) use self::handle::{GroupHandle, Source};
 pub(super) use self::leader::{Leader, Write};
 pub(super) use self::messages::Messages;
-pub(super) use self::placeholders::{Extent, send_admitted, shortage_of};
+pub(super) use self::placeholders::{Extent, admit_rest};
 pub(super) use self::read_index::serve_read_index;
 pub(super) use self::replica::Replica;
-pub(super) use self::sessions::{discard_session, group_of_session};
+pub(super) use self::sessions::{Waiting, discard_session, group_of_session};
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
 pub(super) use self::types::{Attempt, ExecuteResult, Executed, Request};
 pub(super) use self::wire::response_to_wire;

@@ -1,36 +1,41 @@
 //! Opens a session for the write of a Redis client, if the group's pool has none.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_frontend::{BatchKind, ClientSession};
 use squall_raft::core::types::NodeId;
-use squall_raft::group::ProposeError;
 
 use super::admission::check_disk_space;
 use super::failure::{self, NO_LEADER};
 use super::handle::GroupHandle;
-use super::sessions::Session;
+use super::sessions::{Session, Waiting};
 use super::types::{Attempt, Request};
 
 impl GroupHandle {
-    /// Makes one attempt to open a session for `write`, and lends it to the connection.
+    /// Lets a write wait for a new session, unless it would be refused anyway.
+    #[cold]
+    pub fn admit_waiting(&self, write: &Batch) -> Result<Waiting<'_>, ExecuteFailure> {
+        let own = self.serving();
+        // On full disks the session may never open, and the refusal must not wait for that.
+        own.iter().try_for_each(|own| check_disk_space(&own.shared, write))?;
+        let proposal_bytes = own.map_or(0, |own| own.shared.group.proposal_bytes());
+        self.sessions
+            .add_waiting(write.bytes(), proposal_bytes)
+            .map_err(failure::from_propose_error)
+    }
+
+    /// Makes one attempt to open a session, and lends it to the connection.
     ///
     /// # Errors
-    /// What counts as the write's attempt. The write itself was not sent, so it is never in doubt.
+    /// What counts as the attempt of the write that waits. That was not sent, so it is not in
+    /// doubt.
     #[cold]
     pub fn open_session(
         &self,
         connection: &mut ClientSession,
-        write: &Batch,
         hint: Option<NodeId>,
-    ) -> Result<(), Attempt> {
-        let own = self.serving();
-        // On full disks the session may never open, and the refusal must not wait for that.
-        let has_space = own.iter().try_for_each(|own| check_disk_space(&own.shared, write));
-        has_space.map_err(Attempt::Rejected)?;
+    ) -> Result<(), Box<Attempt>> {
         let session =
             Session { id: random_id(self.group_id()).map_err(Attempt::Rejected)?, seq: 1 };
         // The group cannot tell the first request of a forgotten session from that of a new one, so
@@ -39,26 +44,13 @@ impl GroupHandle {
             session: Some((session.id, session.seq)),
             ..Request::new(BatchKind::Write, Batch::default())
         };
-
-        let (bytes, limit) = (write.bytes(), self.sessions.proposal_bytes_max);
-        let waiting_bytes = self.sessions.waiting_bytes.fetch_add(bytes, Relaxed);
-        let in_flight_bytes =
-            waiting_bytes + own.map_or(0, |own| own.shared.group.proposal_bytes());
-        let attempt = if in_flight_bytes + bytes <= limit {
-            self.attempt(hint, &opening)
-        } else {
-            let overload = ProposeError::Overloaded { in_flight_bytes, limit };
-            Attempt::Rejected(failure::from_propose_error(overload))
-        };
-        self.sessions.waiting_bytes.fetch_sub(bytes, Relaxed);
-
-        match attempt {
+        match self.attempt(hint, &opening) {
             Attempt::Done(_) => {
                 session.lend_to(connection);
                 Ok(())
             }
-            Attempt::InDoubt(_) => Err(Attempt::NoLeader { hint: None, failure: NO_LEADER }),
-            other => Err(other),
+            Attempt::InDoubt(_) => Err(Attempt::NoLeader { hint: None, failure: NO_LEADER }.into()),
+            other => Err(other.into()),
         }
     }
 }

@@ -8,6 +8,7 @@
 
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Shortage, flag};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::BackendError;
 use squall_resp::Frame;
 
@@ -28,36 +29,41 @@ pub(crate) enum Extent {
     SeveralGroups,
 }
 
-/// Returns the shortage that has caused a failure, if any.
-pub(crate) fn shortage_of(failure: &ExecuteFailure) -> Option<Shortage> {
-    match failure {
-        ExecuteFailure::OutOfMemory(_) => Some(Shortage::Memory),
-        ExecuteFailure::DiskFull(_) => Some(Shortage::Disk),
-        _ => None,
+/// The reply to the calls of a batch that were left out.
+pub(crate) struct Refusal(Frame);
+
+impl Refusal {
+    /// Puts the refusal wherever a placeholder has run in the position of a call of `batch`.
+    pub fn explain(&self, outcome: &mut BatchOutcome, batch: &Batch) {
+        outcome.replace_placeholders(&batch.calls, &self.0);
     }
 }
 
-/// Has `send` run a request, and after a shortage again without the calls that need space. Also
-/// returns the reply for each call in whose position a placeholder has run.
-pub(crate) fn send_admitted<R>(
+/// Takes the `first` result of a request. After a shortage, it has `send` run the request again,
+/// without the calls that need space.
+pub(crate) fn admit_rest<R>(
     request: &Request,
+    first: Result<R, ExecuteFailure>,
     extent: Extent,
     level: u32,
     mut send: impl FnMut(&Request) -> Result<R, ExecuteFailure>,
-) -> Result<(R, Frame), ExecuteFailure> {
-    let mut result = send(request);
-    let (mut rest, mut refusal_reply) = (None, EARLIER_REFUSAL);
+) -> Result<(R, Refusal), ExecuteFailure> {
+    let (mut result, mut rest, mut reply) = (first, None, EARLIER_REFUSAL);
     for _ in 0..SHORTAGES_MAX {
-        let Err(refusal) = &result else { break };
+        let (shortage, refusal) = match &result {
+            Err(refusal @ ExecuteFailure::OutOfMemory(_)) => (Shortage::Memory, refusal),
+            Err(refusal @ ExecuteFailure::DiskFull(_)) => (Shortage::Disk, refusal),
+            _ => break,
+        };
         let refused: &Request = rest.as_ref().unwrap_or(request);
-        let admitted = shortage_of(refusal)
-            .filter(|_| Call::placeholder().level() <= level)
-            .and_then(|shortage| without_refused(&refused.batch, shortage, extent));
-        let Some(admitted) = admitted else { break };
-        refusal_reply = BackendError::from(refusal.clone()).into();
+        let admitted = without_refused(&refused.batch, shortage, extent);
+        let Some(admitted) = admitted.filter(|_| Call::placeholder().level() <= level) else {
+            break;
+        };
+        reply = BackendError::from(refusal.clone()).into();
         result = send(rest.insert(request.with_batch(admitted)));
     }
-    Ok((result?, refusal_reply))
+    Ok((result?, Refusal(reply)))
 }
 
 /// Replaces the calls that `shortage` refuses. Returns `None` if the batch must fail as a whole.
@@ -87,16 +93,17 @@ mod tests {
         let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect();
         let batch = Batch::from(Vec::from_iter(lines.split("; ").map(words)));
         let mut sent = Vec::new();
-        let result = send_admitted(&Request::new(BatchKind::Write, batch), extent, LEVEL, |it| {
+        let mut send = |it: &Request| {
             sent.push(Vec::from_iter(it.batch.calls.iter().map(|call| call.spec.name)).join(" "));
             match shortages.iter().find(|shortage| it.batch.has(shortage.refused_flags())) {
                 Some(Shortage::Memory) => Err(ExecuteFailure::OutOfMemory("full".into())),
                 Some(_) => Err(ExecuteFailure::DiskFull("full".into())),
                 None => Ok(()),
             }
-        });
-        match result {
-            Ok(((), Frame::Error(reply))) => (sent, reply.into_owned()),
+        };
+        let request = Request::new(BatchKind::Write, batch);
+        match admit_rest(&request, send(&request), extent, LEVEL, send) {
+            Ok(((), Refusal(Frame::Error(reply)))) => (sent, reply.into_owned()),
             _ => (sent, "fails".into()),
         }
     }

@@ -8,10 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use squall_api::partitions::GroupId;
 use squall_kvserver_frontend::ClientSession;
+use squall_raft::group::ProposeError;
 
 /// The `client_id` of a connection that has no session.
 const NO_SESSION: u128 = 0;
@@ -29,10 +31,22 @@ pub(crate) fn discard_session(connection: &mut ClientSession) {
     connection.client_id = NO_SESSION;
 }
 
+/// Counts a write that waits for a new session, until it is dropped.
+pub(crate) struct Waiting<'a> {
+    pool: &'a SessionPool,
+    bytes: usize,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.pool.waiting_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 pub(crate) struct SessionPool {
     idle: Mutex<Idle>,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
-    pub(super) waiting_bytes: AtomicUsize,
+    waiting_bytes: AtomicUsize,
     pub(super) proposal_bytes_max: usize,
 }
 
@@ -64,6 +78,20 @@ impl Session {
 impl SessionPool {
     pub(super) fn new(proposal_bytes_max: usize) -> Self {
         Self { idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
+    }
+
+    /// Counts a write of `bytes` that waits for a new session, beside the group's proposals.
+    pub(super) fn add_waiting(
+        &self,
+        bytes: usize,
+        proposal_bytes: usize,
+    ) -> Result<Waiting<'_>, ProposeError> {
+        let in_flight_bytes = self.waiting_bytes.fetch_add(bytes, Relaxed) + proposal_bytes;
+        let (waiting, limit) = (Waiting { pool: self, bytes }, self.proposal_bytes_max);
+        if in_flight_bytes + bytes > limit {
+            return Err(ProposeError::Overloaded { in_flight_bytes, limit });
+        }
+        Ok(waiting)
     }
 
     /// Lends the connection a session, unless it has one. Returns false if the pool has none.

@@ -6,11 +6,10 @@ use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Merge, Reach};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::change_feed::SlotRange;
-use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
+use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted};
 
 use super::dispatch::{Dispatched, Dispatcher};
 use super::merge::merge_replies;
-use super::numbering::Numbering;
 use super::routes::Routes;
 use crate::node::request::Request;
 
@@ -56,14 +55,13 @@ impl Dispatcher {
     fn merge_among(
         &self,
         request: &Request,
-        is_needed: impl Fn(&Partition) -> bool,
+        is_needed: impl Fn(&Partition) -> bool + Sync,
         merge: Merge,
         connection: &mut ClientSession,
         is_wanted: IsWanted,
     ) -> Dispatched {
         let request_for = |_: &Routes, it: &Partition| is_needed(it).then(|| request.clone());
-        let numbering = &mut Numbering::Pooled(connection);
-        let gathered = self.table.scatter(&[Route::UNSPLIT], &request_for, numbering, is_wanted);
+        let gathered = self.table.scatter(&request_for, Some(connection), is_wanted);
         let outcomes = gathered.into_outcomes(request.kind)?.into_iter();
         let replies = outcomes.flat_map(|(_, outcome)| outcome.replies).collect();
         let reply = merge_replies(merge, &request.batch.calls[0], replies);

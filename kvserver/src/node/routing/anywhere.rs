@@ -14,6 +14,7 @@ use squall_kvserver_frontend::IsWanted;
 use super::dispatch::{Dispatched, Dispatcher};
 use super::numbering::Numbering;
 use super::part::{Part, Successor};
+use super::send::{SendResult, Sent};
 use super::table::RoutingTable;
 use crate::node::request::{NO_LEADER, Request};
 
@@ -23,12 +24,20 @@ const HEDGE_DELAY: Duration = Duration::from_millis(50);
 impl Dispatcher {
     /// Returns the outcome of the first partition that responds.
     pub fn read_anywhere(&self, request: &Request, is_wanted: IsWanted) -> Dispatched {
+        match self.read_hedged(request, is_wanted)? {
+            Sent::Done(executed) => Ok(executed.outcome),
+            Sent::NeedsRouting => self.read_anywhere(request, is_wanted),
+        }
+    }
+
+    fn read_hedged(&self, request: &Request, is_wanted: IsWanted) -> SendResult {
         let routes = self.table.routes();
         let by_distance = self.table.by_distance();
         let mut untried = by_distance.iter().map(|handle| Part {
             request: request.clone(),
             route: routes.route_to(handle.group_id()),
-            successor: Successor::Any,
+            // The read must not depend on one child either.
+            successor: Successor::All,
         });
         if by_distance.len() == 1
             && let Some(only) = untried.next()
@@ -58,6 +67,6 @@ impl Dispatcher {
     }
 }
 
-fn read(table: &RoutingTable, part: &Part, is_wanted: IsWanted) -> Dispatched {
-    table.send(part, &mut Numbering::AsGiven, is_wanted)?.into_outcome()
+fn read(table: &RoutingTable, part: &Part, is_wanted: IsWanted) -> SendResult {
+    table.send(part, &mut Numbering::AsGiven, is_wanted)
 }

@@ -1,7 +1,8 @@
-//! Runs the batch of a `KvClient` in a store with partitions. Any node does that.
+//! Runs the batch of a `KvClient` in a store with partitions. Any node does that, for
+//! `execute_by_names` in `service/execute.rs`.
 //!
 //! The client numbers its requests and repeats them itself. Its session is open in every partition,
-//! and each gets at most one entry for a number. That entry has placeholders in the positions of
+//! and each runs at most one entry for a number. That entry has placeholders in the positions of
 //! the other partitions' calls. So the replies keep their positions, however a split divides the
 //! calls between two attempts.
 
@@ -14,11 +15,14 @@ use squall_kvserver_frontend::{BackendError, ClientSession, IsWanted, Route};
 use squall_resp::Frame;
 
 use super::dispatch::{Dispatched, Dispatcher};
-use super::fan_out::Gathered;
+use super::fan_out::Scatter;
 use super::merge::merge_replies;
 use super::numbering::Numbering;
+use super::part::Part;
 use super::routes::{Routes, Target};
-use crate::node::request::{Extent, NO_LEADER, Request, lost_bundle, send_admitted};
+use super::send::{SendResult, Sent};
+use super::table::RoutingTable;
+use crate::node::request::{Extent, NO_LEADER, Request, admit_rest, lost_bundle};
 
 /// The client repeats a request itself, and does not tell when it leaves.
 const ALWAYS: IsWanted = &|| true;
@@ -50,38 +54,66 @@ impl<'a> Steps<'a> {
                 .any(|step| !selects(step.0) && role(routes, partition, *step) != Role::None)
     }
 
-    /// Returns the batch of `partition`. `admitted` has the calls of the steps, or placeholders.
-    fn batch_for(&self, admitted: &Batch, routes: &Routes, partition: &Partition) -> Batch {
-        let call_for = |(step, call): (&(&Call, u8), &Call)| match role(routes, partition, *step) {
-            Role::Runs => call.clone(),
+    fn batch_for(&self, routes: &Routes, partition: &Partition) -> Batch {
+        let call_for = |step: &(&Call, u8)| match role(routes, partition, *step) {
+            Role::Runs => step.0.clone(),
             Role::MayHaveReply | Role::None => Call::placeholder(),
         };
-        let mut calls = Vec::from_iter(self.0.iter().zip(&admitted.calls).map(call_for));
+        let mut calls = Vec::from_iter(self.0.iter().map(call_for));
         let merges = self.0.iter().any(|(call, _)| call.merge().is_some());
         calls.extend(merges.then(|| signature(partition)));
         Batch { calls, has_sought_scripts: true, ..Batch::default() }
     }
 
-    /// Picks the replies that are a partition's own. `refusal` is the reply to a call that was left
-    /// out for lack of space.
+    /// Picks the replies that are a partition's own.
     fn own_replies(
         &self,
         mut outcome: BatchOutcome,
-        (routes, partition): (&Routes, &Partition),
-        refusal: &Frame,
+        routes: &Routes,
+        partition: &Partition,
     ) -> Result<Replies, ExecuteFailure> {
         if outcome.replies.len() < self.0.len() {
             return Err(lost_bundle());
         }
         // A group that had all keys has run the batch without a signature.
         let author = outcome.replies.get(self.0.len()).cloned();
-        let own =
-            |(reply, step): (Option<Frame>, &(&Call, u8))| match role(routes, partition, *step) {
-                Role::Runs => reply.or_else(|| Some(refusal.clone())),
-                Role::MayHaveReply => reply,
-                Role::None => None,
-            };
+        let own = |(reply, step): (Option<Frame>, &(&Call, u8))| {
+            reply.filter(|_| role(routes, partition, *step) != Role::None)
+        };
         Ok(Replies { by_call: outcome.take_replies().zip(&self.0).map(own).collect(), author })
+    }
+}
+
+/// A client's batch on its way to the partitions.
+struct ClientBatch<'a> {
+    table: &'a RoutingTable,
+    request: &'a Request,
+    steps: &'a Steps<'a>,
+    extent: Extent,
+}
+
+impl Scatter for ClientBatch<'_> {
+    fn request_for(&self, routes: &Routes, partition: &Partition) -> Option<Request> {
+        // When a lost partition returns, it refuses the session, and the client opens another.
+        let is_skipped = self.request.opens_session()
+            && self.table.of(partition.group).leader_loss().is_some()
+            && self.table.nearest().has_leader();
+        (self.steps.concern(routes, partition) && !is_skipped)
+            .then(|| self.request.with_batch(self.steps.batch_for(routes, partition)))
+    }
+
+    /// A lack of memory or disk space fails only the calls that need it.
+    fn finish(&self, part: &Part, sent: SendResult) -> SendResult {
+        let send = |rest: &Request| {
+            let rest = Part { request: rest.clone(), ..*part };
+            self.table.send(&rest, &mut Numbering::AsGiven, ALWAYS)
+        };
+        let level = self.table.node.level();
+        let (mut sent, refusal) = admit_rest(&part.request, sent, self.extent, level, send)?;
+        if let Sent::Done(executed) = &mut sent {
+            refusal.explain(&mut executed.outcome, &part.request.batch);
+        }
+        Ok(sent)
     }
 }
 
@@ -178,42 +210,23 @@ impl Dispatcher {
         Ok(BatchOutcome::complete(replies))
     }
 
-    /// Sends each partition its calls. One that lacks memory or disk space gets them again, without
-    /// those that need it.
+    /// Sends each partition its calls, and returns their replies.
     fn run_steps(
         &self,
         request: &Request,
         steps: &Steps,
         extent: Extent,
     ) -> Result<Vec<Replies>, ExecuteFailure> {
-        // When a lost partition returns, it refuses the session, and the client opens another.
-        let skips_lost = request.opens_session() && self.table.nearest().has_leader();
-        let (mut gathered, mut open) = (Gathered::default(), vec![Route::UNSPLIT]);
-        let admitted = send_admitted(request, extent, self.table.node.level(), |admitted| {
-            let request_for = |routes: &Routes, partition: &Partition| {
-                let is_skipped =
-                    skips_lost && self.table.of(partition.group).leader_loss().is_some();
-                (steps.concern(routes, partition) && !is_skipped).then(|| {
-                    request.with_batch(steps.batch_for(&admitted.batch, routes, partition))
-                })
-            };
-            let round = self.table.scatter(&open, &request_for, &mut Numbering::AsGiven, ALWAYS);
-            open = round.failed.iter().map(|(route, _)| *route).collect();
-            gathered.done.extend(round.done);
-            gathered.failed = round.failed;
-            gathered.failure().cloned().map_or(Ok(()), Err)
-        });
-        let outcomes = gathered.into_outcomes(request.kind)?;
-        let ((), refusal) = admitted?;
+        let table = &*self.table;
+        let gathered = table.scatter(&ClientBatch { table, request, steps, extent }, None, ALWAYS);
         let own = |(route, outcome): (Route, _)| {
-            let place = (self.table.routes_of(route), &self.table.of(route.group).partition);
-            steps.own_replies(outcome, place, &refusal)
+            steps.own_replies(outcome, table.routes_of(route), &table.of(route.group).partition)
         };
-        outcomes.into_iter().map(own).collect()
+        gathered.into_outcomes(request.kind)?.into_iter().map(own).collect()
     }
 
     /// Fails if a partition has forgotten the session, before any other runs its part of a write.
-    /// The number of the previous request runs nothing.
+    /// It sends a placeholder with the number of the previous request, which has ended.
     fn check_sessions(&self, request: &Request, steps: &Steps) -> Result<(), ExecuteFailure> {
         // Number 1 would open a session. After it, all partitions have the session.
         let Some((id, seq @ 3..)) = request.session else { return Ok(()) };
@@ -223,15 +236,10 @@ impl Dispatcher {
         let request_for = |routes: &Routes, partition: &Partition| {
             steps.concern(routes, partition).then(|| previous.clone())
         };
-        let gathered = &mut self.table.scatter(
-            &[Route::UNSPLIT],
-            &request_for,
-            &mut Numbering::AsGiven,
-            ALWAYS,
-        );
+        let mut gathered = self.table.scatter(&request_for, None, ALWAYS);
         // A session that is ahead of that number has run this request. The wire has no other form
         // for that than a refusal.
-        gathered.failed.retain(|(_, failure)| {
+        gathered.failures.retain(|failure| {
             use ExecuteFailure::{Refused, Session};
             !matches!(failure, Refused(_) | Session(SessionError::Stale { .. }))
         });

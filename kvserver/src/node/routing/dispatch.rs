@@ -50,13 +50,14 @@ impl Dispatcher {
                 Target::Each(databases, merge) => {
                     return self.execute_merged(&request, databases, merge, connection, is_wanted);
                 }
-                Target::Divided => return Ok(BatchOutcome::stopped(Vec::new(), Stop::Moved)),
+                // The connection's `drain_pipeline` sends the calls again.
+                Target::Divided => return Ok(BatchOutcome::stopped(Vec::new(), Stop::Divided)),
                 Target::Refused(footprint) => return Ok(refusal(&footprint, &request.batch)),
             },
         };
         let part = self.part(request, routes.route_to(group));
         let sent = self.table.send(&part, &mut Numbering::Pooled(connection), is_wanted)?;
-        self.finish(part, sent, connection, is_wanted)
+        self.finish(&part, sent, connection, is_wanted)
     }
 
     /// Runs the parts of a pipeline in parallel, and returns a result for each.
@@ -68,10 +69,9 @@ impl Dispatcher {
     ) -> Vec<Dispatched> {
         let parts =
             Vec::from_iter(routed.into_iter().map(|(request, route)| self.part(request, route)));
-        let results = self.table.send_all(&parts, &mut Numbering::Pooled(connection), is_wanted);
-        let finish =
-            |(part, sent): (Part, Result<_, _>)| self.finish(part, sent?, connection, is_wanted);
-        parts.into_iter().zip(results).map(finish).collect()
+        self.table.send_all(&parts, Some(connection), is_wanted, |part, sent, own, is_wanted| {
+            self.finish(part, sent?, own.expect("a connection's part has its copy"), is_wanted)
+        })
     }
 
     /// Repeats a request that is blocked or in doubt, at the group that has its session now.
@@ -80,7 +80,7 @@ impl Dispatcher {
         let batch = &part.request.batch;
         Ok(match self.table.send(&part, &mut Numbering::Earlier, &|| true)? {
             Sent::Done(executed) => executed.outcome,
-            Sent::Divided => refusal(&Footprint::of(&batch.calls, batch.database), batch),
+            Sent::NeedsRouting => refusal(&Footprint::of(&batch.calls, batch.database), batch),
         })
     }
 
@@ -113,33 +113,33 @@ impl Dispatcher {
     #[inline]
     fn finish(
         &self,
-        part: Part,
+        part: &Part,
         sent: Sent,
         connection: &mut ClientSession,
         is_wanted: IsWanted,
     ) -> Dispatched {
         let Sent::Done(Executed { mut outcome, times }) = sent else {
-            return self.execute_again(part.request, None, connection, is_wanted);
+            return self.execute_again(part.request.clone(), None, connection, is_wanted);
         };
         connection.times = times;
-        let Part { request, route, successor } = part;
+        let Part { ref request, route, successor } = *part;
         let placed = if let Successor::OfSlot(place) = successor { Some(place) } else { None };
         if outcome.stop == Some(Stop::UnknownScript) {
             if outcome.replies.is_empty() {
-                let request = self.with_sought_scripts(&request, is_wanted)?;
+                let request = self.with_sought_scripts(request, is_wanted)?;
                 return self.execute_again(request, placed, connection, is_wanted);
             }
             // The connection sends the rest again, and the script comes first then.
-            outcome.stop = Some(Stop::Moved);
+            outcome.stop = Some(Stop::Divided);
         }
         if let Some(place) = outcome.place_of_first_key(&request.batch)
             && placed.is_none()
             && self.table.routes().is_split()
         {
-            return self.execute_again(request, Some(place), connection, is_wanted);
+            return self.execute_again(request.clone(), Some(place), connection, is_wanted);
         }
         if route.group.is_root() {
-            self.share_changes(&request, connection, is_wanted)?;
+            self.share_changes(request, connection, is_wanted)?;
         }
         Ok(outcome)
     }
@@ -158,7 +158,7 @@ impl Dispatcher {
         let route = self.table.routes().route_of(place);
         let part = Part { request, route, successor: Successor::OfSlot(place) };
         let sent = self.table.send(&part, &mut Numbering::Pooled(connection), is_wanted)?;
-        self.finish(part, sent, connection, is_wanted)
+        self.finish(&part, sent, connection, is_wanted)
     }
 
     #[inline]

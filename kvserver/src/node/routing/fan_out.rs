@@ -4,7 +4,7 @@
 use squall_api::partitions::Partition;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::state_machine::BatchOutcome;
-use squall_kvserver_frontend::{BatchKind, IsWanted, Route};
+use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
 
 use super::numbering::Numbering;
 use super::part::{Part, Successor};
@@ -12,25 +12,36 @@ use super::routes::Routes;
 use super::send::{SendResult, Sent};
 use super::table::RoutingTable;
 use crate::node::parallel::in_parallel;
-use crate::node::request::{Request, shortage_of};
+use crate::node::request::Request;
 
-/// Returns what a partition gets of a request; `None` if the request does not concern it.
-pub(super) type RequestFor<'a> = &'a dyn Fn(&Routes, &Partition) -> Option<Request>;
+/// A request for several partitions, each of which gets a part for all its keys.
+pub(super) trait Scatter: Sync {
+    /// Returns what a partition gets; `None` if the request does not concern it.
+    fn request_for(&self, routes: &Routes, partition: &Partition) -> Option<Request>;
+
+    /// Completes the result of a part, in the part's own task.
+    fn finish(&self, _: &Part, sent: SendResult) -> SendResult {
+        sent
+    }
+}
+
+impl<F: Fn(&Routes, &Partition) -> Option<Request> + Sync> Scatter for F {
+    fn request_for(&self, routes: &Routes, partition: &Partition) -> Option<Request> {
+        self(routes, partition)
+    }
+}
 
 /// What the partitions have returned for their parts of one request.
 #[derive(Default)]
 pub(super) struct Gathered {
     pub done: Vec<(Route, BatchOutcome)>,
-    pub failed: Vec<(Route, ExecuteFailure)>,
+    pub failures: Vec<ExecuteFailure>,
 }
 
 impl Gathered {
-    /// Returns the failure that matters most: a doubt first, and a shortage last.
+    /// Returns the first doubt, or else the first failure.
     pub fn failure(&self) -> Option<&ExecuteFailure> {
-        let rank = |failure: &&ExecuteFailure| {
-            (!matches!(failure, ExecuteFailure::Indefinite(_)), shortage_of(failure).is_some())
-        };
-        self.failed.iter().map(|(_, failure)| failure).min_by_key(rank)
+        self.failures.iter().min_by_key(|it| !matches!(it, ExecuteFailure::Indefinite(_)))
     }
 
     /// Returns the outcomes, if no part has failed.
@@ -53,65 +64,74 @@ impl Gathered {
 }
 
 impl RoutingTable {
-    /// Sends parts in parallel, and returns a result for each.
-    pub(super) fn send_all(
+    /// Sends parts in parallel, and has `finish` complete each in its own task. The node numbers
+    /// the writes of a `connection`.
+    pub(super) fn send_all<R: Send>(
         &self,
         parts: &[Part],
-        numbering: &mut Numbering,
+        mut connection: Option<&mut ClientSession>,
         is_wanted: IsWanted,
-    ) -> Vec<SendResult> {
+        finish: impl Fn(&Part, SendResult, Option<&mut ClientSession>, IsWanted) -> R + Sync,
+    ) -> Vec<R> {
         // A connection holds one session at a time, so each part borrows as a copy of it. Between
         // requests, the pools keep the sessions of the connection's failed writes.
-        let idle = match numbering {
-            Numbering::Pooled(connection) => {
-                self.reserve_session(connection);
-                Some(&**connection)
-            }
-            Numbering::Earlier | Numbering::AsGiven => None,
-        };
+        connection.iter_mut().for_each(|own| self.reserve_session(own));
+        let idle = connection.as_deref();
         in_parallel(parts.iter().collect(), is_wanted, |part, is_wanted| {
-            let Some(mut copy) = idle.cloned() else {
-                return self.send(part, &mut Numbering::AsGiven, is_wanted);
-            };
-            let result = self.send(part, &mut Numbering::Pooled(&mut copy), is_wanted);
-            self.reserve_session(&mut copy);
+            let mut copy = idle.cloned();
+            let numbering = &mut copy.as_mut().map_or(Numbering::AsGiven, Numbering::Pooled);
+            let sent = self.send(part, numbering, is_wanted);
+            let result = finish(part, sent, copy.as_mut(), is_wanted);
+            copy.iter_mut().for_each(|own| self.reserve_session(own));
             result
         })
     }
 
-    /// Sends a part to each partition that has keys of the groups `among`. Those may have split
-    /// since, or split now: their children then take their place. [`Route::UNSPLIT`] had all keys.
+    /// Sends a part to each partition that a request concerns. Where one splits meanwhile, its
+    /// children take its place.
     pub(super) fn scatter(
         &self,
+        request: &dyn Scatter,
+        connection: Option<&mut ClientSession>,
+        is_wanted: IsWanted,
+    ) -> Gathered {
+        // The root had all keys once.
+        self.scatter_among(&[Route::UNSPLIT], request, connection, is_wanted)
+    }
+
+    /// As [`Self::scatter`], for the keys that the groups of `among` had.
+    fn scatter_among(
+        &self,
         among: &[Route],
-        request_for: RequestFor,
-        numbering: &mut Numbering,
+        request: &dyn Scatter,
+        mut connection: Option<&mut ClientSession>,
         is_wanted: IsWanted,
     ) -> Gathered {
         let routes = self.routes();
         let heirs = among.iter().flat_map(|it| routes.heirs(it.group, self.routes_of(*it)));
         let part_for = |partition: &Partition| {
-            let (request, route) =
-                (request_for(routes, partition)?, routes.route_to(partition.group));
-            Some(Part { request, route, successor: Successor::All })
+            let (route, successor) = (routes.route_to(partition.group), Successor::All);
+            Some(Part { request: request.request_for(routes, partition)?, route, successor })
         };
         let parts = Vec::from_iter(heirs.filter_map(part_for));
-        let (mut gathered, mut divided) = (Gathered::default(), Vec::new());
-        for (Part { route, .. }, result) in
-            parts.iter().zip(self.send_all(&parts, numbering, is_wanted))
-        {
+        let results =
+            self.send_all(&parts, connection.as_deref_mut(), is_wanted, |part, sent, _, _| {
+                request.finish(part, sent)
+            });
+        let (mut gathered, mut split) = (Gathered::default(), Vec::new());
+        for (Part { route, .. }, result) in parts.iter().zip(results) {
             match result {
                 Ok(Sent::Done(executed)) => gathered.done.push((*route, executed.outcome)),
-                Ok(Sent::Divided) => divided.push(*route),
-                Err(failure) => gathered.failed.push((*route, failure)),
+                Ok(Sent::NeedsRouting) => split.push(*route),
+                Err(failure) => gathered.failures.push(failure),
             }
         }
-        if !divided.is_empty() {
-            // The routes are newer each time, and they have few versions.
-            let Gathered { done, failed } =
-                self.scatter(&divided, request_for, numbering, is_wanted);
+        if !split.is_empty() {
+            // The routes are newer each time, and they have at most one version for each group.
+            let Gathered { done, failures } =
+                self.scatter_among(&split, request, connection, is_wanted);
             gathered.done.extend(done);
-            gathered.failed.extend(failed);
+            gathered.failures.extend(failures);
         }
         gathered
     }

@@ -1,7 +1,12 @@
 //! Takes each request to the groups that have its keys.
 //!
-//! A request is divided into *parts*, one for each group. `send.rs` sends a part, and is the only
-//! loop that follows a new leader or a split. Its header says what happens to a write in doubt.
+//! A request is divided into *parts*, one for each group. `send.rs` sends a part, and has the loop
+//! that follows a new leader or a split. Its header says what happens to a write in doubt. If no
+//! single child of a split can run a part, the file that has made the part routes its request
+//! again.
+//!
+//! A `SET` passes `Dispatcher::execute`, `RoutingTable::send` and `GroupHandle::attempt`. On the
+//! leader it continues with `Leader::write`, `Bundler::execute`, `write_bundle` and `propose`.
 //!
 //! | file | job |
 //! |---|---|

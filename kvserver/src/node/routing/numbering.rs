@@ -1,13 +1,11 @@
 //! Who gives a write its session and its number, so that it runs once. For a Redis client the node
 //! does that, with the sessions of `request/sessions.rs`.
 
-use squall_kvserver_core::command::Batch;
 use squall_kvserver_frontend::ClientSession;
-use squall_raft::core::types::NodeId;
 
 use super::retry::Repeatable;
 use super::table::RoutingTable;
-use crate::node::request::{Attempt, GroupHandle, Request, discard_session, group_of_session};
+use crate::node::request::{GroupHandle, Request, discard_session, group_of_session};
 
 pub(super) enum Numbering<'a> {
     /// This connection borrows a session of the group for each write.
@@ -16,15 +14,6 @@ pub(super) enum Numbering<'a> {
     Earlier,
     /// The request stays as it is: a `KvClient` has numbered it, or it needs no number.
     AsGiven,
-}
-
-/// Where a connection has got the session of its write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionSource {
-    /// From the group's pool, for this write or for an earlier one that has failed.
-    Pool,
-    /// The group has opened it for this write.
-    Opened,
 }
 
 impl Numbering<'_> {
@@ -47,22 +36,13 @@ impl Numbering<'_> {
 }
 
 impl RoutingTable {
-    /// Gives the connection a session of `group` for `write`; see [`GroupHandle::open_session`].
+    /// Gives the connection a session of `group`. Returns false if the group's pool has none.
     #[inline]
-    pub(super) fn lend_session(
-        &self,
-        group: &GroupHandle,
-        connection: &mut ClientSession,
-        write: &Batch,
-        hint: Option<NodeId>,
-    ) -> Result<SessionSource, Attempt> {
+    pub(super) fn lend_session(&self, group: &GroupHandle, connection: &mut ClientSession) -> bool {
         if group_of_session(connection).is_some_and(|own| own != group.group_id()) {
             self.reserve_session(connection);
         }
-        if group.sessions.lend(connection) {
-            return Ok(SessionSource::Pool);
-        }
-        group.open_session(connection, write, hint).map(|()| SessionSource::Opened)
+        group.sessions.lend(connection)
     }
 
     /// Returns the connection's session to the pool that it came from.

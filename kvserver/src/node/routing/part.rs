@@ -16,7 +16,8 @@ pub(super) struct Part {
 /// Which child continues a part whose group splits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Successor {
-    /// The child that has the keys of the batch. The part's route must be to those keys, too.
+    /// The child that can run the batch; see `Footprint::fits`. The part's route must be to those
+    /// keys, too.
     OfKeys,
     /// The child that has this slot, whatever the calls are.
     OfSlot(Place),
@@ -33,9 +34,9 @@ pub(super) enum Successor {
 pub(super) enum Heir {
     /// This group can run the whole part.
     Whole(Route),
-    /// No single group can run the part any more. But every child has a copy of its parent's
-    /// sessions, so this one knows whether the parent has run it, and with which replies.
-    LookUp(Route),
+    /// No single group can run the part any more. A part in doubt goes to this one all the same,
+    /// as placeholders: each child has a copy of its parent's sessions, with their replies.
+    NotWhole(Route),
 }
 
 impl Part {
@@ -48,12 +49,12 @@ impl Part {
                 Target::One(group) => Heir::Whole(routes.route_to(group)),
                 _ => {
                     let first_call = Footprint::of(batch.calls.first(), batch.database);
-                    Heir::LookUp(routes.route_to(routes.home(&first_call, batch.database).group))
+                    Heir::NotWhole(routes.route_to(routes.home(&first_call, batch.database).group))
                 }
             },
             Successor::OfSlot(place) => Heir::Whole(routes.route_of(place)),
             Successor::Any => Heir::Whole(routes.route_of(first_place(parent))),
-            Successor::All => Heir::LookUp(routes.route_of(first_place(parent))),
+            Successor::All => Heir::NotWhole(routes.route_of(first_place(parent))),
             Successor::None => Heir::Whole(routes.route_to(parent.group)),
         }
     }
@@ -74,17 +75,19 @@ mod tests {
     fn part_continues_whole_only_at_a_child_that_has_all_its_keys() {
         let routes = after_split();
         let whole = |number| Heir::Whole(routes.route_to(group(number)));
-        let look_up = |number| Heir::LookUp(routes.route_to(group(number)));
+        let not_whole = |number| Heir::NotWhole(routes.route_to(group(number)));
         // Group 2 has the key `b` and slot 0, and group 3 has `a`.
         for (lines, successor, expected) in [
             ("SET a 1", Successor::OfKeys, whole(3)),
             ("SET a 1; SET {a}2 1", Successor::OfKeys, whole(3)),
-            ("SET a 1; SET b 1", Successor::OfKeys, look_up(3)),
-            ("MSET a 1 b 1", Successor::OfKeys, look_up(2)),
-            ("FLUSHALL", Successor::OfKeys, look_up(2)),
+            ("SET a 1; SET b 1", Successor::OfKeys, not_whole(3)),
+            ("MSET a 1 b 1", Successor::OfKeys, not_whole(2)),
+            // Both keys are in group 2, but one command must keep to one slot.
+            ("MSET b 1 c 1", Successor::OfKeys, not_whole(2)),
+            ("FLUSHALL", Successor::OfKeys, not_whole(2)),
             ("EVAL return 0", Successor::OfSlot(Place { database: 0, slot: 9000 }), whole(3)),
             ("ECHO a", Successor::Any, whole(2)),
-            ("FLUSHALL", Successor::All, look_up(2)),
+            ("FLUSHALL", Successor::All, not_whole(2)),
             ("ECHO a", Successor::None, whole(0)),
         ] {
             let request = Request::new(BatchKind::Write, pipeline(lines));

@@ -35,7 +35,7 @@ pub(super) struct Facts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// Return the attempt's result, or the doubt about an earlier attempt.
-    Stop,
+    Return,
     /// Send the request to this node at once.
     Redirect(NodeId),
     /// Pause, and send it to the leader that this node knows then.
@@ -51,20 +51,22 @@ pub(super) fn next(attempt: &Attempt, facts: &Facts) -> Next {
         |needed: &[Repeatable]| !facts.is_in_doubt || needed.contains(&facts.repeatable);
     let after_split = match facts.follows_keys && may_repeat(&[Repeatable::AlsoInChildren]) {
         true => Next::FollowSplit,
-        false => Next::Stop,
+        false => Next::Return,
     };
     match attempt {
-        Attempt::Done(_) | Attempt::Rejected(_) => Next::Stop,
+        // The parent's refusal says nothing about the earlier attempt, and a child may.
+        Attempt::Rejected(_) if facts.is_in_doubt && facts.has_split => after_split,
+        Attempt::Done(_) | Attempt::Rejected(_) => Next::Return,
         // Another session would not know whether an earlier attempt has run.
         Attempt::NoSession(_) if facts.has_pooled_session && !facts.is_in_doubt => {
             Next::RenewSession
         }
-        Attempt::NoSession(_) => Next::Stop,
+        Attempt::NoSession(_) => Next::Return,
         // A parent refuses before it looks at the session, so this ends no earlier doubt.
         Attempt::StaleRoute => after_split,
         _ if facts.has_split => after_split,
-        _ if facts.is_late => Next::Stop,
-        _ if !may_repeat(&[Repeatable::InGroup, Repeatable::AlsoInChildren]) => Next::Stop,
+        _ if facts.is_late => Next::Return,
+        _ if !may_repeat(&[Repeatable::InGroup, Repeatable::AlsoInChildren]) => Next::Return,
         Attempt::NoLeader { hint: Some(leader), .. } => Next::Redirect(*leader),
         Attempt::NoLeader { hint: None, .. } | Attempt::InDoubt(_) => Next::AwaitLeader,
     }
@@ -75,7 +77,7 @@ mod tests {
     use squall_api::SessionError;
     use squall_client::execute::ExecuteFailure;
 
-    use super::Next::{AwaitLeader, FollowSplit, Redirect, RenewSession, Stop};
+    use super::Next::{AwaitLeader, FollowSplit, Redirect, RenewSession, Return};
     use super::*;
     use crate::node::request::{Executed, NO_LEADER};
 
@@ -115,39 +117,40 @@ mod tests {
     #[test]
     fn each_result_has_its_next_step() {
         for (name, words, expected) in [
-            ("done", "doubt split late", Stop),
-            ("rejected", "", Stop),
-            ("rejected", "split", Stop),
+            ("done", "doubt split late", Return),
+            ("rejected", "", Return),
+            ("rejected", "split", Return),
             // A new leader.
             ("no leader", "", AwaitLeader),
             ("no leader", "sessionless", AwaitLeader),
-            ("no leader", "late", Stop),
+            ("no leader", "late", Return),
             ("referred", "", Redirect(2)),
             ("referred", "doubt kvclient", Redirect(2)),
-            ("referred", "late", Stop),
+            ("referred", "late", Return),
             ("in doubt", "doubt", AwaitLeader),
             ("in doubt", "doubt kvclient", AwaitLeader),
-            ("in doubt", "doubt sessionless", Stop),
-            ("in doubt", "doubt late", Stop),
+            ("in doubt", "doubt sessionless", Return),
+            ("in doubt", "doubt late", Return),
             // A split.
             ("stale route", "", FollowSplit),
             ("stale route", "kvclient", FollowSplit),
             ("stale route", "sessionless", FollowSplit),
-            ("stale route", "fixed", Stop),
+            ("stale route", "fixed", Return),
             ("no leader", "split", FollowSplit),
             ("no leader", "split late", FollowSplit),
-            ("no leader", "split fixed", Stop),
+            ("no leader", "split fixed", Return),
             ("referred", "split", FollowSplit),
             // A split, while the write is in doubt.
             ("stale route", "doubt", FollowSplit),
-            ("stale route", "doubt kvclient", Stop),
+            ("stale route", "doubt kvclient", Return),
+            ("rejected", "doubt split", FollowSplit),
             ("in doubt", "doubt split", FollowSplit),
-            ("in doubt", "doubt split kvclient", Stop),
-            ("in doubt", "doubt split sessionless", Stop),
+            ("in doubt", "doubt split kvclient", Return),
+            ("in doubt", "doubt split sessionless", Return),
             // A session that has expired.
             ("no session", "pooled", RenewSession),
-            ("no session", "pooled doubt", Stop),
-            ("no session", "", Stop),
+            ("no session", "pooled doubt", Return),
+            ("no session", "", Return),
         ] {
             assert_eq!(next(&attempt(name), &facts(words)), expected, "{name}, with: {words}");
         }
@@ -161,7 +164,7 @@ mod tests {
             let facts = facts(&Vec::from_iter(some.chain(["doubt"])).join(" "));
             for name in ATTEMPTS {
                 let is_safe = match next(&attempt(name), &facts) {
-                    Stop => true,
+                    Return => true,
                     Redirect(_) | AwaitLeader => facts.repeatable != Repeatable::Nowhere,
                     FollowSplit => facts.repeatable == Repeatable::AlsoInChildren,
                     RenewSession => false,

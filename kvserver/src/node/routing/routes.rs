@@ -30,7 +30,8 @@ pub(crate) enum Target {
     Each(DatabaseSet, Merge),
     /// The batch is a pipeline whose calls have different targets.
     Divided,
-    /// The batch's calls must run atomically, and no partition has all that they use.
+    /// The batch's calls must run atomically, and use several partitions, or several slots of a
+    /// divided database.
     Refused(Footprint),
 }
 
@@ -117,7 +118,7 @@ impl Routes {
         ranges.iter().zip(ends).map(|((first, partition), end)| (*first..=end - 1, partition.group))
     }
 
-    /// Returns the partition of the first key of `footprint`. Without keys, any would do.
+    /// Returns the partition of the footprint's slot, or of slot 0 if it has none or several.
     #[inline]
     pub fn home(&self, footprint: &Footprint, database: u8) -> &Partition {
         let slot = if let Slots::One(slot) = footprint.slots { slot } else { 0 };

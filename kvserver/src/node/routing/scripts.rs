@@ -79,7 +79,7 @@ impl Dispatcher {
                     }
                     Ok(false)
                 }
-                Ok(Sent::Divided) => Ok(true),
+                Ok(Sent::NeedsRouting) => Ok(true),
                 Err(_) if !handle.has_live_leader() && !handle.has_children() && is_wanted() => {
                     Ok(false)
                 }

@@ -1,21 +1,26 @@
-//! Sends one part of a request, and repeats it across new leaders and splits. All requests that
-//! this node routes pass through this loop. `retry.rs` decides what follows each attempt.
+//! Sends one part of a request, and repeats it across new leaders and splits. Every request of a
+//! client passes through this loop once it is routed. `retry.rs` decides what follows each attempt.
 //!
 //! **A write in doubt** is one with an attempt that may have run, for example because its leader
 //! has failed after the proposal. It keeps its session and its number in every further attempt. So
 //! the group runs it once, or returns the replies that the session has kept.
 //!
-//! **If its group splits meanwhile**, the parent no longer tells which of the two has happened. But
-//! each child has a copy of the parent's sessions, and no write runs in the parent after the split:
+//! **If its group splits meanwhile**, the parent refuses all attempts, and no longer tells which of
+//! the two has happened. But each child has a copy of the parent's sessions:
 //!
-//! - If one child has all keys of the write, it gets the write, with the same session and number.
+//! - If one child can run the whole part, as for a `SET`, it gets the part, with the same session
+//!   and number.
 //! - Otherwise one child gets placeholders with that session and number. If the parent has run the
 //!   write, the child returns the parent's replies. If the placeholders run instead, the write
-//!   never has and never will, and the caller divides it again: [`Sent::Divided`].
+//!   never has and never will: [`Sent::NeedsRouting`]. The caller then routes it as a new request.
+//!   The connection divides a pipeline, each child runs a `FLUSHALL`, and an `MSET` over several
+//!   slots fails with `CROSSSLOT`.
 //!
 //! The doubt ends only with such a response. If none comes in time, or the child refuses, the
-//! result is `Indefinite`, which a Redis client sees as `UNCERTAIN`. A `KvClient` gets that result
-//! at the split already, and repeats its request itself; see `client_batch.rs`.
+//! result is `Indefinite`, which a Redis client sees as `UNCERTAIN`.
+//!
+//! A `KvClient` numbers its own requests. For those the node returns `Indefinite` at the split, and
+//! the client's `Router::execute` repeats the request with its number; see `client_batch.rs`.
 
 use std::time::{Duration, Instant};
 
@@ -27,11 +32,11 @@ use squall_kvserver_frontend::{ClientSession, IsWanted, Route};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 
-use super::numbering::{Numbering, SessionSource};
+use super::numbering::Numbering;
 use super::part::{Heir, Part, Successor};
 use super::retry::{self, Facts, Next};
 use super::table::RoutingTable;
-use crate::node::request::{Attempt, Executed, GroupHandle, NO_LEADER, Request};
+use crate::node::request::{Attempt, Executed, GroupHandle, NO_LEADER, Request, Waiting};
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -40,26 +45,18 @@ const STOP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) enum Sent {
     Done(Executed),
-    /// The part has not run, and never will. A split has divided its keys, and the node's routes
-    /// are newer than the part's.
-    Divided,
+    /// No attempt of this call has run or will run, and no single group can run the part any more.
+    /// The node's routes are newer than the part's. An earlier call of a `KvClient` may have run
+    /// the request, so its new parts keep their number.
+    NeedsRouting,
 }
 
-/// A failure is `Indefinite` if the part is a write that may have run.
+/// A failure is `Indefinite` if an attempt of this call may have run a write. It says nothing about
+/// earlier calls with the same number.
 pub(super) type SendResult = Result<Sent, ExecuteFailure>;
 
-impl Sent {
-    /// For a part that one group can always run.
-    pub fn into_outcome(self) -> Result<BatchOutcome, ExecuteFailure> {
-        match self {
-            Sent::Done(executed) => Ok(executed.outcome),
-            Sent::Divided => Err(NO_LEADER),
-        }
-    }
-}
-
 /// A part between two attempts.
-struct InProgress {
+struct InProgress<'a> {
     /// What the next attempt sends: the part's request with its number, or placeholders for it.
     request: Request,
     route: Route,
@@ -67,22 +64,25 @@ struct InProgress {
     hint: Option<NodeId>,
     /// The wait for a leader counts from here.
     since: Instant,
-    /// `None` unless this node has numbered the request here.
-    session_source: Option<SessionSource>,
+    /// Present while the write waits for the group to open a session.
+    waiting: Option<Waiting<'a>>,
+    /// The write's session is from the group's pool, and not just opened.
+    has_pooled_session: bool,
     /// The failure of the latest attempt that may have run.
     doubt: Option<ExecuteFailure>,
     /// The request may have run in an ancestor of the group that gets it now.
     is_inherited: bool,
 }
 
-impl InProgress {
+impl<'a> InProgress<'a> {
     fn new(part: &Part) -> Self {
         Self {
             request: part.request.clone(),
             route: part.route,
             hint: None,
             since: part.request.received,
-            session_source: None,
+            waiting: None,
+            has_pooled_session: false,
             doubt: None,
             is_inherited: false,
         }
@@ -92,12 +92,30 @@ impl InProgress {
         self.doubt.is_some() || self.is_inherited
     }
 
+    /// Makes one attempt to open a session for the write, whose wait for a leader then begins
+    /// again.
+    #[cold]
+    fn open_session(
+        &mut self,
+        group: &'a GroupHandle,
+        connection: &mut ClientSession,
+    ) -> Result<(), Box<Attempt>> {
+        if self.waiting.is_none() {
+            self.waiting =
+                Some(group.admit_waiting(&self.request.batch).map_err(Attempt::Rejected)?);
+        }
+        group.open_session(connection, self.hint).inspect_err(|_| self.hint = None)?;
+        self.since = Instant::now();
+        self.request.received = self.since;
+        Ok(())
+    }
+
     /// Continues a request in doubt at the group that has its session now, with the same number.
     fn repeat_at(&mut self, heir: Heir) {
         debug_assert!(self.request.session.is_some() || planted(Bug::RetryWithoutSession));
         self.route = match heir {
             Heir::Whole(route) => route,
-            Heir::LookUp(route) => {
+            Heir::NotWhole(route) => {
                 self.request = self.request.with_batch(placeholders(&self.request.batch));
                 route
             }
@@ -129,15 +147,18 @@ impl RoutingTable {
             let group = self.of(progress.route.group);
             let attempt = match self.number(&mut progress, group, numbering) {
                 Ok(()) => group.attempt(progress.hint.take(), &progress.request),
-                Err(failed_opening) => failed_opening,
+                Err(failed_opening) => *failed_opening,
             };
             match attempt {
                 Attempt::Done(executed) => return Ok(self.complete(&progress, executed, numbering)),
                 Attempt::InDoubt(ref failure) => progress.doubt = Some(failure.clone()),
+                Attempt::StaleRoute if !progress.is_in_doubt() => {
+                    self.release(&progress, numbering)
+                }
                 _ => {}
             }
             match retry::next(&attempt, &self.facts(part, &progress, numbering)) {
-                Next::Stop => break attempt,
+                Next::Return => break attempt,
                 Next::Redirect(leader) => {
                     progress.hint = Some(leader);
                     if !is_wanted() {
@@ -158,11 +179,11 @@ impl RoutingTable {
                     match self.heir(part, progress.route) {
                         heir if progress.is_in_doubt() => progress.repeat_at(heir),
                         Heir::Whole(route) => {
-                            progress.route = route;
                             // Each group has its own pool of sessions.
+                            (progress.route, progress.waiting) = (route, None);
                             progress.request.session = part.request.session;
                         }
-                        Heir::LookUp(_) => return Ok(Sent::Divided),
+                        Heir::NotWhole(_) => return Ok(Sent::NeedsRouting),
                     }
                 }
                 Next::RenewSession => {
@@ -196,33 +217,44 @@ impl RoutingTable {
     ) -> Result<BatchOutcome, ExecuteFailure> {
         let route = self.routes().route_to(group);
         let part = Part { request, route, successor: Successor::None };
-        self.send(&part, &mut Numbering::AsGiven, is_wanted)?.into_outcome()
+        match self.send(&part, &mut Numbering::AsGiven, is_wanted)? {
+            Sent::Done(executed) => Ok(executed.outcome),
+            Sent::NeedsRouting => Err(NO_LEADER),
+        }
     }
 
     /// Numbers the write of a connection, unless it has its number from an earlier attempt.
     #[inline]
-    fn number(
+    fn number<'a>(
         &self,
-        progress: &mut InProgress,
-        group: &GroupHandle,
+        progress: &mut InProgress<'a>,
+        group: &'a GroupHandle,
         numbering: &mut Numbering,
-    ) -> Result<(), Attempt> {
-        let InProgress { request, hint, since, session_source, .. } = progress;
+    ) -> Result<(), Box<Attempt>> {
         let Numbering::Pooled(connection) = numbering else { return Ok(()) };
-        if request.is_read() || request.session.is_some() {
+        if progress.request.is_read() || progress.request.session.is_some() {
             return Ok(());
         }
-        *session_source = None;
-        let source = self.lend_session(group, connection, &request.batch, *hint);
-        let source = source.inspect_err(|_| *hint = None)?;
-        if source == SessionSource::Opened {
-            request.received = Instant::now();
-            *since = request.received;
+        progress.has_pooled_session = self.lend_session(group, connection);
+        if !progress.has_pooled_session {
+            progress.open_session(group, connection)?;
         }
-        *session_source = Some(source);
-        request.session = Some(next_number(connection));
-        group.add_bytes_elsewhere(&mut request.batch);
+        progress.waiting = None;
+        connection.seq += 1;
+        progress.request.session = Some((connection.client_id, connection.seq));
+        group.add_bytes_elsewhere(&mut progress.request.batch);
         Ok(())
+    }
+
+    /// Frees the session of a write that has ended. After a failure the connection keeps it
+    /// instead: its next write then makes a late attempt stale.
+    #[inline]
+    fn release(&self, progress: &InProgress, numbering: &mut Numbering) {
+        if let Numbering::Pooled(connection) = numbering
+            && progress.request.session.is_some()
+        {
+            self.release_session(connection);
+        }
     }
 
     #[inline]
@@ -232,16 +264,12 @@ impl RoutingTable {
         executed: Executed,
         numbering: &mut Numbering,
     ) -> Sent {
-        // A waiter keeps its session until it has its reply. So does a connection whose write has
-        // failed: its next write then makes a late attempt stale.
-        if let Numbering::Pooled(connection) = numbering
-            && progress.request.session.is_some()
-            && executed.outcome.stop != Some(Stop::Blocked)
-        {
-            self.release_session(connection);
+        // A waiter keeps its session until it has its reply.
+        if executed.outcome.stop != Some(Stop::Blocked) {
+            self.release(progress, numbering);
         }
         if progress.is_inherited && executed.outcome.begins_with_placeholder() {
-            return Sent::Divided;
+            return Sent::NeedsRouting;
         }
         Sent::Done(executed)
     }
@@ -254,7 +282,7 @@ impl RoutingTable {
             is_in_doubt: progress.is_in_doubt(),
             follows_keys: part.successor != Successor::None,
             has_split: self.of(progress.route.group).has_passed_on(&progress.request.batch),
-            has_pooled_session: progress.session_source == Some(SessionSource::Pool),
+            has_pooled_session: progress.has_pooled_session,
             is_late: waited >= self.leader_wait_timeout
                 || (waited >= STOP_WAIT && self.node.is_stopping()),
         }
@@ -265,9 +293,4 @@ impl RoutingTable {
     fn heir(&self, part: &Part, stale: Route) -> Heir {
         part.heir(&self.of(stale.group).partition, self.routes())
     }
-}
-
-fn next_number(connection: &mut ClientSession) -> (u128, u64) {
-    connection.seq += 1;
-    (connection.client_id, connection.seq)
 }

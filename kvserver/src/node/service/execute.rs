@@ -27,7 +27,7 @@ use super::held::HeldResponses;
 use crate::node::admin::Admin;
 use crate::node::context::NodeContext;
 use crate::node::request::{
-    ExecuteResult, Extent, Replica, Request, SpanQueue, Write, response_to_wire, send_admitted,
+    ExecuteResult, Extent, Replica, Request, SpanQueue, Write, admit_rest, response_to_wire,
 };
 use crate::node::routing::Dispatcher;
 
@@ -178,7 +178,7 @@ impl ExecuteService {
         result
     }
 
-    /// Executes a request whose sender knows nothing of partitions.
+    /// Executes the request of a `KvClient`, or of a node that knows nothing of partitions.
     fn execute_by_names(&self, peer: &PeerIdentity, request: &Request) -> ExecuteResult {
         let connection = &mut ClientSession::new(0, peer.addr);
         self.node.front_state.crossings.count_each(&request.batch.calls, 0);
@@ -237,16 +237,15 @@ impl ExecuteService {
 }
 
 fn execute_as_leader(replica: &Replica, peer: &PeerIdentity, request: &Request) -> ExecuteResult {
-    let leader = &replica.leader;
+    let execute = |request: &Request| replica.leader.execute(request);
     // A node of this level divides a refused batch itself; a client has no level.
     if peer.feature_level >= features::SAFEGUARDS {
-        return leader.execute(request);
+        return execute(request);
     }
     let level = replica.shared.gauges.level();
     let (mut executed, refusal) =
-        send_admitted(request, Extent::OneGroup, level, |admitted| leader.execute(admitted))?;
-    let replies = executed.outcome.take_replies();
-    executed.outcome.replies = replies.map(|it| it.unwrap_or_else(|| refusal.clone())).collect();
+        admit_rest(request, execute(request), Extent::OneGroup, level, execute)?;
+    refusal.explain(&mut executed.outcome, &request.batch);
     Ok(executed)
 }
 

@@ -89,8 +89,6 @@ impl Upkeep<'_> {
         }
         if self.shared.partition.group.is_root() {
             self.correct_log_time(now_ms)?;
-        } else if !self.shared.has_children() {
-            share_from_own_root(self.root, self.replica);
         }
         // Without writes log time would stand still, and expired keys would stay in memory.
         for _ in 0..TICKS_MAX {
@@ -102,6 +100,10 @@ impl Upkeep<'_> {
         let leader = &self.replica.leader;
         if self.shared.serves_keys() && leader.memory.excess_bytes() > 0 {
             let _ = leader.evict();
+        }
+        // Last, because it waits for the root's applier.
+        if !self.shared.partition.group.is_root() && !self.shared.has_children() {
+            share_from_own_root(self.root, self.replica);
         }
         Ok(())
     }

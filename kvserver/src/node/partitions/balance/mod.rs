@@ -38,6 +38,8 @@ use self::liveness::Liveness;
 use super::Partitions;
 use crate::node::request::Request;
 
+/// A round that changes the layout causes the next one, which must leave the log to others.
+const INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// The time between two rounds while a replica moves.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two rounds while nothing changes.
@@ -101,6 +103,7 @@ pub(super) fn run(partitions: &Partitions) {
             partitions.balancer.record_failure();
         }
         last = Some((Instant::now(), versions));
+        std::thread::sleep(INTERVAL_MIN);
     }
 }
 

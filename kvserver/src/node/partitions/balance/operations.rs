@@ -52,13 +52,13 @@ impl Partitions {
     }
 
     pub(in crate::node::partitions) fn preview_as_leader(&self, operation: &Operation) -> Preview {
-        let (_, mut view) = self.situation_after(operation)?;
+        let (_, mut view) = self.view_after(operation)?;
         view.layout.version += 1;
         Ok(self.describe_view(&view))
     }
 
     /// Returns the root's layout, and the view with the change.
-    fn situation_after(&self, operation: &Operation) -> Checked<(Layout, ClusterView)> {
+    fn view_after(&self, operation: &Operation) -> Checked<(Layout, ClusterView)> {
         let no_leader = |_| NotNow("the root group has no leader with a quorum".into());
         let mut view = self.observe_as_leader().map_err(no_leader)?;
         let level = match operation {
@@ -83,7 +83,7 @@ impl Partitions {
 
     /// Returns the version that has the change; `None` if the layout has changed meanwhile.
     fn try_operation(&self, operation: &Operation) -> Checked<Option<u64>> {
-        let (before, mut view) = self.situation_after(operation)?;
+        let (before, mut view) = self.view_after(operation)?;
         if view.layout != before {
             if !self.relayout(&mut view).map_err(|it| NotNow(it.to_string()))? {
                 return Ok(None);

@@ -1,4 +1,4 @@
-//! Describes a view, and the plan for it, to an operator.
+//! Describes a `ClusterView`, and the plan for it, to an operator.
 
 use std::time::Duration;
 

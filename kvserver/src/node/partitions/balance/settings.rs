@@ -1,4 +1,4 @@
-//! The settings in a view: which value is in effect, and an operator's change of one.
+//! The settings in a `ClusterView`: which value is in effect, and an operator's change of one.
 
 use squall_api::partitions::OperationResponse::Refused;
 use squall_api::partitions::{PARTITION_BYTES_MIN, Setting, SettingView, value_of_files};

@@ -14,7 +14,7 @@ use squall_raft::group::Seed;
 
 use super::observe::RootView;
 use super::state::{Action, OnFailure, ReplicaState};
-use super::{COUNT_PAUSE, Group, Inheritance, ReplicaManager};
+use super::{COUNT_PAUSE, Group, Inheritance, RECHECK_INTERVAL, ReplicaManager};
 use crate::node::error::NodeError;
 use crate::node::parallel::in_parallel;
 use crate::node::partitions::Partitions;
@@ -45,7 +45,7 @@ impl ReplicaManager {
             let mut result = Ok(());
             match action {
                 Action::PassOn => self.pass_on(id),
-                Action::StartInherited | Action::StartEmpty => starting.push(id),
+                Action::StartInherited | Action::StartFromFiles => starting.push(id),
                 Action::Route => {
                     self.partitions.table.add(partition, None);
                     close_parents_feeds(&self.partitions);
@@ -61,13 +61,14 @@ impl ReplicaManager {
                 Action::Count => view.due_split().into_iter().for_each(|it| self.count(it)),
                 Action::Recheck => {}
             }
-            if let Err(error) = result {
+            let failure = result.err().map(|error| error.to_string());
+            if let Some(text) = &failure {
                 self.delay(id, action, RETRY_PAUSE);
-                let text = error.to_string();
-                if self.failure.replace(text.clone()).is_none_or(|earlier| earlier != text) {
+                if self.group(id).failure != failure {
                     log::warn!("cannot create or delete a replica; retrying: {text}");
                 }
             }
+            self.group(id).failure = failure;
         }
         self.start_all(&starting);
     }
@@ -158,13 +159,23 @@ impl ReplicaManager {
     /// Counts some of the parent's records for its children, between the applier's other jobs.
     fn count(&mut self, split: &Split) {
         let Some(parent) = self.partitions.table.replica(split.parent) else { return };
+        let (id, epoch) = (split.parent, parent.epoch);
         for _ in 0..COUNT_STEPS {
             let own = split.clone();
             let step =
                 move |machine: &mut KvStateMachine| machine.prepare_split(&own, COUNTED_RECORDS);
-            if visit(&parent.shared.group, step).unwrap_or(true) {
-                self.enter(split.parent, ReplicaState::Prepared { epoch: parent.epoch });
-                return;
+            let is_done = visit(&parent.shared.group, step).unwrap_or(true);
+            match (&self.group(id).state, is_done) {
+                (ReplicaState::Serving { .. }, true) => {
+                    drop(self.enter(id, ReplicaState::Prepared { epoch }))
+                }
+                (ReplicaState::Prepared { .. }, false) => {
+                    drop(self.enter(id, ReplicaState::Serving { epoch }))
+                }
+                _ => {}
+            }
+            if is_done {
+                return self.delay(id, Action::Count, RECHECK_INTERVAL);
             }
             std::thread::sleep(COUNT_PAUSE);
         }
@@ -243,6 +254,7 @@ impl ReplicaManager {
         let startup = &partitions.factory.startup;
         files::vacate(&startup.dir, id, epoch).map_err(|error| startup.system_error(error))?;
         self.enter(id, ReplicaState::Removed { epoch });
+        self.group(id).delayed = None;
         log::info!("node {} has deleted its replica of partition {id}", partitions.node.id);
         squall_hook::release_free_memory();
         Ok(())
@@ -289,6 +301,8 @@ fn start(
     let replica = Arc::new(partitions.factory.start(files, first_state, backlog)?);
     if let Some(access) = access {
         access.add_joining(replica.clone());
+        // It may lead already.
+        partitions.node.changes.notify();
     } else {
         replica.shared.publish_progress();
         table.add(partition, Some(replica.clone()));

@@ -39,8 +39,6 @@ pub(super) struct ReplicaManager {
     groups: BTreeMap<GroupId, Group>,
     /// See `Observed::has_joined`. It never becomes false again.
     has_joined: bool,
-    /// The latest failure, so that the log has it once.
-    failure: Option<String>,
 }
 
 /// One group's state, and the inputs that wait for its next actions.
@@ -54,8 +52,10 @@ struct Group {
     seal: Option<SplitResult>,
     /// Invariant: the state [may start](ReplicaState::may_start) with its epoch.
     inheritance: Option<Inheritance>,
-    /// An action that must wait until then, because it has failed.
+    /// An action that is not repeated before then.
     delayed: Option<(Action, Instant)>,
+    /// The failure of the latest action, so that the log has it once.
+    failure: Option<String>,
 }
 
 /// The state with which a replica starts after its parent's seal.
@@ -71,7 +71,7 @@ struct Inheritance {
 /// only the manager writes.
 #[derive(Clone, Default)]
 pub(super) struct Summary {
-    /// The latest group that has become `Prepared`.
+    /// The latest group that has become `Prepared`, unless it has to count again.
     pub prepared: Option<GroupId>,
     /// By group, the epoch of the latest files that were abandoned or removed.
     pub vacated: BTreeMap<GroupId, u64>,
@@ -81,6 +81,9 @@ pub(super) struct Summary {
 
 impl Summary {
     fn record(&mut self, group: GroupId, state: &ReplicaState) {
+        if !matches!(state, ReplicaState::Sealed { .. } | ReplicaState::Released { .. }) {
+            self.prepared.take_if(|prepared| *prepared == group);
+        }
         match *state {
             ReplicaState::Prepared { .. } => self.prepared = Some(group),
             ReplicaState::Abandoned { epoch } | ReplicaState::Removed { epoch } => {

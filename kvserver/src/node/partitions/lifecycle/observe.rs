@@ -62,7 +62,7 @@ impl ReplicaManager {
             table.handle(id).is_none() && (is_live || view.reported.contains(&partition));
         let is_waiting = lacks_route || matches!(group.state, ReplicaState::Opened { .. });
         let assigned = is_live.then(|| assignments_of(&view.layout, partition, &view.members));
-        let listing = view.layout.groups.get(&id).map(|all| Listing {
+        let listing = view.layout.groups.get(&id).filter(|_| !id.is_root()).map(|all| Listing {
             version: view.layout.version,
             own: all.iter().find(|assignment| assignment.node == node).copied(),
         });

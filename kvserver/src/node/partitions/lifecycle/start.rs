@@ -75,7 +75,7 @@ impl ReplicaManager {
         *partitions.summary.lock() = summary;
         let (partition, state) = (Some(Partition::UNSPLIT), ReplicaState::Serving { epoch: 0 });
         groups.insert(GroupId::ROOT, Group { partition, state, ..Group::default() });
-        let mut manager = Self { partitions, seals, groups, has_joined: false, failure: None };
+        let mut manager = Self { partitions, seals, groups, has_joined: false };
 
         let mut saved = Vec::new();
         for id in Vec::from_iter(manager.groups.keys().copied()) {

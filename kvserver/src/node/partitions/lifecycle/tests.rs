@@ -1,5 +1,6 @@
-//! Restarts a real node of one member after each step of two splits.
+//! Restarts a real node of one member in each state of a replica.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -145,4 +146,63 @@ fn split_of_a_partition_ends_after_a_restart_in_each_state() {
     ] {
         restart_in(4, group, state);
     }
+}
+
+/// Splits a new node in two, and has `damage` change its files while it is stopped. Group 2 must
+/// then reach `state`, and be there again after another restart. Group 3 must keep serving.
+fn restart_after(damage: impl FnOnce(&Path, GroupId), state: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::start(dir.path());
+    node.plan(2);
+    node.finish(2);
+    node.run_until("the root's snapshot", |node| node.0.partitions.table.root().is_saved());
+    node.stop();
+    damage(dir.path(), GroupId::new(2).unwrap());
+    for _ in 0..2 {
+        let mut node = Node::start(dir.path());
+        let is_routed = |node: &Node| node.0.partitions.table.routes().groups().count() == 3;
+        node.run_until(state, |node| node.state(2) == state && is_routed(node));
+        while node.0.run_round() == Round::Now {}
+        assert_eq!([node.state(2), node.state(3)], [state, "serving"]);
+        node.stop();
+    }
+}
+
+#[test]
+fn replica_without_its_log_never_starts() {
+    let lose_log = |dir: &Path, group| fs::remove_dir_all(files::group_dir(dir, group)).unwrap();
+    restart_after(lose_log, "abandoned");
+}
+
+#[test]
+fn replica_that_was_deleted_does_not_return_by_an_old_layout() {
+    restart_after(|dir, group| files::vacate(dir, group, 0).unwrap(), "removed");
+}
+
+#[test]
+fn replica_of_a_node_that_has_missed_the_seal_joins() {
+    let forget = |dir: &Path, group| {
+        files::vacate(dir, group, 0).unwrap();
+        fs::remove_file(dir.join(format!("vacated-{group}-0"))).unwrap();
+    };
+    restart_after(forget, "joining");
+}
+
+#[test]
+fn split_waits_for_a_child_whose_files_cannot_be_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let obstacle = files::group_dir(dir.path(), GroupId::new(2).unwrap());
+    fs::write(&obstacle, "").unwrap();
+    for _ in 0..2 {
+        let mut node = Node::start(dir.path());
+        node.plan(2);
+        node.run_until("closed", |node| node.state(2) == "closed");
+        while node.0.run_round() == Round::Now {}
+        assert_eq!([node.state(0), node.state(3)], ["serving", "opened"]);
+        node.stop();
+    }
+    fs::remove_file(obstacle).unwrap();
+    let mut node = Node::start(dir.path());
+    node.finish(2);
+    node.stop();
 }

@@ -196,8 +196,8 @@ mod tests {
     fn each_stage_waits_for_its_members() {
         let planned = PartitionMap::default().plan(0, 2).unwrap();
         let sealed = planned.advanced();
-        let (young, old): (fn(&mut Observed), fn(&mut Observed)) =
-            (|_| {}, |seen| seen.waits_for_all = false);
+        let young: fn(&mut Observed) = |_| {};
+        let old: fn(&mut Observed) = |seen| seen.waits_for_all = false;
         for (map, nodes, change, expected) in [
             (&planned, "prepared prepared prepared", young, "seal [3, 1, 2]"),
             (&planned, "prepared prepared counts", young, "wait"),

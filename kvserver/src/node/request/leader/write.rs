@@ -276,7 +276,7 @@ impl Leader {
     #[inline(always)] // A frame of its own would deepen the stack of every connection.
     fn wait_for(&self, entry: Proposed) -> Result<Applied<'_>, ExecuteFailure> {
         let Proposed { at: proposed, result } = entry;
-        let (output, applied) = result.wait().ok_or(ExecuteFailure::Stopped)?;
+        let (output, applied) = result.wait().ok_or_else(failure::lost_bundle)?;
         let Output { index, mut results, .. } = output.map_err(from_propose_error)?;
         if planted(Bug::BundledRepliesSwapped) {
             results.reverse();

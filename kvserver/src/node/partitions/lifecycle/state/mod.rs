@@ -2,24 +2,25 @@
 //! file has no disk, clock or lock. `observe.rs` gathers the facts, and `act.rs` takes the steps.
 //!
 //! ```text
-//!                 Open            StartEmpty            StartServing
+//!                 Open          StartFromFiles          StartServing
 //!      Absent ---------> Opened --------------> Joining ------------> Serving
-//!                        ^  |                     |                  ^  |  |  Count
-//!                        |  '---- StartInherited -|------------------'  |  v
-//!                        |                        |                     | Prepared
-//!                   Open |                        |       PassOn        |  |
+//!                        ^  |                     |                  ^  |  ^
+//!                        |  '---- StartInherited -|------------------'  |  | Count
+//!                        |                        |                     |  v
+//!                   Open |                        |                     | Prepared
+//!                        |                        |       PassOn        |  |
 //!                        |                        '-------> Sealed <----'--'
 //!      Closed -----------+                                    | Release
-//!        ^               |                                    v
-//!        |            Removed <---- Abandoned              Released
-//!        | Close                       ^                      | Retire
-//!        |                             | Delete               v
-//!    a running state            a state with files         Retired
+//!        ^               |      Delete                        v
+//!        |            Removed <-------- Abandoned          Released
+//!        | Close                           ^                  | Retire
+//!        |                                 | Delete           v
+//!    an open or running state      a state with files      Retired
 //! ```
 //!
 //! An `Open` that fails leads to `Closed` or `Abandoned`. `StartInherited` leads to `Joining` if
 //! the node's requests go to other nodes already. Every state but `Sealed` can retire: a node may
-//! have missed the seal. The root group begins in `Serving`, and ends in `Released`.
+//! have missed the seal. The root group begins in `Serving`, and is never deleted.
 //!
 //! A replica starts from its snapshot, from its parent's seal, or empty. Empty is always safe: the
 //! member is then one that lags. But it costs a transfer of the whole state, and a majority of such
@@ -27,7 +28,8 @@
 //!
 //! **A restart** keeps only the files: see [`ReplicaState::after_restart`]. The node opens those of
 //! `Closed`, and a replica with a snapshot serves at once. A parent that was `Sealed` has no
-//! snapshot after its seal, so it applies the seal again. The node's root also goes back to its
+//! snapshot after its seal, so it applies the seal again. One that has such a snapshot stays
+//! `Serving`, without keys. The node's root also goes back to its
 //! snapshot. So files are deleted only by a layout that is at least as new as their assignment, and
 //! no assignment is taken twice.
 
@@ -50,7 +52,8 @@ pub(crate) enum ReplicaState<Files = Stored> {
     Joining { epoch: u64 },
     /// The node's clients use this replica.
     Serving { epoch: u64 },
-    /// It has counted its records for the children of a planned split, and still serves.
+    /// It has counted its records for the children of a planned split, and still serves. The store
+    /// may drop that count, for example with a snapshot from the leader.
     Prepared { epoch: u64 },
     /// It has passed its keys to the `heirs`. It takes no snapshot until they have theirs.
     Sealed { epoch: u64, heirs: Vec<GroupId> },
@@ -139,9 +142,10 @@ pub(super) enum Action {
         epoch: u64,
         on_failure: OnFailure,
     },
-    StartEmpty,
+    /// The files are empty, unless the replica has run before.
+    StartFromFiles,
     Retire,
-    /// Count more records for the children.
+    /// Count the records for the children that the store has not counted.
     Count,
     /// Look again soon: the state waits for progress that wakes no task.
     Recheck,
@@ -224,6 +228,7 @@ impl<Files> ReplicaState<Files> {
             | (Opened { .. }, Joining { .. } | Serving { .. })
             | (Joining { .. }, Serving { .. })
             | (Serving { .. }, Prepared { .. })
+            | (Prepared { .. }, Serving { .. })
             | (Joining { .. } | Serving { .. } | Prepared { .. }, Sealed { .. })
             | (Sealed { .. }, Released { .. }) => keeps_epoch,
             _ => false,
@@ -293,15 +298,16 @@ pub(super) fn next<Files>(state: &ReplicaState<Files>, seen: &Observed) -> Optio
         Opened { .. } if seen.may_inherit || seen.stage == Some(Stage::Retired) => {
             Some(Action::Recheck)
         }
-        Opened { .. } => Some(Action::StartEmpty),
+        Opened { .. } => Some(Action::StartFromFiles),
         Joining { .. } if seen.is_member && seen.has_caught_up => Some(Action::StartServing),
         Joining { .. } => Some(Action::Recheck),
         Serving { .. } if !seen.is_split_due || !seen.is_member || !seen.has_keys => None,
         Serving { .. } if !seen.has_joined => Some(Action::Recheck),
         Serving { .. } => (!seen.lacks_files_of_children).then_some(Action::Count),
+        Prepared { .. } => (seen.is_split_due && seen.has_keys).then_some(Action::Count),
         Sealed { .. } if seen.are_heirs_saved => Some(Action::Release),
         Sealed { .. } => Some(Action::Recheck),
-        Prepared { .. } | Released { .. } | Abandoned { .. } | Retired => None,
+        Released { .. } | Abandoned { .. } | Retired => None,
     };
     action.or(seen.lacks_route.then_some(Action::Recheck))
 }

@@ -81,8 +81,8 @@ fn each_state_has_its_steps() {
         ("opened", "ancestor", None),
         ("opened", "inherits ancestor unrouted", Some(StartInherited)),
         ("opened", "live ancestor unrouted", Some(Recheck)),
-        ("opened", "live", Some(StartEmpty)),
-        ("opened", "ran", Some(StartEmpty)),
+        ("opened", "live", Some(StartFromFiles)),
+        ("opened", "ran", Some(StartFromFiles)),
         ("opened", "ran retired", Some(Recheck)),
         // Its parent.
         ("serving", "member", None),
@@ -90,7 +90,7 @@ fn each_state_has_its_steps() {
         ("serving", "member due no-child-files", None),
         ("serving", "member due new", Some(Recheck)),
         ("serving", "due", None),
-        ("prepared", "member due", None),
+        ("prepared", "member due", Some(Count)),
         ("prepared", "seal", Some(PassOn)),
         ("joining", "seal member", Some(StartServing)),
         ("joining", "seal", Some(PassOn)),
@@ -130,16 +130,20 @@ fn each_state_has_its_steps() {
 #[test]
 fn every_step_follows_an_arrow_of_the_diagram() {
     let facts = "new live assigned moves-here unassigned unrouted ancestor inherits planned \
-                 evicted member caught-up due sealing saved retired all-routed";
+                 evicted member caught-up due seal saved retired all-routed";
     let facts = Vec::from_iter(facts.split(' '));
     for chosen in 0..1_u32 << facts.len() {
         let words = (0..facts.len()).filter(|bit| chosen >> bit & 1 == 1).map(|bit| facts[bit]);
         let seen = observed(&Vec::from_iter(words));
         for from in all_states() {
+            // A group applies one seal.
+            let is_sealed = matches!(from, Sealed { .. } | Released { .. });
             let to = match next(&from, &seen) {
+                Some(PassOn) if from.is_running() && !is_sealed => state("sealed"),
                 None | Some(Route | Recheck | PassOn) => continue,
+                Some(Count) if from.name() == "prepared" => state("serving"),
                 Some(Open { epoch, .. }) => Opened { epoch, files: () },
-                Some(StartEmpty) => state("joining"),
+                Some(StartFromFiles) => state("joining"),
                 Some(StartInherited | StartServing) => state("serving"),
                 Some(Count) => state("prepared"),
                 Some(Release) => state("released"),
