@@ -356,6 +356,7 @@ impl Remote {
 
     fn learn(&self, from: NodeId, response: &Response) {
         let mut view = self.view.lock();
+        let known = (view.leader, view.children.len());
         let knows_more = response.leader.is_some() || view.leader == Some(from);
         if response.term > view.term || (response.term == view.term && knows_more) {
             (view.term, view.leader) = (response.term, response.leader);
@@ -364,6 +365,8 @@ impl Remote {
         let decode = |child: &bytes::Bytes| Partition::decode(child[..].try_into().ok()?);
         if response.children.len() > view.children.len() {
             view.children = response.children.iter().filter_map(decode).collect();
+        }
+        if known != (view.leader, view.children.len()) {
             drop(view);
             self.node.changes.notify();
         }

@@ -9,7 +9,6 @@ use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Caller, Reach, flag};
 use squall_kvserver_core::state_machine::Stop;
 use squall_kvserver_frontend::LeaderLoss;
-use squall_kvserver_frontend::sync::{Condvar, StdMutex};
 use squall_raft::core::types::{Index, NodeId, Term};
 
 use super::access::Access;
@@ -23,9 +22,6 @@ use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
 
 const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter than the pause between the attempts of a write, so that after an election a
-/// subscription precedes most writes.
-const ELECTION_POLL: Duration = Duration::from_millis(2);
 const ELECTION_WAIT: Duration = Duration::from_millis(100);
 
 /// A node has one for each group that it knows, with or without a replica, until it stops.
@@ -37,9 +33,6 @@ pub(crate) struct GroupHandle {
     root: Arc<Replica>,
     /// `None` for the root, whose replica never changes.
     access: Option<Access>,
-    /// Whether a task polls the leadership for all that wait.
-    is_election_watched: StdMutex<bool>,
-    election_watch_ended: Condvar,
 }
 
 /// What knows the group's leader on this node now.
@@ -56,8 +49,6 @@ impl GroupHandle {
             node: root.shared.node.clone(),
             root,
             access: None,
-            is_election_watched: StdMutex::default(),
-            election_watch_ended: Condvar::default(),
         }
     }
 
@@ -69,8 +60,6 @@ impl GroupHandle {
             access: Some(Access::new(partition, self.root.shared.clone(), serving)),
             node: self.node.clone(),
             root: self.root.clone(),
-            is_election_watched: StdMutex::default(),
-            election_watch_ended: Condvar::default(),
         }
     }
 
@@ -216,24 +205,17 @@ impl GroupHandle {
         }
     }
 
-    /// Waits until [`Self::leadership`] differs from `seen`, for about [`ELECTION_WAIT`] at most.
+    /// Waits until [`Self::leadership`] differs from `seen`, for [`ELECTION_WAIT`] at most.
     pub fn wait_for_election(&self, seen: (Term, Option<NodeId>)) {
-        // The task that watches may have seen the change already.
-        if self.leadership() != seen {
-            return;
-        }
-        let mut is_watched = self.is_election_watched.lock();
-        if std::mem::replace(&mut *is_watched, true) {
-            drop(self.election_watch_ended.wait_timeout_while(is_watched, ELECTION_WAIT, |it| *it));
-            return;
-        }
-        drop(is_watched);
         let started = Instant::now();
-        while self.leadership() == seen && started.elapsed() < ELECTION_WAIT {
-            std::thread::sleep(ELECTION_POLL);
+        loop {
+            let version = self.node.changes.version();
+            let left = ELECTION_WAIT.saturating_sub(started.elapsed());
+            if self.leadership() != seen || left.is_zero() {
+                return;
+            }
+            self.node.changes.wait_for(version, left);
         }
-        *self.is_election_watched.lock() = false;
-        self.election_watch_ended.notify_all();
     }
 
     pub fn is_leader(&self) -> bool {
