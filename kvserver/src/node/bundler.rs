@@ -97,17 +97,17 @@ impl<Q, R> Bundler<Q, R> {
     /// calls its `run`, which returns the results in the order of the requests.
     ///
     /// Returns `None` if `run` has panicked in another task, or has returned too few results.
-    pub fn execute(
+    pub fn execute<All: IntoIterator<Item = R>>(
         &self,
         request: Q,
         bytes: usize,
-        run: impl FnOnce(Vec<Q>) -> Vec<R>,
+        run: impl FnOnce(Vec<Q>) -> All,
     ) -> Option<R> {
         debug_assert!(bytes <= REQUEST_BYTES_MAX);
         let mut state = self.0.lock();
         if state.is_quiet() {
             let _flight = self.begin_flight(state, 1);
-            return run(vec![request]).pop();
+            return run(vec![request]).into_iter().next();
         }
         let was_worthwhile = state.is_worthwhile();
         let position = state.open.requests.len();

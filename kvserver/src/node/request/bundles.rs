@@ -53,18 +53,19 @@ pub(super) fn read<R>(
     read_all: impl FnOnce(Vec<Arc<Batch>>) -> Result<Vec<R>, ExecuteFailure>,
 ) -> Result<R, ExecuteFailure> {
     let run = |batches: Vec<_>| {
-        let count = batches.len();
-        match read_all(batches) {
-            Ok(results) => results.into_iter().map(Ok).collect(),
-            Err(failure) => failure::for_each(count, &failure),
-        }
+        let positions = 0..batches.len();
+        let mut results = read_all(batches).map(Vec::into_iter);
+        positions.map(move |_| match &mut results {
+            Ok(results) => results.next().ok_or_else(failure::lost_bundle),
+            Err(failure) => Err(failure.clone()),
+        })
     };
     let batch = Arc::clone(&request.batch);
     let is_quick =
         batch.calls.iter().all(|call| call.spec.has(flag::FAST) && call.inner.is_empty());
     let result = match small_bytes(request, 0).filter(|_| is_quick) {
         Some(bytes) => bundler.execute(batch, bytes, run),
-        None => run(vec![batch]).pop(),
+        None => run(vec![batch]).next(),
     };
     result.unwrap_or_else(|| Err(failure::lost_bundle()))
 }

@@ -32,8 +32,8 @@ pub(crate) struct Write {
     pub parsed: Instant,
 }
 
-/// Whether a write may enter the log.
-type Verdict = Result<(), ExecuteFailure>;
+/// The writes of a bundle that may not enter the log, by their positions in ascending order.
+type Refusals = Vec<(usize, ExecuteFailure)>;
 
 /// The state of the store when writes are admitted.
 enum Memory {
@@ -129,31 +129,38 @@ impl Leader {
     fn write_bundle(&self, writes: &[Write]) -> Vec<ExecuteResult> {
         let batches = writes.iter().map(|write| &*write.request.batch);
         let reserved = self.in_flight.reserve(self, batches);
-        let (verdicts, admitted) = self.admit_all(writes);
+        let (refusals, admitted) = self.admit_all(writes);
         let proposed =
             (!admitted.is_empty()).then(|| self.propose(encode_bundle(&admitted), Some(admitted)));
-        self.finish_all(writes, verdicts, proposed, reserved)
+        self.finish_all(writes, refusals, proposed, reserved)
     }
 
-    /// Returns whether each write is admitted, and the requests of the entry.
+    /// Returns the writes that are refused, and the requests of the entry.
     #[inline(never)] // As `encode_bundle`.
-    fn admit_all(&self, writes: &[Write]) -> (Vec<Verdict>, Parsed) {
+    fn admit_all(&self, writes: &[Write]) -> (Refusals, Parsed) {
         let batches = || writes.iter().map(|write| &*write.request.batch);
         let now_ms = match self.log_time_ms(purpose_of(batches())) {
             Ok(now_ms) => now_ms,
-            Err(failure) => return (failure::for_each(writes.len(), &failure), Parsed::new()),
+            Err(failure) => {
+                return (
+                    (0..writes.len()).map(|at| (at, failure.clone())).collect(),
+                    Parsed::new(),
+                );
+            }
         };
         let memory = self.make_room(batches());
         let admission = self.admission(&memory);
         let mut admitted = Parsed::with_capacity(writes.len());
-        let admit = |Write { request, .. }: &Write| {
+        let mut admit = |Write { request, .. }: &Write| {
             memory.admit(&request.batch)?;
             check_disk_space(&self.shared, &request.batch)?;
             let proposal = self.proposal(request, now_ms, Arc::clone(&request.batch));
             admitted.push(Entry::admitted(proposal, admission, admitted.len() as u32));
             Ok(())
         };
-        (writes.iter().map(admit).collect(), admitted)
+        let refusals =
+            writes.iter().enumerate().filter_map(|(at, it)| Some((at, admit(it).err()?)));
+        (refusals.collect(), admitted)
     }
 
     /// Waits for the result of each write. `proposed` is `None` if none was admitted.
@@ -161,21 +168,22 @@ impl Leader {
     fn finish_all(
         &self,
         writes: &[Write],
-        verdicts: Vec<Verdict>,
+        refusals: Refusals,
         proposed: Option<Proposed>,
         reserved: Option<Reservation>,
     ) -> Vec<ExecuteResult> {
         let mut applied = proposed.map(|proposed| self.wait_for(proposed));
         drop(reserved);
         let mut results = Vec::with_capacity(writes.len());
-        for (write, verdict) in writes.iter().zip(verdicts) {
-            results.push(match (verdict, &mut applied) {
-                (Err(refusal), _) => Err(refusal),
-                (Ok(()), Some(Ok(applied))) => {
+        let mut refusals = refusals.into_iter().peekable();
+        for (at, write) in writes.iter().enumerate() {
+            results.push(match (refusals.next_if(|(refused, _)| *refused == at), &mut applied) {
+                (Some((_, refusal)), _) => Err(refusal),
+                (None, Some(Ok(applied))) => {
                     self.finish(write, applied).unwrap_or_else(|| self.write_again(write))
                 }
-                (Ok(()), Some(Err(failure))) => Err(failure.clone()),
-                (Ok(()), None) => unreachable!("an admitted write is proposed"),
+                (None, Some(Err(failure))) => Err(failure.clone()),
+                (None, None) => unreachable!("an admitted write is proposed"),
             });
         }
         results
