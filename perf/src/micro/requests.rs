@@ -3,7 +3,6 @@
 //! Three measures keep the counts stable on a busy machine. The server has one processor, so it
 //! never spins. Its clock is slow. The client sends only when the server sleeps.
 
-use crate::figures::summarize;
 use crate::load::protocol::Protocol;
 use crate::load::redis::{Redis, Template};
 use crate::program;
@@ -60,8 +59,9 @@ impl Request {
 
 const KEYS: u32 = 1000;
 const VALUE: [u8; 64] = [b'v'; 64];
-/// A count is the median of this many, so that a rare event does not change it.
-const ROUNDS: usize = 3;
+/// A count is the least of this many. A rare event only adds instructions, and so does a host that
+/// is busy for some seconds.
+const ROUNDS: usize = 8;
 const BATCHES_PER_ROUND: u32 = 100;
 /// A node samples its first requests more often than later ones.
 const WARM_UP_REQUESTS: u32 = 8000;
@@ -121,7 +121,7 @@ impl Counter {
             self.send(request.command, request.pipeline, BATCHES_PER_ROUND)?;
             counts.push(self.take_count()? / f64::from(request.pipeline * BATCHES_PER_ROUND));
         }
-        Ok(summarize(&counts).expect("there are rounds").median)
+        Ok(counts.into_iter().fold(f64::INFINITY, f64::min))
     }
 
     fn send(&mut self, command: &str, pipeline: u32, batches: u32) -> Result<()> {
