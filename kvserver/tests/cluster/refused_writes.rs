@@ -1,10 +1,12 @@
 //! At the memory limit, only the commands that need memory fail. `full_disk.rs` covers disks.
 
 use bytes::Bytes;
+use squall_client::execute::{Origin, Request, by_names, decode_response};
 use squall_kvserver::client::KvClient;
 use squall_kvserver::resp::Reply;
+use squall_rpc::{Client, ClientConfig, LocalIdentity};
 
-use crate::harness::{Cluster, Redis};
+use crate::harness::{Cluster, Redis, TIMEOUT, eventually};
 
 fn fill(redis: &mut Redis) {
     assert_eq!(redis.run("MSET kept 1 small 2;SETRANGE large 200000 x"), "OK, 200001");
@@ -48,4 +50,39 @@ fn leader_divides_the_batches_of_clients_and_of_earlier_nodes() {
     assert!(*kept == Reply::bulk("1") && refusal.starts_with("OOM the store has"), "{replies:?}");
     assert!(client.put("a", "1").unwrap_err().to_string().contains("memory_bytes_max"));
     cluster.wait_until_replicas_agree();
+}
+
+#[test]
+fn retry_of_a_refused_call_is_told_to_try_again_in_a_divided_store() {
+    let cluster = Cluster::start(&["memory_bytes_max=100000", "partitions=2"]);
+    cluster.wait_for_all_features();
+    let cluster_id = cluster.config().settings.cluster_id.to_be_bytes();
+    let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
+    let node = Client::new(cluster.rpc_address(1), ClientConfig::default(), local).unwrap();
+    // Sends what a `KvClient` does, which repeats a number only after a lost response.
+    let codes_of = |seq: u64, lines: &[&'static str]| {
+        let words = |line: &&'static str| line.split(' ').map(Bytes::from).collect();
+        let commands = lines.iter().map(words).collect();
+        let (method, request) =
+            by_names(&Request::of(Some((7, seq)), ()), commands, Origin::Client);
+        let response = node.call(method, request, TIMEOUT, 0).unwrap();
+        let code = |reply| match Reply::from(reply) {
+            Reply::Error(text) => text.split(' ').next().unwrap().to_owned(),
+            other => format!("{other:?}"),
+        };
+        Vec::from_iter(decode_response(response).unwrap().replies.into_iter().map(code))
+    };
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.run("SET a 1;SET {a}small 1"), "OK, OK");
+    assert!(codes_of(1, &[]).is_empty());
+    assert_eq!(redis.run("SETRANGE {a}large 200000 x"), "200001");
+    eventually("the store is full", || (codes(&mut redis, "SET a 1") == "OOM").then_some(()));
+
+    let batch = ["SET a 2", "DEL {a}small"];
+    assert_eq!(codes_of(2, &batch), ["OOM", "Integer(1)"]);
+    assert_eq!(redis.run("DEL {a}large"), "1");
+    eventually("the store has room", || (codes(&mut redis, "SET a 1") == "OK").then_some(()));
+    assert_eq!(codes_of(2, &batch), ["TRYAGAIN", "Integer(1)"]);
+    assert_eq!(redis.run("GET a"), "1");
+    node.close();
 }
