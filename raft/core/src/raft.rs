@@ -741,8 +741,9 @@ impl Raft {
         if self.role == Role::Leader {
             self.compose_heartbeats(now);
             let deferred = self.deferred_peers();
-            for peer in self.peer_ids() {
-                if !deferred.contains(&peer) {
+            // Not `peer_ids`, which would allocate several times for each entry.
+            for peer in Arc::clone(&self.membership).ids() {
+                if peer != self.config.id && !deferred.contains(&peer) {
                     self.compose_appends(peer);
                 }
             }

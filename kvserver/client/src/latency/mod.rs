@@ -150,7 +150,9 @@ impl StageTimes {
     /// Returns the time from arrival to reply.
     #[inline]
     pub fn total(&self) -> Duration {
-        self.iter().filter(|(stage, _)| *stage != Stage::Wal).map(|(_, time)| time).sum()
+        let mut times = self.0;
+        times[Stage::Wal as usize] = Duration::ZERO;
+        times.into_iter().fold(Duration::ZERO, Duration::saturating_add)
     }
 }
 

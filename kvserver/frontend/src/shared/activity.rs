@@ -227,19 +227,27 @@ fn first_key(call: &Call) -> Option<String> {
 /// Shortens a name, and escapes what a terminal must not receive.
 fn display_name(name: &[u8]) -> String {
     let (kept, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
-    let mut text = String::new();
-    for chunk in kept.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            if letter.is_control() { text.extend(letter.escape_debug()) } else { text.push(letter) }
-        }
-        text += &chunk.invalid().escape_ascii().to_string();
-    }
+    let text = match str::from_utf8(kept) {
+        Ok(plain) if kept.iter().all(|byte| (b' '..=b'~').contains(byte)) => plain.to_owned(),
+        _ => escaped(kept),
+    };
     if rest.is_empty() {
         return text;
     }
     // Long keys often share their start, and must not add up to one hot key.
     let end = &rest[rest.len().saturating_sub(CHECKSUM_BYTES_MAX)..];
     format!("{text}…{:08x}", crc32c::crc32c(end))
+}
+
+fn escaped(name: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            if letter.is_control() { text.extend(letter.escape_debug()) } else { text.push(letter) }
+        }
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    text
 }
 
 #[cfg(test)]
