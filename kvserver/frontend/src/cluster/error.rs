@@ -15,7 +15,7 @@ pub enum BackendError {
     /// The node has too many requests in progress.
     #[error("TRYAGAIN the node is overloaded: {0}")]
     Overloaded(String),
-    /// The batch was proposed. It may have run, may run later, or may never run.
+    /// The batch may have reached a leader. It may have run, may run later, or may never run.
     #[error("UNCERTAIN the command may or may not have been executed: {0}")]
     Uncertain(String),
     /// Another cause, which the text names.

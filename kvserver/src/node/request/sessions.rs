@@ -4,7 +4,8 @@
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
 //! nothing that the cluster could forget.
 //!
-//! Each group has its own sessions, and so its own pool. The lowest byte of an id names the group.
+//! Each group has its own pool. The lowest byte of an id names the group that has opened the
+//! session. A split copies the session to each child, for the writes that are in doubt then.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;

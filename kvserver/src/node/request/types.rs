@@ -94,7 +94,7 @@ pub(crate) enum Attempt {
     InDoubt(ExecuteFailure),
     /// The group has forgotten the request's session, or has seen a later number in it.
     NoSession(SessionError),
-    /// Another attempt would fail in the same way.
+    /// This attempt has not run, and the node does not repeat it in this group.
     Rejected(ExecuteFailure),
 }
 

@@ -74,7 +74,8 @@ impl Dispatcher {
         })
     }
 
-    /// Repeats a request that is blocked or in doubt, at the group that has its session now.
+    /// Repeats a blocking command, or the write that settles its delivery, at the group that has
+    /// its session now. `RoutingTable::send` itself repeats all other writes in doubt.
     pub fn repeat(&self, request: Request) -> Dispatched {
         let part = Part { request, route: Route::UNSPLIT, successor: Successor::OfKeys };
         let batch = &part.request.batch;

@@ -22,7 +22,7 @@
 //! | `changes.rs` | Finds the feed that has a watcher's next changes. |
 //!
 //! Routes may be out of date. A group checks each request against its own scope, and one that has
-//! split refuses it: `Attempt::StaleRoute`.
+//! split refuses it: the state machine returns `Stop::Moved`, which becomes `Attempt::StaleRoute`.
 
 mod all_keys;
 mod anywhere;

@@ -10,7 +10,7 @@ use crate::node::request::{GroupHandle, Request, discard_session, group_of_sessi
 pub(super) enum Numbering<'a> {
     /// This connection borrows a session of the group for each write.
     Pooled(&'a mut ClientSession),
-    /// The request has the number of a connection's earlier write, which is blocked or in doubt.
+    /// The request has its number from an earlier call: a blocking command, or its settlement.
     Earlier,
     /// The request stays as it is: a `KvClient` has numbered it, or it needs no number.
     AsGiven,

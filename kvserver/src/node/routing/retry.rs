@@ -54,7 +54,8 @@ pub(super) fn next(attempt: &Attempt, facts: &Facts) -> Next {
         false => Next::Return,
     };
     match attempt {
-        // The parent's refusal says nothing about the earlier attempt, and a child may.
+        // The parent's rejection does not show whether an earlier attempt has run. A child's copy
+        // of the session does.
         Attempt::Rejected(_) if facts.is_in_doubt && facts.has_split => after_split,
         Attempt::Done(_) | Attempt::Rejected(_) => Next::Return,
         // Another session would not know whether an earlier attempt has run.

@@ -5,8 +5,8 @@
 //! has failed after the proposal. It keeps its session and its number in every further attempt. So
 //! the group runs it once, or returns the replies that the session has kept.
 //!
-//! **If its group splits meanwhile**, the parent refuses all attempts, and no longer tells which of
-//! the two has happened. But each child has a copy of the parent's sessions:
+//! **If its group splits meanwhile**, the parent's response is `StaleRoute`, which does not show
+//! whether the write has run. But each child has a copy of the parent's sessions:
 //!
 //! - If one child can run the whole part, as for a `SET`, it gets the part, with the same session
 //!   and number.
@@ -16,8 +16,8 @@
 //!   The connection divides a pipeline, each child runs a `FLUSHALL`, and an `MSET` over several
 //!   slots fails with `CROSSSLOT`.
 //!
-//! The doubt ends only with such a response. If none comes in time, or the child refuses, the
-//! result is `Indefinite`, which a Redis client sees as `UNCERTAIN`.
+//! The doubt ends only with such a response. The result is `Indefinite` if none comes in time, if
+//! the child rejects the write, or if the session has expired. A Redis client sees `UNCERTAIN`.
 //!
 //! A `KvClient` numbers its own requests. For those the node returns `Indefinite` at the split, and
 //! the client's `Router::execute` repeats the request with its number; see `client_batch.rs`.
@@ -70,8 +70,8 @@ struct InProgress<'a> {
     has_pooled_session: bool,
     /// The failure of the latest attempt that may have run.
     doubt: Option<ExecuteFailure>,
-    /// The request may have run in an ancestor of the group that gets it now.
-    is_inherited: bool,
+    /// The request repeats a number that may have run, in this group or in an ancestor.
+    is_repeated: bool,
 }
 
 impl<'a> InProgress<'a> {
@@ -84,12 +84,12 @@ impl<'a> InProgress<'a> {
             waiting: None,
             has_pooled_session: false,
             doubt: None,
-            is_inherited: false,
+            is_repeated: false,
         }
     }
 
     fn is_in_doubt(&self) -> bool {
-        self.doubt.is_some() || self.is_inherited
+        self.doubt.is_some() || self.is_repeated
     }
 
     /// Makes one attempt to open a session for the write, whose wait for a leader then begins
@@ -120,7 +120,7 @@ impl<'a> InProgress<'a> {
                 route
             }
         };
-        (self.is_inherited, self.since) = (true, Instant::now());
+        (self.is_repeated, self.since) = (true, Instant::now());
     }
 }
 
@@ -194,7 +194,7 @@ impl RoutingTable {
             if progress.doubt.is_some() && planted(Bug::RetryWithoutSession) {
                 progress.request.session = None;
             }
-            // The wait belongs to no stage of the write.
+            // Latency figures exclude this wait. The timeout counts from `since`.
             progress.request.received = Instant::now();
         };
         match (progress.doubt, last_attempt) {
@@ -247,7 +247,8 @@ impl RoutingTable {
     }
 
     /// Frees the session of a write that has ended. After a failure the connection keeps it
-    /// instead: its next write then makes a late attempt stale.
+    /// instead: its next write to the same group then makes a late attempt stale. After a split
+    /// that write has a session of the child, so a late attempt can still run there, once.
     #[inline]
     fn release(&self, progress: &InProgress, numbering: &mut Numbering) {
         if let Numbering::Pooled(connection) = numbering
@@ -268,7 +269,7 @@ impl RoutingTable {
         if executed.outcome.stop != Some(Stop::Blocked) {
             self.release(progress, numbering);
         }
-        if progress.is_inherited && executed.outcome.begins_with_placeholder() {
+        if progress.is_repeated && executed.outcome.begins_with_placeholder() {
             return Sent::NeedsRouting;
         }
         Sent::Done(executed)
