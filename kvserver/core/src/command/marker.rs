@@ -99,6 +99,12 @@ impl Call {
     }
 }
 
+/// The released form of the [`Place`] at which a script must run again. No node uses it.
+pub struct Elsewhere {
+    pub database: u8,
+    pub slot: u16,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -80,7 +80,7 @@ pub use keyspace::slots::merge_slot_stats;
 pub use local::{ClusterCommand, Local, SentinelCommand, Topic};
 pub use lookup::NUMBERS;
 pub(crate) use marker::Marker;
-pub use marker::Place;
+pub use marker::{Elsewhere, Place};
 pub use partition::{Seal, encode_layout};
 pub use put_back::Settlement;
 pub use random::Random;

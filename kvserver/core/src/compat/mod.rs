@@ -3,6 +3,7 @@
 pub mod command;
 #[cfg(test)]
 mod command_tests;
+mod markers;
 mod sessions;
 mod state_machine;
 mod store;
