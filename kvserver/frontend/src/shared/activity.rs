@@ -276,6 +276,8 @@ mod tests {
     #[test]
     fn names_stay_distinct_and_printable() {
         assert_eq!(display_name(b"\xe9\x94\xae\x1b[2J\xff"), r"键\u{1b}[2J\xff");
+        assert_eq!(display_name(b"a\x1b[2J"), r"a\u{1b}[2J");
+        assert_eq!(display_name(b"user:1 a"), "user:1 a");
         assert_ne!(display_name(&[b'a'; 200]), display_name(&[b'a'; 201]));
     }
 }
