@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::harness::{Cluster, eventually};
+use crate::refused_client::{WRONG_PASSWORD, assert_refused};
 
 /// Returns the exit code, and the problem and remedy of one kind.
 fn finding(cluster: &Cluster, kind: &str) -> Option<(i32, String)> {
@@ -77,12 +78,7 @@ fn wrong_password_is_named_though_another_node_is_down() {
     cluster.kill_node(1);
     cluster.write_config("127.0.0.1", &["password=old"]);
     for line in ["get a", "member list", "transfer", "status"] {
-        let words = Vec::from_iter(line.split(' ').chain(["--timeout", "1"]));
-        let text = eventually(line, || {
-            let text = String::from_utf8(cluster.kvctl(&words).stderr).unwrap();
-            text.contains("wrong cluster id or password").then_some(text)
-        });
-        assert!(!text.contains("kvserver recover"), "{text}");
+        assert_refused(&cluster, line, WRONG_PASSWORD);
     }
     let (code, text) = eventually("the doctor names it", || finding(&cluster, "refused"));
     assert!(code == 2 && text.contains("`password`"), "{text}");

@@ -69,6 +69,7 @@ mod placement_health;
 mod probes;
 mod pubsub;
 mod recover;
+mod refused_client;
 mod refused_writes;
 mod replicas;
 mod request_shapes;

@@ -1,18 +1,17 @@
 //! The cluster that a subcommand works on, and the connections to its RPC, Redis and admin ports.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use squall_client::config::{ClusterConfig, NodeConfig};
 use squall_client::http::{self, StatusError};
-use squall_client::{AdminClient, AdminError, KvClient, Reply, RespClient};
+use squall_client::{AdminClient, KvClient, Reply, RespClient};
 
 use super::output::OutputFormat;
-use super::refusal::is_refusal;
+use super::refusal::Refusal;
 use super::{Command, CommandKind, Server};
 
 /// The target cluster, and the global options.
@@ -23,8 +22,8 @@ pub struct Cluster {
     pub timeout: Duration,
     pub format: OutputFormat,
     kv_client: OnceCell<KvClient>,
-    /// The warning about a refused password or certificate.
-    refusal_warning: Once,
+    /// Whether the nodes have refused this client so far.
+    is_refused: Cell<bool>,
 }
 
 impl Cluster {
@@ -35,7 +34,7 @@ impl Cluster {
         format: OutputFormat,
     ) -> Self {
         let kv_client = OnceCell::new();
-        Self { server, config, timeout, format, kv_client, refusal_warning: Once::new() }
+        Self { server, config, timeout, format, kv_client, is_refused: Cell::new(false) }
     }
 
     /// Returns the shared client, which remembers the leader.
@@ -82,8 +81,9 @@ impl Cluster {
 
     /// Returns the current members or, if no node responds, the nodes in the file.
     pub fn members(&self) -> Vec<NodeConfig> {
-        let members = self.admin().members().unwrap_or_else(|error| {
-            self.warn_if_refused(&error);
+        let members = self.admin().members().unwrap_or_else(|_| {
+            // Local admin ports need no password, so the subcommand may succeed without noticing.
+            self.warn_if_refused();
             Vec::new()
         });
         let nodes = members.into_iter().filter_map(|member| member.node);
@@ -91,14 +91,15 @@ impl Cluster {
         if nodes.is_empty() { self.config.nodes.clone() } else { nodes }
     }
 
-    /// Local admin ports need no password, so the subcommand may succeed without noticing.
-    fn warn_if_refused(&self, error: &AdminError) {
-        if let AdminError::NoLeader { last, .. } = error
-            && is_refusal(last)
+    /// Returns whether the nodes refuse this client. Warns of that once.
+    pub fn warn_if_refused(&self) -> bool {
+        if !self.is_refused.get()
+            && let Some(refusal) = Refusal::find(&self.config)
         {
-            let warn = || eprintln!("kvctl: the nodes refuse this configuration file: {last}");
-            self.refusal_warning.call_once(warn);
+            eprintln!("kvctl: {refusal}");
+            self.is_refused.set(true);
         }
+        self.is_refused.get()
     }
 
     /// A name may resolve to another address here than on the node.

@@ -32,6 +32,7 @@ mod session;
 mod switch;
 mod words;
 
+use std::cell::OnceCell;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -41,7 +42,7 @@ use anyhow::ensure;
 use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand};
 use clap::{CommandFactory, Parser};
 use squall_archive::ArchiveError;
-use squall_client::config::{ConfigError, ConfigFile};
+use squall_client::config::{ClusterConfig, ConfigError, ConfigFile};
 use squall_client::kvctl::{Backup, BackupContent, CommandKind, ScratchStore, Server};
 use squall_client::{AdminError, KvClientError, explain};
 
@@ -49,7 +50,7 @@ use admin::snapshot::{self, Snapshot};
 use arguments::{Action, Arguments};
 use cluster::Cluster;
 use output::OutputFormat;
-use refusal::is_refusal;
+use refusal::Refusal;
 use session::Session;
 
 #[cfg(fuzzing)]
@@ -85,13 +86,14 @@ fn log_filter(variable: Option<&str>) -> String {
 pub fn main(server: &'static dyn Server) -> ExitCode {
     let filter = log_filter(std::env::var("RUST_LOG").ok().as_deref());
     env_logger::Builder::new().parse_filters(&filter).init();
-    match run(parse_arguments(), server) {
+    let contacted = OnceCell::new();
+    match run(parse_arguments(), server, &contacted) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvctl: {}", explain(error.as_ref()));
-            if may_lack_majority(&error) {
-                eprintln!("{NO_LEADER_HINT}");
+            if let Some(config) = contacted.get() {
+                print_likely_cause(&error, config);
             }
             let is_damage = server.is_damage(&error)
                 || error.downcast_ref().is_some_and(ArchiveError::is_damage);
@@ -127,14 +129,27 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-fn may_lack_majority(error: &anyhow::Error) -> bool {
+/// An error names only the last failure, which may be the silence of one node while the others
+/// refuse this client.
+fn print_likely_cause(error: &anyhow::Error, config: &ClusterConfig) {
     let has_no_leader = matches!(error.downcast_ref(), Some(AdminError::NoLeader { .. }))
         || matches!(error.downcast_ref(), Some(KvClientError::NoLeader { .. }));
-    // A cluster that refuses this client may be well.
-    has_no_leader && !is_refusal(&explain(error.as_ref()))
+    let has_failed_at_node = matches!(error.downcast_ref(), Some(AdminError::Node { .. }));
+    if (has_no_leader || has_failed_at_node)
+        && let Some(refusal) = Refusal::find(config)
+    {
+        eprintln!("kvctl: {refusal}");
+    } else if has_no_leader {
+        eprintln!("{NO_LEADER_HINT}");
+    }
 }
 
-fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<ExitCode> {
+/// Runs the subcommand. If that uses a running cluster, `contacted` receives its configuration.
+fn run(
+    arguments: Arguments,
+    server: &'static dyn Server,
+    contacted: &OnceCell<ClusterConfig>,
+) -> anyhow::Result<ExitCode> {
     let Arguments { file, timeout, json, target, action } = arguments;
     let format = if json { OutputFormat::Json } else { OutputFormat::Text };
     let timeout = Duration::from_secs(timeout);
@@ -148,6 +163,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
     let cluster_of_file = || -> anyhow::Result<Cluster> {
         let mut config = config()?.with_standby_last();
         config.adopt_running_id();
+        contacted.get_or_init(|| config.clone());
         Ok(Cluster::new(server, config, timeout, format))
     };
     // Of `import` and `export`, `--user` is that of the other server.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use serde_json::json;
 use squall_archive::{Archiver, Retention, Schedule, Status, Utc};
@@ -15,8 +15,9 @@ use squall_client::kvctl::replayer::Replayer;
 
 use super::location::{Access, ConfigResult, Keys};
 use super::time::parse_duration;
+use crate::cli::Cluster;
 use crate::cli::output::{OutputFormat, Progress};
-use crate::cli::{Cluster, is_refusal};
+use crate::cli::refusal::Refusal;
 
 const KEEP_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Without `--keep-snapshots`. One damaged snapshot must not be the end of the archive.
@@ -84,20 +85,29 @@ impl Run {
         };
         let tasks = Tasks::start(Arc::new(archiver), &cluster)?;
         let mut reporter = Reporter::new(&cluster, report);
-        let mut accepted_at = Instant::now();
+        let mut checked_at = Instant::now();
+        let mut refusal = None;
         while progress.check_interrupted().is_ok() && !tasks.have_ended() {
             let status = tasks.archiver.status();
-            if !status.failure.as_deref().is_some_and(is_refusal) {
-                accepted_at = Instant::now();
-            } else if accepted_at.elapsed() > cluster.timeout {
-                // The password or the cluster has changed. A restart reads the file again.
-                break;
+            if status.failure.is_none() {
+                checked_at = Instant::now();
+            } else if checked_at.elapsed() > cluster.timeout {
+                refusal = Refusal::find(&cluster.config);
+                if refusal.is_some() {
+                    // The password or the cluster has changed. A restart reads the file again.
+                    break;
+                }
+                checked_at = Instant::now();
             }
             reporter.report(status, &progress);
             thread::sleep(TICK);
         }
         let archiver = Arc::clone(&tasks.archiver);
-        let stopped = tasks.stop(cluster.timeout);
+        let stopped = match (tasks.stop(cluster.timeout), refusal) {
+            (stopped, None) => stopped,
+            (Ok(()), Some(refusal)) => Err(refusal.into()),
+            (Err(error), Some(refusal)) => Err(anyhow!("{error:#}; {refusal}")),
+        };
         let mut status = archiver.status();
         if let Err(error) = &stopped {
             status.failure = Some(error.to_string());
@@ -134,13 +144,14 @@ impl Run {
                 Ok(archiver) => return Ok(Some(archiver)),
                 Err(error) => error,
             };
+            let refusal = Refusal::find(&cluster.config);
             // The nodes may have started meanwhile, with an id that the file does not give.
             let id = cluster.config.settings.cluster_id;
             cluster.config.adopt_running_id();
-            let is_refused =
-                is_refusal(&error.to_string()) && cluster.config.settings.cluster_id == id;
-            if is_refused {
-                return Err(error.into());
+            if let Some(refusal) = refusal
+                && cluster.config.settings.cluster_id == id
+            {
+                return Err(refusal.into());
             }
             // Also a permanent failure: a service that restarts for ever must raise an alert.
             let is_first = report.failure.replace(error.to_string()).is_none();

@@ -17,7 +17,6 @@ use squall_client::status::{NodeStatus, PeerRole, RaftStatus, Role};
 use squall_health::{latest_archives, rough_period, standby_lag_ms};
 
 use crate::cli::output::{Column, OutputFormat, Table, mib, or_dash, say, utc, warn_about_node};
-use crate::cli::refusal::is_refusal;
 use crate::cli::{Cluster, FAILED, NO_LEADER_HINT};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -106,7 +105,7 @@ impl Status {
                 }
                 print_sites(&members);
                 print_archives(&members);
-                print_warnings(&members, &partitions);
+                print_warnings(cluster, &members, &partitions);
             }
             OutputFormat::Json => {
                 say!("{:#}", members.iter().map(Member::to_json).collect::<Value>());
@@ -239,10 +238,6 @@ impl Member {
         partition.is_some_and(|own| own.leader.is_some() && own.applied >= index)
     }
 
-    fn refuses_this_client(&self) -> bool {
-        self.page.as_ref().is_err_and(|error| is_refusal(&explain(error)))
-    }
-
     fn to_json(&self) -> Value {
         match &self.page {
             Ok(page) => page.json.clone(),
@@ -336,7 +331,7 @@ fn print_archives(members: &[Member]) {
     }
 }
 
-fn print_warnings(members: &[Member], partitions: &BTreeSet<u8>) {
+fn print_warnings(cluster: &Cluster, members: &[Member], partitions: &BTreeSet<u8>) {
     for member in members {
         if let Err(error) = &member.page {
             warn_about_node(member.node.id, error);
@@ -359,7 +354,7 @@ fn print_warnings(members: &[Member], partitions: &BTreeSet<u8>) {
         eprintln!("kvctl: partitions without a leader: {}", list(leaderless));
     }
     // A cluster that refuses this client may be well.
-    if leader(members).is_none() && !members.iter().any(Member::refuses_this_client) {
+    if leader(members).is_none() && !cluster.warn_if_refused() {
         eprintln!("{NO_LEADER_HINT}");
     }
 }

@@ -13,7 +13,8 @@ use squall_client::{AdminClient, explain};
 
 use super::wait::{redundancy, until_whole};
 use super::watch::Watch;
-use crate::cli::{Cluster, is_refusal};
+use crate::cli::Cluster;
+use crate::cli::refusal::is_auth_failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -103,12 +104,13 @@ impl Add {
 fn probe(admin: &mut AdminClient, address: &MemberAddress, timeout: Duration) -> Result<()> {
     let (started, id, at) = (Instant::now(), address.node.id, address.node.rpc_address());
     loop {
-        let reason = match admin.probe(address.clone()) {
+        let error = match admin.probe(address.clone()) {
             Ok(report) if report.node_id == id => return Ok(()),
             Ok(report) => bail!("the node at {at} has the id {}, not {id}", report.node_id),
-            Err(error) => explain(&error),
+            Err(error) => error,
         };
-        if is_refusal(&reason) {
+        let reason = explain(&error);
+        if is_auth_failure(&error) {
             bail!(
                 "node {id} was not added: {reason}. Its file needs the cluster's password, \
                  certificates and cluster_id, and its directory must be empty"

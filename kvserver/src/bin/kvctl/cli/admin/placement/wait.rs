@@ -7,11 +7,12 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use serde_json::json;
 use squall_api::partitions::{NodeState, NodeView, Overview, Redundancy, Survey};
-use squall_client::{AdminClient, explain};
+use squall_client::AdminClient;
 
 use super::watch::{Watch, describe_move, obstacles};
+use crate::cli::Cluster;
 use crate::cli::output::mib;
-use crate::cli::{Cluster, is_refusal};
+use crate::cli::refusal::Refusal;
 
 /// The fewest voters of which one may fail.
 const VOTERS_MIN: usize = 3;
@@ -54,13 +55,11 @@ impl Whole {
 }
 
 pub fn run(cluster: &Cluster) -> Result<ExitCode> {
-    let mut admin = cluster.admin();
     // The nodes may be starting, but a wrong file or password must fail at once.
-    match admin.overview() {
-        Err(error) if is_refusal(&explain(&error)) => return Err(error.into()),
-        _ => {}
+    if let Some(refusal) = Refusal::find(&cluster.config) {
+        return Err(refusal.into());
     }
-    let mut watch = Watch::new(cluster, admin)?.with_timeout(cluster.timeout);
+    let mut watch = Watch::new(cluster, cluster.admin())?.with_timeout(cluster.timeout);
     let whole = until_whole(cluster, &mut watch, 0)?;
     let Overview { version, nodes, partitions, .. } = &whole.overview;
     check_voters(&whole.overview)?;
