@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::harness::history::Clients;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, KVCTL, Reply, eventually};
+use crate::tracking::assert_invalidated;
 
 /// Its clients wait out an election on a busy machine.
 fn start_with_two_workers() -> Cluster {
@@ -119,7 +120,7 @@ fn waiting_watching_and_listening_clients_live_through_a_split() {
     assert_eq!(changed.run("MULTI;INCR changed;EXEC"), "OK, QUEUED, nil");
     assert_eq!(absent.run("MULTI;INCR gone;EXEC"), "OK, QUEUED, nil");
     assert_eq!(subscriber.next(), "[message __keyspace@0__:later set]");
-    assert_eq!(cache.next(), "[message __redis__:invalidate [cached]]");
+    assert_invalidated(&mut cache, "cached");
 }
 
 /// A follower that has not seen the seal forwards the scripts to a leader that never replies. They

@@ -17,7 +17,7 @@ fn track(cluster: &Cluster, node: u64, options: &str) -> (Redis, Redis) {
 
 /// A slow election may invalidate everything first.
 #[track_caller]
-fn assert_invalidated(receiver: &mut Redis, keys: &str) {
+pub fn assert_invalidated(receiver: &mut Redis, keys: &str) {
     let message = std::iter::repeat_with(|| receiver.next()).find(|message| message != EVERYTHING);
     assert_eq!(message.unwrap(), format!("[message __redis__:invalidate [{keys}]]"));
 }
