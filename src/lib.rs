@@ -39,7 +39,8 @@
 //!
 //! # Schedulers
 //! Outside a fiber, [`spawn`] uses a scheduler with one worker per CPU, started on first use. An
-//! [`IoManager`] has its own workers, which [`spawn`] uses inside its fibers.
+//! [`IoManager`] has its own workers, which [`spawn`] uses inside its fibers. Fibers move between
+//! the workers by themselves, unless [`move_to_worker`] has placed them.
 //!
 //! # Cancellation
 //! [`JoinHandle::cancel`] and [`with_deadline`] make a fiber's blocking calls fail with `ECANCELED`
@@ -117,12 +118,13 @@ struct Observability;
 pub use squall_fiber::{
     AllFailed, Backtrace, BlockingMetrics, Builder, CancellationToken, Dump, Fiber, FiberInfo,
     FiberLocal, FiberState, Frame, Group, GroupBuilder, GuardMethod, Histogram, Interrupt,
-    JoinHandle, JoinSet, MainBody, MainResult, Member, Metrics, Profile, SchedulerMetrics, Scope,
-    ScopedJoinHandle, Tls, WaitKind, WorkerMetrics, block_on, check_interrupt, current, deadline,
-    dump, dump_on_signal, fiber_local, fibers, first_ok, group, is_cancelled, main, metrics, park,
-    park_timeout, profile_off_cpu, profile_on_cpu, run_blocking, scope, set_spare_threads,
-    set_watchdog, shield, sleep, spawn, spawn_local, supervise, sync, test, try_sleep,
-    try_sleep_until, with_deadline, with_deadline_at, yield_now,
+    JoinHandle, JoinSet, MainBody, MainResult, Member, Metrics, MoveError, Profile,
+    SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind, WorkerMetrics, block_on,
+    check_interrupt, current, deadline, dump, dump_on_signal, fiber_local, fibers, first_ok, group,
+    is_cancelled, main, metrics, move_to_worker, park, park_timeout, placement, profile_off_cpu,
+    profile_on_cpu, run_blocking, scope, set_spare_threads, set_watchdog, shield, sleep, spawn,
+    spawn_local, supervise, sync, test, try_sleep, try_sleep_until, with_deadline,
+    with_deadline_at, worker_count, yield_now,
 };
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};
 pub use squall_iomanager::{Event, IoManager};

@@ -147,6 +147,8 @@ pub(crate) enum Suspend {
     Preempt,
     /// Pass it to its dedicated thread.
     Dedicate,
+    /// Queue it at another worker of its scheduler.
+    Move { worker: usize },
     /// Retire it: its stack is free.
     #[default]
     End,
@@ -209,6 +211,8 @@ pub(crate) struct Inner {
     /// The worker and the timer of the wait that the fiber is parked in.
     pub(crate) timer: UnsafeCell<Option<(usize, TimerId)>>,
     // Cold fields.
+    /// See `placement.rs`. Invariant: `Some` implies `pinned`. Belongs to the fiber itself.
+    pub(crate) placement: Cell<Option<usize>>,
     /// Its dedicated or borrowed thread, while it runs there.
     pub(crate) carrier: Cell<libc::pthread_t>,
     /// See `metrics/delay.rs`.
@@ -273,6 +277,7 @@ impl BlankFiber {
             stack_bytes: 0,
             tls: Tls::default(),
             pinned: Cell::new(false),
+            placement: Cell::new(None),
             is_promoted: Cell::new(false),
             references: AtomicU32::new(2),
             scheduler: NonNull::dangling(),

@@ -84,7 +84,8 @@ impl Builder {
         self
     }
 
-    /// Pins it to one worker (modulo their number).
+    /// Pins it to one worker (modulo their number). The fibers that it spawns may run on any,
+    /// unless [`crate::move_to_worker`] has placed it or its spawner.
     pub fn worker(mut self, index: usize) -> Self {
         self.worker = Some(index);
         self

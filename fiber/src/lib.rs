@@ -79,6 +79,7 @@ mod main_result;
 mod metrics;
 mod name;
 mod overflow;
+mod placement;
 mod probe;
 mod profile;
 mod queue;
@@ -141,6 +142,7 @@ pub use main_result::{MainBody, MainResult};
 pub use metrics::{
     BlockingMetrics, Histogram, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics,
 };
+pub use placement::{MoveError, move_to_worker, placement, worker_count};
 pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
 pub use scheduler::{

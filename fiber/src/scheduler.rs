@@ -301,9 +301,12 @@ impl Shared {
             })
         });
         let tls = if thread.is_some() { Tls::Private } else { tls };
-        let wanted = builder.worker.map(|worker| worker % self.workers.len());
         // SAFETY: as above.
-        let inherited = || parent.filter(|it| ptr::eq(unsafe { it.scheduler() }, self))?.extension;
+        let own_parent = parent.filter(|it| ptr::eq(unsafe { it.scheduler() }, self));
+        let inherited = || own_parent?.extension;
+        let placement =
+            own_parent.and_then(Inner::placement).map(|it| builder.worker.unwrap_or(it));
+        let wanted = placement.or(builder.worker).map(|worker| worker % self.workers.len());
         let home = wanted.or(here).unwrap_or(0);
         let (id, memory, slot) = match here.map(|index| (index, &self.workers[index])) {
             // SAFETY: `here` proves that this is the worker's thread.
@@ -326,6 +329,7 @@ impl Shared {
         let new = NewFiber { id, name, stack_bytes, tls, pinned, home, extension, slot, task };
         let fiber = FiberRef::new_pair(memory, self, new);
         fiber.inherit(parent, ambient);
+        fiber.placement.set(placement);
         if let Some(thread) = thread {
             fiber.dedicated.is_inherited.set(true);
             thread.assign(fiber.clone());

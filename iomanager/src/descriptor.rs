@@ -2,7 +2,7 @@
 //!
 //! A descriptor is registered once, edge-triggered and for both directions, with the reactor of the
 //! worker on which a fiber first waits for it. Later waits make no system call, unless many events
-//! without a waiter have ended the registration.
+//! without a waiter have ended the registration, or a placed reader has moved to another worker.
 //!
 //! No event is lost. Each direction counts its edges. A caller reads the counter, tries its call,
 //! and on EAGAIN waits until the counter differs. An edge in between has already changed it, and
@@ -412,6 +412,9 @@ impl Slot {
         let register_and_add = || {
             let mut state = self.state.lock();
             self.register(&mut state, Reactor::current)?;
+            if direction == Direction::Read && squall_fiber::placement().is_some() {
+                self.follow_reader(&mut state);
+            }
             if seen_edges.is_some_and(|seen| seen != self.edges(direction)) {
                 return Ok(false);
             }
@@ -427,6 +430,25 @@ impl Slot {
             Some(current) => current.on_worker(register_and_add),
             None => register_and_add(),
         })
+    }
+
+    /// Moves the registration to the caller's worker, so that input wakes no other one. It stays
+    /// with a reader that waits already. No event is lost: the new registration precedes the end of
+    /// the old one, and causes an edge if the descriptor is ready.
+    #[inline(never)]
+    fn follow_reader(&self, state: &mut State) {
+        let has_reader =
+            !state.waiters[Direction::Read as usize].is_empty() || state.queue_len() > 0;
+        let Some(registered) = state.registered_with.as_mut().filter(|_| !has_reader) else {
+            return;
+        };
+        ReactorDriver::with_current(|driver| {
+            let own = driver.reactor();
+            // After a failure the old registration still works.
+            if !Arc::ptr_eq(registered, own) && own.register(self.fd, self.generation()).is_ok() {
+                core::mem::replace(registered, Arc::clone(own)).deregister(self.fd);
+            }
+        });
     }
 
     /// Returns false if the caller's worker has no reactor.

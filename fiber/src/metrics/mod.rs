@@ -131,6 +131,8 @@ pub struct WorkerMetrics {
     pub parks: u64,
     /// Fibers that it took from other workers.
     pub steals: u64,
+    /// Fibers that another thread has woken, spawned or moved for it.
+    pub remote_wakeups: u64,
     /// Timers that are set.
     pub timers: usize,
     /// Calls that the hooks served, up to each fiber's last wait.
@@ -228,6 +230,7 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
             switches: worker.switches.load(Ordering::Relaxed),
             parks: worker.parks.load(Ordering::Relaxed),
             steals: worker.steals.load(Ordering::Relaxed),
+            remote_wakeups: worker.remote_wakeups.load(Ordering::Relaxed),
             timers: worker.timers.lock().len(),
             hook_hits: stats.hook_hits.load(Ordering::Relaxed),
             watchdog_incidents: stats.incidents.load(Ordering::Relaxed),

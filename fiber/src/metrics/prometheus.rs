@@ -27,7 +27,7 @@ const OF_SCHEDULER: [Metric<SchedulerMetrics>; 6] = [
     ("timers", "Timers that are set", |it| it.timers as f64),
 ];
 
-const OF_WORKER: [Metric<WorkerMetrics>; 5] = [
+const OF_WORKER: [Metric<WorkerMetrics>; 6] = [
     ("worker_busy_seconds_total", "Time in which the worker had work", |it| {
         it.busy_time.as_secs_f64()
     }),
@@ -35,6 +35,9 @@ const OF_WORKER: [Metric<WorkerMetrics>; 5] = [
     ("worker_switches_total", "Switches into a fiber", |it| it.switches as f64),
     ("worker_parks_total", "The worker's sleeps", |it| it.parks as f64),
     ("worker_steals_total", "Steals from other workers", |it| it.steals as f64),
+    ("worker_remote_wakeups_total", "Fibers that other threads made ready", |it| {
+        it.remote_wakeups as f64
+    }),
 ];
 
 const DELAY: &str = "scheduling_delay_seconds";

@@ -115,6 +115,7 @@ impl Worker {
     pub(super) fn end_stall(&self, thread: &WorkerThread, fiber: Runnable) {
         match fiber.switch.suspend.get() {
             Suspend::Dedicate => dedicated::pass(fiber),
+            Suspend::Move { worker } => Self::pass_to(worker, fiber),
             // The worker resumes the fiber, which suspends again if it is in a wait.
             Suspend::Yield | Suspend::Preempt | Suspend::Wait { .. } => self.push_remote(fiber),
             Suspend::End => unreachable!("a fiber holds a worker when it ends"),

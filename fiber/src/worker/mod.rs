@@ -8,6 +8,7 @@
 //! |---|---|
 //! | which fiber runs next; stealing | `queues.rs`; the lock-free queue is `../queue.rs` |
 //! | which worker gets a new or woken fiber | `spawn` and `make_runnable` in `../scheduler.rs` |
+//! | how a program chooses a fiber's worker | `../placement.rs` |
 //! | the switch | `chain.rs` (order), `switch.rs` (steps), `../coroutine.rs` (stack) |
 //! | how a fiber starts, parks and ends | `lifecycle.rs` |
 //! | the order around a join | `join.rs` |
@@ -115,6 +116,8 @@ pub(crate) struct Worker {
     /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
     pushers: AtomicUsize,
     inbox_len: AtomicUsize,
+    /// Counts the fibers that have passed the inbox. Written under its lock.
+    pub(crate) remote_wakeups: AtomicU64,
     remote_sampler: Sampler,
     pub(crate) switches: AtomicU64,
     pub(crate) parks: AtomicU64,
@@ -156,6 +159,7 @@ impl Worker {
             inbox: Lock::new(Queue::new()),
             pushers: AtomicUsize::new(0),
             inbox_len: AtomicUsize::new(0),
+            remote_wakeups: AtomicU64::new(0),
             remote_sampler: Sampler::default(),
             switches: AtomicU64::new(0),
             parks: AtomicU64::new(0),

@@ -45,10 +45,19 @@ impl Worker {
         {
             let mut inbox = self.inbox.lock();
             inbox.push_back(fiber);
+            let count = self.remote_wakeups.load(Ordering::Relaxed);
+            self.remote_wakeups.store(count + 1, Ordering::Relaxed);
             self.inbox_len.store(inbox.len(), Ordering::SeqCst);
         }
         self.unpark(scheduler);
         self.pushers.fetch_sub(1, Ordering::Release);
+    }
+
+    /// Queues a fiber that has suspended in order to move to the worker `index`.
+    pub(super) fn pass_to(index: usize, fiber: Runnable) {
+        // SAFETY: the caller is a thread of that scheduler, and keeps it.
+        let shared = unsafe { &*core::ptr::from_ref(fiber.scheduler()) };
+        shared.workers[index].push_remote(fiber);
     }
 
     pub(super) fn drain_inbox(&self) {

@@ -180,6 +180,7 @@ impl Worker {
         match fiber.switch.suspend.get() {
             Suspend::End => self.finish(fiber),
             Suspend::Dedicate => crate::dedicated::pass(fiber),
+            Suspend::Move { worker } => Self::pass_to(worker, fiber),
             _ => self.preempt(fiber),
         }
     }

@@ -7,6 +7,7 @@ mod fiber_locals;
 mod futures;
 mod groups;
 mod lifecycle;
+mod placement;
 mod scope;
 mod spawn_local;
 mod spawn_races;

@@ -6,6 +6,7 @@ mod futures;
 mod listeners;
 mod many_fibers;
 mod os_seam;
+mod placement;
 mod turns;
 
 #[path = "../common/without_spare_threads.rs"]
