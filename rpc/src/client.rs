@@ -21,7 +21,7 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto;
 use crate::proto::rpc::goaway::Code;
-use crate::runtime::spawn_named;
+use crate::runtime::{Placement, spawn_named};
 use crate::stream::TimedStream;
 use crate::sync::{Mutex, wait_until};
 use crate::write_half::{Outgoing, WriteHalf};
@@ -41,6 +41,8 @@ struct Shared {
     slots: Box<[Slot]>,
     /// Selects the slot of the next call, round-robin.
     turn: AtomicUsize,
+    /// That of the client's creator. The connections run there, whichever task needs them first.
+    placement: Placement,
 }
 
 /// A position in the pool. It has at most one live connection.
@@ -103,8 +105,8 @@ impl Client {
                 Slot { state: Mutex::new(state), changed: Condvar::new() }
             })
             .collect();
-        let shared =
-            Arc::new(Shared { endpoints, config, local, slots, turn: AtomicUsize::new(0) });
+        let (turn, placement) = (AtomicUsize::new(0), Placement::of_caller());
+        let shared = Arc::new(Shared { endpoints, config, local, slots, turn, placement });
         Ok(Client { shared })
     }
 
@@ -337,6 +339,7 @@ impl Shared {
 
     /// The task of a connection: connects, reads until the end, cleans up.
     fn run(&self, index: usize, connection: &Arc<Connection>, endpoint: Endpoint) {
+        self.placement.join();
         let began = Instant::now();
         let end = self.run_connection(connection, &endpoint);
         if !connection.was_opened() {

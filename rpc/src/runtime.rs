@@ -7,6 +7,28 @@ pub use squall_hook::{Rounded, spawn_named};
 #[cfg(not(feature = "fibers"))]
 pub use threads::{Rounded, spawn_named};
 
+/// The worker on which a task is placed, if any.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Placement(Option<usize>);
+
+impl Placement {
+    pub(crate) fn of_caller() -> Self {
+        #[cfg(feature = "fibers")]
+        return Self(squall_fiber::placement());
+        #[cfg(not(feature = "fibers"))]
+        return Self(None);
+    }
+
+    /// Moves the caller there.
+    pub(crate) fn join(self) {
+        #[cfg(feature = "fibers")]
+        if let Some(worker) = self.0.filter(|_| self != Self::of_caller()) {
+            // A task that cannot move works where it is.
+            let _ = squall_fiber::move_to_worker(worker);
+        }
+    }
+}
+
 #[cfg(any(test, not(feature = "fibers")))]
 mod threads {
     use std::fmt;

@@ -22,7 +22,7 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto::rpc::Goaway;
 use crate::proto::rpc::goaway::Code;
-use crate::runtime::spawn_named;
+use crate::runtime::{Placement, spawn_named};
 use crate::stream::TimedStream;
 use crate::sync::{Mutex, wait_until};
 use crate::write_half::{Outgoing, WriteHalf};
@@ -72,6 +72,13 @@ pub trait Handler: Send + Sync {
 
     /// Receives one-way messages in order, blocking their connection. A panic loses the message.
     fn notify(&self, context: &CallContext, body: Bytes);
+
+    /// Returns what the task of a new connection calls before each request. If that moves the task
+    /// to another worker, the connection and its requests run there.
+    #[doc(hidden)]
+    fn placer(&self) -> Box<dyn FnMut(Method) + '_> {
+        Box::new(|_| ())
+    }
 }
 
 /// A listening server. Dropping it stops it immediately; [`Server::shutdown`] drains it.
@@ -376,8 +383,16 @@ impl Shared {
         peer: PeerIdentity,
         reader: &mut FrameReader<TimedStream>,
     ) -> CloseReason {
+        let mut placer = self.handler.placer();
+        let mut place = |method| {
+            let before = Placement::of_caller();
+            placer(method);
+            if Placement::of_caller() != before {
+                connection.write_half.place_writer(Placement::of_caller());
+            }
+        };
         loop {
-            if let Err(reason) = self.read_request(connection, peer, reader) {
+            if let Err(reason) = self.read_request(connection, peer, reader, &mut place) {
                 return reason;
             }
         }
@@ -388,6 +403,7 @@ impl Shared {
         connection: &Arc<Connection>,
         peer: PeerIdentity,
         reader: &mut FrameReader<TimedStream>,
+        place: &mut impl FnMut(Method),
     ) -> Result<(), CloseReason> {
         let metrics = &self.config.metrics;
         let header = reader.read_header()?;
@@ -402,7 +418,10 @@ impl Shared {
         let context =
             CallContext { peer, method: header.method, deadline, trace_id: header.trace_id };
         match (header.kind, permit) {
-            (Kind::Request, Some(permit)) => self.start_request(permit, header, context, body),
+            (Kind::Request, Some(permit)) => {
+                place(header.method);
+                self.start_request(permit, header, context, body);
+            }
             (Kind::OneWay, _) => {
                 if catch_unwind(AssertUnwindSafe(|| self.handler.notify(&context, body))).is_err() {
                     count(&metrics.handler_panics);

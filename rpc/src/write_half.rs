@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::error::{CloseReason, RpcError};
 use crate::frame::{HEADER_BYTES, Header, Kind};
 use crate::metrics::{RpcMetrics, add};
+use crate::runtime::Placement;
 use crate::stream::{TimedStream, write_all};
 use crate::sync::{Mutex, wait_until};
 
@@ -78,6 +79,8 @@ struct Queue {
     /// Avoids a notification, and its system call, when no fiber waits.
     writer_waits: bool,
     pushers_wait: usize,
+    /// Where the writer should run.
+    placement: Placement,
 }
 
 #[derive(Debug)]
@@ -100,6 +103,7 @@ impl WriteHalf {
             closed: false,
             writer_waits: false,
             pushers_wait: 0,
+            placement: Placement::default(),
         };
         WriteHalf {
             queue: Mutex::new(queue),
@@ -117,6 +121,11 @@ impl WriteHalf {
             stream.shutdown();
         }
         queue.stream = Some(stream);
+    }
+
+    /// Makes the writer move before its next write.
+    pub(crate) fn place_writer(&self, placement: Placement) {
+        self.queue.lock().placement = placement;
     }
 
     /// Ends the connection. Keeps and returns the first reason.
@@ -239,6 +248,9 @@ impl WriteHalf {
         }
         queue.taken += queue.frames.len() as u64;
         std::mem::swap(&mut queue.frames, frames);
+        let placement = queue.placement;
+        drop(queue);
+        placement.join();
         true
     }
 
@@ -249,7 +261,9 @@ impl WriteHalf {
         metrics: &RpcMetrics,
     ) -> Result<(), CloseReason> {
         let mut now = Instant::now();
-        let mut gathered = Vec::new();
+        let copied = |frame: &Outgoing| HEADER_BYTES + frame.body.len().min(COPIED_BODY_BYTES_MAX);
+        let expected_bytes: usize = frames.iter().map(copied).sum();
+        let mut gathered = Vec::with_capacity(expected_bytes.min(GATHERED_BYTES_MAX));
         // Queue bytes that the next write frees, including expired frames.
         let mut done = 0;
         while let Some(mut frame) = frames.pop_front() {
