@@ -740,13 +740,7 @@ impl Raft {
     pub fn ready(&mut self, now: u64) -> Option<Ready> {
         if self.role == Role::Leader {
             self.compose_heartbeats(now);
-            let deferred = self.deferred_peers();
-            // Not `peer_ids`, which would allocate several times for each entry.
-            for peer in Arc::clone(&self.membership).ids() {
-                if peer != self.config.id && !deferred.contains(&peer) {
-                    self.compose_appends(peer);
-                }
-            }
+            self.compose_due_appends();
             self.broadcast = Broadcast::None;
         }
         let (snapshot, entries) = self.log.take_unwritten();
@@ -1521,18 +1515,32 @@ impl Raft {
         awaits_acknowledgement && !self.membership.is_voter(id)
     }
 
+    fn compose_due_appends(&mut self) {
+        if !self.peers.values().any(|peer| self.needs_append(peer)) {
+            return;
+        }
+        let deferred = self.deferred_peers();
+        // Not `peer_ids`, which would allocate several times for each entry.
+        for peer in Arc::clone(&self.membership).ids() {
+            if peer != self.config.id && !deferred.contains(&peer) {
+                self.compose_appends(peer);
+            }
+        }
+    }
+
+    fn needs_append(&self, peer: &Progress) -> bool {
+        let is_wanted = peer.state == ProgressState::Probe
+            || peer.resend
+            || peer.next <= self.log.last_index()
+            || (self.broadcast != Broadcast::None && peer.commit_sent < self.log.committed);
+        is_wanted && !peer.is_paused()
+    }
+
     /// Sends `id` the entries it lacks, as far as its window allows.
     fn compose_appends(&mut self, id: NodeId) {
-        loop {
+        while self.peers.get(&id).is_some_and(|peer| self.needs_append(peer)) {
             let Some(peer) = self.peers.get_mut(&id) else { return };
             let (prev_index, commit) = (peer.next - 1, self.log.committed);
-            let wanted = peer.state == ProgressState::Probe
-                || peer.resend
-                || prev_index < self.log.last_index()
-                || (self.broadcast != Broadcast::None && peer.commit_sent < commit);
-            if peer.is_paused() || !wanted {
-                return;
-            }
             let Some(prev_term) = self.log.term(prev_index) else {
                 // The entry before `next` is compacted. Only an active peer gets a snapshot.
                 if peer.recent_active {

@@ -3,8 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Sender;
 use std::time::Instant;
+
+use squall_fiber::sync as queue;
 
 use super::handle::{Event, Shared};
 use super::raft_loop::{PendingProposal, PendingRead};
@@ -54,8 +56,8 @@ pub(super) struct Applier<M: StateMachine> {
     pub replay_time: ReplayTime,
     /// A snapshot waits for [`FileBacked::is_adopting`].
     pub is_snapshot_deferred: bool,
-    pub jobs: Receiver<ApplyJob<M>>,
-    pub events: Sender<Event<M>>,
+    pub jobs: queue::Receiver<ApplyJob<M>>,
+    pub events: queue::Sender<Event<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
     pub snapshots: Arc<SnapshotStore>,
     pub shared: Arc<Shared>,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_fiber::STACK_BYTES_DEFAULT;
+use squall_fiber::sync as queue;
 use squall_hook::JoinHandle;
 
 use super::GroupConfig;
@@ -29,7 +30,7 @@ use super::scrubber::{Damage, Scrubber};
 use super::snapshot_worker::SnapshotWorker;
 use super::start_options::{MemberName, StartOptions};
 use super::traits::{Observer, ReadCheck, RecoveredState, StateMachine, Transport};
-use crate::core::types::{Entry, Index, NodeId, SnapshotMeta};
+use crate::core::types::{Entry, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
@@ -119,6 +120,8 @@ pub(super) struct Shared {
     /// See [`GroupHandle::unsaved_log_bytes`].
     pub unsaved_log_bytes: AtomicU64,
     pub are_snapshots_urgent: AtomicBool,
+    /// Only the log writer changes it.
+    pub log_syncs: AtomicU64,
     pub scrubs: AtomicU64,
     pub damaged_files: AtomicU64,
     /// The log writer has discarded the data, and appends nothing until a snapshot is durable.
@@ -134,6 +137,8 @@ pub(super) struct Shared {
     published: Mutex<Published>,
     /// A copy of the published leader, or 0, so that requests take no lock. Set under that lock.
     leader: AtomicU64,
+    /// A copy of the published term, as `leader`.
+    term: AtomicU64,
     changed: Condvar,
 }
 
@@ -169,6 +174,7 @@ impl Shared {
     pub fn publish(&self, soft_state: SoftState) {
         let mut published = self.published();
         published.soft_state = soft_state;
+        self.term.store(soft_state.term, Ordering::Release);
         self.leader.store(soft_state.leader.unwrap_or(0), Ordering::Release);
         drop(published);
         self.changed.notify_all();
@@ -306,12 +312,12 @@ impl Group {
         let seed = getrandom::u64().map_err(RaftError::Random)?;
         let observer = config.observer.clone().map(|observer| (id, observer));
 
-        let (events, mailbox) = mpsc::channel();
+        let (events, mailbox) = queue::unbounded();
         if restart.is_seeded {
             let _ = events.send(Event::SnapshotIsDue);
         }
-        let (log_jobs, log_queue) = mpsc::channel();
-        let (apply_jobs, apply_queue) = mpsc::channel();
+        let (log_jobs, log_queue) = queue::unbounded();
+        let (apply_jobs, apply_queue) = queue::unbounded();
         let (snapshot_jobs, snapshot_queue) = mpsc::channel();
         let shared = Arc::new(Shared {
             in_flight: Arc::default(),
@@ -320,6 +326,7 @@ impl Group {
             snapshot_bytes: AtomicU64::new(0),
             unsaved_log_bytes: AtomicU64::new(0),
             are_snapshots_urgent: AtomicBool::new(false),
+            log_syncs: AtomicU64::new(0),
             scrubs: AtomicU64::new(0),
             damaged_files: AtomicU64::new(0),
             lacks_snapshot: AtomicBool::new(false),
@@ -331,6 +338,7 @@ impl Group {
             stopping: AtomicBool::new(false),
             published: Mutex::new(Published { soft_state: core.soft_state(), ended: None }),
             leader: AtomicU64::new(core.soft_state().leader.unwrap_or(0)),
+            term: AtomicU64::new(core.soft_state().term),
             changed: Condvar::new(),
         });
         let incoming = Arc::new(Incoming::new(id, Arc::clone(&snapshots)));
@@ -437,7 +445,7 @@ fn log_start(core: &Raft, name: MemberName, is_new: bool) {
 }
 
 /// Ends the applier even if the Raft loop panics. Handles keep the applier's queue open.
-struct LastJob<M: StateMachine>(Sender<ApplyJob<M>>);
+struct LastJob<M: StateMachine>(queue::Sender<ApplyJob<M>>);
 
 impl<M: StateMachine> Drop for LastJob<M> {
     fn drop(&mut self) {
@@ -472,11 +480,11 @@ fn start_task<M: StateMachine>(
     name: MemberName,
     task: &'static str,
     stack_bytes: usize,
-    events: &Sender<Event<M>>,
+    events: &queue::Sender<Event<M>>,
     work: impl FnOnce() -> Result<(), RaftError> + Send + 'static,
 ) -> JoinHandle<()> {
     struct Report<M: StateMachine> {
-        events: Sender<Event<M>>,
+        events: queue::Sender<Event<M>>,
         death: Option<RaftError>,
     }
     impl<M: StateMachine> Drop for Report<M> {
@@ -495,8 +503,8 @@ fn start_task<M: StateMachine>(
 
 /// A cheap handle to a group. Only [`shutdown`](Self::shutdown) stops the group, not a drop.
 pub struct GroupHandle<M: StateMachine> {
-    events: Sender<Event<M>>,
-    apply_jobs: Sender<ApplyJob<M>>,
+    events: queue::Sender<Event<M>>,
+    apply_jobs: queue::Sender<ApplyJob<M>>,
     shared: Arc<Shared>,
     incoming: Arc<Incoming>,
     /// Weak, because the store holds the directory's lock.
@@ -540,8 +548,21 @@ impl<M: StateMachine> GroupHandle<M> {
         parsed: Box<dyn Any + Send>,
         reply: impl FnOnce(Result<M::Output, ProposeError>) + Send + 'static,
     ) {
+        self.propose_bundle(command, parsed, 1, reply);
+    }
+
+    /// Like [`propose_parsed`](Self::propose_parsed), for a command with so many `requests` of
+    /// clients. Their number decides which proposals share a batch.
+    #[doc(hidden)]
+    pub fn propose_bundle(
+        &self,
+        command: Bytes,
+        parsed: Box<dyn Any + Send>,
+        requests: usize,
+        reply: impl FnOnce(Result<M::Output, ProposeError>) + Send + 'static,
+    ) {
         let mut reply = ProposeReply::new(reply);
-        reply.parsed = Some(parsed);
+        (reply.parsed, reply.requests) = (Some(parsed), requests.max(1) as u64);
         self.submit(command, reply);
     }
 
@@ -653,6 +674,13 @@ impl<M: StateMachine> GroupHandle<M> {
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         Some(self.shared.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
+    }
+
+    /// Returns the term of [`Self::soft_state`], without a lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.shared.term.load(Ordering::Acquire)
     }
 
     /// Returns the applied index, without waiting for the Raft loop.
@@ -847,6 +875,13 @@ impl<M: StateMachine> GroupHandle<M> {
     #[must_use]
     pub fn lacks_snapshot(&self) -> bool {
         self.shared.lacks_snapshot.load(Ordering::Relaxed)
+    }
+
+    /// Returns how often the member has made entries or a vote durable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_syncs(&self) -> u64 {
+        self.shared.log_syncs.load(Ordering::Relaxed)
     }
 
     /// Returns how many passes of the scrubber have ended.

@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
+
+use squall_fiber::sync as queue;
 
 use super::handle::{Event, Shared};
 use super::raft_loop::send_messages;
@@ -91,8 +93,8 @@ pub(super) struct LogWriter<M: StateMachine> {
     pub extent: Extent,
     pub snapshots: Arc<SnapshotStore>,
     pub hard_state: HardState,
-    pub jobs: Receiver<LogJob>,
-    pub events: Sender<Event<M>>,
+    pub jobs: queue::Receiver<LogJob>,
+    pub events: queue::Sender<Event<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
     pub transport: Arc<dyn Transport>,
     pub shared: Arc<Shared>,
@@ -155,11 +157,12 @@ impl<M: StateMachine> LogWriter<M> {
             } else if self.shared.disk_space.log_is_short() {
                 self.jobs.recv_timeout(RESERVE_INTERVAL)
             } else {
-                self.jobs.recv().map_err(RecvTimeoutError::from)
+                self.jobs.recv().map_err(|_| queue::RecvTimeoutError::Disconnected)
             };
             let mut next = match first {
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                first => first.ok(),
+                Ok(job) => Some(job),
+                Err(queue::RecvTimeoutError::TimedOut) => None,
+                Err(_) => return Ok(()),
             };
             let mut jobs = 0;
             while let Some(job) = next {
@@ -221,6 +224,8 @@ impl<M: StateMachine> LogWriter<M> {
         }
         self.shared.log_disk_bytes.store(self.log.size_bytes(), Ordering::Relaxed);
         if written != 0 {
+            let syncs = &self.shared.log_syncs;
+            syncs.store(syncs.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
             if let Some((node, observer)) = &self.observer {
                 observer.synced(*node, written);
             }

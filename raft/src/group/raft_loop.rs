@@ -1,15 +1,16 @@
 //! The Raft loop: owns the core and dispatches its output. Never waits for the disk or a peer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use squall_fiber::sync as queue;
 
 use super::GroupConfig;
 use super::applier::ApplyJob;
@@ -38,8 +39,8 @@ const EVENTS_MAX: usize = 4096;
 const DEFER_IDLE_MAX: Duration = Duration::from_millis(1);
 /// Maximum delay of deferred messages under load.
 const DEFER_MAX: Duration = Duration::from_millis(5);
-/// This many proposals are always worth a batch, regardless of those in flight.
-const BATCH_MIN: usize = 1024;
+/// This many requests are always worth a batch, regardless of those in flight.
+const BATCH_MIN: u64 = 1024;
 /// After a discard, the time to wait for the leader's snapshot before taking a local one.
 const DISCARD_GRACE: Duration = Duration::from_secs(5);
 
@@ -48,6 +49,8 @@ pub(super) struct PendingProposal<M: StateMachine> {
     pub index: Index,
     pub term: Term,
     pub reply: ProposeReply<M::Output>,
+    /// [`RaftLoop::proposed_requests`] before this proposal.
+    earlier_requests: u64,
 }
 
 pub(super) struct PendingRead<M: StateMachine> {
@@ -82,9 +85,9 @@ impl<M: StateMachine> ReadBatch<M> {
 }
 
 pub(super) struct Channels<M: StateMachine> {
-    pub mailbox: Receiver<Event<M>>,
-    pub log_jobs: Sender<LogJob>,
-    pub apply_jobs: Sender<ApplyJob<M>>,
+    pub mailbox: queue::Receiver<Event<M>>,
+    pub log_jobs: queue::Sender<LogJob>,
+    pub apply_jobs: queue::Sender<ApplyJob<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
 }
 
@@ -99,6 +102,10 @@ pub(super) struct RaftLoop<M: StateMachine> {
     /// Proposals of the current batch, not yet in the log.
     commands: Vec<Bytes>,
     replies: Vec<ProposeReply<M::Output>>,
+    /// The requests of clients in those proposals.
+    waiting_requests: u64,
+    /// The requests of all proposals that have entered the log.
+    proposed_requests: u64,
     /// Proposals in the log, in its order.
     pending: VecDeque<PendingProposal<M>>,
     /// Reads that wait for the next round.
@@ -149,6 +156,8 @@ impl<M: StateMachine> RaftLoop<M> {
             random: SplitMix64::seed_from_u64(seed),
             commands: Vec::new(),
             replies: Vec::new(),
+            waiting_requests: 0,
+            proposed_requests: 0,
             pending: VecDeque::new(),
             reads: ReadBatch::default(),
             read_round: None,
@@ -193,11 +202,11 @@ impl<M: StateMachine> RaftLoop<M> {
             };
             let mut event = match self.channels.mailbox.recv_timeout(wait) {
                 Ok(event) => Some(event),
-                Err(RecvTimeoutError::Timeout) => {
+                Err(queue::RecvTimeoutError::TimedOut) => {
                     self.core.flush_deferred();
                     None
                 }
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Err(_) => return Ok(()),
             };
             let mut events = 0;
             while let Some(now) = event {
@@ -255,6 +264,7 @@ impl<M: StateMachine> RaftLoop<M> {
     fn handle_event(&mut self, event: Event<M>) -> Result<(), RaftError> {
         match event {
             Event::Propose { command, reply } => {
+                self.waiting_requests += reply.requests;
                 self.commands.push(command);
                 self.replies.push(reply);
             }
@@ -366,10 +376,11 @@ impl<M: StateMachine> RaftLoop<M> {
         send_messages(&*self.transport, None, farewell.collect(), |_| ());
     }
 
-    /// A batch has a fixed cost on every node, so it must be at least half as large as the
-    /// proposals in flight. Closed-loop clients then form two or three large batches.
+    /// A batch has a fixed cost on every node, so it must have at least half as many requests as
+    /// the proposals in flight. Closed-loop clients then form two or three large batches.
     fn may_propose(&self) -> bool {
-        let (waiting, in_flight) = (self.commands.len(), self.pending.len());
+        let (waiting, oldest) = (self.waiting_requests, self.pending.front());
+        let in_flight = oldest.map_or(0, |it| self.proposed_requests - it.earlier_requests);
         let is_worthwhile = waiting >= (in_flight / 2).min(BATCH_MIN);
         // Proposals wait during a transfer, and proceed here if it fails.
         waiting > 0 && is_worthwhile && !self.core.is_transferring()
@@ -380,11 +391,19 @@ impl<M: StateMachine> RaftLoop<M> {
             return;
         }
         let replies = mem::take(&mut self.replies);
+        self.waiting_requests = 0;
         match self.core.propose(mem::take(&mut self.commands)) {
             Ok(proposed) => {
                 for (index, mut reply) in (proposed.first_index..).zip(replies) {
                     reply.entered_log();
-                    self.pending.push_back(PendingProposal { index, term: proposed.term, reply });
+                    let (term, earlier_requests) = (proposed.term, self.proposed_requests);
+                    self.proposed_requests += reply.requests;
+                    self.pending.push_back(PendingProposal {
+                        index,
+                        term,
+                        reply,
+                        earlier_requests,
+                    });
                 }
             }
             Err(NotLeader { leader }) => {
@@ -494,25 +513,21 @@ impl<M: StateMachine> RaftLoop<M> {
         Ok(())
     }
 
-    fn send(&mut self, messages: Vec<Message>) -> Result<(), RaftError> {
-        let mut plain = Vec::with_capacity(messages.len());
-        for message in messages {
-            match message.body {
-                Body::InstallSnapshot { snapshot, .. } => {
-                    let Message { from, to, term, .. } = message;
-                    log::info!("node {from} sends the snapshot at {} to node {to}", snapshot.index);
-                    let job = SnapshotJob::Send { from, to, term, snapshot };
-                    self.channels
-                        .snapshot_jobs
-                        .send(job)
-                        .map_err(|_| self.task_error("snapshot keeper"))?;
-                }
-                _ => plain.push(message),
+    fn send(&mut self, mut messages: Vec<Message>) -> Result<(), RaftError> {
+        for &Message { from, to, term, ref body, .. } in &messages {
+            if let Body::InstallSnapshot { snapshot, .. } = *body {
+                log::info!("node {from} sends the snapshot at {} to node {to}", snapshot.index);
+                let job = SnapshotJob::Send { from, to, term, snapshot };
+                self.channels
+                    .snapshot_jobs
+                    .send(job)
+                    .map_err(|_| self.task_error("snapshot keeper"))?;
             }
         }
+        messages.retain(|message| !matches!(message.body, Body::InstallSnapshot { .. }));
         let core = &mut self.core;
         let observer = self.config.observer.as_deref();
-        send_messages(&*self.transport, observer, plain, |peer| core.report_unreachable(peer));
+        send_messages(&*self.transport, observer, messages, |peer| core.report_unreachable(peer));
         Ok(())
     }
 
@@ -735,14 +750,13 @@ impl<M: StateMachine> RaftLoop<M> {
 pub(super) fn send_messages(
     transport: &dyn Transport,
     observer: Option<&dyn Observer>,
-    messages: Vec<Message>,
+    mut messages: Vec<Message>,
     mut dropped: impl FnMut(NodeId),
 ) {
     if observer.is_some_and(Observer::drops_messages) {
         return;
     }
-    let mut by_peer: BTreeMap<NodeId, Vec<Message>> = BTreeMap::new();
-    for message in messages {
+    for message in &messages {
         match (observer, &message.body) {
             (Some(observer), Body::VoteReply { granted: true }) => {
                 observer.votes(message.from, message.to, message.term);
@@ -750,10 +764,14 @@ pub(super) fn send_messages(
             (Some(observer), Body::TimeoutNow) => observer.hands_over(message.from, message.term),
             _ => {}
         }
-        by_peer.entry(message.to).or_default().push(message);
     }
-    for (to, messages) in by_peer {
-        if transport.send(to, messages) == Sent::Dropped {
+    while let Some(&Message { to, .. }) = messages.first() {
+        // Usually all are for one peer.
+        let own = match messages.iter().all(|message| message.to == to) {
+            true => mem::take(&mut messages),
+            false => messages.extract_if(.., |message| message.to == to).collect(),
+        };
+        if transport.send(to, own) == Sent::Dropped {
             dropped(to);
         }
     }

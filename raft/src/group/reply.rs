@@ -122,6 +122,8 @@ pub(super) struct ProposeReply<O> {
     permit: Option<Permit>,
     /// The command as its proposer has parsed it.
     pub parsed: Option<Box<dyn Any + Send>>,
+    /// The requests of clients that the command has; at least 1.
+    pub requests: u64,
 }
 
 impl<O> ProposeReply<O> {
@@ -131,6 +133,7 @@ impl<O> ProposeReply<O> {
             in_log: false,
             permit: None,
             parsed: None,
+            requests: 1,
         }
     }
 

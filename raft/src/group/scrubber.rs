@@ -7,8 +7,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
+
+use squall_fiber::sync as queue;
 
 use super::handle::{Event, Shared};
 use super::traits::StateMachine;
@@ -32,7 +34,7 @@ pub(super) struct Scrubber<M: StateMachine> {
     pub interval: Duration,
     pub log: Option<(PathBuf, Identity)>,
     pub snapshots: Arc<SnapshotStore>,
-    pub events: Sender<Event<M>>,
+    pub events: queue::Sender<Event<M>>,
     pub shared: Arc<Shared>,
     /// Disconnects when the group stops.
     pub stop: Receiver<()>,

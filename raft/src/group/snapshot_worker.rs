@@ -3,9 +3,10 @@
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use squall_fiber::sync as queue;
 use squall_fiber::sync::{Semaphore, SemaphorePermit};
 
 use super::applier::ApplyJob;
@@ -43,8 +44,8 @@ pub(super) struct SnapshotWorker<M: StateMachine> {
     pub snapshots: Arc<SnapshotStore>,
     pub turns: Option<Arc<Semaphore>>,
     pub jobs: Receiver<SnapshotJob>,
-    pub events: Sender<Event<M>>,
-    pub apply_jobs: Sender<ApplyJob<M>>,
+    pub events: queue::Sender<Event<M>>,
+    pub apply_jobs: queue::Sender<ApplyJob<M>>,
     pub transport: Arc<dyn Transport>,
     pub shared: Arc<Shared>,
 }
