@@ -36,6 +36,7 @@ impl KvStateMachine {
     }
 
     pub(crate) fn prefetch<'a>(&self, database: u8, keys: impl Iterator<Item = &'a [u8]>) {
-        self.store.database(database.into()).prefetch(keys.take(KEYS_MAX));
+        let partitions = self.store.placement.partitions_per_database();
+        self.store.database(database.into()).prefetch(partitions, keys.take(KEYS_MAX));
     }
 }

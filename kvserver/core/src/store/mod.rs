@@ -253,7 +253,7 @@ impl Store {
 
     /// Prefetches several records, so that their cache misses overlap.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.selected().prefetch(keys);
+        self.selected().prefetch(self.placement.partitions_per_database(), keys);
     }
 
     /// Counts the visible records of all databases, in time linear in those that await a purge.

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_api::partitions::{Layout, Partition, PartitionMap, Scope, SealPoint};
+use squall_api::partitions::{Layout, Partition, PartitionMap, SLOTS, Scope, SealPoint};
 use squall_script::Catalog;
 
 use super::users::{FindCommands, Users};
@@ -54,6 +54,13 @@ impl Default for Placement {
 }
 
 impl Placement {
+    /// Returns how many stores like this one have a whole database together.
+    #[inline]
+    pub(crate) fn partitions_per_database(&self) -> usize {
+        let (first, last) = self.partition.scope.slots();
+        (SLOTS / (last - first + 1)).into()
+    }
+
     /// Whether the store has all keys of its cluster.
     #[inline]
     pub fn has_everything(&self) -> bool {

@@ -31,7 +31,7 @@ const HAS_CALLER: u8 = 1 << 3;
 const HAS_SOUGHT_SCRIPTS: u8 = 1 << 4;
 
 /// Counts are untrusted: beyond these, memory grows only with the items that are present.
-const RESERVED_CALLS_MAX: u64 = 16;
+const RESERVED_CALLS_MAX: usize = 16;
 const RESERVED_ARGUMENTS_MAX: u64 = 32;
 
 impl Batch {
@@ -74,9 +74,14 @@ impl Batch {
 
     /// As [`Self::decode`], and leaves what follows the batch.
     pub(crate) fn take(whole: &Bytes, rest: &mut &[u8]) -> Option<Self> {
-        let mut batch = Self::take_head(rest)?;
-        batch.calls = take_calls(whole, rest, Within::Batch)?;
-        Some(batch)
+        Self::take_into(Vec::new(), whole, rest)
+    }
+
+    /// As [`Self::take`], in the memory of the `calls` of an earlier batch.
+    pub(crate) fn take_into(mut calls: Vec<Call>, whole: &Bytes, rest: &mut &[u8]) -> Option<Self> {
+        let head = Self::take_head(rest)?;
+        take_calls(&mut calls, whole, rest, Within::Batch)?;
+        Some(Self { calls, ..head })
     }
 
     /// Takes what precedes the calls.
@@ -197,35 +202,53 @@ enum Within {
     Transaction,
 }
 
-/// Returns only calls that keep the invariants of [`Call`].
-fn take_calls(whole: &Bytes, rest: &mut &[u8], within: Within) -> Option<Vec<Call>> {
-    let count = take_varint(rest)?;
-    let mut calls = Vec::with_capacity(count.min(RESERVED_CALLS_MAX) as usize);
-    for _ in 0..count {
+/// Replaces `calls`, and reuses their memory. On success they keep the invariants of [`Call`].
+fn take_calls(
+    calls: &mut Vec<Call>,
+    whole: &Bytes,
+    rest: &mut &[u8],
+    within: Within,
+) -> Option<()> {
+    let count = usize::try_from(take_varint(rest)?).ok()?;
+    calls.truncate(count);
+    calls.reserve_exact(count.min(RESERVED_CALLS_MAX).saturating_sub(calls.len()));
+    for position in 0..count {
         let spec = Spec::numbered(take_varint(rest)?)?;
-        let mut call = Call { spec, args: take_args(whole, rest, spec)?, inner: Vec::new() };
+        if position == calls.len() {
+            calls.push(Call { spec, args: Vec::new(), inner: Vec::new() });
+        }
+        let call = &mut calls[position];
+        call.spec = spec;
+        take_args(&mut call.args, whole, rest, spec)?;
         if call.is_transaction() {
             if within == Within::Transaction || call.args.len() < Call::TRANSACTION_ARGS_MIN {
                 return None;
             }
-            call.inner = take_calls(whole, rest, Within::Transaction)?;
-        } else if !spec.accepts(call.args.len()) {
+            take_calls(&mut call.inner, whole, rest, Within::Transaction)?;
+        } else if spec.accepts(call.args.len()) {
+            call.inner.clear();
+        } else {
             return None;
         }
-        calls.push(call);
     }
-    Some(calls)
+    Some(())
 }
 
 #[inline]
-fn take_args(whole: &Bytes, rest: &mut &[u8], spec: &'static Spec) -> Option<Vec<Bytes>> {
+fn take_args(
+    args: &mut Vec<Bytes>,
+    whole: &Bytes,
+    rest: &mut &[u8],
+    spec: &'static Spec,
+) -> Option<()> {
     let count = take_varint(rest)?;
-    let mut args = Vec::with_capacity(1 + count.min(RESERVED_ARGUMENTS_MAX) as usize);
+    args.clear();
+    args.reserve_exact(1 + count.min(RESERVED_ARGUMENTS_MAX) as usize);
     args.push(Bytes::from_static(spec.word.as_bytes()));
     for _ in 0..count {
         args.push(whole.slice_ref(take_slice(rest)?));
     }
-    Some(args)
+    Some(())
 }
 
 #[cfg(test)]
@@ -236,6 +259,24 @@ mod tests {
         let mut out = Vec::new();
         batch.encode(&mut out);
         out.into()
+    }
+
+    #[test]
+    fn batch_keeps_nothing_of_the_calls_whose_memory_it_reuses() {
+        let get = Call::of("get", &["k".into()]);
+        let set = Call::of("set", &["k".into(), "v".into(), "nx".into()]);
+        let args = vec![Bytes::new(); Call::TRANSACTION_ARGS_MIN];
+        let spec = crate::command::Spec::numbered(44).unwrap();
+        let mut transaction = Call { spec, args, inner: vec![set.clone(), get.clone()] };
+        transaction.args[0] = spec.word.into();
+        let lists = [vec![transaction, set.clone()], vec![get.clone()], vec![set, get], Vec::new()];
+        for (earlier, calls) in lists.iter().flat_map(|it| lists.iter().map(move |next| (it, next)))
+        {
+            let bytes = encoded(&Batch { calls: calls.clone(), ..Batch::default() });
+            let batch = Batch::take_into(earlier.clone(), &bytes, &mut &bytes[..]).unwrap();
+            assert_eq!(encoded(&batch), bytes);
+            assert!(batch.calls.iter().all(|call| call.is_transaction() || call.inner.is_empty()));
+        }
     }
 
     #[test]

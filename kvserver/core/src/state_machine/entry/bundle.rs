@@ -22,7 +22,7 @@ use super::{
     take_key, take_number, take_session,
 };
 use crate::codec;
-use crate::command::Batch;
+use crate::command::{Batch, Call};
 
 /// An estimate for a request without its arguments.
 const REQUEST_HEAD_BYTES: usize = 32;
@@ -35,6 +35,8 @@ pub struct EncodedBundle<'a> {
     /// The requests that follow, and their positions.
     rest: &'a [u8],
     positions: Range<u32>,
+    /// The memory for the next request.
+    spare_calls: Vec<Call>,
 }
 
 impl<'a> EncodedBundle<'a> {
@@ -48,12 +50,19 @@ impl<'a> EncodedBundle<'a> {
         let Ok(count @ 2..) = u32::try_from(take_number(&mut rest)?) else {
             return Err(Malformed("a number of requests out of range"));
         };
-        Ok(Some(Self { entry, head, rest, positions: 0..count }))
+        Ok(Some(Self { entry, head, rest, positions: 0..count, spare_calls: Vec::new() }))
+    }
+
+    /// Takes back a request that has run.
+    #[doc(hidden)]
+    pub fn recycle(&mut self, request: Entry) {
+        self.spare_calls = request.proposal.commands.calls;
     }
 
     fn take(&mut self, position: u32) -> Result<Entry, ProposalError> {
         let session = Some(take_session(&mut self.rest)?);
-        let batch = Batch::take(self.entry, &mut self.rest).ok_or(MALFORMED_BATCH)?;
+        let calls = core::mem::take(&mut self.spare_calls);
+        let batch = Batch::take_into(calls, self.entry, &mut self.rest).ok_or(MALFORMED_BATCH)?;
         if self.positions.is_empty() && !self.rest.is_empty() {
             return Err(Malformed("bytes after the end"));
         }

@@ -259,9 +259,10 @@ impl Database {
         Ok(Cow::Owned(purged))
     }
 
-    /// Prefetches several records, so that their cache misses overlap.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        if self.len < PREFETCHED_RECORDS_MIN {
+    /// Prefetches several records, so that their cache misses overlap. `partitions` of this size
+    /// share the processor's caches.
+    pub(crate) fn prefetch<'a>(&self, partitions: usize, keys: impl Iterator<Item = &'a [u8]>) {
+        if self.len * partitions < PREFETCHED_RECORDS_MIN {
             return;
         }
         let mut keys = keys.peekable();

@@ -177,6 +177,9 @@ fn pack_position(position: u64) -> Position {
     low
 }
 
+/// Where a usual key ends in its record.
+const KEY_END_BYTES: usize = 32;
+
 impl Record {
     /// `scratch` saves an allocation; its content does not matter.
     pub(super) fn new(
@@ -243,10 +246,12 @@ impl Record {
         }
     }
 
-    /// Loads the record's first and last cache line. The misses of adjacent calls overlap.
+    /// Loads the cache lines that a lookup and a change read first. The misses of adjacent calls
+    /// overlap.
     #[inline]
     pub(super) fn prefetch(&self) {
-        core::hint::black_box(self.encoded().last().copied());
+        let encoded = self.encoded();
+        core::hint::black_box([encoded.get(KEY_END_BYTES).copied(), encoded.last().copied()]);
     }
 
     #[inline]
