@@ -54,6 +54,8 @@ pub struct Partition {
     /// The database of which it has some slots; `None` if it has whole databases.
     pub divided_database: Option<u8>,
     pub bytes: u64,
+    /// The commands per second of a *hot* partition, whose leader is placed by them; else `None`.
+    pub hot_rate: Option<u64>,
     /// The replicas that it should have at each site.
     pub replicas: usize,
     /// The nodes that will have the replicas once the partition's change in progress has ended. A

@@ -50,6 +50,11 @@ impl Display for Reason {
             }
             Reason::SharedRack { rack } => write!(f, "too many of its members are in rack {rack}"),
             Reason::UnevenLeaders => f.write_str("the leaders are spread unevenly"),
+            Reason::HotLeaders { from_rate, to_rate } => write!(
+                f,
+                "the hot partitions that these nodes lead get {from_rate} and {to_rate} commands a \
+                 second"
+            ),
             Reason::UnevenReplicas => f.write_str("the replicas are spread unevenly"),
             Reason::LargePartition { partition, bytes, bytes_max } => write!(
                 f,

@@ -3,6 +3,10 @@
 //! A node may share no partition with a node that leads too few. Then each node on a path between
 //! them passes one leadership to the next, which changes only the counts at the two ends. The
 //! caller starts all transfers together, and the plan has at most one for each partition.
+//!
+//! The leaders of hot partitions are placed by their rates alone, and the others even out the
+//! counts around them. So neither aim undoes a transfer of the other. A transfer by rate lowers the
+//! sum of the squares of the nodes' rates, by a margin, so those cannot form a cycle either.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec;
@@ -11,6 +15,11 @@ use alloc::vec::Vec;
 use crate::load::WHOLE;
 use crate::site::Site;
 use crate::step::{Action, Plan, Reason};
+
+/// A hot partition goes to a node whose rate is lower by this multiple of the partition's own. At
+/// 1 the two nodes would only change places. With this, the way back needs a change of the rates
+/// that is as large as the partition's.
+const RATE_GAP_MIN: f64 = 1.5;
 
 /// The working copy. Hosts and groups have the indexes of the site.
 struct Leaders {
@@ -25,6 +34,7 @@ struct Leaders {
 
 struct Leadership {
     class: usize,
+    hot_rate: Option<u64>,
     leader: Option<usize>,
     /// The hosts that could take it. Empty if it must stay.
     candidates: Vec<usize>,
@@ -36,19 +46,29 @@ pub fn plan(site: &Site, plan: &mut Plan) {
     for host in (0..site.hosts.len()).filter(|host| site.hosts[*host].node.is_draining) {
         leaders.vacate(host);
     }
+    // One at a time, because each is a short pause for many clients.
+    let by_rate = leaders.best_transfer_by_rate();
+    if let Some((group, to, _)) = by_rate {
+        leaders.assign(group, to);
+    }
+    leaders
+        .groups
+        .iter_mut()
+        .filter(|it| it.hot_rate.is_some())
+        .for_each(|it| it.candidates.clear());
     leaders.even_out_totals();
     while leaders.even_out_classes(site.classes) {}
 
-    for (group, leadership) in site.groups.iter().zip(&leaders.groups) {
+    for (index, (group, leadership)) in site.groups.iter().zip(&leaders.groups).enumerate() {
         let Some(old) = group.partition.leader.and_then(|node| site.host_of(node)) else {
             continue;
         };
         let Some(new) = leadership.leader.filter(|new| *new != old) else { continue };
         let (from, to) = (site.hosts[old].node, site.hosts[new].node.id);
-        let reason = if from.is_draining {
-            Reason::Draining { node: from.id }
-        } else {
-            Reason::UnevenLeaders
+        let reason = match &by_rate {
+            _ if from.is_draining => Reason::Draining { node: from.id },
+            Some((hot, _, reason)) if *hot == index => reason.clone(),
+            _ => Reason::UnevenLeaders,
         };
         let partition = group.partition.id;
         plan.add(Action::TransferLeader { partition, from: from.id, to }, reason);
@@ -77,7 +97,8 @@ impl Leaders {
                 may_transfer && replica.is_current && site.hosts[replica.host].node.is_available()
             });
             let candidates = candidates.map(|replica| replica.host).collect();
-            leaders.groups.push(Leadership { class: group.demand.class, leader: None, candidates });
+            let (class, hot_rate) = (group.demand.class, group.partition.hot_rate);
+            leaders.groups.push(Leadership { class, hot_rate, leader: None, candidates });
             if let Some(leader) = leader {
                 leaders.assign(index, leader);
             }
@@ -108,6 +129,22 @@ impl Leaders {
         while let Some((group, to)) = self.transfers(host).min_by_key(|(_, to)| self.totals[*to]) {
             self.assign(group, to);
         }
+    }
+
+    /// Returns the hot group whose transfer evens out the rates most, its target, and the reason.
+    fn best_transfer_by_rate(&self) -> Option<(usize, usize, Reason)> {
+        let rate_of =
+            |led: &Vec<usize>| led.iter().filter_map(|it| self.groups[*it].hot_rate).sum();
+        let rates: Vec<u64> = self.led.iter().map(rate_of).collect();
+        let gain = |from: usize, (group, to): (usize, usize)| {
+            let own = self.groups[group].hot_rate? as f64;
+            let gap = rates[from] as f64 - rates[to] as f64;
+            (gap > RATE_GAP_MIN * own).then_some((own * (gap - own), from, group, to))
+        };
+        let all = (0..rates.len())
+            .flat_map(|from| self.transfers(from).filter_map(move |it| gain(from, it)));
+        let (_, from, group, to) = all.max_by(|one, other| one.0.total_cmp(&other.0))?;
+        Some((group, to, Reason::HotLeaders { from_rate: rates[from], to_rate: rates[to] }))
     }
 
     /// Ends when no path leads from a host to one that leads at least two fewer.

@@ -55,15 +55,39 @@ pub enum Action {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reason {
-    Lost { node: NodeId },
-    TooFewReplicas { count: usize, wanted: usize },
-    Draining { node: NodeId },
-    TooManyReplicas { count: usize, wanted: usize },
-    TooFewRootVoters { count: usize, wanted: usize },
-    SharedRack { rack: String },
+    Lost {
+        node: NodeId,
+    },
+    TooFewReplicas {
+        count: usize,
+        wanted: usize,
+    },
+    Draining {
+        node: NodeId,
+    },
+    TooManyReplicas {
+        count: usize,
+        wanted: usize,
+    },
+    TooFewRootVoters {
+        count: usize,
+        wanted: usize,
+    },
+    SharedRack {
+        rack: String,
+    },
     UnevenLeaders,
+    /// The rates are the commands per second of the hot partitions that two nodes lead.
+    HotLeaders {
+        from_rate: u64,
+        to_rate: u64,
+    },
     UnevenReplicas,
-    LargePartition { partition: PartitionId, bytes: u64, bytes_max: u64 },
+    LargePartition {
+        partition: PartitionId,
+        bytes: u64,
+        bytes_max: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -63,8 +63,9 @@ pub use self::server::{RedisServer, protected_mode_refusal};
 pub use self::server_info::{PartitionInfo, ServerInfo, StoreStats};
 pub use self::settings::{FrontEndOptions, NodeLimits};
 pub use self::shared::{
-    ApplyObserver, Backlog, BroadcastRequest, Completed, KeyPage, KeyRequest, KeyStep, Notice,
-    NoticePage, Outcomes, SharedState, VACANCY_RELIED_ON,
+    ApplyObserver, Backlog, BroadcastRequest, Completed, FixedWorkers, KeyPage, KeyRequest,
+    KeyStep, MAIN_WORKER, MovableTask, Notice, NoticePage, Outcomes, PerWorker, SharedState,
+    TaskKind, VACANCY_RELIED_ON, Workers, return_to_main_worker, serving_workers,
 };
 pub use self::topology::{
     Claim, ClientAddresses, Leaders, LedSlots, Member, OwnSlots, Port, Topology,

@@ -15,6 +15,7 @@ use squall_rpc::tls::{Admission, Stream};
 use super::clients::{Client, Dismissal, OutputBuffer};
 use super::serve::serve;
 use super::settings::Tunable;
+use super::shared::{MovableTask, TaskKind};
 use super::{Addresses, Connection, FrontEnd, Port, UnixSocket};
 use crate::sync::{Condvar, StdMutex};
 
@@ -268,9 +269,12 @@ fn spawn_connection(
         None => format!("redis-connection addr={peer}"),
     };
     squall_hook::spawn_named(name, move || {
+        let mut task = MovableTask::new(TaskKind::Connection);
+        // Before the TLS handshake, which is long.
+        front.shared.workers.follow(&mut task);
         let result = encrypt(&stream, &addresses, &front).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
-            None => serve_socket(&stream, addresses, &front),
+            None => serve_socket(&stream, addresses, &front, task),
         });
         if let Err(error) = result {
             log::debug!("connection of Redis client {peer}: {error}");
@@ -304,10 +308,17 @@ fn encrypt(stream: &Stream, addresses: &Addresses, front: &FrontEnd) -> io::Resu
     stream.socket().set_read_timeout(None)
 }
 
-fn serve_socket(stream: &Arc<Stream>, addresses: Addresses, front: &FrontEnd) -> io::Result<()> {
+fn serve_socket(
+    stream: &Arc<Stream>,
+    addresses: Addresses,
+    front: &FrontEnd,
+    task: MovableTask,
+) -> io::Result<()> {
     let (client, mut writer) = register(stream, addresses, front)?;
-    let result =
-        serve(&mut Connection::new(front, &mut writer, Arc::clone(&client)), &mut &*client);
+    let mut connection = Connection::new(front, &mut writer, Arc::clone(&client));
+    connection.task = Some(task);
+    let result = serve(&mut connection, &mut &*client);
+    drop(connection);
     writer.finish();
     result
 }

@@ -91,6 +91,7 @@ fn in_turns(nodes: Vec<Node>, layout: &Layout, partitions: &[(Partition, u64)]) 
         };
         let leader = holders.first().map(|first| first.node);
         balancer::Partition {
+            hot_rate: None,
             id,
             divided_database,
             bytes,

@@ -7,6 +7,7 @@ use squall_api::partitions::GroupId;
 use squall_kvserver_frontend::SharedState;
 use squall_raft::core::types::NodeId;
 
+use super::bundler::{Bundler, SharedWaves};
 use super::cluster::{Broadcast, Clock, FeatureLevels, Members, Origins, Peers, Sites};
 use super::notify::Notify;
 use super::replica::{NodeGauges, TierSlot};
@@ -33,6 +34,7 @@ pub(super) struct NodeContext {
     /// of the routes, of a node's site, and of a group's members, leader or scope. It also counts
     /// each start and end of a replica, each seal, and the children that other nodes report.
     pub changes: Arc<Notify>,
+    pub waves: SharedWaves,
 }
 
 impl NodeContext {
@@ -55,6 +57,11 @@ impl NodeContext {
     /// Returns the log time of the latest entry of any group.
     pub fn latest_log_time_ms(&self) -> u64 {
         self.gauges.iter().map(|gauges| gauges.log_time_ms()).max().unwrap_or(0)
+    }
+
+    /// Creates a bundler for the writes of a group. Those of a partition leave in waves.
+    pub fn write_bundler<Q, R>(&self, group: GroupId) -> Bundler<Q, R> {
+        Bundler::new((!group.is_root()).then(|| self.waves.clone()))
     }
 
     /// Creates a sender with its own record of the members that do not respond.

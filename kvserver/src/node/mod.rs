@@ -48,6 +48,8 @@ use std::sync::Arc;
 pub use squall_client::config::data_dir;
 use squall_client::config::{ClusterConfig, ConfigFile, MemberAddress, NodeConfig};
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
+#[doc(hidden)]
+pub use squall_kvserver_frontend::FixedWorkers;
 use squall_kvserver_frontend::RedisServer;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
@@ -120,6 +122,12 @@ impl Node {
         self.context().front_state.log_filter.connect(filter, Box::new(apply));
     }
 
+    /// For benchmarks and tests: the number of workers in use no longer follows the load.
+    #[doc(hidden)]
+    pub fn fix_workers(&self, workers: FixedWorkers) {
+        self.context().front_state.workers.fix(workers);
+    }
+
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
     ///
     /// # Errors
@@ -178,14 +186,6 @@ impl Node {
     fn root(&self) -> &Shared {
         &self.parts.partitions.table.root().shared
     }
-}
-
-/// Counts the partitions that the node with the directory `dir` has, or that a new cluster starts
-/// with. It is 1 for a cluster that was never split.
-#[doc(hidden)]
-pub fn count_partitions(dir: &Path, config: &ConfigFile) -> usize {
-    let stored = partitions::files::Marker::list(dir).map_or(0, |markers| markers.len());
-    stored.max(config.server.partitions as usize)
 }
 
 /// Formats a node's addresses for display.

@@ -1,87 +1,41 @@
-//! A oneshot channel. `std::sync::mpsc` would cost three allocations and four locks per request.
+//! The runtime's oneshot channel, for tasks that treat all failures alike.
 
-use std::sync::Arc;
-use std::thread::{self, Thread};
 use std::time::Instant;
 
-use parking_lot::Mutex;
+use squall_fiber::sync::{OneshotReceiver, OneshotSender, oneshot};
 
-struct Shared<T> {
-    state: Mutex<State<T>>,
-    /// The task that created the pair.
-    waiting: Thread,
-}
+pub(super) struct Sender<T>(OneshotSender<T>);
 
-enum State<T> {
-    Empty,
-    Sent(T),
-    /// The sender was dropped without a value.
-    Closed,
-}
-
-pub(super) struct Sender<T>(Arc<Shared<T>>);
-
-/// Only the task that created the pair may wait on it.
-pub(super) struct Receiver<T>(Arc<Shared<T>>);
+pub(super) struct Receiver<T>(OneshotReceiver<T>);
 
 pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
-    let shared = Arc::new(Shared { state: Mutex::new(State::Empty), waiting: thread::current() });
-    (Sender(Arc::clone(&shared)), Receiver(shared))
-}
-
-impl<T> Shared<T> {
-    fn replace(&self, state: State<T>) -> State<T> {
-        std::mem::replace(&mut *self.state.lock(), state)
-    }
+    let (sender, receiver) = oneshot();
+    (Sender(sender), Receiver(receiver))
 }
 
 impl<T> Sender<T> {
+    /// Drops the value if the receiver has given up.
     pub fn send(self, value: T) {
-        self.0.replace(State::Sent(value));
-        // `drop` wakes the receiver.
-    }
-}
-
-impl<T> Drop for Sender<T> {
-    fn drop(&mut self) {
-        {
-            let mut state = self.0.state.lock();
-            if matches!(*state, State::Empty) {
-                *state = State::Closed;
-            }
-        }
-        self.0.waiting.unpark();
+        drop(self.0.send(value));
     }
 }
 
 impl<T> Receiver<T> {
     /// Blocks until the value arrives; `None` if the sender was dropped without one.
     pub fn wait(self) -> Option<T> {
-        loop {
-            match self.0.replace(State::Empty) {
-                State::Sent(value) => return Some(value),
-                State::Closed => return None,
-                // Wakeups can be spurious.
-                State::Empty => thread::park(),
-            }
-        }
+        self.0.recv().ok()
     }
 
     /// As [`Self::wait`], but returns `None` at `deadline`.
     pub fn wait_until(self, deadline: Instant) -> Option<T> {
-        while matches!(*self.0.state.lock(), State::Empty) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return None;
-            }
-            thread::park_timeout(left);
-        }
-        self.wait()
+        self.0.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+
     use super::*;
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use squall_api::limits::APPEND_BYTES_MAX;
-use squall_api::partitions::{GroupId, Partition, SLOTS};
+use squall_api::partitions::{Partition, SLOTS};
 use squall_client::config::{ConfigFile, ServerSettings, Settings};
 use squall_kvserver_frontend::NodeLimits;
 use squall_raft::core::types::NodeId;
@@ -54,13 +54,6 @@ pub struct NodeOptions {
 pub(super) fn share_of(partition: Partition) -> u64 {
     let (first, last) = partition.scope.slots();
     u64::from(SLOTS / (last - first + 1)).min(SHARE_MAX)
-}
-
-/// Returns the worker to which a group's tasks are pinned, so that they pass their data within one
-/// core's cache. The children of a split have consecutive numbers, and so take the workers in turn.
-pub(super) fn worker_of(group: GroupId) -> Option<usize> {
-    let has_several = || squall_fiber::current_metrics().workers.len() > 1;
-    (!group.is_root() && has_several()).then_some(group.index())
 }
 
 pub(super) fn group(

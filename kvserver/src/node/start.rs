@@ -10,7 +10,9 @@ use squall_client::config::{
     ClusterConfig, ConfigError, ConfigFile, NodeConfig, ServerSettings, Transition, data_dir,
 };
 use squall_hook::spawn_named;
-use squall_kvserver_frontend::{FrontEnd, FrontEndOptions, Port, RedisServer, UnixSocket};
+use squall_kvserver_frontend::{
+    FrontEnd, FrontEndOptions, MAIN_WORKER, Port, RedisServer, UnixSocket,
+};
 use squall_raft::core::types::NodeId;
 use squall_rpc::{LocalIdentity, RpcError, RpcMetrics, Server};
 
@@ -39,7 +41,24 @@ pub(super) struct Parts {
     pub history: Arc<History>,
 }
 
+/// Starts the node from the main worker, on which all its tasks are thus placed.
 pub(super) fn start(
+    config: &ConfigFile,
+    id: NodeId,
+    data: &Path,
+    options: NodeOptions,
+) -> Result<Parts, NodeError> {
+    let place_and_start = || {
+        // The tasks of an isolated caller have threads of their own, and need no worker.
+        let _ = squall_fiber::move_to_worker(MAIN_WORKER);
+        start_here(config, id, data, options)
+    };
+    // In a task of its own, so that the caller is not placed.
+    let started = squall_hook::scope(|scope| scope.spawn(place_and_start).join());
+    started.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn start_here(
     config: &ConfigFile,
     id: NodeId,
     data: &Path,
@@ -250,6 +269,7 @@ fn start_background_tasks(admin: &Arc<Admin>) {
     };
     spawn("directory", |admin| admin.directory.run());
     spawn("names", |admin| upkeep::resolve_names(&admin.root));
+    spawn("workers", |admin| upkeep::adapt_workers(&admin.root));
     spawn("standby", |admin| {
         let progress = || admin.partitions.table.own_progress();
         upkeep::report_progress(&admin.root, &admin.config, progress);

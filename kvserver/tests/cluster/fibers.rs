@@ -42,7 +42,8 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     let start =
         log.lines().position(|line| line.ends_with("workers")).expect("a line that says how many");
     let lines: Vec<&str> = log.lines().skip(start).collect();
-    assert!(lines[0].contains(" fibers on 1 workers"), "{}", lines[0]);
+    let cores = std::thread::available_parallelism().unwrap().get().min(64);
+    assert!(lines[0].contains(&format!(" fibers on {cores} workers")), "{}", lines[0]);
     let owner = lines.iter().position(|line| line.contains("'raft-1-owner' on worker 0: "));
     let owner = owner.unwrap_or_else(|| panic!("no owner: {log}"));
     assert!(lines[owner].contains(" for "), "since when: {}", lines[owner]);

@@ -142,6 +142,32 @@ fn wait_ignores_a_lost_partition_of_writes_before_an_earlier_wait() {
 }
 
 #[test]
+fn requests_that_wait_for_a_stuck_partition_hold_up_no_other() {
+    let cluster = Cluster::start(&["partitions=4"]);
+    let mut redis = cluster.redis(1);
+    let settings = "CONFIG SET busy-reply-threshold 600000 script-steps-max 1000000000000";
+    assert_eq!(redis.run(settings), "OK");
+    cluster.wait_for_balance();
+    let mut script = cluster.redis(node_of(&cluster, "b"));
+    script.send(b"EVAL 'while true do end' 1 b\r\n").unwrap();
+    let mut waiting = Vec::new();
+    // More than a partition has calls on a shared connection, and in bundles of their own.
+    for round in 1..=40 {
+        for id in cluster.ids() {
+            waiting.push(cluster.redis(id));
+            waiting.last_mut().unwrap().send(b"INCR b\r\n").unwrap();
+            let count = 3 * (round - 1) + id;
+            assert_eq!(cluster.redis(id).run("INCR a;GET a"), format!("{count}, {count}"));
+        }
+    }
+    assert_eq!(cluster.redis(node_of(&cluster, "b")).run("SCRIPT KILL"), "OK");
+    assert!(script.next().contains("killed"));
+    let mut counts = Vec::from_iter(waiting.iter_mut().map(|it| it.receive().unwrap().integer()));
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=120));
+}
+
+#[test]
 fn endless_script_holds_up_only_its_own_partition() {
     let cluster = Cluster::start(&["partitions=4"]);
     let mut redis = cluster.redis(1);

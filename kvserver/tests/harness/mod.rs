@@ -61,6 +61,8 @@ pub struct Cluster {
     pub program: PathBuf,
     /// Passed to each node that starts from now on.
     pub node_options: Vec<&'static str>,
+    /// Set for each node and supervisor that starts from now on.
+    pub environment: Vec<(&'static str, &'static str)>,
     nodes: BTreeMap<u64, Child>,
     supervisor: Option<Child>,
     dir: tempfile::TempDir,
@@ -100,6 +102,7 @@ impl Cluster {
             ports,
             program: KVSERVER.into(),
             node_options: Vec::new(),
+            environment: Vec::new(),
             nodes: BTreeMap::new(),
             supervisor: None,
             dir,
@@ -304,7 +307,7 @@ impl Cluster {
             .arg(self.config_file())
             .arg("--data-dir")
             .arg(self.data_dir());
-        command.env("RUST_LOG", "info");
+        command.env("RUST_LOG", "info").envs(self.environment.iter().copied());
         command
     }
 

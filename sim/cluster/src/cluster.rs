@@ -13,13 +13,14 @@ use crate::tiers::{self, DiskTrouble, Limits};
 use crate::workloads::Kind;
 use crate::{lock, sites};
 use squall_kvserver::config::ClusterConfig;
-use squall_kvserver::node::{Node, NodeError, NodeOptions};
+use squall_kvserver::node::{FixedWorkers, Node, NodeError, NodeOptions};
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::WalError;
 use squall_sim::{DiskFaults, Host, Process, World};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, RwLock};
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 /// Time for a graceful stop, even of an isolated node. The real supervisor then kills the node.
 const STOP_MAX: Duration = Duration::from_secs(15);
+/// Each has its own bundles and sessions, although the simulation has one real worker.
+const RESTLESS_WORKERS: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 
 /// How the service manager starts a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -423,6 +426,10 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 own.has_lost_power.store(false, Relaxed);
                 own.is_starting.store(false, Relaxed);
                 inner.check_no_repair(&own);
+                // Each run has nodes with one worker, and nodes whose connections keep moving.
+                if own.id % 2 == 1 {
+                    node.fix_workers(FixedWorkers::Restless(RESTLESS_WORKERS));
+                }
                 let node = Arc::new(node);
                 let stopper = inner.has_stops.then(|| {
                     let (cluster, member, node) =

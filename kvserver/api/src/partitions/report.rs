@@ -94,6 +94,9 @@ pub struct ReplicaReport {
     pub shared_version: u64,
     /// Counts its changes, from the revision of its parent on.
     pub revision: u64,
+    /// Counts the commands that this replica has served as reads, since the node's start.
+    #[serde(default)]
+    pub reads: u64,
     /// The memory accounted to keys and values.
     pub bytes: u64,
     /// Those that have keys.

@@ -7,4 +7,5 @@ mod judge;
 mod maps;
 mod optimum;
 mod random;
+mod rates;
 mod rules;

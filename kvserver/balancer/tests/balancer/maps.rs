@@ -34,6 +34,7 @@ pub fn add_node(cluster: &mut Cluster) -> &mut Node {
 /// Adds a partition of whole databases with 1 GiB, which its first holder leads.
 pub fn add_partition<'a>(cluster: &'a mut Cluster, holders: &[NodeId]) -> &'a mut Partition {
     cluster.partitions.push(Partition {
+        hot_rate: None,
         id: cluster.partitions.len() as u32,
         divided_database: None,
         bytes: GIB,

@@ -55,7 +55,7 @@ use self::reply_writer::ReplyWriter;
 use self::subscriptions::Subscriptions;
 pub(super) use self::transaction::{Observation, Position, Queue, Transaction, Watched, aborted};
 use super::clients::{Addresses, Client, Traffic};
-use super::shared::Identity;
+use super::shared::{Identity, MovableTask};
 use super::{ClientSession, FrontEnd, ProtocolError, Request, RequestParser};
 use crate::trace_parent::TraceParent;
 
@@ -70,6 +70,8 @@ pub(crate) struct Connection<'a> {
     /// Registered until the connection is dropped, or another task ends it.
     pub client: Arc<Client>,
     pub session: ClientSession,
+    /// `None` if the fiber belongs to the caller of `FrontEnd::serve`.
+    pub task: Option<MovableTask>,
 
     // What the client has chosen.
     pub protocol: Protocol,
@@ -148,6 +150,7 @@ impl<'a> Connection<'a> {
             front,
             client,
             session,
+            task: None,
             protocol: Protocol::Resp2,
             database: 0,
             identity: Identity { user, users_version: 0, meter: None },
@@ -219,6 +222,9 @@ impl<'a> Connection<'a> {
             self.traffic.count_read(self.last_read_bytes);
         }
         self.session.received = Instant::now();
+        if let Some(task) = &mut self.task {
+            self.front.shared.workers.follow(task);
+        }
         if self.last_read_bytes >= YIELD_AFTER_BYTES {
             std::thread::yield_now();
         }

@@ -15,6 +15,8 @@ use squall_kvserver_core::command::{Call, KeySpec, Random, Search, flag};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::{EvictionOrder, Store};
 
+use super::per_worker::PerWorker;
+
 /// The size of the first table, and the factor to the next. Both are powers of two.
 const CELLS_MIN: usize = 4096;
 const GROWTH: usize = 4;
@@ -42,7 +44,7 @@ pub struct KeyUse {
     /// The counter rises with a probability of 1 / (counter × this + 1).
     pub log_factor: AtomicU32,
     /// The seed of the next random decision about a counter.
-    draws: AtomicU64,
+    draws: PerWorker<AtomicU64>,
     started: Instant,
 }
 
@@ -80,7 +82,7 @@ impl KeyUse {
             counts_frequency: AtomicBool::new(false),
             decay_minutes: AtomicU32::new(LFU_DECAY_MINUTES_DEFAULT),
             log_factor: AtomicU32::new(LFU_LOG_FACTOR_DEFAULT),
-            draws: AtomicU64::new(0),
+            draws: PerWorker::default(),
             started: Instant::now(),
         }
     }
@@ -191,7 +193,7 @@ impl KeyUse {
 
     /// Returns the logarithmic counter after one more use.
     fn count_use(&self, counter: u8) -> u8 {
-        let mut random = Random(self.draws.fetch_add(1, Relaxed));
+        let mut random = Random(self.draws.own().fetch_add(1, Relaxed));
         let log_factor = self.log_factor.load(Relaxed) as usize;
         let rises = random.below(usize::from(counter) * log_factor + 1) == 0;
         if rises { counter.saturating_add(1) } else { counter }

@@ -29,6 +29,7 @@ mod stats;
 mod subscribers;
 mod tracking;
 mod vacancy;
+mod workers;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -60,6 +61,7 @@ use self::log_filter::LogFilter;
 pub(crate) use self::long_scripts::{LongScript, LongScripts};
 pub(crate) use self::meter::Usage;
 pub(crate) use self::monitor_line::{monitor_line, redacted};
+pub use self::per_worker::PerWorker;
 pub(crate) use self::repeats::Repeats;
 pub(crate) use self::script_history::ScriptHistory;
 use self::stats::Stats;
@@ -69,6 +71,10 @@ pub use self::tracking::KeyStep;
 use self::tracking::Tracking;
 pub(crate) use self::tracking::{Tracker, for_resp2};
 pub use self::vacancy::VACANCY_RELIED_ON;
+pub use self::workers::{
+    FixedWorkers, MAIN_WORKER, MovableTask, TaskKind, Workers, return_to_main_worker,
+    serving_workers,
+};
 use super::Port;
 use super::clients::Clients;
 use crate::sync::{Condvar, StdMutex};
@@ -93,6 +99,7 @@ pub struct SharedState {
     pub stats: Stats,
     pub crossings: Crossings,
     pub log_filter: LogFilter,
+    pub workers: Arc<Workers>,
     /// The node keeps values on disk, which a pipeline may have to read.
     pub has_tier: AtomicBool,
     pub(crate) repeats: Repeats,
@@ -132,6 +139,7 @@ impl SharedState {
             stats: Stats::default(),
             crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
+            workers: Arc::default(),
             has_tier: AtomicBool::new(false),
             repeats: Repeats::default(),
             applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),

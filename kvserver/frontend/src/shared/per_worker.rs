@@ -5,12 +5,11 @@ use std::sync::OnceLock;
 /// Further workers share the values.
 const VALUES_MAX: usize = 64;
 
-/// A task may change its worker at any wait, and other tasks read all values. So a value still
-/// needs its own lock, but that lock is rarely contended.
-pub(super) struct PerWorker<T>([OnceLock<Box<CacheLines<T>>>; VALUES_MAX]);
+/// A task may change its worker between two uses, other tasks read all values, and a task that
+/// stalls runs beside its worker. So a value still needs its own lock, which is rarely contended.
+pub struct PerWorker<T>([OnceLock<Box<CacheLines<T>>>; VALUES_MAX]);
 
 /// Processors fetch cache lines in pairs.
-#[derive(Default)]
 #[repr(align(128))]
 struct CacheLines<T>(T);
 
@@ -20,12 +19,22 @@ impl<T> Default for PerWorker<T> {
     }
 }
 
-impl<T: Default> PerWorker<T> {
+impl<T> PerWorker<T> {
     /// Returns the value of the caller's worker. Threads share that of the first worker.
     #[inline]
-    pub fn own(&self) -> &T {
-        let index = squall_fiber::worker_index().unwrap_or(0);
-        &self.0[index % VALUES_MAX].get_or_init(Box::default).0
+    pub fn own(&self) -> &T
+    where
+        T: Default,
+    {
+        self.own_or_else(T::default)
+    }
+
+    /// As [`Self::own`], with the function that creates a value.
+    #[inline]
+    pub fn own_or_else(&self, create: impl FnOnce() -> T) -> &T {
+        // By the placement, so that a simulation has several values on its one worker.
+        let index = squall_fiber::placement().or_else(squall_fiber::worker_index).unwrap_or(0);
+        &self.0[index % VALUES_MAX].get_or_init(|| Box::new(CacheLines(create()))).0
     }
 
     /// Returns the values that were used.

@@ -64,7 +64,8 @@ pub struct NodeArguments {
     /// node.
     #[arg(long)]
     pub join: bool,
-    /// The number of worker threads. By default one per partition, up to the number of CPU cores.
+    /// The most worker threads that the node uses. By default one for each CPU core that it may
+    /// use. It takes as many of them as its load needs, while cores are idle.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub workers: Option<u16>,
     /// Stop when standard input closes, so that the node cannot outlive its supervisor.

@@ -14,6 +14,7 @@ mod recover;
 mod signals;
 mod successor;
 mod takeover;
+mod workers;
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,6 +1,5 @@
 //! Runs one node in this process, until it ends or is requested to stop.
 
-use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
@@ -13,7 +12,7 @@ use crate::arguments::NodeArguments;
 use crate::files::Files;
 use crate::logger::Logger;
 use crate::successor::{self, Replaced};
-use crate::{newcomer, own_id, signals};
+use crate::{newcomer, own_id, signals, workers};
 
 enum Event {
     Ended(Result<(), NodeError>),
@@ -76,8 +75,7 @@ pub fn run(
     );
     let join = find_cluster(&mut config.cluster, id, files, arguments.join)?
         || newcomer::must_join(&config.cluster, id, &files.data);
-    let default_workers = || default_workers(&config, id, &files.data, arguments.supervised);
-    squall_hook::set_workers(arguments.workers.map_or_else(default_workers, usize::from));
+    let fixed_workers = workers::start(arguments.workers)?;
 
     let (sender, events) = mpsc::channel();
     signals::handle(Signalled {
@@ -98,6 +96,7 @@ pub fn run(
     };
     let starting = squall_hook::spawn_named(format!("node-{id}"), start);
     let node = starting.join().expect("starting a node does not panic")?;
+    fixed_workers.into_iter().for_each(|workers| node.fix_workers(workers));
     let replaced = sender.clone();
     let stop = move |cause| drop(replaced.send(Event::Replaced(cause)));
     successor::watch(&file, node.clone(), id, stop)?;
@@ -112,15 +111,6 @@ pub fn run(
     let waiting = node.clone();
     drop(squall_hook::spawn(move || sender.send(Event::Ended(waiting.wait()))));
     wait_for_end(id, node, &events)
-}
-
-/// Returns one worker for each partition, as far as there are cores. A single group is faster with
-/// one. The nodes of a supervisor share the cores.
-fn default_workers(config: &ConfigFile, id: u64, data: &Path, is_supervised: bool) -> usize {
-    let partitions = node::count_partitions(&node::data_dir(data, id), config);
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let nodes = if is_supervised { config.cluster.nodes.len() } else { 1 };
-    partitions.min(cores / nodes).max(1)
 }
 
 fn stop_with_supervisor(events: mpsc::Sender<Event>) -> io::Result<()> {

@@ -54,6 +54,11 @@ pub(super) fn sum(table: &RoutingTable, counter: impl Fn(&GroupHandle) -> u64) -
     table.handles().map(counter).sum()
 }
 
+pub(super) fn log_syncs(handle: &GroupHandle) -> u64 {
+    let present = handle.replica().map_or(0, |own| own.shared.group.log_syncs());
+    handle.gauges().past_log_syncs.load(Relaxed) + present
+}
+
 pub(super) fn scrubs(handle: &GroupHandle) -> u64 {
     let present = handle.replica().map_or(0, |own| own.shared.group.scrubs());
     handle.gauges().past_scrubs.load(Relaxed) + present

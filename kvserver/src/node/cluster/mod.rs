@@ -34,7 +34,7 @@ pub(super) use self::members::{Members, reported_peer_role};
 pub(crate) use self::origin::REVISIONS_SKIPPED;
 pub(super) use self::origin::{Origins, has_no_data};
 pub(super) use self::pace::{Copies, Pace};
-pub(super) use self::peers::Peers;
+pub(super) use self::peers::{Peers, PeersOwner};
 pub(super) use self::sites::{GroupProgress, Lag, Report, ReportResponse, Sites};
 pub(super) use self::snapshots::{ChunkSizes, receive_snapshot_chunk};
 pub(super) use self::transport::RaftTransport;

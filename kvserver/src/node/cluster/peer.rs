@@ -1,14 +1,19 @@
-//! The connections to one peer, and which Raft message takes which.
+//! One group's connections to one peer, and which message or call takes which.
 //!
-//! Messages normally share one connection. A large entry takes long to encode and to transmit, so
-//! a fiber of its own sends it, later appends queue behind it, and heartbeats and votes take a
-//! second connection meanwhile.
+//! The Raft messages of all groups share one connection, the root's, so that they leave in one
+//! write. The partitions' brief calls share another. A connection opens at its first use, so a
+//! partition normally has none of its own.
+//!
+//! A large entry takes long to encode and to transmit. So a fiber of its own sends it on the
+//! group's own connection, and the group's later appends queue behind it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::GroupId;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use squall_api::partitions::{GroupId, PARTITIONS_MAX};
 use squall_fiber::offload_if;
 use squall_hook::spawn_named;
 use squall_kvserver_frontend::sync::StdMutex;
@@ -24,27 +29,43 @@ use super::wire;
 const LARGE_BYTES_MIN: usize = 4 << 20;
 /// A queued batch from this size on is encoded on the blocking pool.
 const OFFLOAD_BYTES_MIN: usize = LARGE_BYTES_MIN / 8;
-/// Heartbeats keep to the second connection for this long after large entries.
-const BYPASS_TIME: Duration = Duration::from_secs(30);
+/// Appends keep to the group's own connection for this long after large entries, so that none
+/// overtakes those.
+const BULK_TIME: Duration = Duration::from_secs(30);
 /// Raft repeats a probe after each heartbeat. A large one is sent at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 const QUEUED_BATCHES_MAX: usize = 1024;
+/// A partition's calls on the shared connection. The peer serves 1,024 at a time, so stuck
+/// partitions cannot fill it.
+const SHARED_CALLS_MAX: usize = 1024 / PARTITIONS_MAX;
 
 pub(super) struct Peer {
     id: NodeId,
     /// The RPC method of the group's Raft messages.
     method: Method,
-    /// Raft's messages take its first connection, calls its second.
+    /// One-way messages take its first connection, calls its second.
     pub client: Arc<Client>,
     /// The connections for requests to partitions that this node lacks, and for their watchers.
     /// Either kind of traffic could fill a connection. Only the root group's connections are used,
     /// so a pair of nodes has one of each.
     pub forwarding: Arc<Client>,
     pub watching: Arc<Client>,
-    /// The connection for the messages that must not wait behind large entries.
-    bypass: Client,
+    /// The connection that the partitions share for brief calls. Only the root's is used.
+    brief: Client,
+    shared_calls: Mutex<SharedCalls>,
+    /// The connection for large entries.
+    bulk_client: Client,
     /// The holder sends.
     bulk: StdMutex<Bulk>,
+}
+
+/// The places that a partition has taken on the shared connection.
+#[derive(Default)]
+struct SharedCalls {
+    running: usize,
+    /// The calls without a response since the latest one with a response. The peer may still be
+    /// serving them.
+    unanswered: usize,
 }
 
 /// The state of sending large entries.
@@ -52,7 +73,7 @@ pub(super) struct Peer {
 struct Bulk {
     /// `Some` while the sending fiber runs.
     queue: Option<VecDeque<MessageBatch>>,
-    /// The latest large entries; forgotten after [`BYPASS_TIME`].
+    /// The latest large entries; forgotten after [`BULK_TIME`].
     latest: Option<LargeAppend>,
 }
 
@@ -95,7 +116,9 @@ impl Peer {
             client: Arc::new(client(2)?),
             forwarding: Arc::new(client(1)?),
             watching: Arc::new(client(1)?),
-            bypass: client(1)?,
+            brief: client(1)?,
+            shared_calls: Mutex::default(),
+            bulk_client: client(1)?,
             bulk: StdMutex::default(),
         })
     }
@@ -108,24 +131,52 @@ impl Peer {
         self.clients().into_iter().for_each(Client::close);
     }
 
-    fn clients(&self) -> [&Client; 4] {
-        [&self.client, &self.forwarding, &self.watching, &self.bypass]
+    fn clients(&self) -> [&Client; 5] {
+        [&self.client, &self.forwarding, &self.watching, &self.brief, &self.bulk_client]
     }
 
-    /// Sends messages in batches that have the other fields of `header`.
-    pub fn send(self: &Arc<Self>, header: &MessageBatch, messages: Vec<Message>) -> Sent {
+    /// Makes a partition's call on the shared connection of `of_root`, or on its own if it has too
+    /// many there. The request and the response must be small.
+    pub fn call_briefly(
+        &self,
+        of_root: &Peer,
+        call: impl FnOnce(&Client) -> Result<Bytes, RpcError>,
+    ) -> Result<Bytes, RpcError> {
+        let mut calls = self.shared_calls.lock();
+        let is_shared = calls.running + calls.unanswered < SHARED_CALLS_MAX;
+        calls.running += usize::from(is_shared);
+        drop(calls);
+        let result = call(if is_shared { &of_root.brief } else { &self.client });
+        let mut calls = self.shared_calls.lock();
+        calls.running -= usize::from(is_shared);
+        match result {
+            Ok(_) => calls.unanswered = 0,
+            Err(_) => calls.unanswered += usize::from(is_shared),
+        }
+        result
+    }
+
+    /// Sends messages in batches that have the other fields of `header`. `of_root` is the root's
+    /// handle of the same peer.
+    pub fn send(
+        self: &Arc<Self>,
+        of_root: &Peer,
+        header: &MessageBatch,
+        messages: Vec<Message>,
+    ) -> Sent {
         let is_large = messages.iter().map(entry_bytes).sum::<usize>() >= LARGE_BYTES_MIN;
         let mut bulk = self.bulk.lock();
-        bulk.latest.take_if(|latest| latest.queued_at.elapsed() >= BYPASS_TIME);
+        bulk.latest.take_if(|latest| latest.queued_at.elapsed() >= BULK_TIME);
         if !is_large && bulk.latest.is_none() && bulk.queue.is_none() {
             drop(bulk);
-            return self.notify(&self.client, &batch(header, messages));
+            return self.notify(&of_root.client, &batch(header, messages));
         }
 
         let (appends, others): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| AppendId::of(message).is_some());
         if !others.is_empty() {
-            self.send_past_entries(&batch(header, others));
+            // Raft repeats heartbeats and votes.
+            let _ = self.notify(&of_root.client, &batch(header, others));
         }
         let Some(id) = appends.first().and_then(AppendId::of) else { return Sent::Queued };
         if is_large {
@@ -137,15 +188,9 @@ impl Peer {
             }
             bulk.latest = Some(LargeAppend { id, queued_at: Instant::now() });
         } else if bulk.queue.is_none() {
-            return self.notify(&self.client, &batch(header, appends));
+            return self.notify(&self.bulk_client, &batch(header, appends));
         }
         self.enqueue(&mut bulk, header, appends)
-    }
-
-    fn send_past_entries(&self, batch: &MessageBatch) {
-        if self.notify(&self.bypass, batch) == Sent::Dropped {
-            let _ = self.notify(&self.client, batch);
-        }
     }
 
     /// Hands appends to the sending fiber, and starts it if none runs.
@@ -181,7 +226,7 @@ impl Peer {
             let is_long = prost::Message::encoded_len(&batch) >= OFFLOAD_BYTES_MIN;
             let body = offload_if(is_long, || proto::encode(&batch));
             // The peer rejects the append after a lost one, and Raft repeats both.
-            if let Err(error) = self.client.notify(self.method, body) {
+            if let Err(error) = self.bulk_client.notify(self.method, body) {
                 log::debug!("entries for node {} are dropped: {error}", self.id);
             }
         }

@@ -1,24 +1,35 @@
 //! The addresses of all peers, and the connections to each: the nodes of the configuration file,
 //! the cluster's members, and nodes that have sent messages.
 //!
-//! Each group has its own connections, so that groups on different cores share no queue.
+//! Each group has its own addresses. `peer.rs` says which connections the groups share.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_client::config::{ClusterConfig, MemberAddress, NodeConfig};
-use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
-use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, RpcError};
+use squall_raft::core::{Membership, Message};
+use squall_raft::group::Sent;
+use squall_rpc::proto::raft::MessageBatch;
+use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, UNTRACED};
 
 use super::names::Names;
 use super::peer::Peer;
 
+pub(crate) enum PeersOwner {
+    Root,
+    Partition { group: GroupId, of_root: Arc<Peers> },
+}
+
 pub(crate) struct Peers {
-    group: GroupId,
+    owner: PeersOwner,
+    is_closed: AtomicBool,
     own: MemberAddress,
     /// `own`, as messages carry it.
     own_encoded: Bytes,
@@ -52,13 +63,14 @@ impl Peers {
     /// Starts with the nodes of the configuration file.
     pub fn new(
         config: &ClusterConfig,
-        group: GroupId,
+        owner: PeersOwner,
         own: MemberAddress,
         local: LocalIdentity,
         rpc: ClientConfig,
     ) -> Result<Self, RpcError> {
         let peers = Self {
-            group,
+            owner,
+            is_closed: AtomicBool::new(false),
             own_encoded: own.encode(),
             own,
             local,
@@ -77,18 +89,61 @@ impl Peers {
         self.read(id, |known| known.peer.client.clone())
     }
 
-    /// As [`Self::client`], for the requests to a partition that this node lacks.
-    pub fn forwarding_client(&self, id: NodeId) -> Option<Arc<Client>> {
+    /// As [`Self::client`], for the requests of clients to `group`. The root's peers also take
+    /// those to the partitions that this node lacks.
+    pub fn request_client(&self, id: NodeId, group: GroupId) -> Option<Arc<Client>> {
+        if group == self.group() {
+            return self.client(id);
+        }
         self.read(id, |known| known.peer.forwarding.clone())
     }
 
-    /// As [`Self::client`], for the watchers of such a partition.
+    /// Makes a call whose request and response are small, as `Client::call_while` does. Returns
+    /// `None` where [`Self::client`] does.
+    pub fn call_briefly(
+        &self,
+        id: NodeId,
+        (method, body): (Method, Bytes),
+        timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Option<Result<Bytes, RpcError>> {
+        // A shared connection outlasts the group.
+        let is_wanted = &|| !self.is_closed.load(Relaxed) && is_wanted();
+        let call = |client: &Client| client.call_while(method, body, timeout, UNTRACED, is_wanted);
+        Some(match self.peer_of_root(id) {
+            Some(of_root) => self.peer(id)?.call_briefly(&of_root, call),
+            None => call(&*self.request_client(id, GroupId::new(method.group())?)?),
+        })
+    }
+
+    /// Sends Raft's messages in batches that have the other fields of `header`.
+    pub(super) fn send(&self, to: NodeId, header: &MessageBatch, messages: Vec<Message>) -> Sent {
+        let Some(peer) = self.peer(to) else { return Sent::Dropped };
+        peer.send(self.peer_of_root(to).as_ref().unwrap_or(&peer), header, messages)
+    }
+
+    /// As [`Self::client`], for the watchers of a partition that this node lacks.
     pub fn watching_client(&self, id: NodeId) -> Option<Arc<Client>> {
         self.read(id, |known| known.peer.watching.clone())
     }
 
-    pub(super) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
+    fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.read(id, |known| known.peer.clone())
+    }
+
+    /// Returns `None` in the root itself, and while the root does not know the node.
+    fn peer_of_root(&self, id: NodeId) -> Option<Arc<Peer>> {
+        match &self.owner {
+            PeersOwner::Root => None,
+            PeersOwner::Partition { of_root, .. } => of_root.peer(id),
+        }
+    }
+
+    fn group(&self) -> GroupId {
+        match self.owner {
+            PeersOwner::Root => GroupId::ROOT,
+            PeersOwner::Partition { group, .. } => group,
+        }
     }
 
     pub(super) fn own_encoded_address(&self) -> Bytes {
@@ -123,6 +178,10 @@ impl Peers {
             return;
         }
         self.learn_encoded(Source::Announced, id, address);
+        if let PeersOwner::Partition { of_root, .. } = &self.owner {
+            // The replies take its connection, also while the root has no leader.
+            of_root.learn_announced(id, address);
+        }
         if let Some(known) = self.write().get_mut(&id) {
             known.announced = address.to_vec();
         }
@@ -156,7 +215,7 @@ impl Peers {
             Entry::Vacant(place) => {
                 let peer = Arc::new(Peer::new(
                     id,
-                    self.group,
+                    self.group(),
                     address.rpc_endpoint(),
                     &self.rpc,
                     self.local,
@@ -180,6 +239,7 @@ impl Peers {
 
     /// Closes the connections, which fails the calls in progress, and forgets the peers.
     pub fn close(&self) {
+        self.is_closed.store(true, Relaxed);
         let all = std::mem::take(&mut *self.write());
         for known in all.values() {
             known.peer.close();

@@ -117,7 +117,7 @@ impl RaftTransport {
     #[inline]
     fn is_own_generation(&self, group: &RaftGroup, term: Term) -> bool {
         let generation = term >> GENERATION_SHIFT;
-        let is_current = || generation >= group.soft_state().term >> GENERATION_SHIFT;
+        let is_current = || generation >= group.term() >> GENERATION_SHIFT;
         generation <= self.epoch && (generation == self.epoch || is_current())
     }
 
@@ -160,7 +160,6 @@ impl Transport for RaftTransport {
     }
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
-        let Some(peer) = self.peers.peer(to) else { return Sent::Dropped };
         // The winner of a partition's election may have no message of the root yet.
         let is_vote = |message: &Message| matches!(message.body, core::Body::VoteReply { .. });
         let has_clocks = self.group.is_root() || messages.iter().any(is_vote);
@@ -175,7 +174,7 @@ impl Transport for RaftTransport {
             log_time_ms,
             ..MessageBatch::default()
         };
-        peer.send(&header, messages)
+        self.peers.send(to, &header, messages)
     }
 
     fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer) {

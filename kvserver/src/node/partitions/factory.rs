@@ -13,7 +13,7 @@ use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SplitResult};
 use squall_kvserver_frontend::change_feed::ChangeFeed;
-use squall_kvserver_frontend::{ApplyObserver, Backlog, SharedState};
+use squall_kvserver_frontend::{ApplyObserver, Backlog, MAIN_WORKER, SharedState};
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Storage, Timeline};
@@ -24,7 +24,7 @@ use super::hot_limit::ChosenHotLimit;
 use super::{takeover, target_membership};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Origins, Pace, Peers,
-    RaftTransport, Sites,
+    PeersOwner, RaftTransport, Sites,
 };
 use crate::node::context::{NodeContext, SNAPSHOT_WRITERS_MAX};
 use crate::node::error::NodeError;
@@ -60,10 +60,10 @@ impl Startup {
         NodeError::Data { id: self.id(), dir: files::group_dir(&self.dir, group), source }
     }
 
-    fn create_peers(&self, group: GroupId) -> Result<Peers, NodeError> {
+    fn create_peers(&self, owner: PeersOwner) -> Result<Peers, NodeError> {
         let config = &self.file.cluster;
         let rpc = options::rpc_client(&config.settings, self.rpc_metrics.clone());
-        Peers::new(config, group, self.address.clone(), self.identity, rpc)
+        Peers::new(config, owner, self.address.clone(), self.identity, rpc)
             .map_err(|source| NodeError::Rpc { id: self.id(), source })
     }
 
@@ -104,7 +104,7 @@ impl Factory {
     ) -> Result<(Self, Stored), NodeError> {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
-        let root_peers = Arc::new(startup.create_peers(GroupId::ROOT)?);
+        let root_peers = Arc::new(startup.create_peers(PeersOwner::Root)?);
         let mut storage = startup.open_storage(GroupId::ROOT, 1)?;
         // Such a file never creates a cluster. But a restored node must vote before it is bound.
         let is_empty = storage.recovered.entries.is_empty()
@@ -136,6 +136,7 @@ impl Factory {
             levels,
             tier: TierSlot::default(),
             changes,
+            waves: Arc::default(),
         });
         let chosen_hot_limit =
             ChosenHotLimit::read(&startup.dir).map_err(|source| startup.system_error(source))?;
@@ -248,7 +249,8 @@ impl Factory {
             ),
             self.node.front_state.owner.run ^ u64::from(u8::from(group_id)),
         )
-        .with_tier(self.node.tier.clone());
+        .with_tier(self.node.tier.clone())
+        .following((!group_id.is_root()).then(|| self.node.front_state.workers.clone()));
 
         let tier = self.node.tier.get();
         let hot_bytes_max = tier.and_then(|tier| tier.limit());
@@ -259,7 +261,7 @@ impl Factory {
         };
         let mut start_options = StartOptions::default();
         start_options.group = group_id.into();
-        start_options.worker = options::worker_of(group_id);
+        start_options.worker = Some(MAIN_WORKER);
         start_options.seed = seed;
         // A majority may need a member that has missed the seal.
         start_options.votes_by_incarnation = inherits_members;
@@ -306,7 +308,10 @@ impl Factory {
             votes_by_incarnation,
             peers: match group.is_root() {
                 true => self.node.peers.clone(),
-                false => Arc::new(self.startup.create_peers(group)?),
+                false => {
+                    let owner = PeersOwner::Partition { group, of_root: self.node.peers.clone() };
+                    Arc::new(self.startup.create_peers(owner)?)
+                }
             },
             disks: Arc::new(DiskAdmission::new(
                 id,

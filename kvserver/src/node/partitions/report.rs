@@ -57,7 +57,7 @@ impl Partitions {
         NodeReport {
             node_id: root.id,
             incarnation: self.factory.incarnation,
-            workers: squall_fiber::current_metrics().workers.len(),
+            workers: squall_fiber::worker_count(),
             is_stopping: self.node.is_stopping(),
             lacks_disk: free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
                 || refused_at.is_some_and(|at| at.elapsed() < REFUSAL_NOTICE),
@@ -110,6 +110,7 @@ impl Partitions {
                 || status.raft.membership_index > status.raft.committed,
             shared_version: placement.shared_version,
             revision: stats.revision,
+            reads: shared.gauges.reads(),
             bytes: stats.bytes,
             databases: sizes.filter(|size| size.keys > 0).collect(),
             is_prepared,

@@ -42,6 +42,8 @@ pub(crate) struct Gauges {
     is_read_only: AtomicBool,
     /// Commands that have panicked since the start.
     panics: AtomicU64,
+    /// Commands that were served as reads since the start. Only the applier changes it.
+    reads: AtomicU64,
     details: Mutex<Details>,
     /// Whether `details` has any `user_bytes`. Otherwise other partitions need not take that lock.
     has_user_bytes: AtomicBool,
@@ -176,6 +178,10 @@ impl Gauges {
         self.panics.load(Relaxed)
     }
 
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Relaxed)
+    }
+
     pub fn store_bytes(&self) -> u64 {
         self.store_bytes.load(Relaxed)
     }
@@ -254,6 +260,10 @@ impl Gauges {
         self.store_bytes.store(bytes, Relaxed);
         self.log_time_ms.store(figures.log_time_ms, Relaxed);
         self.level.store(figures.level, Relaxed);
+    }
+
+    pub(super) fn count_reads(&self, commands: usize) {
+        self.reads.store(self.reads() + commands as u64, Relaxed);
     }
 
     pub(super) fn count_panics(&self, panics: u64) {

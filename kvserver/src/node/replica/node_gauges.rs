@@ -29,6 +29,7 @@ pub(crate) struct GroupGauges {
     /// The latencies of the writes that this node has led.
     pub latencies: Arc<Latencies>,
     /// What the replicas that were deleted had counted.
+    pub past_log_syncs: AtomicU64,
     pub past_scrubs: AtomicU64,
     pub past_damaged_files: AtomicU64,
     /// A bit for each group that has no replica on the fullest node of this one.

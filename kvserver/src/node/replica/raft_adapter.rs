@@ -20,8 +20,8 @@ use squall_kvserver_core::state_machine::{
 };
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::{ColdValue, SnapshotError, Unreadable};
-use squall_kvserver_frontend::ApplyObserver;
 use squall_kvserver_frontend::change_feed::ChangeFeed;
+use squall_kvserver_frontend::{ApplyObserver, MovableTask, TaskKind, Workers};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine};
@@ -107,6 +107,16 @@ pub(crate) struct Output {
     pub results: Vec<Served>,
     /// The state that the read has seen.
     pub export_view: Option<Box<ExportView>>,
+    _requests: Spent,
+}
+
+/// The requests that have run. They return to their worker, which has their memory in its cache,
+/// and frees it.
+#[allow(dead_code, reason = "only the drop uses the fields")]
+enum Spent {
+    None,
+    Writes(Parsed),
+    Reads(Vec<Arc<Batch>>),
 }
 
 pub(crate) type Served = Result<BatchOutcome, Unserved>;
@@ -160,6 +170,8 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     tier: Option<Box<ReplicaTier>>,
     /// A write has lacked a cold value. Nothing of this state may leave it from then on.
     is_broken: bool,
+    /// `None` if the applier stays on the main worker.
+    workers: Option<(Arc<Workers>, MovableTask)>,
 }
 
 impl<O: Observer> ReplicatedMachine<O> {
@@ -188,6 +200,7 @@ impl<O: Observer> ReplicatedMachine<O> {
             node_tier: TierSlot::default(),
             tier: None,
             is_broken: false,
+            workers: None,
         }
     }
 
@@ -196,6 +209,19 @@ impl<O: Observer> ReplicatedMachine<O> {
         self.node_tier = node_tier;
         self.adopt_tier();
         self
+    }
+
+    /// Lets the applier move to the `workers` that the node has in use.
+    pub fn following(mut self, workers: Option<Arc<Workers>>) -> Self {
+        self.workers = workers.map(|workers| (workers, MovableTask::new(TaskKind::Applier)));
+        self
+    }
+
+    #[inline]
+    fn follow_workers(&mut self) {
+        if let Some((workers, task)) = &mut self.workers {
+            workers.follow(task);
+        }
     }
 
     /// Begins to use the node's tier, if there is one. That visits all records of the store.
@@ -263,7 +289,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
-        Ok(Output { index, results, export_view: None })
+        Ok(Output { index, results, export_view: None, _requests: Spent::None })
     }
 
     fn apply_encoded(
@@ -271,10 +297,11 @@ impl<O: Observer> ReplicatedMachine<O> {
         position: LogPosition,
         entry: &Bytes,
     ) -> Result<Vec<Served>, ProposalError> {
-        if let Some(bundle) = EncodedBundle::of(entry)? {
+        if let Some(mut bundle) = EncodedBundle::of(entry)? {
             self.machine.prefetch_bundle(&bundle);
-            for request in bundle {
-                drop(self.apply_request(position, &request?));
+            while let Some(request) = bundle.next().transpose()? {
+                drop(self.apply_request(position, &request));
+                bundle.recycle(request);
             }
             // The node that waits for a bundle applies it as parsed.
             return Ok(Vec::new());
@@ -437,6 +464,7 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     }
 
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
+        self.follow_workers();
         let small = commands.filter(|entry| !command::is_large_message(entry.len()));
         match &mut self.tier {
             Some(tier) => tier.fetch_for(&self.machine, small),
@@ -466,12 +494,17 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
         parsed: Box<dyn Any + Send>,
     ) -> io::Result<Output> {
         let requests = parsed.downcast::<Parsed>().expect("the leader proposes no other type");
-        self.apply_entry(index, command, |this| {
+        let output = self.apply_entry(index, command, |this| {
             Ok(this.apply_bundle(LogPosition { index, term }, &requests))
-        })
+        })?;
+        Ok(Output { _requests: Spent::Writes(*requests), ..output })
     }
 
     fn query(&mut self, query: Query) -> Output {
+        if !query.batches.is_empty() {
+            self.follow_workers();
+            self.gauges.count_reads(query.batches.iter().map(|batch| batch.calls.len()).sum());
+        }
         let mut results = Vec::with_capacity(query.batches.len());
         for next in query.batches.chunks(PREFETCHED_MAX) {
             // `expect_queries` has covered a single batch.
@@ -490,7 +523,7 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
         if let Some(visitor) = query.visitor {
             visitor(&mut self.machine);
         }
-        Output { index: 0, results, export_view }
+        Output { index: 0, results, export_view, _requests: Spent::Reads(query.batches) }
     }
 
     fn may_snapshot(&self) -> bool {

@@ -7,12 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use squall_api::partitions::Partition;
-use squall_kvserver_frontend::LeaderLoss;
 use squall_kvserver_frontend::sync::StdMutex;
+use squall_kvserver_frontend::{LeaderLoss, PerWorker};
 use squall_raft::core::types::NodeId;
 
 use super::bundles;
-use super::failure::NO_LEADER;
 use super::forward::{Destination, Forwarder};
 use super::replica::Replica;
 use super::types::{ExecuteResult, Request};
@@ -22,11 +21,17 @@ use crate::node::shared::Shared;
 pub(crate) struct Access {
     /// Invariant: `remote` polls unless this is `Serving`.
     own: Mutex<Own>,
+    /// Invariant: empty unless `own` is `Serving` with that replica. Filled under its lock.
+    copies: PerWorker<Mutex<Option<Arc<Serving>>>>,
     /// Held while `own` and `remote` change together.
     switching: StdMutex<()>,
     pub remote: Arc<Remote>,
     pub(super) forwarder: Forwarder,
 }
+
+/// One worker's reference to the serving replica. A request counts itself here, so that it writes
+/// no memory of another core.
+pub(super) struct Serving(pub Arc<Replica>);
 
 /// The node's replica of the partition.
 enum Own {
@@ -40,12 +45,19 @@ enum Own {
 impl Access {
     /// `serving` must have a backlog that delivers.
     pub fn new(partition: Partition, root: Arc<Shared>, serving: Option<Arc<Replica>>) -> Self {
+        let forwarder = Forwarder::new(&root.node, partition.group);
         let remote = Arc::new(Remote::new(partition, root));
         if serving.is_none() {
             remote.start(None);
         }
         let own = Mutex::new(serving.map_or(Own::None, Own::Serving));
-        Self { own, switching: StdMutex::default(), remote, forwarder: Forwarder::default() }
+        Self {
+            own,
+            copies: PerWorker::default(),
+            switching: StdMutex::default(),
+            remote,
+            forwarder,
+        }
     }
 
     pub fn replica(&self) -> Option<Arc<Replica>> {
@@ -55,7 +67,19 @@ impl Access {
         }
     }
 
+    /// As [`Self::serving`], for a request.
     #[inline]
+    pub(super) fn serving_here(&self) -> Option<Arc<Serving>> {
+        let copy = self.copies.own();
+        let serving = copy.lock().clone();
+        serving.or_else(|| match &*self.own.lock() {
+            Own::Serving(replica) => {
+                Some(Arc::clone(copy.lock().insert(Arc::new(Serving(replica.clone())))))
+            }
+            Own::Joining(_) | Own::None => None,
+        })
+    }
+
     pub fn serving(&self) -> Option<Arc<Replica>> {
         match &*self.own.lock() {
             Own::Serving(replica) => Some(replica.clone()),
@@ -99,9 +123,11 @@ impl Access {
             self.remote.start(Some(&replica.shared));
         }
         *self.own.lock() = Own::None;
+        self.copies.iter().for_each(|copy| *copy.lock() = None);
         backlog.close();
         change_feed.close();
         let gauges = node.gauges.of(partition.group);
+        gauges.past_log_syncs.fetch_add(group.log_syncs(), Relaxed);
         gauges.past_scrubs.fetch_add(group.scrubs(), Relaxed);
         gauges.past_damaged_files.fetch_add(group.damaged_files(), Relaxed);
         gauges.own.checks.skip_periodic();
@@ -120,9 +146,14 @@ impl Access {
                     && self.remote.leader_loss() != Some(LeaderLoss::Lasting)
             }
         };
-        let client = node.peers.forwarding_client(leader).ok_or(NO_LEADER)?;
         let level = node.level();
-        let to = Destination { client, group: partition.group, level, may_still_lead };
+        let to = Destination {
+            peers: &node.peers,
+            leader,
+            group: partition.group,
+            level,
+            may_still_lead,
+        };
         self.forwarder.forward(&to, request, bundles::write_bytes(request, level))
     }
 }

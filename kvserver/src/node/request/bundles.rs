@@ -45,6 +45,13 @@ pub(super) fn write_bytes(request: &Request, level: u32) -> Option<usize> {
     small_bytes(request, script_bytes)
 }
 
+/// Returns the size of a read that is quick enough for a bundle.
+#[inline]
+pub(super) fn read_bytes(request: &Request) -> Option<usize> {
+    let is_quick = |call: &Call| call.spec.has(flag::FAST) && call.inner.is_empty();
+    small_bytes(request, 0).filter(|_| request.batch.calls.iter().all(is_quick))
+}
+
 /// Has `read_all` run a read, together with others if it is quick. It returns a result for each.
 #[inline]
 pub(super) fn read<R>(
@@ -52,21 +59,30 @@ pub(super) fn read<R>(
     request: &Request,
     read_all: impl FnOnce(Vec<Arc<Batch>>) -> Result<Vec<R>, ExecuteFailure>,
 ) -> Result<R, ExecuteFailure> {
-    let run = |batches: Vec<_>| {
-        let positions = 0..batches.len();
-        let mut results = read_all(batches).map(Vec::into_iter);
-        positions.map(move |_| match &mut results {
-            Ok(results) => results.next().ok_or_else(failure::lost_bundle),
-            Err(failure) => Err(failure.clone()),
-        })
-    };
+    let run = |batches: Vec<_>| each_result(batches.len(), read_all(batches));
     let batch = Arc::clone(&request.batch);
-    let is_quick =
-        batch.calls.iter().all(|call| call.spec.has(flag::FAST) && call.inner.is_empty());
-    let result = match small_bytes(request, 0).filter(|_| is_quick) {
+    let result = match read_bytes(request) {
         Some(bytes) => bundler.execute(batch, bytes, run),
         None => run(vec![batch]).next(),
     };
+    or_lost(result)
+}
+
+/// Returns the results of `count` reads that have succeeded or failed together.
+pub(super) fn each_result<R>(
+    count: usize,
+    all: Result<Vec<R>, ExecuteFailure>,
+) -> impl Iterator<Item = Result<R, ExecuteFailure>> {
+    let mut results = all.map(Vec::into_iter);
+    (0..count).map(move |_| match &mut results {
+        Ok(results) => results.next().ok_or_else(failure::lost_bundle),
+        Err(failure) => Err(failure.clone()),
+    })
+}
+
+/// Makes a failure of the result that a bundle lacks.
+#[inline]
+pub(super) fn or_lost<R>(result: Option<Result<R, ExecuteFailure>>) -> Result<R, ExecuteFailure> {
     result.unwrap_or_else(|| Err(failure::lost_bundle()))
 }
 

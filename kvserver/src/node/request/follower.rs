@@ -5,12 +5,13 @@ use std::time::Instant;
 
 use squall_client::execute::{ExecuteFailure, needs_upgrade};
 use squall_kvserver_core::command::{Batch, flag};
-use squall_raft::core::types::{Index, NodeId};
+use squall_raft::core::types::{Index, NodeId, Term};
 
-use super::failure::{NO_LEADER, from_read_error, from_unserved};
+use super::failure::{from_read_error, from_unserved};
 use super::forward::{Destination, Forwarder, Stale};
 use super::read_index::{self, ReadIndex, ReadIndexes, ReadPoint, may_still_lead};
-use super::types::{ExecuteResult, Request};
+use super::types::{ExecuteResult, Finish, Request};
+use super::wire::request_to_wire;
 use super::{bundles, cold};
 use crate::node::bundler::Bundler;
 use crate::node::oneshot;
@@ -31,7 +32,7 @@ impl Follower {
             value_bytes_max,
             read_indexes: ReadIndexes::start(shared.clone()),
             reads: Bundler::default(),
-            forwarder: Forwarder::default(),
+            forwarder: Forwarder::new(&shared.node, shared.partition.group),
             shared,
         }
     }
@@ -39,7 +40,34 @@ impl Follower {
     /// Serves a read from this node's state if that is recent enough, and forwards it otherwise.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn read(&self, leader: NodeId, request: &Request) -> ExecuteResult {
-        let mut served = bundles::read(&self.reads, request, |batches| self.read_all(batches))?;
+        let served = bundles::read(&self.reads, request, |batches| self.read_all(batches))?;
+        self.finish_read(leader, request, served)
+    }
+
+    /// As [`Self::read`], without the wait. Returns `None` if the read cannot join a bundle.
+    pub(super) fn begin_read(
+        self: &Arc<Self>,
+        leader: NodeId,
+        request: &Request,
+    ) -> Option<Finish<Self>> {
+        let runner = || {
+            let own = Arc::clone(self);
+            move |batches: Vec<_>| bundles::each_result(batches.len(), own.read_all(batches))
+        };
+        let bytes = bundles::read_bytes(request)?;
+        let ticket = self.reads.join(Arc::clone(&request.batch), bytes, runner);
+        Some(Box::new(move |own, request| {
+            own.finish_read(leader, request, bundles::or_lost(ticket.wait())?)
+        }))
+    }
+
+    #[inline]
+    fn finish_read(
+        &self,
+        leader: NodeId,
+        request: &Request,
+        mut served: Option<Served>,
+    ) -> ExecuteResult {
         if let Some(read) = served.take_if(|served| matches!(served, Err(Unserved::Cold(_)))) {
             served = Some(cold::finish_read(&self.shared, &request.batch, read)?);
         }
@@ -83,16 +111,61 @@ impl Follower {
     /// Sends a request to the leader, and waits for its replies.
     #[inline(never)] // As `read`.
     pub(super) fn forward(&self, leader: NodeId, request: &Request) -> ExecuteResult {
-        let Some(client) = self.shared.peers.client(leader) else { return Err(NO_LEADER) };
-        let batch = &*request.batch;
-        let to = Destination {
-            client,
+        let bundled_bytes = bundles::joining_bytes(&self.shared, request);
+        let result = self.with_destination(leader, self.shared.group.term(), |to| {
+            self.forwarder.forward(to, request, bundled_bytes)
+        });
+        self.explain_refusal(leader, &request.batch, result)
+    }
+
+    /// As [`Self::forward`], without the wait. Returns `None` if the write cannot join a bundle.
+    pub(super) fn begin_write(
+        self: &Arc<Self>,
+        leader: NodeId,
+        request: &Request,
+    ) -> Option<Finish<Self>> {
+        let Shared { group, partition, gauges, .. } = &*self.shared;
+        let term = group.term();
+        let runner = || {
+            let own = Arc::clone(self);
+            move |requests| {
+                let send = |to: &Destination| own.forwarder.send_bundle(to, requests);
+                own.with_destination(leader, term, send)
+            }
+        };
+        let bytes = bundles::joining_bytes(&self.shared, request)?;
+        let message = request_to_wire(request, partition.group, gauges.level());
+        let ticket = self.forwarder.writes.join(message.1.clone(), bytes, runner);
+        Some(Box::new(move |follower, request| {
+            let finish = |to: &Destination| to.finish(ticket.wait(), request, message);
+            let result = follower.with_destination(leader, term, finish);
+            follower.explain_refusal(leader, &request.batch, result)
+        }))
+    }
+
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn with_destination<R>(
+        &self,
+        leader: NodeId,
+        term: Term,
+        send: impl FnOnce(&Destination) -> R,
+    ) -> R {
+        send(&Destination {
+            peers: &self.shared.peers,
+            leader,
             group: self.shared.partition.group,
             level: self.shared.gauges.level(),
-            may_still_lead: &may_still_lead(&self.shared, leader),
-        };
-        let bundled_bytes = bundles::joining_bytes(&self.shared, request);
-        let result = self.forwarder.forward(&to, request, bundled_bytes);
+            may_still_lead: &may_still_lead(&self.shared, leader, term),
+        })
+    }
+
+    #[inline]
+    fn explain_refusal(
+        &self,
+        leader: NodeId,
+        batch: &Batch,
+        result: ExecuteResult,
+    ) -> ExecuteResult {
         let leader_lacks_level =
             || self.shared.node.levels.common([leader]).is_some_and(|level| level < batch.level());
         match result {

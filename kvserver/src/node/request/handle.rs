@@ -11,12 +11,14 @@ use squall_kvserver_core::state_machine::Stop;
 use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::core::types::{Index, NodeId, Term};
 
-use super::access::Access;
+use super::access::{Access, Serving};
 use super::failure::NO_LEADER;
+use super::follower::Follower;
 use super::forward::Stale;
+use super::leader::Leader;
 use super::replica::Replica;
 use super::sessions::SessionPool;
-use super::types::{Attempt, Request};
+use super::types::{Attempt, ExecuteResult, Finish, Request};
 use crate::node::context::NodeContext;
 use crate::node::remote::Remote;
 use crate::node::replica::GroupGauges;
@@ -33,6 +35,18 @@ pub(crate) struct GroupHandle {
     root: Arc<Replica>,
     /// `None` for the root, whose replica never changes.
     access: Option<Access>,
+}
+
+/// An attempt whose request is in a bundle.
+pub(crate) struct Begun {
+    serving: Arc<Serving>,
+    leader: NodeId,
+    pending: Pending,
+}
+
+enum Pending {
+    AtLeader(Finish<Leader>),
+    AtFollower(Finish<Follower>),
 }
 
 /// What knows the group's leader on this node now.
@@ -66,8 +80,12 @@ impl GroupHandle {
     /// Makes one attempt at the node `hint`, or else at the leader that this node knows.
     #[inline]
     pub fn attempt(&self, hint: Option<NodeId>, request: &Request) -> Attempt {
-        let serving = self.access.as_ref().and_then(Access::serving);
-        let own = if self.access.is_some() { serving.as_deref() } else { Some(&*self.root) };
+        let serving = self.access.as_ref().and_then(Access::serving_here);
+        let own = if self.access.is_some() {
+            serving.as_ref().map(|it| &*it.0)
+        } else {
+            Some(&*self.root)
+        };
         let leader = hint.or_else(|| own.map_or_else(|| self.leader(), |own| own.shared.leader()));
         let result = match (leader, own, &self.access) {
             (Some(id), Some(own), _) if id == self.node.id => match request.is_read() {
@@ -83,6 +101,45 @@ impl GroupHandle {
             (Some(id), None, Some(access)) => access.forward(id, request),
             _ => Err(NO_LEADER),
         };
+        self.conclude(result, request, leader)
+    }
+
+    /// Begins an attempt at a partition without waiting for it, if the request can join a bundle of
+    /// this node's replica. [`Self::finish`] must follow.
+    pub fn begin(&self, request: &Request) -> Option<Begun> {
+        // Each part fetches its cold values, and those waits should overlap.
+        if self.node.tier.get().is_some() {
+            return None;
+        }
+        let serving = self.access.as_ref()?.serving_here()?;
+        let own = &serving.0;
+        let leader = own.shared.leader()?;
+        let pending = match (leader == self.node.id, request.is_read()) {
+            (true, true) => own.leader.begin_read(request).map(Pending::AtLeader),
+            (true, false) => own.leader.begin_write(request).map(Pending::AtLeader),
+            (false, true) if request.batch.has(flag::AT_LEADER) => None,
+            (false, true) => own.follower.begin_read(leader, request).map(Pending::AtFollower),
+            (false, false) => own.follower.begin_write(leader, request).map(Pending::AtFollower),
+        }?;
+        Some(Begun { serving, leader, pending })
+    }
+
+    /// Waits for the end of the attempt at `request`.
+    pub fn finish(&self, Begun { serving, leader, pending }: Begun, request: &Request) -> Attempt {
+        let result = match pending {
+            Pending::AtLeader(finish) => finish(&serving.0.leader, request),
+            Pending::AtFollower(finish) => finish(&serving.0.follower, request),
+        };
+        self.conclude(result, request, Some(leader))
+    }
+
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn conclude(
+        &self,
+        result: ExecuteResult,
+        request: &Request,
+        leader: Option<NodeId>,
+    ) -> Attempt {
         match result {
             Ok(executed) if executed.outcome.stop == Some(Stop::Moved) => Attempt::StaleRoute,
             Ok(executed) => Attempt::Done(executed),

@@ -6,7 +6,8 @@
 //! - A follower reads its own state, and forwards a write (`follower.rs`).
 //! - A node without a replica forwards all requests (`access.rs`).
 //!
-//! Small requests make their attempts in bundles, and each is repeated by itself.
+//! Small requests make their attempts in bundles, and each is repeated by itself. The parts of a
+//! pipeline join theirs with [`GroupHandle::begin`], so that one task can wait for all.
 //!
 //! A request that another node has forwarded starts at [`Leader::execute`] or, in a bundle, at
 //! [`Leader::write_forwarded`], because its sender repeats it. So does the request of a `KvClient`
@@ -36,7 +37,7 @@ mod wire;
 pub(super) use self::eviction::{Evictor, Groups};
 pub(super) use self::failure::{NO_LEADER, lost_bundle};
 pub(super) use self::forward::Stale;
-pub(super) use self::handle::{GroupHandle, Source};
+pub(super) use self::handle::{Begun, GroupHandle, Source};
 pub(super) use self::leader::{Leader, Write};
 pub(super) use self::messages::Messages;
 pub(super) use self::placeholders::{Extent, admit_rest};

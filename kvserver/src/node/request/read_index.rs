@@ -10,9 +10,9 @@ use squall_client::execute::{ExecuteFailure, failure_from_wire, from_rpc_error};
 use squall_hook::spawn_named;
 use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::bugs::{Bug, planted};
-use squall_raft::core::types::{Index, NodeId};
+use squall_raft::core::types::{Index, NodeId, Term};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
-use squall_rpc::{Method, RpcError, StatusCode, UNTRACED, proto};
+use squall_rpc::{Method, RpcError, StatusCode, proto};
 
 use super::failure::from_read_error;
 use super::wire::failure_to_wire;
@@ -106,17 +106,10 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     let leader = shared.leader();
     let no_leader = || ExecuteFailure::NotLeader { leader };
     let id = leader.ok_or_else(no_leader)?;
-    let client = shared.peers.client(id).ok_or_else(no_leader)?;
-    let request = proto::encode(&ReadIndexRequest {});
-    let is_wanted = &may_still_lead(shared, id);
-    let result = client.call_while(
-        shared.method(Method::KV_READ_INDEX),
-        request,
-        LEADER_TIMEOUT,
-        UNTRACED,
-        is_wanted,
-    );
-    let body = match result {
+    let message = (shared.method(Method::KV_READ_INDEX), proto::encode(&ReadIndexRequest {}));
+    let is_wanted = &may_still_lead(shared, id, shared.group.term());
+    let called = shared.peers.call_briefly(id, message, LEADER_TIMEOUT, is_wanted);
+    let body = match called.ok_or_else(no_leader)? {
         Ok(body) => body,
         Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
             return Ok(None);
@@ -131,11 +124,10 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     }
 }
 
-/// Returns a check that fails once this node knows a successor of `leader`, or has had no leader
-/// for long. It cancels calls to a frozen or partitioned leader, which would otherwise wait for
-/// their timeout.
-pub(super) fn may_still_lead(shared: &Shared, leader: NodeId) -> impl Fn() -> bool {
-    let term = shared.group.soft_state().term;
+/// Returns a check that fails once this node knows a successor of the `leader` of `term`, or has
+/// had no leader for long. It cancels calls to a frozen or partitioned leader, which would
+/// otherwise wait for their timeout.
+pub(super) fn may_still_lead(shared: &Shared, leader: NodeId, term: Term) -> impl Fn() -> bool {
     move || {
         let now = shared.group.soft_state();
         (now.term <= term || now.leader.is_none_or(|current| current == leader))

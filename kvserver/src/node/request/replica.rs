@@ -12,8 +12,8 @@ use crate::node::shared::Shared;
 
 pub(crate) struct Replica {
     pub shared: Arc<Shared>,
-    pub leader: Leader,
-    pub follower: Follower,
+    pub leader: Arc<Leader>,
+    pub follower: Arc<Follower>,
     /// The epoch of the assignment that this replica fills.
     pub epoch: u64,
 }
@@ -26,8 +26,8 @@ impl Replica {
         settings: &Settings,
     ) -> Self {
         Self {
-            follower: Follower::start(shared.clone(), settings.value_bytes_max),
-            leader: Leader::new(shared.clone(), evictor, settings),
+            follower: Arc::new(Follower::start(shared.clone(), settings.value_bytes_max)),
+            leader: Arc::new(Leader::new(shared.clone(), evictor, settings)),
             shared,
             epoch,
         }

@@ -4,16 +4,17 @@
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
 //! nothing that the cluster could forget.
 //!
-//! Each group has its own pool. The lowest byte of an id names the group that has opened the
-//! session. A split copies the session to each child, for the writes that are in doubt then.
+//! Each group has its own pool, and each worker its own part of that. The lowest byte of an id
+//! names the group that has opened the session. A split copies the session to each child, for the
+//! writes that are in doubt then.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 use squall_api::partitions::GroupId;
-use squall_kvserver_frontend::ClientSession;
+use squall_kvserver_frontend::{ClientSession, PerWorker};
 use squall_raft::group::ProposeError;
 
 /// The `client_id` of a connection that has no session.
@@ -45,20 +46,16 @@ impl Drop for Waiting<'_> {
 }
 
 pub(crate) struct SessionPool {
-    idle: Mutex<Idle>,
+    /// The open sessions that any connection may have. The most recently used is last.
+    free: PerWorker<Mutex<Vec<Session>>>,
+    /// Each reserved session, by the id of the only connection that may have it, on whichever
+    /// worker; see [`SessionPool::reserve`].
+    reserved: Mutex<BTreeMap<u64, Session>>,
+    /// `reserved` is not empty. Set under its lock. A connection needs to see only its own session.
+    has_reserved: AtomicBool,
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
     waiting_bytes: AtomicUsize,
     pub(super) proposal_bytes_max: usize,
-}
-
-/// The open sessions that no connection has.
-#[derive(Default)]
-struct Idle {
-    /// The most recently used is last.
-    free: Vec<Session>,
-    /// Each reserved session, by the id of the only connection that may have it; see
-    /// [`SessionPool::reserve`].
-    reserved: BTreeMap<u64, Session>,
 }
 
 #[derive(Clone, Copy)]
@@ -78,7 +75,13 @@ impl Session {
 
 impl SessionPool {
     pub(super) fn new(proposal_bytes_max: usize) -> Self {
-        Self { idle: Mutex::default(), waiting_bytes: 0.into(), proposal_bytes_max }
+        Self {
+            free: PerWorker::default(),
+            reserved: Mutex::default(),
+            has_reserved: false.into(),
+            waiting_bytes: 0.into(),
+            proposal_bytes_max,
+        }
     }
 
     /// Counts a write of `bytes` that waits for a new session, beside the group's proposals.
@@ -101,16 +104,31 @@ impl SessionPool {
         if connection.client_id != NO_SESSION {
             return true;
         }
-        let idle = &mut *self.idle.lock();
-        let session = idle.reserved.remove(&connection.id).or_else(|| idle.free.pop());
+        let reserved = self.has_reserved.load(Relaxed).then(|| self.take_reserved(connection.id));
+        let session = reserved.flatten().or_else(|| self.free.own().lock().pop());
+        let session = session.or_else(|| self.take_of_any_worker());
         session.map(|session| session.lend_to(connection)).is_some()
+    }
+
+    #[cold]
+    fn take_reserved(&self, connection: u64) -> Option<Session> {
+        let mut reserved = self.reserved.lock();
+        let session = reserved.remove(&connection);
+        self.has_reserved.store(!reserved.is_empty(), Relaxed);
+        session
+    }
+
+    /// The sessions follow the connections, so that the group's table does not grow when they move.
+    #[cold]
+    fn take_of_any_worker(&self) -> Option<Session> {
+        self.free.iter().find_map(|free| free.lock().pop())
     }
 
     /// Returns a connection's session to the pool.
     pub fn release(&self, connection: &mut ClientSession) {
         let id = std::mem::replace(&mut connection.client_id, NO_SESSION);
         if id != NO_SESSION {
-            self.idle.lock().free.push(Session { id, seq: connection.seq });
+            self.free.own().lock().push(Session { id, seq: connection.seq });
         }
     }
 
@@ -120,11 +138,12 @@ impl SessionPool {
     pub fn reserve(&self, connection: &mut ClientSession) {
         let id = std::mem::replace(&mut connection.client_id, NO_SESSION);
         if id != NO_SESSION {
-            let reserved = &mut self.idle.lock().reserved;
+            let mut reserved = self.reserved.lock();
             if reserved.len() >= RESERVED_MAX {
                 reserved.pop_first();
             }
             reserved.insert(connection.id, Session { id, seq: connection.seq });
+            self.has_reserved.store(true, Relaxed);
         }
     }
 }

@@ -3,7 +3,6 @@
 //! The part that clients also need is in `squall_client::execute`.
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use squall_client::latency::StageTimes;
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::BatchKind;
+use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{
@@ -24,7 +24,7 @@ use squall_rpc::proto::kv::{
 };
 use squall_rpc::{Client, Method, UNTRACED, proto};
 
-use super::failure::{self, NO_LEADER};
+use super::failure;
 use super::types::{ExecuteResult, Executed, Request};
 
 /// Space for the digits of a number or a length, which `Frame::encoded_bytes_min` leaves out.
@@ -75,25 +75,17 @@ pub(super) enum Forwarded {
     /// An encoded [`ExecuteResponse`].
     Response(Bytes),
     /// The response did not fit. This leader returns it for the same request, sent alone.
-    Held(Arc<Client>),
+    Held(NodeId),
 }
 
-/// As [`send`], for the encoded requests of a bundle.
+/// Has `call` send the encoded requests of a bundle to `leader`, and returns a result for each.
 pub(super) fn send_bundle(
-    client: &Arc<Client>,
-    (method, requests): (Method, Vec<Bytes>),
-    timeout: Duration,
-    is_wanted: &dyn Fn() -> bool,
+    leader: NodeId,
+    requests: Vec<Bytes>,
+    call: impl FnOnce(Bytes) -> Result<Bytes, ExecuteFailure>,
 ) -> Vec<Result<Forwarded, ExecuteFailure>> {
     let count = requests.len();
-    // The bundle may have waited for an earlier one until the leader was replaced.
-    if !is_wanted() {
-        return failure::for_each(count, &NO_LEADER);
-    }
-    let body = proto::encode(&BundleRequest { requests });
-    let response = client
-        .call_while(method, body, timeout, UNTRACED, is_wanted)
-        .map_err(from_rpc_error)
+    let response = call(proto::encode(&BundleRequest { requests }))
         .and_then(|body| proto::decode(body).map_err(|_| failure::lost_bundle()));
     let BundleResponse { responses, held } = match response {
         Ok(response) => response,
@@ -101,7 +93,7 @@ pub(super) fn send_bundle(
     };
     let result = |(position, response)| {
         if held.contains(&position) {
-            return Ok(Forwarded::Held(Arc::clone(client)));
+            return Ok(Forwarded::Held(leader));
         }
         Ok(Forwarded::Response(response))
     };

@@ -69,8 +69,8 @@ impl Dispatcher {
     ) -> Vec<Dispatched> {
         let parts =
             Vec::from_iter(routed.into_iter().map(|(request, route)| self.part(request, route)));
-        self.table.send_all(&parts, Some(connection), is_wanted, |part, sent, own, is_wanted| {
-            self.finish(part, sent?, own.expect("a connection's part has its copy"), is_wanted)
+        self.table.send_pipeline(&parts, connection, is_wanted, |part, sent, own, is_wanted| {
+            self.finish(part, sent?, own, is_wanted)
         })
     }
 

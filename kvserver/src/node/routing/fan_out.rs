@@ -9,7 +9,7 @@ use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
 use super::numbering::Numbering;
 use super::part::{Part, Successor};
 use super::routes::Routes;
-use super::send::{SendResult, Sent};
+use super::send::{InProgress, SendResult, Sent};
 use super::table::RoutingTable;
 use crate::node::parallel::in_parallel;
 use crate::node::request::Request;
@@ -63,16 +63,80 @@ impl Gathered {
     }
 }
 
+/// A part of a pipeline that needs a task of its own.
+struct Waiting<'a> {
+    position: usize,
+    /// The copy of the connection that has the part's session.
+    connection: ClientSession,
+    /// Present if its first attempt has failed.
+    progress: Option<Box<InProgress<'a>>>,
+}
+
 impl RoutingTable {
-    /// Sends parts in parallel, and has `finish` complete each in its own task. The node numbers
-    /// the writes of a `connection`.
-    pub(super) fn send_all<R: Send>(
+    /// Sends the parts of a connection's pipeline, and has `finish` complete each.
+    ///
+    /// The usual part joins a bundle, and the connection's own task waits for all of them. A part
+    /// gets a task if it cannot join one, or if that attempt fails.
+    pub(super) fn send_pipeline<R: Send>(
         &self,
+        parts: &[Part],
+        connection: &mut ClientSession,
+        is_wanted: IsWanted,
+        finish: impl Fn(&Part, SendResult, &mut ClientSession, IsWanted) -> R + Sync,
+    ) -> Vec<R> {
+        // As in `send_all`.
+        self.reserve_session(connection);
+        let finish = |position: usize, sent, copy: &mut ClientSession, is_wanted: IsWanted| {
+            let result = finish(&parts[position], sent, copy, is_wanted);
+            self.reserve_session(copy);
+            (position, result)
+        };
+        let in_tasks = |waiting: Vec<Waiting>| {
+            in_parallel(
+                waiting,
+                is_wanted,
+                |Waiting { position, connection, progress }, is_wanted| {
+                    let (part, mut copy) = (&parts[position], connection);
+                    let sent = match progress {
+                        Some(progress) => self.resume(part, *progress, &mut copy, is_wanted),
+                        None => self.send(part, &mut Numbering::Pooled(&mut copy), is_wanted),
+                    };
+                    finish(position, sent, &mut copy, is_wanted)
+                },
+            )
+        };
+
+        let (mut underway, mut alone) = (Vec::with_capacity(parts.len()), Vec::new());
+        for (position, part) in parts.iter().enumerate() {
+            let mut copy = connection.clone();
+            match self.begin(part, &mut copy) {
+                Some(first) => underway.push((position, copy, first)),
+                None => alone.push(Waiting { position, connection: copy, progress: None }),
+            }
+        }
+        let mut results = in_tasks(alone);
+        results.reserve(underway.len());
+        let mut failed = Vec::new();
+        for (position, mut copy, first) in underway {
+            match self.finish_first(first, &mut copy) {
+                Ok(sent) => results.push(finish(position, Ok(sent), &mut copy, is_wanted)),
+                Err(it) => failed.push(Waiting { position, connection: copy, progress: Some(it) }),
+            }
+        }
+        results.extend(in_tasks(failed));
+        results.sort_unstable_by_key(|(position, _)| *position);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Sends the parts of `request`, each in its own task. The node numbers the writes of a
+    /// `connection`.
+    fn send_all(
+        &self,
+        request: &dyn Scatter,
         parts: &[Part],
         mut connection: Option<&mut ClientSession>,
         is_wanted: IsWanted,
-        finish: impl Fn(&Part, SendResult, Option<&mut ClientSession>, IsWanted) -> R + Sync,
-    ) -> Vec<R> {
+    ) -> Vec<SendResult> {
         // A connection holds one session at a time, so each part borrows as a copy of it. Between
         // requests, the pools keep the sessions of the connection's failed writes.
         connection.iter_mut().for_each(|own| self.reserve_session(own));
@@ -81,7 +145,7 @@ impl RoutingTable {
             let mut copy = idle.cloned();
             let numbering = &mut copy.as_mut().map_or(Numbering::AsGiven, Numbering::Pooled);
             let sent = self.send(part, numbering, is_wanted);
-            let result = finish(part, sent, copy.as_mut(), is_wanted);
+            let result = request.finish(part, sent);
             copy.iter_mut().for_each(|own| self.reserve_session(own));
             result
         })
@@ -114,10 +178,7 @@ impl RoutingTable {
             Some(Part { request: request.request_for(routes, partition)?, route, successor })
         };
         let parts = Vec::from_iter(heirs.filter_map(part_for));
-        let results =
-            self.send_all(&parts, connection.as_deref_mut(), is_wanted, |part, sent, _, _| {
-                request.finish(part, sent)
-            });
+        let results = self.send_all(request, &parts, connection.as_deref_mut(), is_wanted);
         let (mut gathered, mut split) = (Gathered::default(), Vec::new());
         for (Part { route, .. }, result) in parts.iter().zip(results) {
             match result {

@@ -36,7 +36,7 @@ use super::numbering::Numbering;
 use super::part::{Heir, Part, Successor};
 use super::retry::{self, Facts, Next};
 use super::table::RoutingTable;
-use crate::node::request::{Attempt, Executed, GroupHandle, NO_LEADER, Request, Waiting};
+use crate::node::request::{Attempt, Begun, Executed, GroupHandle, NO_LEADER, Request, Waiting};
 
 /// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -55,8 +55,14 @@ pub(super) enum Sent {
 /// earlier calls with the same number.
 pub(super) type SendResult = Result<Sent, ExecuteFailure>;
 
+/// A part during its first attempt, which no task waits for yet.
+pub(super) struct Underway<'a> {
+    progress: InProgress<'a>,
+    begun: Begun,
+}
+
 /// A part between two attempts.
-struct InProgress<'a> {
+pub(super) struct InProgress<'a> {
     /// What the next attempt sends: the part's request with its number, or placeholders for it.
     request: Request,
     route: Route,
@@ -72,6 +78,8 @@ struct InProgress<'a> {
     doubt: Option<ExecuteFailure>,
     /// The request repeats a number that may have run, in this group or in an ancestor.
     is_repeated: bool,
+    /// A first attempt whose consequences the loop has yet to draw.
+    failed: Option<Box<Attempt>>,
 }
 
 impl<'a> InProgress<'a> {
@@ -85,11 +93,20 @@ impl<'a> InProgress<'a> {
             has_pooled_session: false,
             doubt: None,
             is_repeated: false,
+            failed: None,
         }
     }
 
     fn is_in_doubt(&self) -> bool {
         self.doubt.is_some() || self.is_repeated
+    }
+
+    /// Gives the write the next number of the connection's session.
+    #[inline]
+    fn take_number(&mut self, group: &GroupHandle, connection: &mut ClientSession) {
+        connection.seq += 1;
+        self.request.session = Some((connection.client_id, connection.seq));
+        group.add_bytes_elsewhere(&mut self.request.batch);
     }
 
     /// Makes one attempt to open a session for the write, whose wait for a leader then begins
@@ -143,12 +160,79 @@ impl RoutingTable {
         if matches!(numbering, Numbering::Earlier) {
             progress.repeat_at(self.heir(part, part.route));
         }
+        self.keep_sending(part, progress, numbering, is_wanted)
+    }
+
+    /// Begins the first attempt at the part of a `connection`, if that needs no wait. The
+    /// connection must have no session.
+    pub(super) fn begin<'a>(
+        &'a self,
+        part: &Part,
+        connection: &mut ClientSession,
+    ) -> Option<Underway<'a>> {
+        let group = self.of(part.route.group);
+        let mut progress = InProgress::new(part);
+        if !part.request.is_read() {
+            if !group.sessions.lend(connection) {
+                return None;
+            }
+            progress.has_pooled_session = true;
+            progress.take_number(group, connection);
+        }
+        let begun = group.begin(&progress.request);
+        if begun.is_none() && !part.request.is_read() {
+            // The connection keeps the session for `send`, which takes the number again.
+            connection.seq -= 1;
+        }
+        Some(Underway { progress, begun: begun? })
+    }
+
+    /// Waits for the first attempt. Returns the part's result, or else what [`Self::resume`] needs.
+    pub(super) fn finish_first<'a>(
+        &self,
+        Underway { mut progress, begun }: Underway<'a>,
+        connection: &mut ClientSession,
+    ) -> Result<Sent, Box<InProgress<'a>>> {
+        match self.of(progress.route.group).finish(begun, &progress.request) {
+            Attempt::Done(executed) => {
+                Ok(self.complete(&progress, executed, &mut Numbering::Pooled(connection)))
+            }
+            failed => {
+                progress.failed = Some(Box::new(failed));
+                Err(Box::new(progress))
+            }
+        }
+    }
+
+    /// Continues as [`Self::send`] after a first attempt that has failed.
+    pub(super) fn resume<'a>(
+        &'a self,
+        part: &Part,
+        mut progress: InProgress<'a>,
+        connection: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> SendResult {
+        // The other parts may have kept it waiting.
+        progress.since = Instant::now();
+        self.keep_sending(part, progress, &mut Numbering::Pooled(connection), is_wanted)
+    }
+
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn keep_sending<'a>(
+        &'a self,
+        part: &Part,
+        mut progress: InProgress<'a>,
+        numbering: &mut Numbering,
+        is_wanted: IsWanted,
+    ) -> SendResult {
         let last_attempt = loop {
             let group = self.of(progress.route.group);
-            let attempt = match self.number(&mut progress, group, numbering) {
-                Ok(()) => group.attempt(progress.hint.take(), &progress.request),
-                Err(failed_opening) => *failed_opening,
-            };
+            let failed = progress.failed.take();
+            let attempt =
+                match failed.or_else(|| self.number(&mut progress, group, numbering).err()) {
+                    None => group.attempt(progress.hint.take(), &progress.request),
+                    Some(failed) => *failed,
+                };
             match attempt {
                 Attempt::Done(executed) => return Ok(self.complete(&progress, executed, numbering)),
                 Attempt::InDoubt(ref failure) => progress.doubt = Some(failure.clone()),
@@ -240,9 +324,7 @@ impl RoutingTable {
             progress.open_session(group, connection)?;
         }
         progress.waiting = None;
-        connection.seq += 1;
-        progress.request.session = Some((connection.client_id, connection.seq));
-        group.add_bytes_elsewhere(&mut progress.request.batch);
+        progress.take_number(group, connection);
         Ok(())
     }
 

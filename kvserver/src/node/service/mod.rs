@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use squall_api::partitions::GroupId;
+use squall_kvserver_frontend::{MovableTask, TaskKind};
 use squall_raft::core::types::NodeId;
 use squall_rpc::proto::kv::MembersRequest;
 use squall_rpc::proto::kv::members_request::Action;
@@ -235,6 +236,20 @@ impl Handler for Service {
                 Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
             }
         }
+    }
+
+    fn placer(&self) -> Box<dyn FnMut(Method) + '_> {
+        let mut task = MovableTask::new(TaskKind::Connection);
+        Box::new(move |method| {
+            // These carry the requests of clients.
+            if let Method::KV_EXECUTE | Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_BUNDLE =
+                method.of_group(0)
+            {
+                self.node.front_state.workers.follow(&mut task);
+            } else {
+                self.node.front_state.workers.leave_if_unused(&mut task);
+            }
+        })
     }
 
     fn notify(&self, context: &CallContext, body: Bytes) {

@@ -1,6 +1,7 @@
 //! The background tasks of a node and of its replicas. Each ends when its group has stopped.
 //!
-//! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`.
+//! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`
+//! and `workers/`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
 //! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`. It also spawns
 //! `all_replicas.rs` and, once the node has a `hot_bytes_max`, `tier_controller.rs`.
@@ -18,6 +19,7 @@ mod presence;
 mod rounds;
 mod standby;
 mod tier_controller;
+mod workers;
 
 pub(super) use self::all_replicas::tend_replicas;
 pub use self::certificates::reload_certificates;
@@ -29,3 +31,4 @@ pub(super) use self::presence::serve_presence;
 pub(super) use self::rounds::run_rounds;
 pub(super) use self::standby::{report_progress, serve_report};
 pub(super) use self::tier_controller::control_tier;
+pub(super) use self::workers::adapt_workers;

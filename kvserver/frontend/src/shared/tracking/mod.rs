@@ -91,7 +91,10 @@ impl Tracking {
             let tracking = Arc::clone(self);
             let cluster = cluster.clone();
             let session = session.clone();
-            spawn_named("tracking-watchdog", move || tracking.run_watchdog(&cluster, &session));
+            spawn_named("tracking-watchdog", move || {
+                super::return_to_main_worker();
+                tracking.run_watchdog(&cluster, &session);
+            });
         }
     }
 

@@ -66,6 +66,8 @@ fn collect(admin: &Admin) -> Registry {
     register_runtime_counters(&mut registry, &fibers, &process);
     register_rpc_counters(&mut registry, &admin.rpc_metrics);
     register_workers(&mut registry, &fibers.workers);
+    let in_use = admin.node.front_state.workers.in_use() as u64;
+    gauges_of(&mut registry)("workers_in_use", "Workers that the load needs", in_use);
     register_users(&mut registry, &admin.node.front_state);
     register_sites(&mut registry, &admin.root);
     register_archives(&mut registry, &admin.history.archives(admin.root.cluster_time_ms()));
@@ -231,6 +233,7 @@ fn register_node_counters(registry: &mut Registry, admin: &Admin) {
         sum(&|own| own.gauges().own.store_stats().evicted_keys),
     );
     counter("command_panics", "Commands that panicked", sum(&|own| own.gauges().own.panics()));
+    counter("log_syncs", "Syncs of the Raft logs", sum(&totals::log_syncs));
     counter("scrubs", "Passes that verified all files", sum(&totals::scrubs));
     counter("damaged_files", "Damaged files found while running", sum(&totals::damaged_files));
     counter(
@@ -264,6 +267,7 @@ fn register_rpc_counters(registry: &mut Registry, rpc: &RpcMetrics) {
     counter("rpc_connections", "RPC connections established", read(&rpc.connections_opened));
     counter("rpc_frames_received", "RPC frames read", read(&rpc.frames_in));
     counter("rpc_frames_sent", "RPC frames written", read(&rpc.frames_out));
+    counter("rpc_writes", "System calls that wrote RPC frames", read(&rpc.writes));
     counter("rpc_received_bytes", "RPC bytes read", read(&rpc.bytes_in));
     counter("rpc_sent_bytes", "RPC bytes written", read(&rpc.bytes_out));
     counter("rpc_requests_served", "RPC requests answered", read(&rpc.requests_served));
@@ -369,11 +373,14 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
         }
         registry.register(name, help, family);
     }
-    let counters: [Metric; 6] = [
+    let counters: [Metric; 7] = [
         ("worker_stalls", "Times the worker moved to another thread", |worker| worker.stalls),
         ("worker_switches", "Switches into a fiber", |worker| worker.switches),
         ("worker_parks", "Times the worker went to sleep", |worker| worker.parks),
         ("worker_steals", "Steals from other workers", |worker| worker.steals),
+        ("worker_remote_wakeups", "Fibers that other threads made ready", |worker| {
+            worker.remote_wakeups
+        }),
         ("worker_hook_hits", "Hooked calls served", |worker| worker.hook_hits),
         ("worker_watchdog_incidents", "Times a fiber blocked the worker", |worker| {
             worker.watchdog_incidents

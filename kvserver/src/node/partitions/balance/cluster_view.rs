@@ -42,6 +42,8 @@ pub(super) struct ClusterView {
     pub node_ages: BTreeMap<NodeId, Duration>,
     /// For how long each partition has had its leader, or none.
     pub leader_ages: BTreeMap<GroupId, Duration>,
+    /// The commands per second of the hot partitions.
+    pub hot_rates: BTreeMap<GroupId, u64>,
     /// The cluster's feature level.
     pub level: u32,
 }
@@ -89,6 +91,7 @@ impl Partitions {
             report.site.iter().for_each(|site| self.node.sites.record(report.node_id, site));
         }
         self.node.sites.learn(&layout);
+        let hot_rates = self.balancer.heat.lock().record(reports.values(), Instant::now());
         ClusterView {
             map,
             layout: Layout::clone(&layout),
@@ -100,6 +103,7 @@ impl Partitions {
             reports,
             node_ages,
             leader_ages,
+            hot_rates,
             level: root.gauges.level(),
         }
     }
@@ -245,6 +249,7 @@ impl ClusterView {
                 Scope::Databases(_) => None,
             },
             bytes: self.newest(group).map_or(0, |replica| replica.bytes),
+            hot_rate: self.hot_rates.get(&group).copied(),
             replicas: self.layout.replicas_of(partition.scope).max(1).into(),
             holders: self
                 .assignments(partition)
@@ -278,6 +283,7 @@ impl ClusterView {
             reports: BTreeMap::new(),
             node_ages: BTreeMap::new(),
             leader_ages: BTreeMap::new(),
+            hot_rates: BTreeMap::new(),
             level: squall_api::features::LEVEL,
         }
     }

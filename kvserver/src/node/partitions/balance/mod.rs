@@ -8,12 +8,14 @@
 //! | file | job |
 //! |---|---|
 //! | `cluster_view.rs`, `liveness.rs` | What a round knows; for how long nodes were up or silent. |
+//! | `heat.rs` | Which partitions get many commands. |
 //! | `reconcile.rs` | Records what has happened: nodes, new partitions, and moves that end. |
 //! | `steps.rs` | Begins the steps that `squall_balancer` has planned. |
 //! | `settings.rs` | The settings that are in effect. |
 //! | `operations.rs`, `refusal.rs`, `overview.rs` | An operator's changes, and view. |
 
 mod cluster_view;
+mod heat;
 mod liveness;
 mod operations;
 mod overview;
@@ -34,6 +36,7 @@ use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 
 use self::cluster_view::{ClusterView, Newcomers};
+use self::heat::Heat;
 use self::liveness::Liveness;
 use super::Partitions;
 use crate::node::request::Request;
@@ -49,6 +52,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Balancer {
     liveness: Mutex<Liveness>,
+    heat: Mutex<Heat>,
     latest: Mutex<Option<Arc<Overview>>>,
     progress: Mutex<Progress>,
 }
@@ -85,6 +89,7 @@ pub(super) fn run(partitions: &Partitions) {
         if !root.is_leader() || (!layout.exists() && map.splits.is_empty()) {
             *partitions.balancer.latest.lock() = None;
             *partitions.balancer.progress.lock() = Progress::default();
+            *partitions.balancer.heat.lock() = Heat::default();
             changes.wait(seen);
             continue;
         }

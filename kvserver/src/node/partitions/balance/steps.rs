@@ -6,12 +6,13 @@ use std::time::Duration;
 use squall_api::partitions::{
     Assignment, AssignmentState, GroupId, Layout, SplitRequest, SplitResponse,
 };
-use squall_balancer::{Action, Plan, Step};
+use squall_balancer::{Action, Plan, Reason, Step};
 use squall_raft::core::types::NodeId;
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse, members_request};
 use squall_rpc::{Method, UNTRACED, proto};
 
 use super::cluster_view::{ClusterView, WARM_UP, group_of};
+use super::heat::SMOOTHING;
 use crate::node::parallel::in_parallel;
 use crate::node::partitions::Partitions;
 
@@ -25,7 +26,15 @@ pub(super) fn choose(view: &ClusterView, plan: Plan) -> Vec<Step> {
     }
     let sender_of = |group| view.leader(group).and_then(|leader| leader.leader);
     let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
-    let is_lasting = |group| view.leader_ages.get(&group).is_some_and(|age| *age >= WARM_UP);
+    let has_led_for = |group, time| view.leader_ages.get(&group).is_some_and(|age| *age >= time);
+    let is_lasting = |group| has_led_for(group, WARM_UP);
+    // The rates must show the effect of the previous transfer. The others count on this one.
+    let awaits_rates = plan.steps.iter().any(|Step { action, reason }| match (action, reason) {
+        (Action::TransferLeader { partition, .. }, Reason::HotLeaders { .. }) => {
+            !has_led_for(group_of(*partition), SMOOTHING)
+        }
+        _ => false,
+    });
     // Such a copy can neither end nor be undone, and its target may be needed for a repair.
     let is_stalled = |group| sender_of(group).is_none() && is_lasting(group);
     // The nodes that join in a switch have their copies already.
@@ -56,7 +65,8 @@ pub(super) fn choose(view: &ClusterView, plan: Plan) -> Vec<Step> {
         }
         Action::TransferLeader { partition, .. } => {
             let group = group_of(partition);
-            seen.insert(group) && is_lasting(group)
+            let is_urgent = matches!(step.reason, Reason::Draining { .. });
+            seen.insert(group) && is_lasting(group) && (is_urgent || !awaits_rates)
         }
         // The first split copies the root's members.
         Action::ChangeRootVoter { .. } => {

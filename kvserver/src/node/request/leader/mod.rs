@@ -48,7 +48,7 @@ impl Leader {
             in_flight: InFlight::default(),
             evicting: StdMutex::default(),
             reads: Bundler::default(),
-            writes: Bundler::default(),
+            writes: shared.node.write_bundler(shared.partition.group),
             memory: MemoryLimits::new(&shared, settings.memory_bytes_max),
             latencies: shared.node.gauges.of(shared.partition.group).latencies.clone(),
             shared,

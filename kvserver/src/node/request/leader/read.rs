@@ -12,21 +12,44 @@ use crate::node::cluster::Purpose;
 use crate::node::oneshot;
 use crate::node::replica::{Query, Served, Unserved};
 use crate::node::request::failure::{self, from_propose_error, from_read_error, from_unserved};
-use crate::node::request::types::{ExecuteResult, Request};
+use crate::node::request::types::{ExecuteResult, Finish, Request};
 use crate::node::request::{bundles, cold};
 
 impl Leader {
     pub fn read(&self, request: &Request) -> ExecuteResult {
         // Untraced reads skip the clock.
         let started = request.trace.map_or(request.received, |_| Instant::now());
-        let read_all = |batches| self.read_at_time(batches, self.log_time_ms(Purpose::Observe)?);
-        let served = match bundles::read(&self.reads, request, read_all)? {
+        let served = bundles::read(&self.reads, request, |batches| self.read_all(batches))?;
+        let executed = self.finish_read(request, served)?;
+        self.trace(request, started);
+        Ok(executed)
+    }
+
+    /// As [`Self::read`], without the wait. Returns `None` if the read cannot join a bundle.
+    pub(in super::super) fn begin_read(
+        self: &Arc<Self>,
+        request: &Request,
+    ) -> Option<Finish<Self>> {
+        let runner = || {
+            let own = Arc::clone(self);
+            move |batches: Vec<_>| bundles::each_result(batches.len(), own.read_all(batches))
+        };
+        let bytes = bundles::read_bytes(request)?;
+        let ticket = self.reads.join(Arc::clone(&request.batch), bytes, runner);
+        Some(Box::new(|own, request| own.finish_read(request, bundles::or_lost(ticket.wait())?)))
+    }
+
+    fn read_all(&self, batches: Vec<Arc<Batch>>) -> Result<Vec<Served>, ExecuteFailure> {
+        self.read_at_time(batches, self.log_time_ms(Purpose::Observe)?)
+    }
+
+    #[inline]
+    fn finish_read(&self, request: &Request, served: Served) -> ExecuteResult {
+        let served = match served {
             served @ Ok(_) => served,
             Err(reason) => self.read_again(request, reason)?,
         };
-        let outcome = served.map_err(from_unserved)?;
-        self.trace(request, started);
-        Ok(outcome.into())
+        Ok(served.map_err(from_unserved)?.into())
     }
 
     pub(super) fn log_time_ms(&self, purpose: Purpose) -> Result<u64, ExecuteFailure> {

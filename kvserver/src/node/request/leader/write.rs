@@ -22,7 +22,7 @@ use crate::node::replica::{Output, Parsed, Served};
 use crate::node::request::admission::{check_disk_space, wait_for_level};
 use crate::node::request::eviction::Eviction;
 use crate::node::request::failure::{self, from_propose_error, from_unserved};
-use crate::node::request::types::{ExecuteResult, Executed, Request};
+use crate::node::request::types::{ExecuteResult, Executed, Finish, Request};
 use crate::node::request::{bundles, cold};
 
 /// A write on its way into the log.
@@ -99,11 +99,26 @@ impl Leader {
         let write = Write { request: request.clone(), parsed: Instant::now() };
         match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
-                let result = self.writes.execute(write, bytes, |all| self.write_bundle(&all));
-                result.unwrap_or_else(|| Err(failure::lost_bundle()))
+                bundles::or_lost(self.writes.execute(write, bytes, |all| self.write_bundle(&all)))
             }
             None => self.write_alone(&write),
         }
+    }
+
+    /// As [`Self::write`] on a node without cold values, and without the wait. Returns `None` if
+    /// the write cannot join a bundle.
+    pub(in super::super) fn begin_write(
+        self: &Arc<Self>,
+        request: &Request,
+    ) -> Option<Finish<Self>> {
+        let runner = || {
+            let own = Arc::clone(self);
+            move |all: Vec<_>| own.write_bundle(&all)
+        };
+        let bytes = bundles::joining_bytes(&self.shared, request)?;
+        let write = Write { request: request.clone(), parsed: Instant::now() };
+        let ticket = self.writes.join(write, bytes, runner);
+        Some(Box::new(|_, _| bundles::or_lost(ticket.wait())))
     }
 
     /// As [`Self::write_bundle`], for the writes that a follower has sent together.
@@ -274,7 +289,10 @@ impl Leader {
         let (sender, result) = oneshot::pair();
         let reply = move |output| sender.send((output, Instant::now()));
         match parsed {
-            Some(parsed) => group.propose_parsed(entry, Box::new(parsed), reply),
+            Some(parsed) => {
+                let requests = parsed.len();
+                group.propose_bundle(entry, Box::new(parsed), requests, reply);
+            }
             None => group.propose_with(entry, reply),
         }
         Proposed { at: Instant::now(), result }

@@ -61,12 +61,6 @@ impl Split {
         let planned = admin.split(SplitRequest { database, count, force })?;
         let progress = Progress::interruptible(cluster.format)?;
         let view = wait(&mut admin, &planned, &progress, cluster.timeout)?;
-        let partitions = view.partitions().len();
-        if view.reports.values().all(|report| report.workers == 1) && partitions > 1 {
-            progress.warn(format_args!(
-                "the nodes have one worker thread each. To use more cores, restart them one by one"
-            ));
-        }
         explain_replicas(&mut admin, database, &progress, cluster.timeout);
         // The layout comes a moment after the first split.
         Ok(Some(admin.partition_reports().map_or(view, View::of)))
