@@ -10,8 +10,8 @@ BENCHES = tier_bench backups_bench bench_threads bench_epoll bench_load bench_st
 
 .PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \
 	connections models arm64 allocators glibc soak sim scenarios planted bench bench-runtime \
-	bench-store bench-page bench-backups bench-partitions bench-placement instructions perf clean \
-	console install-c deb release fiberize FORCE
+	bench-store bench-page bench-backups bench-cores bench-partitions bench-placement instructions \
+	perf clean console install-c deb release fiberize FORCE
 
 # The excluded package has the test programs a second time.
 BUILD = tools/build --workspace --exclude squall-test-bins-by-name
@@ -225,6 +225,13 @@ bench-page: bin/store_bench
 	bin/store_bench --page --out perf/results --renew perf/store.md,README.md,README.zh-CN.md \
 		$(BENCH)
 
+# Measures what this machine's cores, or CORES of them, give a store that was never split, beside
+# Redis 8 and Valkey 9. Renews the tables and the plot of perf/cores.md.
+CORES ?= $(shell n=$$(nproc); echo $$((n < 2 ? 2 : n > 64 ? 64 : n)))
+bench-cores: bin/store_bench
+	compat/redis/judges.py || echo "SKIPPED: Redis 8 and Valkey 9 cannot be installed"
+	bin/store_bench --cores $(CORES) --plot perf/cores.svg --renew perf/cores.md $(BENCH)
+
 # Measures what partitions gain and cost, and renews the tables of perf/partitions.md. The largest
 # node has a partition and a worker for each core, or PARTITIONS of them.
 PARTITIONS ?= $(shell n=$$(nproc); echo $$((n < 2 ? 2 : n > 63 ? 63 : n)))
@@ -239,7 +246,7 @@ bench-placement: bin/store_bench
 bench-backups: bin/kvserver bin/kvctl bin/squall-bench
 	bin/squall-bench backups_bench --renew perf/backups.md $(BENCH)
 
-# Compares instruction counts with the recorded ones. Needs valgrind; takes 40 s.
+# Compares instruction counts with the recorded ones. Needs valgrind; takes 4 minutes.
 # `make instructions BENCH=--renew` records them.
 instructions: bin/micro_bench bin/kvserver
 	bin/micro_bench --instructions $(BENCH)

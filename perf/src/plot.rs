@@ -41,15 +41,48 @@ pub fn bars(title: &str, unit: &str, values: &[(String, f64)]) -> String {
 
 /// Draws one line per series. A series has one value per second.
 pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
-    const HEIGHT: f64 = 220.0;
+    lines_over(title, &format!("{title}, {unit}, by second"), &[], series)
+}
+
+/// A name, and its values.
+pub type Series = (String, Vec<f64>);
+
+/// Draws one chart below the other. Each has a title, and series with a value for each of `steps`.
+pub fn panels(title: &str, steps: &[String], charts: &[(String, Vec<Series>)]) -> String {
+    let (mut body, mut top) = (String::new(), 30.0);
+    for (heading, series) in charts {
+        let chart = lines_over(heading, heading, steps, series);
+        let _ = write!(body, "<g transform='translate(0 {top})'>{chart}</g>");
+        top += height_of_lines(series.len(), steps) + 16.0;
+    }
+    start(title, title, WIDTH, top) + &body + "</svg>\n"
+}
+
+const LINES_HEIGHT: f64 = 220.0;
+const ROW_HEIGHT: f64 = 18.0;
+
+fn height_of_lines(series: usize, steps: &[String]) -> f64 {
+    LINES_HEIGHT + 40.0 + ROW_HEIGHT * (series + usize::from(!steps.is_empty())) as f64
+}
+
+/// `steps` label the horizontal axis, unless there are none.
+fn lines_over(
+    title: &str,
+    heading: &str,
+    steps: &[String],
+    series: &[(String, Vec<f64>)],
+) -> String {
     const LEFT: f64 = 70.0;
     let most =
         series.iter().flat_map(|(_, values)| values).copied().fold(f64::MIN_POSITIVE, f64::max);
     let longest = series.iter().map(|(_, values)| values.len()).max().unwrap_or(0).max(2);
-    let height = HEIGHT + 40.0 + 18.0 * series.len() as f64;
-    let mut svg = start(title, &format!("{title}, {unit}, by second"), WIDTH, height);
+    let mut svg = start(title, heading, WIDTH, height_of_lines(series.len(), steps));
     let x = |index: usize| LEFT + (WIDTH - LEFT - 10.0) * index as f64 / (longest - 1) as f64;
-    let y = |value: f64| 30.0 + HEIGHT * (1.0 - value / most);
+    let y = |value: f64| 30.0 + LINES_HEIGHT * (1.0 - value / most);
+    for (index, step) in steps.iter().enumerate() {
+        let (x, y, step) = (x(index), y(0.0) + 16.0, escaped(step));
+        let _ = write!(svg, "<text x='{x:.1}' y='{y}' text-anchor='middle'>{step}</text>");
+    }
     for share in [0.0, 0.5, 1.0] {
         let at = y(most * share);
         let _ = write!(
@@ -68,7 +101,7 @@ pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
             .map(|(index, value)| format!("{:.1},{:.1}", x(index), y(*value)))
             .collect();
         let color = COLORS[row % COLORS.len()];
-        let legend = HEIGHT + 52.0 + 18.0 * row as f64;
+        let legend = height_of_lines(row, steps) + 12.0;
         let _ = write!(
             svg,
             "<polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/><rect x='{LEFT}' \

@@ -56,7 +56,7 @@ pub struct Options {
     pub settings: String,
     /// A command that runs each server in its own process, such as `valgrind`.
     pub launcher: Vec<OsString>,
-    /// Of each Squall node.
+    /// Of each Squall node, or the I/O threads of each Redis server, including its main thread.
     pub workers: Option<u16>,
     /// Squall opens its cluster port. Each redis-server is in cluster mode, without slots.
     pub is_cluster: bool,
@@ -231,7 +231,9 @@ impl Store {
                         0 => "--repl-diskless-sync-delay 0".into(),
                         _ => format!("--replicaof 127.0.0.1 {}", ports[0]),
                     };
-                    let words = [&place, &role, REDIS_OPTIONS].map(str::split_whitespace);
+                    let threads = options.workers.map(|count| format!("--io-threads {count}"));
+                    let threads = threads.unwrap_or_default();
+                    let words = [&place, &role, &threads, REDIS_OPTIONS].map(str::split_whitespace);
                     let words = words.into_iter().flatten().chain(["--save", "", "--dir", &data]);
                     add_node(*port, *port, *port, &words.collect::<Vec<_>>());
                 }

@@ -56,7 +56,8 @@ pub fn period(seconds: f64) -> [String; 2] {
 impl Cluster {
     /// Writes each key of `data` once.
     pub fn fill(&mut self, programs: &Programs, data: Load) -> Result<()> {
-        let route = if self.kind == Kind::Redis { Route::ClusterPort } else { Route::Leader };
+        let is_redis_cluster = self.kind == Kind::Redis && self.partitions > 1;
+        let route = if is_redis_cluster { Route::ClusterPort } else { Route::Leader };
         let mut words = self.load_arguments(Load { pipeline: 64, ..data }, route)?;
         words.push("--fill".into());
         let failures = programs.store_load(&words)?.failures;

@@ -102,6 +102,17 @@ impl Cluster {
         self.store.status(node)?[field].as_u64()
     }
 
+    /// Returns a counter of a Squall node, such as `log_syncs`, summed over its labels.
+    pub fn counter(&self, node: usize, name: &str) -> Result<f64> {
+        let (page, name) = (self.store.metrics(node)?, format!("squall_{name}_total"));
+        let value = |line: &str| {
+            let rest = line.strip_prefix(&name).filter(|rest| rest.starts_with([' ', '{']))?;
+            rest.rsplit(' ').next()?.parse::<f64>().ok()
+        };
+        let sum = page.lines().filter_map(value).reduce(|sum, next| sum + next);
+        sum.with_context(|| format!("a node lacks the metric {name}"))
+    }
+
     /// Returns the resident memory of the largest node.
     pub fn resident_bytes(&self) -> Result<u64> {
         let mut sizes = self.store.processes().into_iter().map(|id| memory_bytes_of(id, "VmRSS"));

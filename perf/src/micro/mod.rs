@@ -1,6 +1,8 @@
 //! Microbenchmarks of Squall's parts, and the check for regressions in instruction counts.
 
+mod bursts;
 mod requests;
+mod valgrind;
 
 use crate::figures::alternate;
 use crate::plan::{PRIVATE, SHARED};
@@ -8,6 +10,7 @@ use crate::program::{self, Programs};
 use crate::record::repository;
 use crate::report::{number, progress, table};
 use anyhow::{Context, Result, bail, ensure};
+use bursts::BURSTS;
 use clap::Parser;
 use requests::{Counter, REQUESTS};
 use serde::{Deserialize, Serialize};
@@ -23,7 +26,8 @@ Times depend on the machine and its load; instruction counts hardly do, so they 
 regressions. --instructions counts user-mode instructions with valgrind and compares them with the
 record. The parts use fibers with shared thread-locals. The whole requests (set, get, set-p16,
 get-p16, and each with -split for 4 partitions) run on a real kvserver; they are only counted, and
-store_bench times them.
+store_bench times them. For 64 clients on three nodes (set-c64, get-c64, set-p16-c64, and each with
+-split for 6 partitions) it also counts allocations, syncs of the logs, and frames between nodes.
 
   micro_bench                         time each part
   micro_bench --instructions          check for regressions (`make instructions`)
@@ -86,6 +90,65 @@ struct Baseline {
     /// Counts depend on the compiler version.
     rustc: String,
     instructions: BTreeMap<String, f64>,
+    #[serde(default)]
+    allocations: BTreeMap<String, f64>,
+    #[serde(default)]
+    syncs: BTreeMap<String, f64>,
+    #[serde(default)]
+    frames: BTreeMap<String, f64>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Unit {
+    Instructions,
+    Allocations,
+    Syncs,
+    Frames,
+}
+
+/// One operation's count of something.
+struct Count {
+    unit: Unit,
+    name: &'static str,
+    what: &'static str,
+    value: f64,
+}
+
+impl Unit {
+    const ALL: [Self; 4] = [Self::Instructions, Self::Allocations, Self::Syncs, Self::Frames];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Instructions => "instructions",
+            Self::Allocations => "allocations",
+            Self::Syncs => "syncs",
+            Self::Frames => "frames",
+        }
+    }
+
+    /// Returns the value as the record keeps it.
+    fn rounded(self, value: f64) -> f64 {
+        if self == Self::Instructions { value.round() } else { (value * 1e4).round() / 1e4 }
+    }
+
+    fn printed(self, value: f64) -> String {
+        if matches!(self, Self::Syncs | Self::Frames) {
+            format!("{value:.4}")
+        } else {
+            number(value)
+        }
+    }
+}
+
+impl Baseline {
+    fn of(&mut self, unit: Unit) -> &mut BTreeMap<String, f64> {
+        match unit {
+            Unit::Instructions => &mut self.instructions,
+            Unit::Allocations => &mut self.allocations,
+            Unit::Syncs => &mut self.syncs,
+            Unit::Frames => &mut self.frames,
+        }
+    }
 }
 
 fn rustc() -> String {
@@ -118,31 +181,41 @@ fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result
     Ok(())
 }
 
-/// Returns the name, the description and the instructions of each part and request.
-fn count(
-    arguments: &Arguments,
-    programs: &Programs,
-    parts: &[Part],
-) -> Result<Vec<(&'static str, &'static str, f64)>> {
+fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<Vec<Count>> {
     let mut counts = Vec::new();
     for &(name, what, test, _, count) in parts {
         progress(&format!("counting: {name}"));
-        counts.push((name, what, programs.instructions(SHARED, test, count).context(name)?));
+        let value = programs.instructions(SHARED, test, count).context(name)?;
+        counts.push(Count { unit: Unit::Instructions, name, what, value });
     }
+    let kvserver = || {
+        let kvserver = arguments.kvserver.clone().or_else(|| programs.find("kvserver"));
+        kvserver.context("kvserver is not built: `make bin/kvserver` builds it")
+    };
     let requests: Vec<_> = REQUESTS.into_iter().filter(|one| arguments.wants(one.name)).collect();
     for requests in requests.chunk_by(|one, next| one.partitions == next.partitions) {
         progress("starting kvserver under valgrind");
-        let kvserver = arguments.kvserver.clone().or_else(|| programs.find("kvserver"));
-        let kvserver = kvserver.context("kvserver is not built: `make bin/kvserver` builds it")?;
-        let mut counter =
-            Counter::start(&kvserver, requests[0].partitions).context("kvserver under valgrind")?;
+        let mut counter = Counter::start(&kvserver()?, requests[0].partitions)
+            .context("kvserver under valgrind")?;
         for &request in requests {
             progress(&format!("counting: {}", request.name));
-            counts.push((
-                request.name,
-                request.what,
-                counter.count(request).context(request.name)?,
-            ));
+            let (name, what) = (request.name, request.what);
+            let value = counter.count(request).context(name)?;
+            counts.push(Count { unit: Unit::Instructions, name, what, value });
+        }
+    }
+    let bursts: Vec<_> = BURSTS.into_iter().filter(|one| arguments.wants(one.name)).collect();
+    for bursts in bursts.chunk_by(|one, next| one.partitions == next.partitions) {
+        progress("starting three nodes under valgrind");
+        let mut counter = bursts::Counter::start(&kvserver()?, bursts[0].partitions)
+            .context("three nodes under valgrind")?;
+        for &burst in bursts {
+            let (name, what) = (burst.name, burst.what);
+            progress(&format!("counting: {name}"));
+            let cost = counter.count(burst).context(name)?;
+            let values = [cost.instructions, cost.allocations, cost.syncs, cost.frames];
+            let count = |(unit, value)| Count { unit, name, what, value };
+            counts.extend(Unit::ALL.into_iter().zip(values).map(count));
         }
     }
     progress("");
@@ -157,24 +230,29 @@ fn compare(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result
     } else {
         serde_json::from_str(&text).with_context(|| arguments.record.display().to_string())?
     };
-    let (mut rows, mut regressed) = (Vec::new(), Vec::new());
-    for (name, what, now) in count(arguments, programs, parts)? {
-        let before = baseline.instructions.get(name).copied();
-        let change = before.map(|before| now / before - 1.0);
-        rows.push(vec![
-            format!("{name}: {what}"),
-            number(now),
-            before.map_or("-".into(), number),
-            change.map_or(String::new(), |change| format!("{:+.1} %", 100.0 * change)),
-        ]);
-        if change.is_some_and(|change| change > TOLERANCE) {
-            regressed.push(name.to_owned());
+    let (counts, mut regressed) = (count(arguments, programs, parts)?, Vec::new());
+    for unit in Unit::ALL {
+        let (recorded, mut rows) = (baseline.of(unit), Vec::new());
+        for &Count { name, what, value, .. } in counts.iter().filter(|count| count.unit == unit) {
+            let (now, before) = (unit.rounded(value), recorded.get(name).copied());
+            let change = before.map(|before| if now == before { 0.0 } else { now / before - 1.0 });
+            rows.push(vec![
+                format!("{name}: {what}"),
+                unit.printed(now),
+                before.map_or("-".into(), |before| unit.printed(before)),
+                change.map_or(String::new(), |change| format!("{:+.1} %", 100.0 * change)),
+            ]);
+            if change.is_some_and(|change| change > TOLERANCE) {
+                regressed.push(format!("{} of {name}", unit.name()));
+            }
+            if arguments.renew {
+                recorded.insert(name.to_owned(), now);
+            }
         }
-        if arguments.renew {
-            baseline.instructions.insert(name.to_owned(), now.round());
+        if !rows.is_empty() {
+            println!("{}", table(&[unit.name(), "now", "on record", "change"], &rows));
         }
     }
-    println!("{}", table(&["instructions", "now", "on record", "change"], &rows));
     let rustc = rustc();
     if arguments.renew {
         baseline.rustc = rustc;
@@ -203,7 +281,7 @@ fn run(arguments: &Arguments) -> Result<()> {
     let regressed = compare(arguments, &programs, &parts)?;
     ensure!(
         regressed.is_empty(),
-        "more than {:.0} % more instructions than on record: {}. If that is intended, `micro_bench \
+        "more than {:.0} % above the record: {}. If that is intended, `micro_bench \
          --instructions --renew` puts it on record.",
         100.0 * TOLERANCE,
         regressed.join(", ")
@@ -213,9 +291,9 @@ fn run(arguments: &Arguments) -> Result<()> {
 
 pub fn main(arguments: Arguments) -> ExitCode {
     let mut names = PARTS.map(|(name, ..)| name).to_vec();
-    let requests = REQUESTS.map(|request| request.name);
+    let requests = [&REQUESTS.map(|it| it.name)[..], &BURSTS.map(|it| it.name)].concat();
     if arguments.instructions {
-        names.extend(requests);
+        names.extend(&requests);
     }
     if let Some(unknown) = arguments.only.iter().find(|only| !names.contains(&only.as_str())) {
         if requests.contains(&unknown.as_str()) {

@@ -1,4 +1,5 @@
-// Slows a server's monotonic clock as valgrind slows its code. `requests.rs` preloads it.
+// Slows a server's monotonic clock as valgrind slows its code, or stops it. `valgrind.rs` preloads
+// it.
 //
 // Otherwise periodic tasks, time budgets and the slow log add instructions to each request, and
 // their number depends on the machine's load.
@@ -13,16 +14,23 @@
 
 enum { SLOWDOWN = 100, NS_PER_S = 1000000000 };
 
-// The first byte of a file. It becomes 1 when the server has started, which needs its timers.
-static const volatile char *is_slow;
+// A file. It is all zeroes until the server has started, which needs its timers.
+static const volatile struct {
+    int64_t is_slow;
+    // Unless it is 0, the clock shows this time.
+    int64_t stopped_at_ns;
+} *control;
 static _Atomic int64_t slow_since_ns;
 
 int __clock_gettime(clockid_t clock, struct timespec *time);
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     int result = __clock_gettime(clock, time);
-    if (result != 0 || is_slow == NULL || !*is_slow) return result;
+    if (result != 0 || control == NULL) return result;
     if (clock != CLOCK_MONOTONIC && clock != CLOCK_MONOTONIC_COARSE) return result;
+    int64_t stopped_ns = control->stopped_at_ns;
+    if (stopped_ns != 0) *time = (struct timespec){stopped_ns / NS_PER_S, stopped_ns % NS_PER_S};
+    if (stopped_ns != 0 || !control->is_slow) return result;
     int64_t now_ns = time->tv_sec * NS_PER_S + time->tv_nsec, unset = 0;
     // A little later than now, so that no thread has seen a later time.
     atomic_compare_exchange_strong(&slow_since_ns, &unset, now_ns + NS_PER_S / 20);
@@ -34,8 +42,8 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 __attribute__((constructor)) static void map_switch(void) {
     int file = open(getenv("SLOW_CLOCK_SWITCH"), O_RDONLY);
-    void *mapped = mmap(NULL, 1, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped = mmap(NULL, sizeof *control, PROT_READ, MAP_SHARED, file, 0);
     if (mapped == MAP_FAILED) abort();
     close(file);
-    is_slow = mapped;
+    control = mapped;
 }

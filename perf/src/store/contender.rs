@@ -69,7 +69,7 @@ impl Server {
         matches!(self, Server::Redis8Waitaof | Server::Valkey9Waitaof)
     }
 
-    fn followers(self) -> usize {
+    pub fn followers(self) -> usize {
         match self {
             Server::SquallAlone | Server::Redis | Server::Redis8 | Server::Valkey9 => 0,
             _ => 2,

@@ -1,6 +1,7 @@
 //! `store_bench`, which compares the store with etcd, Redis and Valkey: its options and its output.
 
 mod contender;
+mod cores;
 mod partitions;
 mod plan;
 mod ratios;
@@ -59,12 +60,17 @@ With --partitions:
   failover    time without writes after a node is killed, with 1 and 16 partitions
   split       the pause in a split of a million keys
 
+With --cores:
+  serial      the CPU time of the ordered work, which bounds the rate on any number of cores
+  rate        the rates of Squall, Redis 8 and Valkey 9 with more and more threads, and a plot
+
 Examples:
   store_bench --only write-64 --rounds 3 --seconds 1
   store_bench --only write-64 --stores squall,redis            without the other peers
   store_bench --page --stores squall --against OLD/kvserver    two builds of Squall, in turn
   store_bench --page --renew perf/store.md                     new figures for that page
   store_bench --partitions 8 --workers 8                       what partitions gain and cost
+  store_bench --cores 10                                       what ten cores give without a split
   store_bench --placement                                      what growth and moves cost
 
 Exit status: 0 measured, 1 failed or stopped, 2 wrong usage.";
@@ -76,11 +82,12 @@ Exit status: 0 measured, 1 failed or stopped, 2 wrong usage.";
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 pub struct Arguments {
-    /// Measured rounds; at most three for slow experiments. By default 5, and 3 with --page.
+    /// Measured rounds; at most three for slow experiments. By default 5, and 3 with --page and
+    /// --cores.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: Option<u16>,
     /// Seconds that a store is under load in a round. By default 1.5; 0.6 with --page and
-    /// --partitions.
+    /// --partitions; 0.8 with --cores.
     #[arg(long, value_parser = positive_seconds)]
     seconds: Option<f64>,
     /// Smoke test: one short round of a few loads.
@@ -98,6 +105,13 @@ pub struct Arguments {
     #[arg(long, requires = "partitions", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: Option<u16>,
+    /// Measure what up to this many threads give one group instead; see perf/cores.md.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..=64))]
+    #[arg(conflicts_with_all = ["page", "partitions", "placement", "against"])]
+    cores: Option<u16>,
+    /// Where --cores draws the rates.
+    #[arg(long, requires = "cores", value_name = "FILE", default_value = "cores.svg")]
+    plot: PathBuf,
     /// Measure growth from 3 to 6 nodes and moves of replicas instead; see perf/placement.md.
     #[arg(long)]
     #[arg(conflicts_with_all = ["page", "partitions", "seconds", "only", "stores", "against"])]
@@ -153,6 +167,7 @@ impl Arguments {
         self.rounds.unwrap_or(match self.scope() {
             Scope::Quick => 1,
             Scope::Page => 3,
+            Scope::Full if self.cores.is_some() => 3,
             Scope::Full => 5,
         })
     }
@@ -161,6 +176,7 @@ impl Arguments {
         self.seconds.unwrap_or(match self.scope() {
             Scope::Quick => 0.3,
             Scope::Full if self.partitions.is_some() => 0.6,
+            Scope::Full if self.cores.is_some() => 0.8,
             Scope::Page => 0.6,
             Scope::Full => 1.5,
         })
@@ -190,6 +206,9 @@ impl Arguments {
         servers.retain(|server| self.stores.is_empty() || self.stores.contains(server));
         if self.placement {
             servers = vec![Server::Squall];
+        } else if self.cores.is_some() {
+            servers.retain(|server| cores::SERVERS.contains(server) && *server != Server::Squall);
+            servers.insert(0, Server::Squall);
         } else if self.partitions.is_some() {
             let is_wanted = |server: &Server| *server == Server::Redis8;
             servers =
@@ -276,6 +295,13 @@ fn measure_partitions(session: &Session, partitions: u16, figures: Value) -> Res
     present(session, &benchmark.results, figures, outcome)
 }
 
+/// As [`measure_stores`], for `--cores`.
+fn measure_cores(session: &Session, cores: u16, figures: Value) -> Result<Measured> {
+    let mut results = Results::default();
+    let outcome = cores::run(session, cores, &mut results);
+    present(session, &results, figures, outcome)
+}
+
 /// As [`measure_stores`], for `--placement`.
 fn measure_placement(session: &Session, mut figures: Value) -> Result<Measured> {
     // A round lasts as long as its moves.
@@ -311,10 +337,11 @@ fn run(arguments: &Arguments) -> Result<()> {
     let programs = Programs::new(folders, program::default_cpu(), Duration::from_secs(120));
     stop_on_signals()?;
     raise_descriptor_limit();
-    let record = Record::begin(match arguments.partitions {
-        Some(_) => "partitions",
-        None if arguments.placement => "placement",
-        None => "store",
+    let record = Record::begin(match (arguments.partitions, arguments.cores) {
+        (Some(_), _) => "partitions",
+        (_, Some(_)) => "cores",
+        _ if arguments.placement => "placement",
+        _ => "store",
     });
     let sync_us = sync_us(&arguments.disk)?;
     arguments.say(&format!("{}; 4 KiB are on disk in {} µs\n", record.headline(), number(sync_us)));
@@ -329,10 +356,11 @@ fn run(arguments: &Arguments) -> Result<()> {
         "sync_us": sync_us, "versions": versions,
         "rounds": arguments.rounds(), "seconds": arguments.seconds(),
     }));
-    let Measured { figures, summaries, outcome } = match arguments.partitions {
-        Some(count) => measure_partitions(&session, count, of_run)?,
-        None if arguments.placement => measure_placement(&session, of_run)?,
-        None => measure_stores(session, of_run)?,
+    let Measured { figures, summaries, outcome } = match (arguments.partitions, arguments.cores) {
+        (Some(count), _) => measure_partitions(&session, count, of_run)?,
+        (_, Some(count)) => measure_cores(&session, count, of_run)?,
+        _ if arguments.placement => measure_placement(&session, of_run)?,
+        _ => measure_stores(session, of_run)?,
     };
     if arguments.json {
         println!("{figures}");
@@ -353,6 +381,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
     let loads = plan::all_cases().map(|case| case.key);
     let known: Vec<_> = match arguments.partitions {
         Some(_) => partitions::KEYS.into(),
+        None if arguments.cores.is_some() => cores::KEYS.into(),
         None => loads.chain([FAILOVER, RECOVERY, MEMORY, SNAPSHOTS]).collect(),
     };
     if let Some(unknown) = arguments.only.iter().find(|key| !known.contains(&key.as_str())) {

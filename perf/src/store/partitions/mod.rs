@@ -231,7 +231,7 @@ impl Benchmark<'_> {
         let setup = Setup::Squall { nodes: 3, partitions: self.partitions.max(3), workers };
         let (_, cluster) = &mut self.start(&[setup])?.pop().context("kvserver")?;
         let (programs, seconds) = (&self.session.programs, self.session.arguments.seconds());
-        // Both join a bundle. A write also borrows a session, and returns it.
+        // As if each were alone in its bundle: the queues of Raft, of the log and of the applier.
         for (name, load, partition_locks) in [("reads", READ, 1.0), ("writes", WRITE, 3.0)] {
             progress(&format!("shared memory: {name}"));
             let before = Counts::read(cluster)?;
