@@ -65,6 +65,17 @@ impl Cluster {
         self.settle()
     }
 
+    /// Runs a load until a node can have taken so many workers into use: one in each 100 ms.
+    pub fn ramp_up(
+        &mut self,
+        programs: &Programs,
+        load: Load,
+        route: Route,
+        workers: u16,
+    ) -> Result<()> {
+        self.measure(programs, load, route, 0.12 * f64::from(workers)).map(drop)
+    }
+
     /// Measures one round of a load, with as many generators as the cores need.
     pub fn measure(
         &mut self,

@@ -49,8 +49,8 @@ impl FixedWorkers {
 #[derive(Default)]
 #[repr(align(128))]
 struct Counts {
-    /// The tasks that have had work in this round.
-    active_tasks: AtomicUsize,
+    /// The tasks that have had work in this round, by [`TaskKind`].
+    active_tasks: [AtomicUsize; 2],
     /// The moves so far, by [`TaskKind`]. The tasks of each kind take the workers in turn.
     moves: [AtomicUsize; 2],
 }
@@ -88,14 +88,19 @@ impl Workers {
 
     /// Counts the tasks that have had work in this round.
     pub fn active_tasks(&self) -> usize {
-        self.counts.active_tasks.load(Relaxed)
+        self.counts.active_tasks.iter().map(|count| count.load(Relaxed)).sum()
+    }
+
+    /// Counts the appliers among [`Self::active_tasks`].
+    pub fn active_appliers(&self) -> usize {
+        self.counts.active_tasks[TaskKind::Applier as usize].load(Relaxed)
     }
 
     /// Sets the number of workers, which is at least 1.
     pub fn begin_round(&self, in_use: usize) {
         debug_assert!(in_use > 0);
         self.in_use.store(in_use, Relaxed);
-        self.counts.active_tasks.store(0, Relaxed);
+        self.counts.active_tasks.iter().for_each(|count| count.store(0, Relaxed));
         self.round.fetch_add(1, Relaxed);
     }
 
@@ -133,7 +138,7 @@ impl Workers {
             return self.move_among(0..in_use, task.kind);
         }
         task.round = self.round.load(Relaxed);
-        self.counts.active_tasks.fetch_add(1, Relaxed);
+        self.counts.active_tasks[task.kind as usize].fetch_add(1, Relaxed);
         if std::mem::replace(&mut task.in_use, in_use) != in_use {
             self.move_among(serving_workers(in_use), task.kind);
         }
@@ -192,7 +197,7 @@ mod tests {
                 workers.begin_round(in_use);
                 (0..2).for_each(|_| drop(places(&workers, &mut tasks[1..])));
                 assert_eq!(tasks.each_ref().map(|(_, place)| *place), before);
-                assert_eq!(workers.active_tasks(), 5);
+                assert_eq!((workers.active_tasks(), workers.active_appliers()), (5, 0));
             }
         };
         squall_hook::spawn(test).join().unwrap();

@@ -17,8 +17,6 @@ use nix::unistd::Pid;
 use std::fs;
 
 const SERVERS: [Server; 4] = [Server::Squall, Server::SquallAlone, Server::Redis8, Server::Valkey9];
-/// A node adds one worker in 100 ms, and the load must last until it has all.
-const RAMP_SECONDS_PER_THREAD: f64 = 0.12;
 
 /// A server that may use so many threads.
 struct Contender {
@@ -51,8 +49,7 @@ impl Contender {
         let (programs, seconds) = (&session.programs, session.arguments.seconds());
         self.signal_if_peer(Signal::SIGCONT)?;
         if self.server.kind() == Kind::Squall {
-            let ramp = RAMP_SECONDS_PER_THREAD * f64::from(self.threads);
-            self.cluster.measure(programs, load, Route::Leader, ramp)?;
+            self.cluster.ramp_up(programs, load, Route::Leader, self.threads)?;
         }
         let figures = self.cluster.measure(programs, load, Route::Leader, seconds)?;
         if load.request != Request::Get {

@@ -129,8 +129,11 @@ impl Benchmark<'_> {
             _ => setup.to_string(),
         });
         let all = alternate(title, labels, 1..=session.arguments.rounds(), |index| {
-            let ((_, route), position) = running[index];
+            let ((setup, route), position) = running[index];
             let (_, cluster) = &mut clusters[position];
+            if let Setup::Squall { workers: Some(workers), .. } = setup {
+                cluster.ramp_up(&session.programs, load, route, workers)?;
+            }
             let figures = cluster.measure(&session.programs, load, route, seconds)?;
             if load.request != Request::Get {
                 cluster.settle()?;

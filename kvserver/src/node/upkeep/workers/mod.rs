@@ -26,6 +26,7 @@ pub(crate) fn adapt_workers(root: &Shared) {
         let mut round = Round {
             busy: now.shares_since(&before).take(in_use).collect(),
             active_tasks: workers.active_tasks(),
+            active_appliers: workers.active_appliers(),
             worker_count,
             host: None,
         };

@@ -2,7 +2,7 @@
 //!
 //! It does not swing, because each step leaves a state in which the opposite one is far off. A
 //! worker is dropped only if the others stay well below [`BUSY`]. And it takes at most one core, so
-//! its end cannot turn [`WAITING_THREADS`] into an [`IDLE_CORE`].
+//! its end cannot turn a crowded host into one with [`Room`] for it.
 
 use std::fmt;
 
@@ -12,10 +12,18 @@ use squall_kvserver_frontend::{MAIN_WORKER, serving_workers};
 const BUSY: f64 = 0.8;
 /// A worker is dropped if those that get its tasks stay below this share.
 const CALM: f64 = 0.5;
-/// With this much idle time, in cores, another worker displaces no thread.
-const IDLE_CORE: f64 = 0.8;
-/// With so many threads waiting for a core on average, the hand-overs between workers stall.
-const WAITING_THREADS: f64 = 0.3;
+/// A worker for connections needs a core of its own: each bundle waits for two hand-overs.
+const FOR_CONNECTIONS: Room = Room { idle_cores_min: 0.8, waiting_threads_max: 0.3 };
+/// A worker with the applier of a partition does long pieces of work, so part of a core pays.
+const FOR_APPLIERS: Room = Room { idle_cores_min: 0.4, waiting_threads_max: 0.7 };
+
+/// What a worker needs of the host. Invariant: the sum of the two exceeds 1.
+struct Room {
+    /// For its start.
+    idle_cores_min: f64,
+    /// While it is in use.
+    waiting_threads_max: f64,
+}
 
 #[derive(Debug)]
 pub(super) struct Round {
@@ -23,6 +31,7 @@ pub(super) struct Round {
     pub busy: Vec<f64>,
     /// The connections and appliers that had work.
     pub active_tasks: usize,
+    pub active_appliers: usize,
     /// The scheduler's workers.
     pub worker_count: usize,
     /// `None` if it was not measured.
@@ -59,7 +68,8 @@ impl Round {
         if in_use > 1 && (self.is_crowded() || self.has_one_to_spare()) {
             return in_use - 1;
         }
-        let has_core = |host: Host| host.idle_cores >= IDLE_CORE && in_use < host.permitted_cores;
+        let needed = self.room_for(in_use + 1).idle_cores_min;
+        let has_core = |host: Host| host.idle_cores >= needed && in_use < host.permitted_cores;
         in_use + usize::from(self.needs_help() && self.host.is_some_and(has_core))
     }
 
@@ -75,10 +85,17 @@ impl Round {
             && self.busy[serving].iter().any(|busy| *busy >= BUSY)
     }
 
+    /// Returns what the last of so many workers needs.
+    fn room_for(&self, workers: usize) -> Room {
+        let each_has_applier = self.active_appliers >= serving_workers(workers).len();
+        if each_has_applier { FOR_APPLIERS } else { FOR_CONNECTIONS }
+    }
+
     fn is_crowded(&self) -> bool {
+        let Room { idle_cores_min, waiting_threads_max } = self.room_for(self.in_use());
         self.host.is_some_and(|host| {
             self.in_use() > host.permitted_cores
-                || (host.waiting_threads >= WAITING_THREADS && host.idle_cores < IDLE_CORE)
+                || (host.waiting_threads >= waiting_threads_max && host.idle_cores < idle_cores_min)
         })
     }
 
@@ -106,13 +123,20 @@ mod tests {
         ordered_work: f64,
         client_work: f64,
         clients: usize,
+        partitions: usize,
         /// The cores that other programs leave.
         free_cores: f64,
         quota: usize,
     }
 
-    const TEN_CORES: Model =
-        Model { ordered_work: 0.9, client_work: 4.5, clients: 256, free_cores: 10.0, quota: 10 };
+    const TEN_CORES: Model = Model {
+        ordered_work: 0.9,
+        client_work: 4.5,
+        clients: 256,
+        partitions: 0,
+        free_cores: 10.0,
+        quota: 10,
+    };
 
     impl Model {
         fn round(self, in_use: usize) -> Round {
@@ -128,7 +152,8 @@ mod tests {
                 idle_cores: spare.max(0.0),
                 waiting_threads: (-spare).max(0.0),
             };
-            Round { busy, active_tasks: self.clients, worker_count: 10, host: Some(host) }
+            let (active_tasks, active_appliers) = (self.clients + self.partitions, self.partitions);
+            Round { busy, active_tasks, active_appliers, worker_count: 10, host: Some(host) }
         }
 
         /// Returns the number of workers at which it comes to rest.
@@ -148,6 +173,8 @@ mod tests {
             (Model { client_work: 20.0, ..TEN_CORES }, 10),
             (Model { quota: 2, ..TEN_CORES }, 2),
             (Model { free_cores: 1.5, ..TEN_CORES }, 1),
+            (Model { free_cores: 1.5, partitions: 2, ..TEN_CORES }, 2),
+            (Model { free_cores: 1.2, partitions: 2, ..TEN_CORES }, 1),
             (Model { clients: 1, ..TEN_CORES }, 1),
             (Model { ordered_work: 0.2, client_work: 0.5, ..TEN_CORES }, 1),
             // Scripts: the main worker gets rid of the clients, and more would not help.
@@ -177,8 +204,11 @@ mod tests {
         {
             for free_cores in tenths(100).step_by(7) {
                 for (clients, start) in [(2, 1), (5, 10), (256, 1), (256, 10)] {
-                    Model { ordered_work, client_work, clients, free_cores, quota: 10 }
-                        .settle(start);
+                    let model =
+                        Model { ordered_work, client_work, clients, free_cores, ..TEN_CORES };
+                    for partitions in [0, 2, 16] {
+                        Model { partitions, ..model }.settle(start);
+                    }
                 }
             }
         }
