@@ -13,12 +13,14 @@ use self::policy::Round;
 use crate::node::shared::Shared;
 
 const ROUND: Duration = Duration::from_millis(100);
+/// After a crowded round, the node takes no further worker for this long.
+const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) fn adapt_workers(root: &Shared) {
     let workers = &*root.node.front_state.workers;
     let worker_count = squall_fiber::worker_count();
     let (mut host, mut before) = (HostMeter::default(), BusyTimes::now());
-    let mut in_use = 1;
+    let (mut in_use, mut crowded_at) = (1, None::<Instant>);
     while worker_count > 1 && !workers.is_fixed() && !root.group.is_stopping() {
         workers.begin_round(in_use);
         std::thread::sleep(ROUND);
@@ -27,6 +29,7 @@ pub(crate) fn adapt_workers(root: &Shared) {
             busy: now.shares_since(&before).take(in_use).collect(),
             active_tasks: workers.active_tasks(),
             active_appliers: workers.active_appliers(),
+            was_crowded: crowded_at.is_some_and(|at| at.elapsed() < PAUSE),
             worker_count,
             host: None,
         };
@@ -36,6 +39,9 @@ pub(crate) fn adapt_workers(root: &Shared) {
             round.host = squall_fiber::run_blocking(|| host.measure());
         } else {
             host = HostMeter::default();
+        }
+        if round.is_crowded() {
+            crowded_at = Some(Instant::now());
         }
         let next = round.workers_for_next();
         if next != in_use {

@@ -2,7 +2,8 @@
 //!
 //! It does not swing, because each step leaves a state in which the opposite one is far off. A
 //! worker is dropped only if the others stay well below [`BUSY`]. And it takes at most one core, so
-//! its end cannot turn a crowded host into one with [`Room`] for it.
+//! its end cannot turn a crowded host into one with [`Room`] for it. The kernel also lets threads
+//! wait beside an idle core, so a node that was crowded pauses before it tries again.
 
 use std::fmt;
 
@@ -14,8 +15,9 @@ const BUSY: f64 = 0.8;
 const CALM: f64 = 0.5;
 /// A worker for connections needs a core of its own: each bundle waits for two hand-overs.
 const FOR_CONNECTIONS: Room = Room { idle_cores_min: 0.8, waiting_threads_max: 0.3 };
-/// A worker with the applier of a partition does long pieces of work, so part of a core pays.
-const FOR_APPLIERS: Room = Room { idle_cores_min: 0.4, waiting_threads_max: 0.7 };
+/// A worker with the applier of a partition does long pieces of work, so part of a core pays. It
+/// gains nothing once one thread waits all the time, and the rest is a margin for noise.
+const FOR_APPLIERS: Room = Room { idle_cores_min: 0.4, waiting_threads_max: 1.3 };
 
 /// What a worker needs of the host. Invariant: the sum of the two exceeds 1.
 struct Room {
@@ -32,6 +34,8 @@ pub(super) struct Round {
     /// The connections and appliers that had work.
     pub active_tasks: usize,
     pub active_appliers: usize,
+    /// Whether a recent round was crowded.
+    pub was_crowded: bool,
     /// The scheduler's workers.
     pub worker_count: usize,
     /// `None` if it was not measured.
@@ -81,6 +85,7 @@ impl Round {
     fn needs_help(&self) -> bool {
         let serving = serving_workers(self.in_use());
         self.in_use() < self.worker_count
+            && !self.was_crowded
             && self.active_tasks > serving.len()
             && self.busy[serving].iter().any(|busy| *busy >= BUSY)
     }
@@ -91,9 +96,10 @@ impl Round {
         if each_has_applier { FOR_APPLIERS } else { FOR_CONNECTIONS }
     }
 
-    fn is_crowded(&self) -> bool {
+    /// Whether the host lacks the room for the last worker in use.
+    pub fn is_crowded(&self) -> bool {
         let Room { idle_cores_min, waiting_threads_max } = self.room_for(self.in_use());
-        self.host.is_some_and(|host| {
+        self.host.filter(|_| self.in_use() > 1).is_some_and(|host| {
             self.in_use() > host.permitted_cores
                 || (host.waiting_threads >= waiting_threads_max && host.idle_cores < idle_cores_min)
         })
@@ -153,7 +159,14 @@ mod tests {
                 waiting_threads: (-spare).max(0.0),
             };
             let (active_tasks, active_appliers) = (self.clients + self.partitions, self.partitions);
-            Round { busy, active_tasks, active_appliers, worker_count: 10, host: Some(host) }
+            Round {
+                busy,
+                active_tasks,
+                active_appliers,
+                was_crowded: false,
+                worker_count: 10,
+                host: Some(host),
+            }
         }
 
         /// Returns the number of workers at which it comes to rest.
@@ -212,6 +225,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn node_that_was_crowded_takes_no_further_worker() {
+        assert_eq!(TEN_CORES.round(1).workers_for_next(), 2);
+        assert_eq!(Round { was_crowded: true, ..TEN_CORES.round(1) }.workers_for_next(), 1);
     }
 
     #[test]
