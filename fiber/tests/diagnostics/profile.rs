@@ -154,23 +154,25 @@ fn timer_of_the_program_may_send_the_sampling_signal() {
     crate::isolated(|| {
         // Its `drop` would wait for the fiber, which never ends.
         let scheduler = ManuallyDrop::new(crate::workers(1));
-        scheduler.spawn(Builder::new().name("computer"), || {
-            let period = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
-            let setting = libc::itimerspec { it_interval: period, it_value: period };
-            let mut timer = std::ptr::null_mut();
-            // SAFETY: zeroes are a valid event, and the calls get live values.
-            unsafe {
-                let mut event: libc::sigevent = std::mem::zeroed();
-                event.sigev_notify = libc::SIGEV_SIGNAL;
-                event.sigev_signo = squall_fiber::sampling_signal().expect("a free signal");
-                event.sigev_value.sival_ptr = std::ptr::dangling_mut::<u64>().cast();
-                assert_eq!(libc::timer_create(libc::CLOCK_MONOTONIC, &mut event, &mut timer), 0);
-                assert_eq!(libc::timer_settime(timer, 0, &setting, std::ptr::null_mut()), 0);
-            }
-            function_that_computes(&AtomicBool::new(false));
-        });
+        let compute = || function_that_computes(&AtomicBool::new(false));
+        scheduler.spawn(Builder::new().name("computer"), compute);
+        let period = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
+        let setting = libc::itimerspec { it_interval: period, it_value: period };
+        let mut timer = std::ptr::null_mut();
+        // SAFETY: zeroes are a valid event, and the calls get live values.
+        unsafe {
+            let mut event: libc::sigevent = std::mem::zeroed();
+            event.sigev_notify = libc::SIGEV_SIGNAL;
+            event.sigev_signo = squall_fiber::sampling_signal().expect("a free signal");
+            event.sigev_value.sival_ptr = std::ptr::dangling_mut::<u64>().cast();
+            assert_eq!(libc::timer_create(libc::CLOCK_MONOTONIC, &mut event, &mut timer), 0);
+            assert_eq!(libc::timer_settime(timer, 0, &setting, std::ptr::null_mut()), 0);
+        }
         let profile = || profile_on_cpu(Duration::from_millis(200), 199).folded();
         until_seen(profile, &["computer;", "function_that_computes"]);
+        // std's `exit` unmaps the main thread's signal stack, so a later signal would kill it.
+        // SAFETY: the timer exists.
+        assert_eq!(unsafe { libc::timer_delete(timer) }, 0);
     });
 }
 
