@@ -53,19 +53,19 @@ impl Gate {
     }
 
     /// Counts `requests` that have waited as in flight.
-    pub fn begin_flight(&mut self, requests: usize) {
+    pub fn begin_bundle(&mut self, requests: usize) {
         self.had_company = self.waiting + self.in_flight > 1;
         self.waiting -= requests;
         self.in_flight += requests;
     }
 
-    pub fn end_flight(&mut self, requests: usize) {
+    pub fn end_bundle(&mut self, requests: usize) {
         self.in_flight -= requests;
         self.wake_if_worthwhile();
     }
 
-    pub fn end_all_flights(&mut self) {
-        self.end_flight(self.in_flight);
+    pub fn end_all_bundles(&mut self) {
+        self.end_bundle(self.in_flight);
     }
 
     /// Returns what ends when the gate becomes worthwhile, or at [`Self::wake`].

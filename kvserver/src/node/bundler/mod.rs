@@ -72,20 +72,21 @@ pub(super) struct Ticket<R> {
 /// What the task of a request must do for its bundle.
 enum Duty<Q, R> {
     /// The request has opened it.
-    Gather { results: Arc<Results<R>>, wave: Wave },
+    Gather { results: Arc<Results<R>>, wave: Option<Wave> },
     /// The request has filled it.
-    Run(Bundle<Q, R>, Flight),
+    Run(Bundle<Q, R>, InFlight),
 }
 
 /// Requests that run.
 #[derive(Clone, Copy)]
-struct Flight {
+struct InFlight {
     requests: usize,
-    era: Era,
+    /// `None` without waves.
+    era: Option<Era>,
 }
 
-/// Ends a flight, also after a panic. That may release the next bundle.
-struct Landing<'a, Q, R>(&'a Lane<Q, R>, Flight);
+/// Stops counting a bundle as in flight, also after a panic. That may release the next bundle.
+struct InFlightGuard<'a, Q, R>(&'a Lane<Q, R>, InFlight);
 
 impl<Q, R> Default for Bundler<Q, R> {
     fn default() -> Self {
@@ -110,9 +111,9 @@ impl<Q, R> Bundler<Q, R> {
     ) -> Option<R> {
         let lane = self.lane();
         let mut state = lane.state.lock();
-        if let Some(flight) = lane.begin_lone_flight(&mut state) {
+        if let Some(in_flight) = lane.begin_lone_request(&mut state) {
             drop(state);
-            let _landing = Landing(lane, flight);
+            let _guard = InFlightGuard(lane, in_flight);
             return run(vec![request]).into_iter().next();
         }
         let (ticket, duty) = lane.add(state, request, bytes);
@@ -155,15 +156,18 @@ impl<Q, R> Bundler<Q, R> {
 }
 
 impl<Q, R> Lane<Q, R> {
-    /// Begins the flight of one request, if it will probably have no company.
-    fn begin_lone_flight(&self, state: &mut State<Q, R>) -> Option<Flight> {
+    /// Counts one request as in flight, if it will probably have no company.
+    fn begin_lone_request(&self, state: &mut State<Q, R>) -> Option<InFlight> {
         if !state.gate.is_quiet() {
             return None;
         }
-        let era = self.waves.as_ref().map_or(Some(Era::default()), |it| it.begin_lone_flight())?;
+        let era = match &self.waves {
+            Some(waves) => Some(waves.begin_lone_request()?),
+            None => None,
+        };
         state.gate.add_waiting();
-        state.gate.begin_flight(1);
-        Some(Flight { requests: 1, era })
+        state.gate.begin_bundle(1);
+        Some(InFlight { requests: 1, era })
     }
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
@@ -181,12 +185,12 @@ impl<Q, R> Lane<Q, R> {
         bundle.requests.push(request);
         bundle.bytes += bytes;
         gate.add_waiting();
-        let wave = self.waves.as_ref().map(|waves| waves.add_waiting()).unwrap_or_default();
+        let wave = self.waves.as_ref().map(|waves| waves.add_waiting());
         let duty = if bundle.bytes >= FULL_BYTES {
             // The task that has opened it must stop gathering.
             gate.wake();
             self.waves.iter().for_each(|waves| waves.release());
-            self.close(&mut state).map(|(bundle, flight)| Duty::Run(bundle, flight))
+            self.close(&mut state).map(|(bundle, in_flight)| Duty::Run(bundle, in_flight))
         } else {
             (ticket.position == 0).then(|| Duty::Gather { results: ticket.results.clone(), wave })
         };
@@ -200,13 +204,13 @@ impl<Q, R> Lane<Q, R> {
     ) {
         let closed = match duty {
             Duty::Gather { results, wave } => self.gather(&results, wave),
-            Duty::Run(bundle, flight) => Some((bundle, flight)),
+            Duty::Run(bundle, in_flight) => Some((bundle, in_flight)),
         };
-        let Some((Bundle { requests, results, running: _running, .. }, flight)) = closed else {
+        let Some((Bundle { requests, results, running: _running, .. }, in_flight)) = closed else {
             return;
         };
-        // The flight ends first, so that the next bundle is on its way while these tasks reply.
-        let _landing = Landing(self, flight);
+        // The guard drops first, so that the next bundle is on its way while these tasks reply.
+        let _guard = InFlightGuard(self, in_flight);
         let values = run(requests).into_iter().map(Some).collect();
         *results.values.lock() = values;
     }
@@ -214,7 +218,11 @@ impl<Q, R> Lane<Q, R> {
     /// Waits for others to join the bundle with these `results`, and closes it. Returns `None` if
     /// one of them has filled it.
     #[inline(never)] // As `add`.
-    fn gather(&self, results: &Arc<Results<R>>, mut wave: Wave) -> Option<(Bundle<Q, R>, Flight)> {
+    fn gather(
+        &self,
+        results: &Arc<Results<R>>,
+        mut wave: Option<Wave>,
+    ) -> Option<(Bundle<Q, R>, InFlight)> {
         let is_open = |state: &State<Q, R>| {
             state.open.as_ref().is_some_and(|open| Arc::ptr_eq(&open.results, results))
         };
@@ -228,21 +236,21 @@ impl<Q, R> Lane<Q, R> {
                 // The task was cancelled. The others still need their bundle.
                 break;
             }
-            wave = self.waves.as_ref().map_or(wave, |waves| waves.next());
+            wave = self.waves.as_ref().map(|waves| waves.next());
         }
-        if let Some(waves) = self.waves.as_ref().filter(|_| is_open(&state)) {
+        if let Some((waves, wave)) = self.waves.as_ref().zip(wave).filter(|_| is_open(&state)) {
             MutexGuard::unlocked(&mut state, || waves.wait_for(wave));
         }
         if is_open(&state) { self.close(&mut state) } else { None }
     }
 
-    fn close(&self, state: &mut State<Q, R>) -> Option<(Bundle<Q, R>, Flight)> {
+    fn close(&self, state: &mut State<Q, R>) -> Option<(Bundle<Q, R>, InFlight)> {
         let bundle = state.open.take()?;
         let requests = bundle.requests.len();
         state.capacity = requests;
-        state.gate.begin_flight(requests);
-        let era = self.waves.as_ref().map(|waves| waves.begin_flight(requests)).unwrap_or_default();
-        Some((bundle, Flight { requests, era }))
+        state.gate.begin_bundle(requests);
+        let era = self.waves.as_ref().map(|waves| waves.begin_bundle(requests));
+        Some((bundle, InFlight { requests, era }))
     }
 }
 
@@ -262,10 +270,12 @@ impl<R> Ticket<R> {
     }
 }
 
-impl<Q, R> Drop for Landing<'_, Q, R> {
+impl<Q, R> Drop for InFlightGuard<'_, Q, R> {
     fn drop(&mut self) {
-        let Self(lane, Flight { requests, era }) = *self;
-        lane.state.lock().gate.end_flight(requests);
-        lane.waves.iter().for_each(|waves| waves.end_flight(requests, era));
+        let Self(lane, InFlight { requests, era }) = *self;
+        lane.state.lock().gate.end_bundle(requests);
+        if let Some((waves, era)) = lane.waves.as_ref().zip(era) {
+            waves.end_bundle(requests, era);
+        }
     }
 }

@@ -16,10 +16,10 @@ fn wait_until(holds: impl Fn() -> bool) {
     }
 }
 
-fn pretend_flight(bundler: &Numbers, requests: usize) {
+fn pretend_bundle(bundler: &Numbers, requests: usize) {
     let gate = &mut bundler.lane().state.lock().gate;
     (0..requests).for_each(|_| gate.add_waiting());
-    gate.begin_flight(requests);
+    gate.begin_bundle(requests);
 }
 
 /// Runs `count` requests that can only leave together, and returns their results.
@@ -30,7 +30,7 @@ fn behind_a_large_bundle(
     run: impl Fn(Vec<usize>) -> Vec<usize> + Sync,
 ) -> Vec<thread::Result<Option<usize>>> {
     let bundler = &Numbers::default();
-    pretend_flight(bundler, in_flight);
+    pretend_bundle(bundler, in_flight);
     thread::scope(|scope| {
         let run = &run;
         let tasks: Vec<_> = (0..count)
@@ -91,7 +91,7 @@ fn the_end_of_a_bundle_releases_the_next() {
     let bundler = &Numbers::default();
     let (finish, finished) = mpsc::channel();
     // With the first request, these are too many for the second to leave alone.
-    pretend_flight(bundler, 3);
+    pretend_bundle(bundler, 3);
     thread::scope(|scope| {
         scope.spawn(move || bundler.execute(1, 1, |_| vec![finished.recv().unwrap()]));
         wait_until(|| counts(bundler) == (0, 4));
@@ -112,7 +112,7 @@ fn a_panic_ends_the_waits_of_the_others() {
 fn each_worker_has_its_own_bundles() {
     on_one_worker(|| {
         let bundler = Numbers::default();
-        pretend_flight(&bundler, 1000);
+        pretend_bundle(&bundler, 1000);
         squall_fiber::move_to_worker(1).unwrap();
         assert_eq!(bundler.execute(1, 1, doubled), Some(2));
     });

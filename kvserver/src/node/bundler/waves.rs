@@ -2,8 +2,8 @@
 //! share one packet, and the peer's responses another.
 //!
 //! It applies the rule of `gate.rs` to the requests of all partitions on one worker. A partition
-//! that is stuck must not hold up the others, so the flights stop counting if none ends within
-//! [`TIMEOUT`].
+//! that is stuck must not hold up the others, so the bundles in flight stop counting if none ends
+//! within [`TIMEOUT`].
 
 use std::time::Duration;
 
@@ -13,22 +13,23 @@ use super::gate::{Gate, Threshold};
 
 const TIMEOUT: Duration = Duration::from_millis(5);
 
-pub(crate) struct Waves(Mutex<State>);
+pub(crate) struct Waves {
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
     gate: Gate,
     next: Wave,
     era: Era,
-    /// Counts the flights that have ended.
-    landings: u64,
+    ended_bundles: u64,
 }
 
 /// Counts the waves that have left.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Wave(u64);
 
-/// Counts how often the timeout has expired. The gate has only the flights of the present era.
+/// Counts how often the timeout has expired. The gate has only the bundles of the present era.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Era(u64);
 
@@ -41,70 +42,71 @@ impl State {
 
 impl Default for Waves {
     fn default() -> Self {
-        Self(Mutex::new(State { gate: Gate::new(Threshold::AlmostAll), ..State::default() }))
+        let state = State { gate: Gate::new(Threshold::AlmostAll), ..State::default() };
+        Self { state: Mutex::new(state) }
     }
 }
 
 impl Waves {
-    /// Begins the flight of one request, if it will probably have no company.
-    pub(super) fn begin_lone_flight(&self) -> Option<Era> {
-        let mut state = self.0.lock();
+    /// Counts one request as in flight, if it will probably have no company.
+    pub(super) fn begin_lone_request(&self) -> Option<Era> {
+        let mut state = self.state.lock();
         state.gate.is_quiet().then(|| {
             state.gate.add_waiting();
-            state.gate.begin_flight(1);
+            state.gate.begin_bundle(1);
             state.era
         })
     }
 
     /// Counts a request, and returns the wave that will take it.
     pub(super) fn add_waiting(&self) -> Wave {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.gate.add_waiting();
         state.next
     }
 
     pub(super) fn next(&self) -> Wave {
-        self.0.lock().next
+        self.state.lock().next
     }
 
     /// Waits until `wave` has left, and releases it when that is worthwhile.
     pub(super) fn wait_for(&self, wave: Wave) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         while state.next == wave {
             if state.gate.is_worthwhile() {
                 return state.release();
             }
-            let (change, landings) = (state.gate.listen(), state.landings);
+            let (change, ended_bundles) = (state.gate.listen(), state.ended_bundles);
             let is_late =
                 MutexGuard::unlocked(&mut state, || change.wait_timeout(TIMEOUT).is_err());
-            if is_late && state.next == wave && state.landings == landings {
+            if is_late && state.next == wave && state.ended_bundles == ended_bundles {
                 state.era.0 += 1;
-                state.gate.end_all_flights();
+                state.gate.end_all_bundles();
             }
         }
     }
 
     /// Lets the next wave leave now.
     pub(super) fn release(&self) {
-        self.0.lock().release();
+        self.state.lock().release();
     }
 
-    pub(super) fn begin_flight(&self, requests: usize) -> Era {
-        let mut state = self.0.lock();
-        state.gate.begin_flight(requests);
+    pub(super) fn begin_bundle(&self, requests: usize) -> Era {
+        let mut state = self.state.lock();
+        state.gate.begin_bundle(requests);
         state.era
     }
 
-    pub(super) fn end_flight(&self, requests: usize, begun_in: Era) {
-        let mut state = self.0.lock();
+    pub(super) fn end_bundle(&self, requests: usize, begun_in: Era) {
+        let mut state = self.state.lock();
         if state.era == begun_in {
-            state.gate.end_flight(requests);
-            state.landings += 1;
+            state.gate.end_bundle(requests);
+            state.ended_bundles += 1;
         }
     }
 
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize) {
-        self.0.lock().gate.counts()
+        self.state.lock().gate.counts()
     }
 }

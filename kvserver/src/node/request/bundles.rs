@@ -11,7 +11,7 @@ use squall_kvserver_core::command::{Batch, Call, flag};
 
 use super::failure;
 use super::types::Request;
-use crate::node::bundler::{Bundler, REQUEST_BYTES_MAX};
+use crate::node::bundler::{Bundler, REQUEST_BYTES_MAX, Ticket};
 use crate::node::shared::Shared;
 
 /// What a request takes in an entry besides its arguments.
@@ -47,7 +47,7 @@ pub(super) fn write_bytes(request: &Request, level: u32) -> Option<usize> {
 
 /// Returns the size of a read that is quick enough for a bundle.
 #[inline]
-pub(super) fn read_bytes(request: &Request) -> Option<usize> {
+fn read_bytes(request: &Request) -> Option<usize> {
     let is_quick = |call: &Call| call.spec.has(flag::FAST) && call.inner.is_empty();
     small_bytes(request, 0).filter(|_| request.batch.calls.iter().all(is_quick))
 }
@@ -68,8 +68,25 @@ pub(super) fn read<R>(
     or_lost(result)
 }
 
+type ReadAll<Reader, R> = fn(&Reader, Vec<Arc<Batch>>) -> Result<Vec<R>, ExecuteFailure>;
+
+/// As [`read`], without the wait. Returns `None` if the read cannot join a bundle.
+pub(super) fn begin_read<Reader: Send + Sync + 'static, R: Send + 'static>(
+    bundler: &Bundler<Arc<Batch>, Result<R, ExecuteFailure>>,
+    request: &Request,
+    reader: &Arc<Reader>,
+    read_all: ReadAll<Reader, R>,
+) -> Option<Ticket<Result<R, ExecuteFailure>>> {
+    let runner = || {
+        let reader = Arc::clone(reader);
+        move |batches: Vec<_>| each_result(batches.len(), read_all(&reader, batches))
+    };
+    let bytes = read_bytes(request)?;
+    Some(bundler.join(Arc::clone(&request.batch), bytes, runner))
+}
+
 /// Returns the results of `count` reads that have succeeded or failed together.
-pub(super) fn each_result<R>(
+fn each_result<R>(
     count: usize,
     all: Result<Vec<R>, ExecuteFailure>,
 ) -> impl Iterator<Item = Result<R, ExecuteFailure>> {

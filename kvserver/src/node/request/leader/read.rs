@@ -30,12 +30,7 @@ impl Leader {
         self: &Arc<Self>,
         request: &Request,
     ) -> Option<Finish<Self>> {
-        let runner = || {
-            let own = Arc::clone(self);
-            move |batches: Vec<_>| bundles::each_result(batches.len(), own.read_all(batches))
-        };
-        let bytes = bundles::read_bytes(request)?;
-        let ticket = self.reads.join(Arc::clone(&request.batch), bytes, runner);
+        let ticket = bundles::begin_read(&self.reads, request, self, Self::read_all)?;
         Some(Box::new(|own, request| own.finish_read(request, bundles::or_lost(ticket.wait())?)))
     }
 
