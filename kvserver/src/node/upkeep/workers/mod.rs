@@ -15,12 +15,14 @@ use crate::node::shared::Shared;
 const ROUND: Duration = Duration::from_millis(100);
 /// After a crowded round, the node takes no further worker for this long.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The node keeps spare workers for this long, so that the next burst finds them in use.
+const HOLD: Duration = Duration::from_secs(2);
 
 pub(crate) fn adapt_workers(root: &Shared) {
     let workers = &*root.node.front_state.workers;
     let worker_count = squall_fiber::worker_count();
     let (mut host, mut before) = (HostMeter::default(), BusyTimes::now());
-    let (mut in_use, mut crowded_at) = (1, None::<Instant>);
+    let (mut in_use, mut crowded_at, mut busy_at) = (1, None::<Instant>, Instant::now());
     while worker_count > 1 && !workers.is_fixed() && !root.group.is_stopping() {
         workers.begin_round(in_use);
         std::thread::sleep(ROUND);
@@ -30,6 +32,7 @@ pub(crate) fn adapt_workers(root: &Shared) {
             active_tasks: workers.active_tasks(),
             active_appliers: workers.active_appliers(),
             was_crowded: crowded_at.is_some_and(|at| at.elapsed() < PAUSE),
+            was_busy: busy_at.elapsed() < HOLD,
             worker_count,
             host: None,
         };
@@ -42,6 +45,9 @@ pub(crate) fn adapt_workers(root: &Shared) {
         }
         if round.is_crowded() {
             crowded_at = Some(Instant::now());
+        }
+        if !round.has_one_to_spare() {
+            busy_at = Instant::now();
         }
         let next = round.workers_for_next();
         if next != in_use {

@@ -36,6 +36,8 @@ pub(super) struct Round {
     pub active_appliers: usize,
     /// Whether a recent round was crowded.
     pub was_crowded: bool,
+    /// Whether a recent round had no worker to spare.
+    pub was_busy: bool,
     /// The scheduler's workers.
     pub worker_count: usize,
     /// `None` if it was not measured.
@@ -69,7 +71,7 @@ impl Round {
 
     pub fn workers_for_next(&self) -> usize {
         let in_use = self.in_use();
-        if in_use > 1 && (self.is_crowded() || self.has_one_to_spare()) {
+        if self.is_crowded() || (self.has_one_to_spare() && !self.was_busy) {
             return in_use - 1;
         }
         let needed = self.room_for(in_use + 1).idle_cores_min;
@@ -107,7 +109,10 @@ impl Round {
 
     /// Predicts the shares with one worker fewer. The busiest worker beside the main one stands for
     /// all that serve.
-    fn has_one_to_spare(&self) -> bool {
+    pub fn has_one_to_spare(&self) -> bool {
+        if self.in_use() == 1 {
+            return false;
+        }
         let (serving, fewer) = (serving_workers(self.in_use()), serving_workers(self.in_use() - 1));
         let each = self.busy[MAIN_WORKER + 1..].iter().copied().fold(0.0, f64::max);
         let each_then = each * serving.len() as f64 / fewer.len() as f64;
@@ -164,6 +169,7 @@ mod tests {
                 active_tasks,
                 active_appliers,
                 was_crowded: false,
+                was_busy: false,
                 worker_count: 10,
                 host: Some(host),
             }
@@ -231,6 +237,16 @@ mod tests {
     fn node_that_was_crowded_takes_no_further_worker() {
         assert_eq!(TEN_CORES.round(1).workers_for_next(), 2);
         assert_eq!(Round { was_crowded: true, ..TEN_CORES.round(1) }.workers_for_next(), 1);
+    }
+
+    #[test]
+    fn pause_between_bursts_keeps_the_workers_unless_the_host_is_crowded() {
+        let after_burst =
+            |model: Model| Round { was_busy: true, ..model.round(4) }.workers_for_next();
+        let idle = Model { ordered_work: 0.0, client_work: 0.0, clients: 0, ..TEN_CORES };
+        assert_eq!(idle.round(4).workers_for_next(), 3);
+        assert_eq!(after_burst(idle), 4);
+        assert_eq!(after_burst(Model { free_cores: 2.0, ..TEN_CORES }), 3);
     }
 
     #[test]
