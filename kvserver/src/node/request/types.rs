@@ -79,7 +79,7 @@ impl From<BatchOutcome> for Executed {
 pub(crate) type ExecuteResult = Result<Executed, ExecuteFailure>;
 
 /// Waits for the result of a request that has joined a bundle of `Role`: the leader or a follower.
-pub(super) type Finish<Role> = Box<dyn FnOnce(&Role, &Request) -> ExecuteResult>;
+pub(super) type Finish<Role> = Box<dyn FnOnce(&Role, &Request) -> ExecuteResult + Send>;
 
 /// The result of one attempt, by what it means for the next one. Only `Done` and `InDoubt` can have
 /// had an effect. No variant says anything about earlier attempts.

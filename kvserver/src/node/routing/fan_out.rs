@@ -9,7 +9,7 @@ use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
 use super::numbering::Numbering;
 use super::part::{Part, Successor};
 use super::routes::Routes;
-use super::send::{InProgress, SendResult, Sent};
+use super::send::{InProgress, SendResult, Sent, Underway};
 use super::table::RoutingTable;
 use crate::node::parallel::in_parallel;
 use crate::node::request::Request;
@@ -72,6 +72,13 @@ struct Waiting<'a> {
     progress: Option<Box<InProgress<'a>>>,
 }
 
+/// The two kinds of a pipeline's parts.
+enum Parts<'a> {
+    /// They have joined bundles. Each has its position, and its copy of the connection.
+    Underway(Vec<(usize, ClientSession, Underway<'a>)>),
+    Alone(Vec<Waiting<'a>>),
+}
+
 impl RoutingTable {
     /// Sends the parts of a connection's pipeline, and has `finish` complete each.
     ///
@@ -91,7 +98,7 @@ impl RoutingTable {
             self.reserve_session(copy);
             (position, result)
         };
-        let in_tasks = |waiting: Vec<Waiting>| {
+        let in_tasks = |waiting: Vec<Waiting>, is_wanted: IsWanted| {
             in_parallel(
                 waiting,
                 is_wanted,
@@ -114,16 +121,31 @@ impl RoutingTable {
                 None => alone.push(Waiting { position, connection: copy, progress: None }),
             }
         }
-        let mut results = in_tasks(alone);
-        results.reserve(underway.len());
-        let mut failed = Vec::new();
-        for (position, mut copy, first) in underway {
-            match self.finish_first(first, &mut copy) {
-                Ok(sent) => results.push(finish(position, Ok(sent), &mut copy, is_wanted)),
-                Err(it) => failed.push(Waiting { position, connection: copy, progress: Some(it) }),
+        let complete = |parts: Parts, is_wanted: IsWanted| {
+            let underway = match parts {
+                Parts::Underway(underway) => underway,
+                Parts::Alone(alone) => return in_tasks(alone, is_wanted),
+            };
+            let mut results = Vec::with_capacity(underway.len());
+            let mut failed = Vec::new();
+            for (position, mut copy, first) in underway {
+                match self.finish_first(first, &mut copy) {
+                    Ok(sent) => results.push(finish(position, Ok(sent), &mut copy, is_wanted)),
+                    Err(it) => {
+                        failed.push(Waiting { position, connection: copy, progress: Some(it) })
+                    }
+                }
             }
-        }
-        results.extend(in_tasks(failed));
+            results.extend(in_tasks(failed, is_wanted));
+            results
+        };
+        let mut results = if alone.is_empty() {
+            complete(Parts::Underway(underway), is_wanted)
+        } else {
+            // Together, so that the waits for leaders do not add up.
+            let both = vec![Parts::Alone(alone), Parts::Underway(underway)];
+            in_parallel(both, is_wanted, complete).into_iter().flatten().collect()
+        };
         results.sort_unstable_by_key(|(position, _)| *position);
         results.into_iter().map(|(_, result)| result).collect()
     }
