@@ -2,7 +2,8 @@
 //!
 //! The Raft messages of all groups share one connection, the root's, so that they leave in one
 //! write. The partitions' brief calls share another. A connection opens at its first use, so a
-//! partition normally has none of its own.
+//! partition normally has none of its own. One that sends many bytes, as to a peer that catches up,
+//! takes its own for a while: the heartbeats of the others must not queue behind those bytes.
 //!
 //! A large entry takes long to encode and to transmit. So a fiber of its own sends it on the
 //! group's own connection, and the group's later appends queue behind it.
@@ -27,6 +28,8 @@ use super::wire;
 
 /// Entries from this size on, together, are large.
 const LARGE_BYTES_MIN: usize = 4 << 20;
+/// Entries from this size on, together, make a partition leave the shared connection.
+const HEAVY_BYTES_MIN: usize = 64 << 10;
 /// A queued batch from this size on is encoded on the blocking pool.
 const OFFLOAD_BYTES_MIN: usize = LARGE_BYTES_MIN / 8;
 /// Appends keep to the group's own connection for this long after large entries, so that none
@@ -75,6 +78,8 @@ struct Bulk {
     queue: Option<VecDeque<MessageBatch>>,
     /// The latest large entries; forgotten after [`BULK_TIME`].
     latest: Option<LargeAppend>,
+    /// When entries last had [`HEAVY_BYTES_MIN`]; forgotten after [`BULK_TIME`].
+    heavy_at: Option<Instant>,
 }
 
 struct LargeAppend {
@@ -164,12 +169,18 @@ impl Peer {
         header: &MessageBatch,
         messages: Vec<Message>,
     ) -> Sent {
-        let is_large = messages.iter().map(entry_bytes).sum::<usize>() >= LARGE_BYTES_MIN;
+        let bytes: usize = messages.iter().map(entry_bytes).sum();
+        let is_large = bytes >= LARGE_BYTES_MIN;
         let mut bulk = self.bulk.lock();
         bulk.latest.take_if(|latest| latest.queued_at.elapsed() >= BULK_TIME);
+        bulk.heavy_at.take_if(|at| at.elapsed() >= BULK_TIME);
+        if bytes >= HEAVY_BYTES_MIN {
+            bulk.heavy_at = Some(Instant::now());
+        }
         if !is_large && bulk.latest.is_none() && bulk.queue.is_none() {
+            let client = if bulk.heavy_at.is_some() { &self.client } else { &of_root.client };
             drop(bulk);
-            return self.notify(&of_root.client, &batch(header, messages));
+            return self.notify(client, &batch(header, messages));
         }
 
         let (appends, others): (Vec<_>, Vec<_>) =
