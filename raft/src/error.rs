@@ -33,7 +33,7 @@ pub enum RaftError {
     )]
     SnapshotMissing { first_index: u64 },
     #[error(
-        "entries {last_index} to {vote_floor} of the log were damaged, and no other member has \
+        "the log has lost entries after {last_index}, and no other member has \
          them: restore a backup. The damaged files are next to the log, as *.damaged"
     )]
     EntriesLost { last_index: u64, vote_floor: u64 },

@@ -65,6 +65,9 @@ pub const SETTINGS: u32 = 7;
 /// From this level on a partition or a standby site can be recovered while its nodes run.
 pub const RECOVERIES: u32 = 7;
 
+/// From this level on the logs of partitions may use their node's journal. They then have format 3.
+pub const JOURNAL: u32 = 7;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

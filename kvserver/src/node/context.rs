@@ -6,6 +6,7 @@ use squall_api::features;
 use squall_api::partitions::GroupId;
 use squall_kvserver_frontend::SharedState;
 use squall_raft::core::types::NodeId;
+use squall_raft::wal::Journal;
 
 use super::bundler::{Bundler, SharedWaves};
 use super::cluster::{Broadcast, Clock, FeatureLevels, Members, Origins, Peers, Sites};
@@ -35,6 +36,8 @@ pub(super) struct NodeContext {
     /// each start and end of a replica, each seal, and the children that other nodes report.
     pub changes: Arc<Notify>,
     pub waves: SharedWaves,
+    /// For the logs of the partitions. The root syncs its own.
+    pub journal: Arc<Journal>,
 }
 
 impl NodeContext {

@@ -30,6 +30,7 @@ const SEGMENTS_MIN: u64 = 4;
 const SHARE_MAX: u64 = 16;
 /// Sharing makes no segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+const JOURNAL_SEGMENT_BYTES_MAX: u64 = 8 << 20;
 /// What the log counts for an empty entry.
 const ENTRY_BYTES_MIN: u64 = 64;
 /// Short, so that a restarted node soon learns of the new leader.
@@ -135,6 +136,11 @@ pub(super) fn wal(settings: &Settings, share: u64) -> WalOptions {
     let segment_bytes = (whole_bytes / share).max(whole_bytes.min(SEGMENT_BYTES_MIN));
     let reserve_bytes = segment_bytes.min((defaults.reserve_bytes / share).max(SEGMENT_BYTES_MIN));
     WalOptions { segment_bytes, reserve_bytes, ..defaults }
+}
+
+/// The journal holds about a second of small writes, so its segments are smaller than a log's.
+pub(super) fn journal_segment_bytes(settings: &Settings) -> u64 {
+    wal(settings, 1).segment_bytes.min(JOURNAL_SEGMENT_BYTES_MAX)
 }
 
 pub(super) fn rpc_client(settings: &Settings, metrics: Arc<RpcMetrics>) -> ClientConfig {

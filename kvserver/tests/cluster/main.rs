@@ -39,6 +39,7 @@ mod files;
 mod full_disk;
 mod health;
 mod hot_leaders;
+mod journal;
 mod kvctl;
 mod kvctl_sessions;
 mod late_readers;

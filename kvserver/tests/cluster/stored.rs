@@ -8,7 +8,8 @@
 //! `level-6-partitions.tar.gz` has state format 8: the directory of one node after three splits,
 //! and a backup's directory. `level-6-layout.tar.gz` has state format 9: two nodes with one replica
 //! of each partition, after a move. `level-7.tar.gz` has state format 10, with
-//! deliveries to a frozen node. `release.rs` opens what a whole release has written.
+//! deliveries to a frozen node. `level-7-journal.tar.gz` has log format 3: one node that was killed
+//! while its partitions used the journal. `release.rs` opens what a whole release has written.
 
 mod release;
 
@@ -229,4 +230,13 @@ fn layout_opens_with_each_replica_at_its_node() {
     assert_eq!([1, 2].map(|id| cluster.node_dir(id).join("group-2").exists()), [false, true]);
     assert!(cluster.kvctl_ok(&["node", "list"]).contains("east"));
     assert!(cluster.kvctl_ok(&["balance", "plan"]).contains("paused"));
+}
+
+#[test]
+fn journal_completes_the_logs_of_the_partitions() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[CLUSTER_ID]);
+    unpack(&cluster, "7-journal", "data");
+    assert!(crate::journal::needs_journal(&cluster, 1));
+    cluster.start_all();
+    assert_eq!(cluster.redis(1).run("GET a;GET b;GET c"), "50, 50, 50");
 }

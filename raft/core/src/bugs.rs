@@ -239,6 +239,16 @@ bugs! {
     EvictionInEachPartition = "eviction-in-each-partition",
     /// A node counts as cut off while any one partition has no leader.
     LostPartitionFailsNode = "lost-partition-fails-node",
+    /// A log acknowledges entries before another log has written them to the journal.
+    AckBeforeJournal = "ack-before-journal",
+    /// The journal drops entries that a log has not yet written to its own files.
+    JournalReusedEarly = "journal-reused-early",
+    /// A log starts without a vote floor although the journal has lost its last entries.
+    JournalLossUnnoticed = "journal-loss-unnoticed",
+    /// A log leaves a new term or vote to the journal.
+    VoteInJournal = "vote-in-journal",
+    /// A partition's follower serves a read with the root's read index.
+    ReadJoinsOtherGroupsRound = "read-joins-other-groups-round",
 }
 
 /// Returns whether the bug is active.

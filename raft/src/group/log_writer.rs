@@ -156,13 +156,15 @@ impl<M: StateMachine> LogWriter<M> {
                 self.jobs.recv_timeout(SPACE_RETRY_INTERVAL)
             } else if self.shared.disk_space.log_is_short() {
                 self.jobs.recv_timeout(RESERVE_INTERVAL)
+            } else if let Some(due) = self.log.sync_due() {
+                self.jobs.recv_timeout(due.saturating_duration_since(Instant::now()))
             } else {
                 self.jobs.recv().map_err(|_| queue::RecvTimeoutError::Disconnected)
             };
             let mut next = match first {
                 Ok(job) => Some(job),
                 Err(queue::RecvTimeoutError::TimedOut) => None,
-                Err(_) => return Ok(()),
+                Err(_) => return Ok(self.log.leave_journal()?),
             };
             let mut jobs = 0;
             while let Some(job) = next {

@@ -10,7 +10,7 @@ use crate::core::Membership;
 use crate::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotOptions, SnapshotStore};
-use crate::wal::{Identity, Recovered, Wal, WalOptions};
+use crate::wal::{Identity, Journal, Recovered, Wal, WalOptions};
 
 /// A member's open log and snapshots.
 #[allow(missing_docs, reason = "the names are self-explanatory")]
@@ -53,8 +53,26 @@ impl Storage {
         wal: WalOptions,
         peers_have_quorum: bool,
     ) -> Result<Storage, RaftError> {
+        Storage::open_journaled(dir, identity, wal, peers_have_quorum, None)
+    }
+
+    /// Opens the storage as [`Storage::open_replica`] does. With a `journal`, the log shares its
+    /// synced writes with the other groups of the node.
+    ///
+    /// # Blocking
+    /// Reads the whole log, and after a crash the journal.
+    ///
+    /// # Errors
+    /// [`RaftError::Log`], [`RaftError::Snapshot`].
+    pub fn open_journaled(
+        dir: &Path,
+        identity: Identity,
+        wal: WalOptions,
+        peers_have_quorum: bool,
+        journal: Option<&Arc<Journal>>,
+    ) -> Result<Storage, RaftError> {
         let (log, recovered) =
-            Wal::open_replica(&dir.join("wal"), identity, wal, peers_have_quorum)?;
+            Wal::open_journaled(&dir.join("wal"), identity, wal, peers_have_quorum, journal)?;
         let snapshots =
             SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
         Ok(Storage { log: Box::new(log), recovered, snapshots: Arc::new(snapshots) })

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -342,6 +343,16 @@ pub trait LogStore: Send + 'static {
         Ok(())
     }
 
+    /// Returns when the next [`LogStore::sync`] is due even without appends. Default: never.
+    fn sync_due(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Makes the log independent of a [`Journal`](crate::wal::Journal), before it is closed.
+    fn leave_journal(&mut self) -> Result<(), WalError> {
+        Ok(())
+    }
+
     /// Returns the directory and owner of a [`Wal`] that is to be scrubbed. Default: none.
     fn location(&self) -> Option<(PathBuf, Identity)> {
         None
@@ -391,6 +402,14 @@ impl LogStore for Wal {
 
     fn release_space(&mut self) -> Result<(), WalError> {
         Wal::release_space(self)
+    }
+
+    fn sync_due(&self) -> Option<Instant> {
+        self.flush_due()
+    }
+
+    fn leave_journal(&mut self) -> Result<(), WalError> {
+        self.flush()
     }
 
     fn location(&self) -> Option<(PathBuf, Identity)> {

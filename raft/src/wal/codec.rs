@@ -19,6 +19,8 @@ const RECORD_BYTES_TARGET: usize = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"SQUALWAL";
 const VERSION: u32 = 2;
+/// Only a header with an attachment has it, so that earlier releases open all others.
+const ATTACHED_VERSION: u32 = 3;
 const HEADER_CRC_AT: usize = HEADER_BYTES - 4;
 const ENTRIES_PREFIX_BYTES: usize = 16;
 const ENTRY_PREFIX_BYTES: usize = 16;
@@ -34,6 +36,19 @@ pub(super) struct LogState {
     pub(super) next_index: Index,
     /// See `repair.rs`. Zero if the log never lost entries.
     pub(super) vote_floor: SnapshotMeta,
+    /// Present if the journal may have further entries.
+    pub(super) attachment: Option<Attachment>,
+}
+
+/// A time in which a log uses the journal. Those of one journal sort by their start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Attachment {
+    /// The journal's incarnation.
+    pub(super) journal: u64,
+    /// The journal's first entry that may have entries of the log.
+    pub(super) first_index: Index,
+    /// Unique within the journal.
+    pub(super) id: u64,
 }
 
 impl LogState {
@@ -43,12 +58,20 @@ impl LogState {
         first_index: 1,
         next_index: 1,
         vote_floor: SnapshotMeta { index: 0, term: 0 },
+        attachment: None,
     };
 
     /// A log without entries after `snapshot`.
     pub fn after(snapshot: SnapshotMeta, hard_state: HardState, vote_floor: SnapshotMeta) -> Self {
         let next_index = snapshot.index.saturating_add(1);
-        LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor }
+        LogState {
+            hard_state,
+            snapshot,
+            first_index: next_index,
+            next_index,
+            vote_floor,
+            attachment: None,
+        }
     }
 
     pub(super) fn is_sound(&self) -> bool {
@@ -61,7 +84,7 @@ impl LogState {
 
 impl fmt::Display for LogState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LogState { hard_state, snapshot, first_index, next_index, vote_floor } = self;
+        let LogState { hard_state, snapshot, first_index, next_index, vote_floor, .. } = self;
         let HardState { term, vote, commit } = hard_state;
         let vote = vote.map_or("no vote".into(), |id| format!("vote for node {id}"));
         write!(
@@ -111,7 +134,7 @@ impl SegmentHeader {
     pub(super) fn encode(&self) -> (Box<[u8; HEADER_BYTES]>, Chain) {
         let mut fields = Vec::with_capacity(160);
         fields.extend_from_slice(&MAGIC);
-        put_u32(&mut fields, VERSION);
+        put_u32(&mut fields, self.state.attachment.map_or(VERSION, |_| ATTACHED_VERSION));
         put_u32(&mut fields, self.salt);
         fields.extend_from_slice(&self.identity.cluster_id);
         put_u64(&mut fields, self.identity.node_id);
@@ -127,6 +150,9 @@ impl SegmentHeader {
         put_u64(&mut fields, self.state.next_index);
         put_u64(&mut fields, self.state.vote_floor.index);
         put_u64(&mut fields, self.state.vote_floor.term);
+        if let Some(attachment) = &self.state.attachment {
+            put_attachment(&mut fields, attachment);
+        }
 
         let mut block = Box::new([0; HEADER_BYTES]);
         block[..fields.len()].copy_from_slice(&fields);
@@ -152,7 +178,7 @@ impl SegmentHeader {
 
     fn decode_fields(fields: &mut Fields) -> Option<Result<SegmentHeader, BadHeader>> {
         let version = fields.u32()?;
-        if version != VERSION {
+        if version != VERSION && version != ATTACHED_VERSION {
             return Some(Err(BadHeader::Version(version)));
         }
         let salt = fields.u32()?;
@@ -169,6 +195,7 @@ impl SegmentHeader {
             first_index: fields.u64()?,
             next_index: fields.u64()?,
             vote_floor: SnapshotMeta { index: fields.u64()?, term: fields.u64()? },
+            attachment: if version == VERSION { None } else { Some(fields.attachment()?) },
         };
         let header =
             SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state };
@@ -185,6 +212,7 @@ pub(super) enum Kind {
     Compaction = 3,
     /// Proves that all before its offset was synced.
     Seal = 4,
+    AttachedHardState = 5,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,6 +285,7 @@ pub(super) fn padded(length: usize) -> usize {
 #[derive(Debug)]
 pub(super) enum Payload<'a> {
     HardState(&'a HardState),
+    AttachedHardState(&'a HardState, Attachment),
     Entries(&'a [Entry]),
     Compaction(SnapshotMeta, Index),
 }
@@ -265,6 +294,7 @@ impl Payload<'_> {
     pub(super) fn kind(&self) -> Kind {
         match self {
             Payload::HardState(_) => Kind::HardState,
+            Payload::AttachedHardState(..) => Kind::AttachedHardState,
             Payload::Entries(_) => Kind::Entries,
             Payload::Compaction(..) => Kind::Compaction,
         }
@@ -274,6 +304,7 @@ impl Payload<'_> {
     pub(super) fn length(&self) -> usize {
         match self {
             Payload::HardState(_) | Payload::Compaction(..) => 24,
+            Payload::AttachedHardState(..) => 48,
             Payload::Entries(entries) => {
                 ENTRIES_PREFIX_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
             }
@@ -284,6 +315,10 @@ impl Payload<'_> {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Payload::HardState(hard_state) => put_hard_state(out, hard_state),
+            Payload::AttachedHardState(hard_state, attachment) => {
+                put_hard_state(out, hard_state);
+                put_attachment(out, attachment);
+            }
             Payload::Compaction(snapshot, first_index) => {
                 put_u64(out, snapshot.index);
                 put_u64(out, snapshot.term);
@@ -306,7 +341,7 @@ impl Payload<'_> {
 /// A payload that was read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decoded {
-    HardState(HardState),
+    HardState(HardState, Option<Attachment>),
     /// At least one entry, with consecutive indices from 1 up; the data share one allocation.
     Entries(Vec<Entry>),
     Compaction(SnapshotMeta, Index),
@@ -324,12 +359,19 @@ pub(super) enum BadPayload {
 pub(super) fn decode_payload(kind: u8, payload: &Bytes) -> Result<Decoded, BadPayload> {
     let mut fields = Fields(payload);
     let decoded = match kind {
-        k if k == Kind::HardState as u8 => fields.hard_state().map(Decoded::HardState),
+        k if k == Kind::HardState as u8 => {
+            fields.hard_state().map(|it| Decoded::HardState(it, None))
+        }
+        k if k == Kind::AttachedHardState as u8 => decode_attached(&mut fields),
         k if k == Kind::Compaction as u8 => decode_compaction(&mut fields),
-        k if k == Kind::Entries as u8 => return decode_entries(payload),
+        k if k == Kind::Entries as u8 => return decode_entries(payload).map(Decoded::Entries),
         other => return Err(BadPayload::Unknown(format!("a record of kind {other}"))),
     };
     decoded.filter(|_| fields.0.is_empty()).ok_or(BadPayload::Malformed)
+}
+
+fn decode_attached(fields: &mut Fields) -> Option<Decoded> {
+    Some(Decoded::HardState(fields.hard_state()?, Some(fields.attachment()?)))
 }
 
 fn decode_compaction(fields: &mut Fields) -> Option<Decoded> {
@@ -337,7 +379,7 @@ fn decode_compaction(fields: &mut Fields) -> Option<Decoded> {
     Some(Decoded::Compaction(snapshot, fields.u64()?))
 }
 
-fn decode_entries(payload: &Bytes) -> Result<Decoded, BadPayload> {
+pub(super) fn decode_entries(payload: &Bytes) -> Result<Vec<Entry>, BadPayload> {
     let mut fields = Fields(payload);
     let (first, count) = fields.u64().zip(fields.u64()).ok_or(BadPayload::Malformed)?;
     // The index after the last entry must not overflow.
@@ -356,7 +398,7 @@ fn decode_entries(payload: &Bytes) -> Result<Decoded, BadPayload> {
             .ok_or_else(|| BadPayload::Unknown(format!("an entry of kind {kind}")))?;
         entries.push(Entry { index, term, kind, data: payload.slice(start..start + length) });
     }
-    if fields.0.is_empty() { Ok(Decoded::Entries(entries)) } else { Err(BadPayload::Malformed) }
+    if fields.0.is_empty() { Ok(entries) } else { Err(BadPayload::Malformed) }
 }
 
 /// Splits a batch into records of about `RECORD_BYTES_TARGET`, at entry boundaries.
@@ -395,11 +437,11 @@ fn entry_kind(number: u32) -> Option<EntryKind> {
     }
 }
 
-fn put_u32(out: &mut Vec<u8>, value: u32) {
+pub(super) fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-fn put_u64(out: &mut Vec<u8>, value: u64) {
+pub(super) fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
@@ -409,22 +451,32 @@ fn put_hard_state(out: &mut Vec<u8>, hard_state: &HardState) {
     put_u64(out, hard_state.commit);
 }
 
+fn put_attachment(out: &mut Vec<u8>, attachment: &Attachment) {
+    put_u64(out, attachment.journal);
+    put_u64(out, attachment.first_index);
+    put_u64(out, attachment.id);
+}
+
 /// Takes little-endian fields off the front; `None` when they run out.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn take(&mut self, count: usize) -> Option<&'a [u8]> {
+    pub(super) fn take(&mut self, count: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
         Some(taken)
     }
 
-    fn u32(&mut self) -> Option<u32> {
+    pub(super) fn u32(&mut self) -> Option<u32> {
         Some(u32::from_le_bytes(self.take(4)?.try_into().ok()?))
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    pub(super) fn u64(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
+    }
+
+    fn attachment(&mut self) -> Option<Attachment> {
+        Some(Attachment { journal: self.u64()?, first_index: self.u64()?, id: self.u64()? })
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
@@ -439,6 +491,7 @@ mod tests {
     use super::*;
 
     const CHAIN: Chain = Chain { salt: 0x1234_5678, seed: 77 };
+    const ATTACHMENT: Attachment = Attachment { journal: 1 << 50, first_index: 12, id: 3 };
 
     fn header() -> SegmentHeader {
         SegmentHeader {
@@ -454,6 +507,7 @@ mod tests {
                 first_index: 30,
                 next_index: 50,
                 vote_floor: SnapshotMeta { index: 60, term: 4 },
+                attachment: Some(ATTACHMENT),
             },
         }
     }
@@ -488,10 +542,10 @@ mod tests {
     #[test]
     fn a_header_of_a_later_version_is_told_apart_from_damage() {
         let (mut block, _) = header().encode();
-        block[8] = 3;
+        block[8] = 4;
         let crc = crc32c::crc32c(&block[..HEADER_CRC_AT]);
         block[HEADER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&block), Err(BadHeader::Version(3)));
+        assert_eq!(SegmentHeader::decode(&block), Err(BadHeader::Version(4)));
     }
 
     #[test]
@@ -519,7 +573,11 @@ mod tests {
         ];
         let snapshot = SnapshotMeta { index: 8, term: 2 };
         for (payload, expected) in [
-            (Payload::HardState(&hard_state), Decoded::HardState(hard_state)),
+            (Payload::HardState(&hard_state), Decoded::HardState(hard_state, None)),
+            (
+                Payload::AttachedHardState(&hard_state, ATTACHMENT),
+                Decoded::HardState(hard_state, Some(ATTACHMENT)),
+            ),
             (Payload::Entries(&entries), Decoded::Entries(entries.to_vec())),
             (Payload::Compaction(snapshot, 7), Decoded::Compaction(snapshot, 7)),
         ] {

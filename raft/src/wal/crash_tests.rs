@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::crash_disk::{CrashDisk, EIO, ENOSPC, Rng};
+use super::open::Repairs;
 use super::{Identity, Recovered, Wal, WalError, WalOptions};
 use crate::core::types::{Entry, EntryKind, HardState, Index, SnapshotMeta};
 
@@ -103,7 +104,7 @@ impl Tested {
 
     fn open(&mut self) -> Result<(), WalError> {
         let (wal, recovered) =
-            Wal::open_on(self.disk.clone(), &self.dir(), IDENTITY, self.options, false)?;
+            Wal::open_on(self.disk.clone(), &self.dir(), IDENTITY, self.options, Repairs::None)?;
         self.wal = Some(wal);
         let recovered = Model::from(recovered);
         let Some(found) = self.possible.iter().find(|model| model.recovered() == recovered) else {
@@ -287,8 +288,14 @@ fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
 
         tested.disk.fail_call(tested.disk.calls() + call, EIO);
         let open = |tested: &Tested| {
-            Wal::open_on(tested.disk.clone(), &tested.dir(), IDENTITY, tested.options, true)
-                .map(|(_, found)| found)
+            Wal::open_on(
+                tested.disk.clone(),
+                &tested.dir(),
+                IDENTITY,
+                tested.options,
+                Repairs::WithPeers,
+            )
+            .map(|(_, found)| found)
         };
         let failed = open(&tested).is_err();
         tested.disk.fail_no_call();

@@ -53,6 +53,20 @@ pub enum WalError {
     BadCompaction { snapshot: Index, keep_from: Index, current: Index, next: Index },
     #[error("entry {index} has {bytes} bytes, more than the limit of {limit}")]
     TooLarge { index: Index, bytes: usize, limit: usize },
+    #[error(
+        "the journal {} is damaged, so this log may have lost acknowledged entries from {index} \
+         on; see docs/partitions.md#the-journal",
+        journal.display()
+    )]
+    JournalLost { journal: PathBuf, index: Index },
+    /// No node removes that directory, so an incomplete copy is the likely cause.
+    #[error(
+        "the journal {} is missing, and may have acknowledged entries of this log from {index} on. \
+         Put that directory back. If it is lost, create it empty, so that the node gets the \
+         entries from its peers (docs/partitions.md#the-journal)",
+        journal.display()
+    )]
+    JournalMissing { journal: PathBuf, index: Index },
 }
 
 impl WalError {
@@ -67,7 +81,12 @@ impl WalError {
 
     /// Whether a part of the log is corrupt or unreadable.
     pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, WalError::Corrupt { .. }) || self.is_unreadable()
+        matches!(
+            self,
+            WalError::Corrupt { .. }
+                | WalError::JournalLost { .. }
+                | WalError::JournalMissing { .. }
+        ) || self.is_unreadable()
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::crash_disk::ENOSPC;
 use super::disk::{Disk, OsDisk};
+use super::open::Repairs;
 use super::{Identity, Wal, WalError, WalOptions};
 use crate::core::types::{Entry, EntryKind, HardState, Index, SnapshotMeta};
 
@@ -84,7 +85,8 @@ fn entry(index: Index, bytes: usize) -> Entry {
 fn an_entry_that_is_larger_than_the_reserve_leaves_it_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(SmallDisk::default());
-    let (mut wal, _) = Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, false).unwrap();
+    let (mut wal, _) =
+        Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, Repairs::None).unwrap();
     disk.fill(true);
     for _ in 0..3 {
         let refused = wal.append(None, &[entry(1, 30_000)]);
@@ -115,7 +117,8 @@ fn a_large_entry_is_refused_without_effect_or_has_all_its_blocks() {
     for partial_bytes in [0, 40 << 10] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(SmallDisk::default());
-        let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, options, false).unwrap();
+        let open =
+            || Wal::open_on(disk.clone(), dir.path(), IDENTITY, options, Repairs::None).unwrap();
         let entries = [entry(1, 100_000), entry(2, 100), entry(3, 100_000)];
         let (mut wal, _) = open();
         wal.append(None, &entries[..1]).unwrap();
@@ -149,7 +152,7 @@ fn a_large_entry_is_refused_without_effect_or_has_all_its_blocks() {
 fn the_reserve_allows_compaction_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(SmallDisk::default());
-    let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, false).unwrap();
+    let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, Repairs::None).unwrap();
     let (mut wal, _) = open();
     let mut next = 1;
     // Several segments, so that a compaction frees some.

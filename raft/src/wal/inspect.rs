@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::codec::{
-    self, BadPayload, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, SegmentHeader, Tail,
-};
+use super::codec::{self, BadPayload, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::{DirLock, DiskFault};
+use super::journal::replay::JournalSource;
 use super::recovery::{self, Found, FoundSegment, Window, read_segment_header};
 use super::{Identity, LOCK_NAME, Recovered, Result, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
@@ -93,7 +92,8 @@ pub enum RecordContent {
 }
 
 /// Reads the log in `dir` and calls `each` for every record. `running` skips the lock; the log of a
-/// running node may appear to have a torn tail.
+/// running node may appear to have a torn tail, and to lack the entries of the last second. Of a
+/// stopped node, the state includes the entries that only its journal has.
 ///
 /// # Blocking
 /// Reads the whole log, more than once.
@@ -108,7 +108,7 @@ pub fn inspect(
 ) -> Result<Inspection> {
     let _lock = if running { None } else { lock(dir)? };
     let files = repair::segment_files(dir)?;
-    let (identity, incarnation) = owner(dir, &files)?;
+    let (identity, incarnation) = owner(dir)?;
     let mut headers = Vec::new();
     for (sequence, path) in &files {
         headers.push(match read_segment_header(path.clone(), *sequence, &identity) {
@@ -137,12 +137,14 @@ pub fn inspect(
         first_index,
         last_index,
     };
-    let (state, verdict) = match recovery::read(dir, &identity) {
-        Ok((_, found)) => {
-            let state = info(found.state, found.state.next_index - 1);
-            (Some(state), Verdict::Sound { torn_tail: found.end.and_then(|end| end.torn) })
+    let journal = if running { JournalSource::Ignored } else { JournalSource::OnDisk };
+    let (state, verdict) = match recovery::read(dir, &identity, journal) {
+        Ok((_, mut found)) => {
+            let torn_tail = found.end.take().and_then(|end| end.torn);
+            let (state, _) = found.into_log();
+            (Some(info(state, state.next_index - 1)), Verdict::Sound { torn_tail })
         }
-        Err(damage @ WalError::Corrupt { .. }) => match repair::plan_repair(dir, &identity)? {
+        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity, journal)? {
             Some(left) => {
                 let state = info(left.state, left.state.snapshot.index + left.entries.len() as u64);
                 (Some(state), Verdict::Mendable { damage, vote_floor: left.state.vote_floor })
@@ -166,11 +168,12 @@ pub(crate) struct ReadOnlyLog {
 /// Returns what [`Wal::open_or_repair`](super::Wal::open_or_repair) would, but changes nothing.
 pub(crate) fn read_only(dir: &Path) -> Result<ReadOnlyLog> {
     let _lock = lock(dir)?;
-    let (identity, incarnation) = owner(dir, &repair::segment_files(dir)?)?;
-    let (state, entries, damage) = match recovery::read(dir, &identity) {
-        Ok((_, found)) => (found.state, found.entries, None),
-        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity)? {
-            Some(left) => (left.state, left.entries, Some(damage)),
+    let (identity, incarnation) = owner(dir)?;
+    let journal = JournalSource::OnDisk;
+    let ((state, entries), damage) = match recovery::read(dir, &identity, journal) {
+        Ok((_, found)) => (found.into_log(), None),
+        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity, journal)? {
+            Some(left) => ((left.state, left.entries), Some(damage)),
             None => return Err(damage),
         },
         Err(error) => return Err(error),
@@ -190,19 +193,11 @@ fn lock(dir: &Path) -> Result<Option<DirLock>> {
     DirLock::acquire_existing(&path)?.map(Some).ok_or(WalError::Locked { path })
 }
 
-/// Returns the identity and incarnation in the newest readable header.
-fn owner(dir: &Path, files: &[(u64, PathBuf)]) -> Result<(Identity, u64)> {
-    files.iter().rev().find_map(|(_, path)| identity_of(path)).ok_or_else(|| {
+fn owner(dir: &Path) -> Result<(Identity, u64)> {
+    recovery::owner(dir)?.ok_or_else(|| {
         let reason = "there is no segment with a whole header; is it a node's log?".into();
         WalError::Corrupt { file: dir.to_path_buf(), offset: 0, index: 0, reason }
     })
-}
-
-fn identity_of(path: &Path) -> Option<(Identity, u64)> {
-    let mut window = Window::open(path.to_path_buf(), HEADER_BYTES as u64).ok()?;
-    let (header, _) =
-        SegmentHeader::decode(window.get(0, HEADER_BYTES).ok()?.try_into().ok()?).ok()?;
-    Some((header.identity, header.incarnation))
 }
 
 /// `end` comes from the successor's header.
@@ -258,7 +253,7 @@ fn read_segment(
 
 fn content(kind: u8, payload: &bytes::Bytes) -> RecordContent {
     match codec::decode_payload(kind, payload) {
-        Ok(Decoded::HardState(hard_state)) => RecordContent::HardState(hard_state),
+        Ok(Decoded::HardState(hard_state, _)) => RecordContent::HardState(hard_state),
         Ok(Decoded::Compaction(snapshot, keep_from)) => {
             RecordContent::Compaction { snapshot, keep_from }
         }

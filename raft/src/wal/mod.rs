@@ -16,7 +16,7 @@
 //! | `NNN.damaged` | a segment from before a repair, kept until the member has caught up |
 //! | `NNN.wal.tmp` | an unfinished segment; removed at the next open |
 //!
-//! # Format, version 2
+//! # Format, versions 2 and 3
 //!
 //! Numbers are little-endian. A **segment** starts with a header of 4,096 bytes, which is synced
 //! before the file gets its name and does not change until the file is recycled:
@@ -34,6 +34,7 @@
 //! | 16 | snapshot: index, term |
 //! | 8, 8 | first index that must be in the log, index after the last |
 //! | 16 | vote floor: index, term; 0 if the log never lost entries |
+//! | 24 | only in version 3, an attachment: incarnation of the journal, its index, id |
 //! | ... | zeroes |
 //! | 4, at 4,092 | CRC-32C of all before |
 //!
@@ -54,14 +55,19 @@
 //! | 2 entries | first index 8, count 8; per entry: term 8, length 4, kind 4, data |
 //! | 3 compaction | snapshot index and term, first index kept: 8 each |
 //! | 4 seal | none |
+//! | 5 attached hard state | as kind 1, then an attachment |
 //!
 //! Entry kinds are 0 command, 1 no-op, 2 members. An entries record replaces the log from its first
 //! index on. At least 32 zero bytes follow the last record, up to the end of its 4,096-byte block.
 //! The rest is preallocated zeroes or stale data of a recycled file. Salt and seed (64 bits) keep
 //! stale records from verifying.
 //!
+//! An **attachment** says that the [`Journal`] may have further entries, until the next hard state
+//! record. Only a log that uses a journal has version 3 or kind 5, which earlier releases refuse.
+//!
 //! A **seal** is a header whose `synced_to` is its own offset. It is not part of the chain. The
-//! **note**, `wal.synced`, holds two copies of that offset (8 bytes) and the seal. It is written
+//! **note**, `wal.synced`, holds two copies of that offset (8 bytes) and the seal. The segment's
+//! sequence number (8) and a CRC-32C of incarnation and sequence may follow. The note is written
 //! through the page cache after each sync and never synced. A seal after the last record, as
 //! earlier releases wrote it, is also accepted.
 //!
@@ -87,7 +93,8 @@
 //!
 //! Any later record header or the note proves corruption, because their checksums are independent
 //! of the damaged record. One case looks like a torn tail and is truncated: damage to the last
-//! batch *and* a power loss in the seconds before the kernel writes the note back.
+//! batch *and* a power loss in the seconds before the kernel writes the note back. If that batch
+//! began an attachment, the entries in the journal are dropped with it.
 //!
 //! # Failure
 //!
@@ -102,7 +109,7 @@
 //! Segments are zeroed in advance, because a synced write that changes neither length nor extents
 //! takes about half the time. Large appends only allocate their blocks, so that they are not
 //! written twice. [`Wal::append`] copies into an aligned buffer. [`Wal::sync`] is one write with
-//! O_DIRECT and O_DSYNC (through io_uring in a fiber) and 80 bytes to the note. Medians for three
+//! O_DIRECT and O_DSYNC (through io_uring in a fiber) and 92 bytes to the note. Medians for three
 //! writers on one disk, Linux 6.18, ext4: 336 µs with 62 µs of system time, against 438 µs and 113
 //! µs for a buffered write with `fdatasync` on another thread. Linking write and `fdatasync` in
 //! io_uring is slower than both, because a kernel thread runs the sync.
@@ -111,6 +118,8 @@ mod codec;
 pub(crate) mod disk;
 mod error;
 pub mod inspect;
+mod journal;
+mod open;
 pub(crate) mod reader;
 mod recovery;
 mod repair;
@@ -127,8 +136,7 @@ mod full_disk_tests;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use crate::bugs::{Bug, planted};
 use crate::core::deque::TakeFront;
@@ -136,10 +144,10 @@ use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 use codec::{
     ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail,
 };
-use disk::{Blocks, DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
+use disk::{Blocks, DirLock, DiskFault};
 pub use error::WalError;
-use recovery::Recovery;
-use repair::RepairPlan;
+pub use journal::Journal;
+use journal::attachment::{ATTACHMENT_SPACE_BYTES, Journaling};
 use segment::{ActiveSegment, ClosedSegment, END_BYTES, SegmentStore};
 
 type Result<T> = std::result::Result<T, WalError>;
@@ -217,7 +225,7 @@ pub struct TornTail {
     pub file: PathBuf,
     /// The offset of the first bad record, in bytes: the log ends there.
     pub offset: u64,
-    /// Valid record headers in the truncated part. None of these records was acknowledged.
+    /// Valid record headers in the truncated part. The log loses no acknowledged entry with them.
     pub later_records: usize,
 }
 
@@ -235,6 +243,7 @@ pub struct Wal {
     poison: Option<String>,
     /// The term in `wal.term`; `None` if the log keeps no copy.
     copied_term: Option<u64>,
+    journaling: Option<Journaling>,
     _lock: DirLock,
 }
 
@@ -246,209 +255,6 @@ const COMPACTION_SPACE_BYTES: usize = 256;
 const BUFFER_BYTES: usize = 1 << 20;
 
 impl Wal {
-    /// Opens or creates the log in `dir` and reads all of it. The result is durable. A torn tail is
-    /// truncated with a warning.
-    ///
-    /// # Errors
-    /// [`WalError::WrongIdentity`], [`WalError::Locked`], [`WalError::Unsupported`] and
-    /// [`WalError::Corrupt`] leave the directory as it was. [`WalError::NoSpace`] and
-    /// [`WalError::Io`] lose nothing.
-    pub fn open(dir: &Path, identity: Identity, options: WalOptions) -> Result<(Wal, Recovered)> {
-        Wal::open_on(Arc::new(OsDisk), dir, identity, options, false)
-    }
-
-    /// Like [`Wal::open`], but truncates a corrupt log if term and vote survive. The member needs
-    /// peers, and must pass [`Recovered::vote_floor`] to
-    /// [`set_vote_floor`](crate::core::Raft::set_vote_floor). Damaged files stay as `*.damaged`.
-    pub fn open_or_repair(
-        dir: &Path,
-        identity: Identity,
-        options: WalOptions,
-    ) -> Result<(Wal, Recovered)> {
-        Wal::open_on(Arc::new(OsDisk), dir, identity, options, true)
-    }
-
-    /// Like [`Wal::open_or_repair`], but keeps a second copy of the term.
-    ///
-    /// `peers_have_quorum` says that the other members can elect a leader without this one. Then a
-    /// log whose last segment is unreadable starts empty in the next term.
-    pub fn open_replica(
-        dir: &Path,
-        identity: Identity,
-        options: WalOptions,
-        peers_have_quorum: bool,
-    ) -> Result<(Wal, Recovered)> {
-        let (mut wal, recovered) = match Wal::open_or_repair(dir, identity, options) {
-            Err(error) if error.is_unreadable() && peers_have_quorum => {
-                let path = dir.join(LOCK_NAME);
-                let lock = DirLock::acquire(&path)?.ok_or(WalError::Locked { path })?;
-                let Some(plan) = term_copy::plan_empty_log(dir, &identity)? else {
-                    return Err(error);
-                };
-                let (disk, incarnation) = (Arc::new(OsDisk), Some(plan.incarnation));
-                let store = SegmentStore::new(disk, dir, identity, incarnation, options, vec![])?;
-                Wal::repair(store, lock, plan, &error)?
-            }
-            opened => opened?,
-        };
-        wal.copy_term()?;
-        Ok((wal, recovered))
-    }
-
-    fn copy_term(&mut self) -> Result<()> {
-        let term = self.state.hard_state.term;
-        self.copied_term = Some(term);
-        self.store.copy_term(term).map_err(|fault| self.fatal(fault))
-    }
-
-    /// Reads the identity of the log in `dir`. Returns `None` if no segment header is readable.
-    #[must_use]
-    pub fn stored_identity(dir: &Path) -> Option<Identity> {
-        let none = Identity { cluster_id: [0; 16], node_id: 0 };
-        repair::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
-            match recovery::read_segment_header(path, sequence, &none) {
-                Err(WalError::WrongIdentity { found, .. }) => Some(found),
-                _ => None,
-            }
-        })
-    }
-
-    /// Reads the incarnation of the log in `dir`. Returns `None` if no segment header with this
-    /// identity is readable.
-    #[must_use]
-    pub fn stored_incarnation(dir: &Path, identity: Identity) -> Option<u64> {
-        repair::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
-            Some(recovery::read_segment_header(path, sequence, &identity).ok()?.header.incarnation)
-        })
-    }
-
-    pub(crate) fn open_on(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        identity: Identity,
-        options: WalOptions,
-        repairs: bool,
-    ) -> Result<(Wal, Recovered)> {
-        let lock_path = dir.join(LOCK_NAME);
-        if !lock_path.exists() {
-            // A copied directory has no lock file yet. Do not add one to another node's data.
-            match recovery::list(dir, &identity) {
-                Err(error) if repairs && error.is_damage() => {}
-                listed => drop(listed?),
-            }
-            create_dir_durably(&*disk, dir)?;
-        }
-        let lock = DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?;
-        // A disk may return wrong bytes once, so read again before discarding anything.
-        let read = match recovery::read(dir, &identity) {
-            Err(error) if error.is_damage() => recovery::read(dir, &identity),
-            read => read,
-        };
-        let (listing, recovery) = match read {
-            Err(error) if repairs && error.is_damage() => {
-                let Some(repair) = repair::plan_repair(dir, &identity)? else { return Err(error) };
-                let incarnation = Some(repair.incarnation);
-                let store =
-                    SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
-                return Wal::repair(store, lock, repair, &error);
-            }
-            read => read?,
-        };
-        let incarnation = recovery.segments.last().map(|segment| segment.header.incarnation);
-
-        // The directory is sound and ours: from here on it may be changed.
-        let mut store =
-            SegmentStore::new(disk, dir, identity, incarnation, options, listing.spares)?;
-        store.fill_reserve()?;
-        for path in &listing.leftovers {
-            store.remove(path)?;
-        }
-        let Recovery { segments, obsolete, state, entries, end } = recovery;
-        for segment in &obsolete {
-            store.remove(&segment.path)?;
-        }
-        if end.as_ref().is_some_and(|end| end.torn.is_some() || end.synced_to < end.tail.end) {
-            // A killed process may have renamed the file that is written next.
-            store.sync_dir()?;
-        }
-        let (closed, active) = store.resume(&segments, state, end.as_ref())?;
-        let last = entries.last().map_or(state.snapshot, Entry::position);
-        if last.later(state.vote_floor) == last {
-            for path in &listing.damaged {
-                store.remove(path)?;
-            }
-        }
-        store.sync_dir()?;
-
-        let torn_tail = end.and_then(|end| end.torn);
-        if let Some(torn) = &torn_tail {
-            log::warn!(
-                "{}: cut a torn tail at byte {}, before entry {}; {} later records were dropped, \
-                 none of them acknowledged",
-                torn.file.display(),
-                torn.offset,
-                state.next_index,
-                torn.later_records
-            );
-        }
-        let commit = state.hard_state.commit.clamp(state.snapshot.index, state.next_index - 1);
-        let hard_state = HardState { commit, ..state.hard_state };
-        let incarnation = store.incarnation;
-        let LogState { snapshot, vote_floor, .. } = state;
-        let recovered =
-            Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail };
-        Ok((Wal { closed, ..Wal::new(store, active, state, lock) }, recovered))
-    }
-
-    fn new(store: SegmentStore, active: ActiveSegment, state: LogState, lock: DirLock) -> Wal {
-        let (closed, buffer) = Default::default();
-        Wal { store, closed, active, buffer, state, poison: None, copied_term: None, _lock: lock }
-    }
-
-    /// Restarts the log with the intact part of a damaged one.
-    fn repair(
-        mut store: SegmentStore,
-        lock: DirLock,
-        repair: RepairPlan,
-        damage: &WalError,
-    ) -> Result<(Wal, Recovered)> {
-        let RepairPlan { mut state, entries, files, incarnation, last_sequence } = repair;
-        let LogState { hard_state, snapshot, vote_floor, .. } = state;
-        let last_index = snapshot.index + entries.len() as u64;
-        if let WalError::Corrupt { file, offset, reason, .. } = damage {
-            log::error!("{} is corrupt at byte {offset}: {reason}", file.display());
-        } else {
-            log::error!("{damage}");
-        }
-        if last_index < vote_floor.index {
-            log::error!(
-                "the log continues from entry {last_index}: the rest, up to entry {} of term {}, \
-                 is to be fetched from the other members, and until then this one does not lead. \
-                 Replace the disk if it is failing",
-                vote_floor.index,
-                vote_floor.term
-            );
-        }
-        // A crash may leave the new segment without the entries, so the floor must cover them.
-        let vote_floor = vote_floor.later(entries.last().map_or(vote_floor, Entry::position));
-        state.vote_floor = vote_floor;
-        store.fill_reserve()?;
-        let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
-        let active = store.publish(draft)?;
-        let mut wal = Wal::new(store, active, state, lock);
-        wal.append(None, &entries)?;
-        wal.sync()?;
-        // Last, so that an earlier crash leaves the damaged log and the repair is repeated.
-        for file in files {
-            wal.store.set_aside(&file)?;
-        }
-        wal.store.sync_dir()?;
-        Ok((
-            wal,
-            Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None },
-        ))
-    }
-
     /// Appends a hard state, then entries. A crash before [`Wal::sync`] keeps an arbitrary prefix.
     ///
     /// The entries must be consecutive and leave no gap. They replace the log from their first
@@ -464,23 +270,34 @@ impl Wal {
         self.check_poison()?;
         self.check_entries(entries)?;
         let hard_state_payload = hard_state.map(Payload::HardState);
-        let batches = || codec::record_batches(entries).map(Payload::Entries);
+        let batches = codec::record_batches(entries).map(Payload::Entries);
         let bytes = hard_state_payload.iter().map(record_bytes).sum::<usize>()
-            + batches().map(|batch| record_bytes(&batch)).sum::<usize>();
+            + batches.map(|batch| record_bytes(&batch)).sum::<usize>();
         if bytes == 0 {
             return Ok(());
         }
         let deferred =
             if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
-        self.preallocate(bytes + deferred)?;
-        if let Some(payload) = hard_state_payload {
-            self.push(&payload)?;
-        }
-        for payload in batches() {
-            self.push(&payload)?;
-        }
+        let for_journal = self.journaling.as_ref().map_or(0, |_| ATTACHMENT_SPACE_BYTES);
+        self.preallocate(bytes + deferred + for_journal)?;
+        self.note_append(hard_state, entries, bytes)?;
         if let Some(hard_state) = hard_state {
-            self.state.hard_state = *hard_state;
+            self.push_hard_state(*hard_state)?;
+        }
+        self.push_entries(entries)
+    }
+
+    fn push_hard_state(&mut self, hard_state: HardState) -> Result<()> {
+        self.state.hard_state = hard_state;
+        self.push(&match self.state.attachment {
+            Some(attachment) => Payload::AttachedHardState(&hard_state, attachment),
+            None => Payload::HardState(&hard_state),
+        })
+    }
+
+    fn push_entries(&mut self, entries: &[Entry]) -> Result<()> {
+        for batch in codec::record_batches(entries) {
+            self.push(&Payload::Entries(batch))?;
         }
         if let [first, ..] = entries {
             if first.index < self.state.next_index {
@@ -494,12 +311,17 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes all appends durable, with at most one synced write to the segment.
+    /// Makes all appends durable, with at most one synced write to the segment or the journal.
     ///
     /// # Errors
     /// All poison the log. Appends since the last sync may or may not be durable.
     pub fn sync(&mut self) -> Result<()> {
         self.check_poison()?;
+        self.sync_appends()
+    }
+
+    /// Makes the buffer durable in the segment, and brings the other files up to date.
+    fn write_segment(&mut self) -> Result<()> {
         self.write_durably()?;
         if self.copied_term.is_some_and(|term| term != self.state.hard_state.term) {
             self.copy_term()?;
@@ -515,16 +337,18 @@ impl Wal {
     /// beyond the log, or `keep_from` leaves a gap after it. Otherwise as [`Wal::append`].
     pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<()> {
         self.check_poison()?;
-        let state = LogState { snapshot, first_index: keep_from, ..self.state };
+        let state = LogState { snapshot, first_index: keep_from, attachment: None, ..self.state };
         let backwards =
             snapshot.index < self.state.snapshot.index || keep_from < self.state.first_index;
         if backwards || !state.is_sound() {
             return Err(self.bad_compaction(snapshot, keep_from));
         }
         let payload = Payload::Compaction(snapshot, keep_from);
+        // First, while the space for that record is certain.
+        self.set_attachment(None)?;
         self.preallocate(record_bytes(&payload))?;
         self.push(&payload)?;
-        self.sync()?;
+        self.flush()?;
         self.state = state;
         self.drop_closed(|segment| {
             segment.last_live < keep_from + u64::from(planted(Bug::NeededSegmentRemoved))
@@ -566,6 +390,7 @@ impl Wal {
 
     pub(crate) fn release_space(&mut self) -> Result<()> {
         self.check_poison()?;
+        self.journaling.iter().for_each(Journaling::release_space);
         self.store.release_space(&mut self.active).map_err(|fault| self.fatal(fault))
     }
 
@@ -598,6 +423,12 @@ impl Wal {
     #[must_use]
     pub fn segments(&self) -> usize {
         self.closed.len() + 1
+    }
+
+    fn copy_term(&mut self) -> Result<()> {
+        let term = self.state.hard_state.term;
+        self.copied_term = Some(term);
+        self.store.copy_term(term).map_err(|fault| self.fatal(fault))
     }
 
     fn check_poison(&self) -> Result<()> {
@@ -699,7 +530,7 @@ impl Wal {
 
     /// Continues in a new segment, whose header holds `state`.
     fn roll(&mut self, state: LogState, restarts: bool) -> Result<()> {
-        self.sync()?;
+        self.write_segment()?;
         let (sequence, previous) = (self.active.sequence + 1, self.active.tail);
         let draft = self.store.draft(sequence, previous, state, restarts);
         let draft = draft.map_err(|fault| self.fatal_unless_full(fault))?;

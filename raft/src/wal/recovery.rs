@@ -12,8 +12,10 @@ use super::codec::{
     RECORD_HEADER_BYTES, RecordHeader, SegmentHeader, Tail,
 };
 use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
+use super::journal::replay::{JournalSource, Remainder};
 use super::reader::{Reader, is_unreadable};
-use super::segment::{NOTE_BYTES, NOTE_NAME};
+use super::repair::segment_files;
+use super::segment::{NOTE_BYTES, NOTE_COPIES, NOTE_NAME, sequence_note};
 use super::{Identity, Result, TornTail, WalError};
 use crate::bugs::{Bug, planted};
 use crate::core::types::{Entry, Index};
@@ -53,6 +55,19 @@ pub(super) struct Recovery {
     pub(super) entries: Vec<Entry>,
     /// The end of the last segment; none when there is no segment yet.
     pub(super) end: Option<End>,
+    /// What follows `entries`. It has no loss.
+    pub(super) remainder: Remainder,
+}
+
+impl Recovery {
+    /// Returns the state and the entries, including the remainder.
+    pub(super) fn into_log(self) -> (LogState, Vec<Entry>) {
+        let Recovery { mut state, mut entries, remainder, .. } = self;
+        state.next_index += remainder.entries.len() as u64;
+        state.hard_state.commit = state.hard_state.commit.max(remainder.commit);
+        entries.extend(remainder.entries);
+        (state, entries)
+    }
 }
 
 /// Where a segment's records end.
@@ -113,6 +128,20 @@ pub(super) fn read_segment_header(
     sequence: u64,
     identity: &Identity,
 ) -> Result<FoundSegment> {
+    let segment = read_any_header(path)?;
+    let FoundSegment { path, header, .. } = &segment;
+    if header.identity != *identity {
+        let (expected, found) = (*identity, header.identity);
+        return Err(WalError::WrongIdentity { file: path.clone(), expected, found });
+    }
+    if header.sequence != sequence {
+        let reason = format!("the file is segment {} under another name", header.sequence);
+        return Err(WalError::corrupt(path, 0, header.state.next_index, reason));
+    }
+    Ok(segment)
+}
+
+pub(super) fn read_any_header(path: PathBuf) -> Result<FoundSegment> {
     let mut file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
     let file_bytes = file.len().map_err(DiskFault::of("look at", &path))?;
     let mut block = [0; HEADER_BYTES];
@@ -134,22 +163,36 @@ pub(super) fn read_segment_header(
             return Err(WalError::corrupt(&path, 0, 0, reason));
         }
     };
-    if header.identity != *identity {
-        let (expected, found) = (*identity, header.identity);
-        return Err(WalError::WrongIdentity { file: path, expected, found });
-    }
-    if header.sequence != sequence {
-        let reason = format!("the file is segment {} under another name", header.sequence);
-        return Err(WalError::corrupt(&path, 0, header.state.next_index, reason));
-    }
     Ok(FoundSegment { path, header, chain, file_bytes, last_live: 0 })
 }
 
+/// Returns the identity and incarnation in the newest intact header.
+pub(super) fn owner(dir: &Path) -> Result<Option<(Identity, u64)>> {
+    for (_, path) in segment_files(dir)?.into_iter().rev() {
+        match read_any_header(path) {
+            Ok(FoundSegment { header, .. }) => {
+                return Ok(Some((header.identity, header.incarnation)));
+            }
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
 /// Lists `dir` and replays the log. The segments move to the `Recovery`.
-pub(super) fn read(dir: &Path, identity: &Identity) -> Result<(Listing, Recovery)> {
+pub(super) fn read(
+    dir: &Path,
+    identity: &Identity,
+    journal: JournalSource,
+) -> Result<(Listing, Recovery)> {
     let mut listing = list(dir, identity)?;
     let recovery = recover(dir, std::mem::take(&mut listing.segments))?;
-    Ok((listing, recovery))
+    let LogState { attachment, next_index, .. } = recovery.state;
+    match journal.remainder(dir, attachment, next_index)? {
+        Remainder { loss: Some(loss), .. } => Err(loss.error),
+        remainder => Ok((listing, Recovery { remainder, ..recovery })),
+    }
 }
 
 pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery> {
@@ -175,7 +218,14 @@ pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recov
         );
         return Err(WalError::corrupt(dir, 0, first, reason));
     }
-    Ok(Recovery { segments, obsolete: listed, state, entries, end })
+    Ok(Recovery {
+        segments,
+        obsolete: listed,
+        state,
+        entries,
+        end,
+        remainder: Remainder::default(),
+    })
 }
 
 /// The log as far as it was replayed.
@@ -285,7 +335,9 @@ impl Replay {
         payload: Bytes,
     ) -> Result<()> {
         match codec::decode_payload(kind, &payload) {
-            Ok(Decoded::HardState(hard_state)) => self.state.hard_state = hard_state,
+            Ok(Decoded::HardState(hard_state, attachment)) => {
+                (self.state.hard_state, self.state.attachment) = (hard_state, attachment);
+            }
             Ok(Decoded::Entries(entries)) => {
                 let (first, last) = (entries[0].index, entries[0].index + entries.len() as u64 - 1);
                 if first <= self.state.snapshot.index || first > self.state.next_index {
@@ -383,6 +435,15 @@ pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64> {
         }
     }
     Ok(0)
+}
+
+/// The segment of the last sync, if the note has it.
+pub(super) fn noted_sequence(dir: &Path, incarnation: u64) -> Option<u64> {
+    let mut bytes = [0; 12];
+    let mut note = Reader::open(&dir.join(NOTE_NAME), Access::Direct).ok()?;
+    note.read_exact_at(&mut bytes, (NOTE_COPIES * NOTE_BYTES) as u64).ok()?;
+    let sequence = u64::from_le_bytes(*bytes.first_chunk()?);
+    (sequence_note(incarnation, sequence) == bytes).then_some(sequence)
 }
 
 /// The contents at the offset of the next record.

@@ -26,9 +26,13 @@
 use std::mem;
 use std::path::{Path, PathBuf};
 
-use super::codec::{self, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
+use super::codec::{self, Attachment, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::file_names;
-use super::recovery::{Found, FoundSegment, READS, Window, parse_name, read_segment_header};
+use super::journal::replay::{JournalSource, Remainder};
+use super::recovery::{
+    Found, FoundSegment, READS, Window, noted_end, parse_name, read_segment_header,
+};
+use super::term_copy;
 use super::{Identity, Result, WalError};
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 
@@ -36,7 +40,6 @@ use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 const ENTRY_BYTES_MIN: u64 = 16;
 
 /// The intact part of a damaged log.
-#[derive(PartialEq, Eq)]
 pub(super) struct RepairPlan {
     /// The state before `entries` are appended after the snapshot.
     pub state: LogState,
@@ -45,10 +48,65 @@ pub(super) struct RepairPlan {
     pub files: Vec<PathBuf>,
     pub incarnation: u64,
     pub last_sequence: u64,
+    /// The log's last position is unknown, so the others must elect a leader without this member.
+    pub needs_quorum_of_peers: bool,
+}
+
+impl RepairPlan {
+    /// Adds what the journal has, and raises the vote floor to what it has lost.
+    fn add(&mut self, Remainder { entries, commit, loss }: Remainder) {
+        let LogState { hard_state, vote_floor, .. } = &mut self.state;
+        self.entries.extend(entries);
+        hard_state.commit = hard_state.commit.max(commit);
+        let Some(loss) = loss else { return };
+        match loss.last {
+            Some(last) => *vote_floor = vote_floor.later(last),
+            None => {
+                *vote_floor = vote_floor.later(term_copy::leave_term(hard_state));
+                self.needs_quorum_of_peers = true;
+            }
+        }
+    }
+}
+
+/// All segments of a damaged log.
+#[derive(PartialEq, Eq)]
+struct Scanned {
+    scan: Scan,
+    files: Vec<PathBuf>,
+    incarnation: u64,
+    last_sequence: u64,
 }
 
 /// Returns `None` if the log cannot be repaired safely.
-pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>> {
+pub(super) fn plan_repair(
+    dir: &Path,
+    identity: &Identity,
+    journal: JournalSource,
+) -> Result<Option<RepairPlan>> {
+    let Some(scanned) = read_repeatedly(dir, identity)? else { return Ok(None) };
+    let Scanned { scan, files, incarnation, last_sequence } = scanned;
+    let attachment = scan.attachment;
+    let Some((state, entries)) = scan.end() else { return Ok(None) };
+    let remainder = journal.remainder(dir, attachment, state.next_index + entries.len() as u64)?;
+    let mut plan = RepairPlan {
+        state,
+        entries,
+        files,
+        incarnation,
+        last_sequence,
+        needs_quorum_of_peers: false,
+    };
+    plan.add(remainder);
+    Ok(Some(plan))
+}
+
+/// Returns the entries from the last damage to the log's end; none if that end is unknown.
+pub(super) fn entries_after_damage(dir: &Path, identity: &Identity) -> Result<Vec<Entry>> {
+    Ok(read_repeatedly(dir, identity)?.map(|scanned| scanned.scan.entries).unwrap_or_default())
+}
+
+fn read_repeatedly(dir: &Path, identity: &Identity) -> Result<Option<Scanned>> {
     let first = read(dir, identity)?;
     for _ in 1..READS {
         // A wrong read could hide the last vote.
@@ -71,7 +129,7 @@ pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
-fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>> {
+fn read(dir: &Path, identity: &Identity) -> Result<Option<Scanned>> {
     let files = segment_files(dir)?;
     let mut segments = Vec::new();
     for (sequence, path) in &files {
@@ -102,15 +160,16 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>> {
             None => scan.lose(0, true),
         }
     }
-    let Some((state, entries)) = scan.end() else { return Ok(None) };
     let files = files.into_iter().map(|(_, path)| path).collect();
-    Ok(Some(RepairPlan { state, entries, files, incarnation, last_sequence }))
+    Ok(Some(Scanned { scan, files, incarnation, last_sequence }))
 }
 
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 struct Scan {
     /// `None` while a damaged range may hide a later one.
     hard_state: Option<HardState>,
+    /// Known whenever `hard_state` is.
+    attachment: Option<Attachment>,
     snapshot: SnapshotMeta,
     vote_floor: SnapshotMeta,
     /// The consecutive entries since the last damage.
@@ -133,7 +192,7 @@ impl Scan {
         if self.last_index_max != next_index - 1 && !self.entries.is_empty() {
             self.lose(0, true);
         }
-        self.hard_state = Some(hard_state);
+        (self.hard_state, self.attachment) = (Some(hard_state), segment.header.state.attachment);
         (self.snapshot, self.vote_floor) = (snapshot, vote_floor);
         self.last_index_max = next_index - 1;
 
@@ -161,7 +220,7 @@ impl Scan {
             }
             let synced_to = if is_last { window.synced_to(chain, tail.end)? } else { limit };
             if synced_to <= tail.end {
-                // Never acknowledged: a crash's torn tail.
+                // A crash's torn tail.
                 return Ok(());
             }
             // An intact header still gives the record's kind and length.
@@ -181,12 +240,19 @@ impl Scan {
                 None => return Ok(()),
             }
         }
+        // A file that was cut between two records has no damaged one.
+        let noted = if is_last { noted_end(&segment.path, chain)? } else { 0 };
+        if noted > tail.end {
+            self.lose(noted - tail.end, true);
+        }
         Ok(())
     }
 
     fn apply(&mut self, decoded: Decoded) {
         match decoded {
-            Decoded::HardState(hard_state) => self.hard_state = Some(hard_state),
+            Decoded::HardState(hard_state, attachment) => {
+                (self.hard_state, self.attachment) = (Some(hard_state), attachment);
+            }
             Decoded::Compaction(snapshot, _) => self.snapshot = snapshot,
             Decoded::Entries(entries) => {
                 let (first, last) = (entries[0].index, entries[0].index + entries.len() as u64 - 1);

@@ -35,7 +35,7 @@ const ALLOCATED_BYTES_MIN: u64 = 64 << 10;
 const RESERVE_NAME: &str = "wal.reserve";
 /// See [`SegmentStore::note`].
 pub(super) const NOTE_NAME: &str = "wal.synced";
-const NOTE_COPIES: usize = 2;
+pub(super) const NOTE_COPIES: usize = 2;
 /// The offset, and a seal for it.
 pub(super) const NOTE_BYTES: usize = 8 + RECORD_HEADER_BYTES;
 
@@ -368,7 +368,9 @@ impl SegmentStore {
         let kind = Kind::Seal as u8;
         let header = RecordHeader { kind, length: 0, payload_crc: 0, link, synced_to: end };
         let (seal, _) = header.encode(segment.chain, end);
-        let note = [&end.to_le_bytes()[..], &seal].concat().repeat(NOTE_COPIES);
+        let (offset, sequence) =
+            (end.to_le_bytes(), sequence_note(self.incarnation, segment.sequence));
+        let note = [&offset[..], &seal, &offset, &seal, &sequence].concat();
         let written = self.disk.write_at(&self.note, &note, 0);
         match written.map_err(DiskFault::of("write the note in", &self.dir)) {
             // A log created on a full disk works without a note.
@@ -435,6 +437,15 @@ impl SegmentStore {
     fn segment_path(&self, sequence: u64) -> PathBuf {
         self.dir.join(format!("{sequence:020}.wal"))
     }
+}
+
+/// The end of the note, which shows that a segment has existed.
+pub(super) fn sequence_note(incarnation: u64, sequence: u64) -> [u8; 12] {
+    let crc = crc32c::crc32c([incarnation, sequence].map(u64::to_le_bytes).as_flattened());
+    let mut bytes = [0; 12];
+    bytes[..8].copy_from_slice(&sequence.to_le_bytes());
+    bytes[8..].copy_from_slice(&crc.to_le_bytes());
+    bytes
 }
 
 /// Writes whole blocks, durably.

@@ -66,20 +66,26 @@ pub(super) fn write(
     }
 }
 
+/// Moves to the next term, and returns a vote floor above every entry of the earlier ones.
+pub(super) fn leave_term(hard_state: &mut HardState) -> SnapshotMeta {
+    (hard_state.term, hard_state.vote) = (hard_state.term.saturating_add(1), None);
+    SnapshotMeta { index: 1, term: hard_state.term }
+}
+
 /// Plans an empty log from the copy; `None` without a valid one.
 pub(super) fn plan_empty_log(
     dir: &Path,
     identity: &Identity,
 ) -> Result<Option<RepairPlan>, WalError> {
     let Some((incarnation, term)) = read(dir, identity) else { return Ok(None) };
-    let term = term.saturating_add(1);
-    let hard_state = HardState { term, ..HardState::default() };
-    let vote_floor = SnapshotMeta { index: 1, term };
+    let mut hard_state = HardState { term, ..HardState::default() };
+    let vote_floor = leave_term(&mut hard_state);
     let files = segment_files(dir)?;
     Ok(Some(RepairPlan {
         state: LogState::after(SnapshotMeta::default(), hard_state, vote_floor),
         entries: Vec::new(),
         incarnation,
+        needs_quorum_of_peers: true,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),
         files: files.into_iter().map(|(_, path)| path).collect(),
     }))

@@ -449,3 +449,15 @@ fn a_damaged_log_is_repaired_unless_its_last_vote_may_be_lost() {
     println!("{repaired} logs were repaired, {refusals} refused");
     assert!(repaired > 300 && refusals > 5 && refusals * 3 < repaired);
 }
+
+#[test]
+fn a_log_that_is_cut_between_two_synced_records_is_not_repaired_as_if_it_were_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    log_of(dir.path(), 4, 4);
+    let file = fs::File::options().write(true).open(segment(dir.path(), 1)).unwrap();
+    for records in [2, 0] {
+        file.set_len((HEADER + records * RECORD) as u64).unwrap();
+        let opened = Wal::open_or_repair(dir.path(), IDENTITY, OPTIONS).map(|(_, found)| found);
+        assert!(matches!(opened, Err(WalError::Corrupt { .. })), "{opened:?}");
+    }
+}

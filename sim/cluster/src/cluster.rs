@@ -64,7 +64,7 @@ pub struct Member {
     pub is_foreign: AtomicBool,
     /// Its disk has a flipped bit or an unreadable sector.
     pub rotten: AtomicBool,
-    /// That damage is only in snapshots with cold values, so the node must not reject its data.
+    /// That damage is only in cold values or the journal, so the node must not reject its data.
     pub must_repair: AtomicBool,
     /// It lost power and has not recovered its log since.
     pub has_lost_power: AtomicBool,
@@ -220,7 +220,7 @@ impl Cluster {
     fn note_refusal(&self, member: &Member, error: &NodeError) {
         let is_rotten = member.rotten.load(Relaxed);
         if is_rotten && member.must_repair.load(Relaxed) && !member.has_misread.load(Relaxed) {
-            self.fail(format!("node {} does not repair its cold values: {error}", member.id));
+            self.fail(format!("node {} does not repair its data: {error}", member.id));
         }
         if is_rotten {
             member.retired.store(true, Relaxed);
@@ -478,6 +478,8 @@ fn is_corruption(error: &NodeError) -> bool {
             matches!(
                 error,
                 WalError::Corrupt { .. }
+                    | WalError::JournalLost { .. }
+                    | WalError::JournalMissing { .. }
                     | WalError::Unsupported { .. }
                     | WalError::WrongIdentity { .. }
             )

@@ -100,12 +100,9 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
                 cluster.restart_with(member, faults, time);
             }
         }
-        Fault::Rot(node) => {
-            // Bit rot must not follow an unrecovered power loss either: see `power_off`.
-            let is_selected = |member: &&Arc<Member>| !member.has_lost_power.load(Relaxed);
-            if let Some(member) = cluster.find_to_damage(node).filter(is_selected) {
-                cluster.rot(member);
-            }
+        Fault::Rot(node) => cluster.find_to_rot(node).into_iter().for_each(|it| cluster.rot(it)),
+        Fault::RotJournal(node) => {
+            cluster.find_to_rot(node).into_iter().for_each(|it| cluster.rot_journal(it));
         }
         // The reserve of the smallest logs is less than one entry.
         Fault::ExpectDeletes(_) if cluster.tuning.snapshot_log_bytes < 50 << 10 => {}
@@ -293,6 +290,11 @@ impl Cluster {
         });
     }
 
+    /// Bit rot must not follow an unrecovered power loss either: see `power_off`.
+    fn find_to_rot(&self, node: Target) -> Option<&Arc<Member>> {
+        self.find_to_damage(node).filter(|member| !member.has_lost_power.load(Relaxed))
+    }
+
     fn rot(&self, member: &Member) {
         let mut random = self.world.random(&format!("rot at {:?}", self.world.now()));
         // A node that keeps running meets the damage when it scrubs, or sends a snapshot.
@@ -303,10 +305,29 @@ impl Cluster {
         let is_data = |path: &String| path.ends_with(".wal") || path.ends_with(".snap");
         let files: Vec<String> = member.host.files("/data").into_iter().filter(is_data).collect();
         if !files.is_empty() && harm(&member.host, random.choice::<String>(&files)) {
-            self.checker.excuses(member.id);
-            member.rotten.store(true, Relaxed);
+            self.note_rot(member);
             member.must_repair.store(false, Relaxed);
         }
+    }
+
+    fn rot_journal(&self, member: &Member) {
+        let mut random = self.world.random(&format!("journal rot at {:?}", self.world.now()));
+        member.kill();
+        let is_segment = |path: &&String| path.contains("/journal/") && path.ends_with(".wal");
+        for path in member.host.files("/data").iter().filter(is_segment) {
+            let harm = if random.chance(0.2) { Host::break_sector } else { Host::rot };
+            if random.chance(2.0 / 3.0) && harm(&member.host, path) {
+                self.world.count_fault("rot in a journal");
+                // The journal has no vote, so its damage alone never retires a node.
+                member.must_repair.fetch_or(!member.rotten.load(Relaxed), Relaxed);
+                self.note_rot(member);
+            }
+        }
+    }
+
+    fn note_rot(&self, member: &Member) {
+        self.checker.excuses(member.id);
+        member.rotten.store(true, Relaxed);
     }
 }
 

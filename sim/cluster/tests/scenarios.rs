@@ -141,6 +141,7 @@ scenarios! {
     cold_values;
     cold_values_on_bad_disks;
     constrained_election;
+    crash_in_the_journal;
     crashes_between_names;
     crash_in_a_first_split;
     crash_in_a_later_split;
@@ -165,6 +166,7 @@ scenarios! {
     interrupted_moves;
     jobs_for_dead_hosts;
     joined_while_away;
+    journal_without_power;
     killed_at_the_first_start;
     killed_while_catching_up;
     kills_in_the_middle_of_calls;
@@ -197,6 +199,7 @@ scenarios! {
     restart_in_a_joint_configuration;
     root_unreachable;
     rotten_disk;
+    rotten_journal;
     rotten_values;
     served_while_away;
     single_server_change;

@@ -17,6 +17,7 @@ use squall_kvserver_frontend::{ApplyObserver, Backlog, MAIN_WORKER, SharedState}
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Storage, Timeline};
+use squall_raft::wal::Journal;
 use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
@@ -67,12 +68,23 @@ impl Startup {
             .map_err(|source| NodeError::Rpc { id: self.id(), source })
     }
 
-    fn open_storage(&self, group: GroupId, share: u64) -> Result<Storage, NodeError> {
+    fn create_journal(&self) -> Journal {
+        let settings = &self.file.cluster.settings;
+        let identity = files::identity(settings.cluster_id, GroupId::ROOT, self.id());
+        Journal::new(&self.dir, identity, options::journal_segment_bytes(settings))
+    }
+
+    fn open_storage(
+        &self,
+        group: GroupId,
+        share: u64,
+        journal: Option<&Arc<Journal>>,
+    ) -> Result<Storage, NodeError> {
         let settings = &self.file.cluster.settings;
         let identity = files::identity(settings.cluster_id, group, self.id());
         let peers_have_quorum = options::peers_have_quorum(&self.file, self.id());
         let (dir, wal) = (files::group_dir(&self.dir, group), options::wal(settings, share));
-        let mut storage = Storage::open_replica(&dir, identity, wal, peers_have_quorum)
+        let mut storage = Storage::open_journaled(&dir, identity, wal, peers_have_quorum, journal)
             .map_err(|source| self.data_error(group, source))?;
         takeover::obey(&self.dir, group, &mut storage)
             .map_err(|source| self.system_error(source))?;
@@ -105,7 +117,7 @@ impl Factory {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
         let root_peers = Arc::new(startup.create_peers(PeersOwner::Root)?);
-        let mut storage = startup.open_storage(GroupId::ROOT, 1)?;
+        let mut storage = startup.open_storage(GroupId::ROOT, 1, None)?;
         // Such a file never creates a cluster. But a restored node must vote before it is bound.
         let is_empty = storage.recovered.entries.is_empty()
             && storage.snapshots.list().is_ok_and(|all| all.is_empty());
@@ -137,6 +149,7 @@ impl Factory {
             tier: TierSlot::default(),
             changes,
             waves: Arc::default(),
+            journal: Arc::new(startup.create_journal()),
         });
         let chosen_hot_limit =
             ChosenHotLimit::read(&startup.dir).map_err(|source| startup.system_error(source))?;
@@ -179,7 +192,11 @@ impl Factory {
         let Startup { dir, .. } = &self.startup;
         let (id, group) = (self.startup.id(), partition.group);
         let system_error = |source| self.startup.system_error(source);
-        let mut storage = self.startup.open_storage(group, options::share_of(partition))?;
+        let mut storage = self.startup.open_storage(
+            group,
+            options::share_of(partition),
+            Some(&self.node.journal),
+        )?;
         let found = Marker { partition, incarnation: storage.recovered.incarnation, epoch };
         let markers = Marker::list(dir).map_err(system_error)?;
         match markers.iter().find(|it| it.partition.group == group && it.epoch == epoch) {

@@ -3,6 +3,7 @@
 //! ```text
 //! node-<id>/wal/, snapshots/            the root
 //! node-<id>/group-<g>/wal/, snapshots/  a partition; its files have the cluster id XOR g
+//! node-<id>/journal/                    the last second of the partitions' logs
 //! node-<id>/partition-<hex>-<hex>       a marker: the partition, and the incarnation of its log;
 //!                                       then `-<hex>` with its epoch, unless that is 0
 //! node-<id>/retired-<g>                 a marker: the group has split, and was deleted

@@ -285,5 +285,6 @@ impl Partitions {
         *self.is_stopped.lock() = true;
         self.table.replicas().for_each(|replica| stop_group(&replica.shared.group));
         self.table.replicas().for_each(|replica| replica.shared.peers.close());
+        self.node.journal.close();
     }
 }

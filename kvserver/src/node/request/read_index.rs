@@ -106,7 +106,11 @@ pub(super) fn fetch(shared: &Shared) -> Result<Option<ReadPoint>, ExecuteFailure
     let leader = shared.leader();
     let no_leader = || ExecuteFailure::NotLeader { leader };
     let id = leader.ok_or_else(no_leader)?;
-    let message = (shared.method(Method::KV_READ_INDEX), proto::encode(&ReadIndexRequest {}));
+    let method = match planted(Bug::ReadJoinsOtherGroupsRound) {
+        true => Method::KV_READ_INDEX,
+        false => shared.method(Method::KV_READ_INDEX),
+    };
+    let message = (method, proto::encode(&ReadIndexRequest {}));
     let is_wanted = &may_still_lead(shared, id, shared.group.term());
     let called = shared.peers.call_briefly(id, message, LEADER_TIMEOUT, is_wanted);
     let body = match called.ok_or_else(no_leader)? {

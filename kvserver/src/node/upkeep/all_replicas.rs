@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use squall_api::features;
 use squall_api::partitions::{AssignmentState, Layout};
 use squall_client::config::Settings;
 use squall_raft::core::types::NodeId;
@@ -25,6 +26,11 @@ pub(crate) fn tend_replicas(table: &RoutingTable, settings: &Settings) {
         if !table.routes().is_split() {
             changes.wait(seen);
             continue;
+        }
+        // The start has opened all logs before it runs this task.
+        if table.node.level() >= features::JOURNAL {
+            table.node.journal.enable();
+            table.node.journal.close_if_idle();
         }
         for replica in table.replicas() {
             let shared = &replica.shared;

@@ -85,6 +85,8 @@ pub enum Fault {
     MisdirectedReads(Target, Duration),
     /// `rot NODE`: flips a bit or breaks a sector in the log or a snapshot. Usually kills the node.
     Rot(Target),
+    /// `rot-journal NODE`: kills it, and damages about two thirds of its journal's segments.
+    RotJournal(Target),
     /// `clock NODE AHEAD ms DRIFT ppm`: lasts until the next such step.
     Clock(Target, i64, i64),
     /// `wrong-clocks AHEAD ms apart for TIME`: as many nodes as stay a minority get this clock, and
@@ -632,6 +634,7 @@ impl fmt::Display for Fault {
             Restore(node) => write!(f, "restore {node}"),
             Diverge(node) => write!(f, "diverge {node}"),
             Rot(node) => write!(f, "rot {node}"),
+            RotJournal(node) => write!(f, "rot-journal {node}"),
             Clock(node, ahead, drift) => write!(f, "clock {node} {ahead} ms {drift} ppm"),
             Transfer(node) => write!(f, "transfer to {node}"),
             Add(node) => write!(f, "add {node}"),
@@ -785,6 +788,7 @@ fn parse_step(line: &str) -> Option<Step> {
         ["cut", "root", "for", time] => CutRoot(parse_time(time)?),
         ["expect", "service", "within", time] => ExpectService(parse_time(time)?),
         ["crash", node, "in", "each", "disk-call"] => Sweep(parse_target(node)?),
+        ["rot-journal", node] => RotJournal(parse_target(node)?),
         ["rot", node] => Rot(parse_target(node)?),
         ["transfer", "to", node] => Transfer(parse_target(node)?),
         ["add", node] => Add(parse_target(node)?),

@@ -234,6 +234,7 @@ fn register_node_counters(registry: &mut Registry, admin: &Admin) {
     );
     counter("command_panics", "Commands that panicked", sum(&|own| own.gauges().own.panics()));
     counter("log_syncs", "Syncs of the Raft logs", sum(&totals::log_syncs));
+    counter("journal_writes", "Synced writes of the journal", admin.node.journal.write_count());
     counter("scrubs", "Passes that verified all files", sum(&totals::scrubs));
     counter("damaged_files", "Damaged files found while running", sum(&totals::damaged_files));
     counter(

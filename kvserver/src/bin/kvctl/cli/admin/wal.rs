@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use squall_raft::snapshot::SnapshotReader;
+use squall_raft::wal::WalError;
 use squall_raft::wal::inspect::{
     Inspection, RecordContent, RecordInfo, SegmentInfo, Verdict, inspect,
 };
@@ -410,10 +411,17 @@ impl Report {
         match &self.log.verdict {
             Verdict::Sound { torn_tail: None } => say!("The log is whole."),
             Verdict::Sound { torn_tail: Some(torn) } => say!(
-                "The log is whole up to byte {} of {}, where a crash interrupted an \
-                 unacknowledged write. The node truncates it there when it starts.",
+                "The log is whole up to byte {} of {}, where a crash interrupted a write. The \
+                 node truncates it there when it starts, and loses no acknowledged entry.",
                 torn.offset,
                 torn.file.display()
+            ),
+            Verdict::Mendable { damage: damage @ WalError::JournalMissing { .. }, .. } => {
+                say!("The log is INCOMPLETE: {damage}");
+            }
+            Verdict::Mendable { damage: damage @ WalError::JournalLost { .. }, .. } => say!(
+                "The log is DAMAGED: {damage}\nIf the other members have a quorum, start the \
+                 node: it gets those entries from them, and until then it does not lead."
             ),
             Verdict::Mendable { vote_floor, .. } => say!(
                 "The log is DAMAGED, and the node can repair it: start it. It continues from entry \

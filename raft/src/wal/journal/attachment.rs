@@ -1,0 +1,138 @@
+//! A log's side of the journal: when it attaches, what it passes on, and when it detaches.
+//!
+//! Each hard state record says whether the log is attached. A log starts only if it knows its last
+//! hard state, so it then also knows whether it needs the journal.
+//!
+//! ```text
+//!  segment:  ... | attached | entries, in the buffer and in the journal | detached | ...
+//!                           ^ one write of the log                                 ^ the next
+//! ```
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Journal;
+use super::piece::Piece;
+use super::replay::Remainder;
+use crate::bugs::{Bug, planted};
+use crate::core::types::{Entry, HardState};
+use crate::wal::codec::{self, Attachment, Payload};
+use crate::wal::{Result, Wal, record_bytes};
+
+/// A log writes its own segment once it has buffered this much. So a large append is written once.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+/// An attachment ends after this time, which bounds what the journal keeps and what it can lose.
+const LIFETIME: Duration = Duration::from_secs(1);
+/// Each append preallocates this for the records that end one attachment, and begin and end the
+/// next. So a full disk cannot keep a log attached.
+pub(in crate::wal) const ATTACHMENT_SPACE_BYTES: usize = 256;
+
+/// What a log that may use a journal keeps in memory.
+pub(in crate::wal) struct Journaling {
+    pub(super) journal: Arc<Journal>,
+    /// The attachment that the log's files may have, and when it is due to end.
+    pub(super) on_disk: Option<(Attachment, Instant)>,
+    /// Present if anything was appended since the last sync. Has the entries only while attached.
+    unsynced: Option<Vec<Entry>>,
+}
+
+impl Journaling {
+    pub fn new(journal: Arc<Journal>) -> Journaling {
+        Journaling { journal, on_disk: None, unsynced: None }
+    }
+
+    pub fn release_space(&self) {
+        self.journal.close();
+    }
+}
+
+impl Wal {
+    /// Returns when [`Wal::flush`] is due, if the log depends on the journal.
+    pub(crate) fn flush_due(&self) -> Option<Instant> {
+        Some(self.journaling.as_ref()?.on_disk?.1)
+    }
+
+    /// Makes all appends durable in the log's own files.
+    pub(crate) fn flush(&mut self) -> Result<()> {
+        self.check_poison()?;
+        self.write_with_attachment(None)
+    }
+
+    /// Precedes the records of an append. Detaches if the journal may not have them: a replay must
+    /// never find replaced entries in the journal.
+    pub(in crate::wal) fn note_append(
+        &mut self,
+        hard_state: Option<&HardState>,
+        entries: &[Entry],
+        bytes: usize,
+    ) -> Result<()> {
+        let Some(journaling) = &mut self.journaling else { return Ok(()) };
+        let unsynced = journaling.unsynced.get_or_insert_default();
+        let HardState { term, vote, .. } = self.state.hard_state;
+        let keeps_vote = hard_state.is_none_or(|new| (new.term, new.vote) == (term, vote))
+            || planted(Bug::VoteInJournal);
+        let extends = entries.first().is_none_or(|first| first.index == self.state.next_index);
+        let is_small = self.buffer.bytes().len() + bytes < BUFFERED_BYTES_MAX;
+        if self.state.attachment.is_some() && keeps_vote && extends && is_small {
+            unsynced.extend_from_slice(entries);
+            return Ok(());
+        }
+        self.set_attachment(None)
+    }
+
+    /// Makes all appends durable, through the journal if the log is attached.
+    pub(in crate::wal) fn sync_appends(&mut self) -> Result<()> {
+        let Some(Journaling { journal, on_disk, unsynced }) = &mut self.journaling else {
+            return self.write_segment();
+        };
+        let now = Instant::now();
+        let lasting = self.state.attachment.filter(|_| on_disk.is_some_and(|(_, due)| now < due));
+        let Some(entries) = unsynced.take() else {
+            return if lasting.is_some() { Ok(()) } else { self.flush() };
+        };
+        let has_company = journal.note_sync(self.store.incarnation, now);
+        let commit = self.state.hard_state.commit;
+        if lasting.is_some_and(|attachment| journal.write(Piece { attachment, commit, entries })) {
+            return Ok(());
+        }
+        // On a full disk the journal would take the space that a snapshot needs.
+        let next = if has_company && self.store.has_reserve() { journal.attach() } else { None };
+        self.write_with_attachment(next)
+    }
+
+    /// Appends what only the journal had, and detaches. After a crash the next start repeats this.
+    pub(in crate::wal) fn append_remainder(&mut self, remainder: &Remainder) -> Result<()> {
+        if self.state.attachment.is_none() {
+            return Ok(());
+        }
+        let batches = || codec::record_batches(&remainder.entries).map(Payload::Entries);
+        let end_bytes = record_bytes(&Payload::HardState(&self.state.hard_state));
+        self.preallocate(batches().map(|it| record_bytes(&it)).sum::<usize>() + end_bytes)?;
+        self.push_entries(&remainder.entries)?;
+        let commit = &mut self.state.hard_state.commit;
+        *commit = remainder.commit.max(*commit);
+        self.flush()
+    }
+
+    /// Writes the buffer to the segment, which ends the present attachment and begins `next`.
+    fn write_with_attachment(&mut self, next: Option<Attachment>) -> Result<()> {
+        self.set_attachment(next)?;
+        self.write_segment()?;
+        if let Some(Journaling { journal, on_disk, unsynced }) = &mut self.journaling {
+            if let Some((ended, _)) = *on_disk {
+                journal.release(ended);
+            }
+            (*on_disk, *unsynced) = (next.map(|next| (next, Instant::now() + LIFETIME)), None);
+        }
+        Ok(())
+    }
+
+    /// Buffers the record of a change. It takes effect with the next write of the segment.
+    pub(in crate::wal) fn set_attachment(&mut self, attachment: Option<Attachment>) -> Result<()> {
+        if self.state.attachment == attachment {
+            return Ok(());
+        }
+        self.state.attachment = attachment;
+        self.push_hard_state(self.state.hard_state)
+    }
+}
