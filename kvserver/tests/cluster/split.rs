@@ -235,3 +235,14 @@ fn kills_at_each_stage_of_a_split_lose_nothing() {
         cluster.kvctl_ok(&["check"]);
     }
 }
+
+#[test]
+fn damaged_log_from_an_interrupted_creation_is_replaced() {
+    let cluster = Cluster::single_node(&[]);
+    assert_eq!(cluster.redis(1).run("SET b 1"), "OK");
+    let log = cluster.node_dir(1).join("group-2/wal");
+    std::fs::create_dir_all(&log).unwrap();
+    std::fs::write(log.join(format!("{:020}.wal", 1)), [7; 8192]).unwrap();
+    cluster.split("0", "2");
+    assert_eq!(cluster.redis(1).run("INCR b"), "2");
+}

@@ -17,7 +17,7 @@ use squall_kvserver_frontend::{ApplyObserver, Backlog, MAIN_WORKER, SharedState}
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::{DiskSpace, Group, GroupConfig, Seed, StartOptions, Storage, Timeline};
-use squall_raft::wal::Journal;
+use squall_raft::wal::{Journal, WalError};
 use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
@@ -192,13 +192,24 @@ impl Factory {
         let Startup { dir, .. } = &self.startup;
         let (id, group) = (self.startup.id(), partition.group);
         let system_error = |source| self.startup.system_error(source);
-        let mut storage = self.startup.open_storage(
-            group,
-            options::share_of(partition),
-            Some(&self.node.journal),
-        )?;
-        let found = Marker { partition, incarnation: storage.recovered.incarnation, epoch };
         let markers = Marker::list(dir).map_err(system_error)?;
+        let share = options::share_of(partition);
+        let open = || self.startup.open_storage(group, share, Some(&self.node.journal));
+        let mut storage = match open() {
+            // A crash has interrupted its creation, so it has never voted.
+            Err(error)
+                if is_damaged_log(&error)
+                    && markers.iter().all(|it| it.partition.group != group) =>
+            {
+                log::warn!(
+                    "node {id} creates the unused log of group {group} again: it is damaged"
+                );
+                files::remove_log(dir, group).map_err(system_error)?;
+                open()?
+            }
+            opened => opened?,
+        };
+        let found = Marker { partition, incarnation: storage.recovered.incarnation, epoch };
         match markers.iter().find(|it| it.partition.group == group && it.epoch == epoch) {
             Some(marker) if marker.incarnation != found.incarnation => {
                 log::warn!(
@@ -348,4 +359,9 @@ impl Factory {
             copies: Arc::new(Copies::new(self.pace.clone())),
         })
     }
+}
+
+fn is_damaged_log(error: &NodeError) -> bool {
+    let NodeError::Data { source: RaftError::Log(error), .. } = error else { return false };
+    matches!(error, WalError::Corrupt { .. } | WalError::Io { action: "read", .. })
 }

@@ -158,6 +158,12 @@ pub(crate) fn create_log(
     Ok(Marker { partition, incarnation: storage.recovered.incarnation, epoch: 0 })
 }
 
+/// Removes the log of a partition that has no marker. A rebuild's snapshot stays.
+pub(super) fn remove_log(node_dir: &Path, group: GroupId) -> io::Result<()> {
+    let dir = group_dir(node_dir, group).join("wal");
+    squall_fiber::run_blocking(move || fs::remove_dir_all(dir))
+}
+
 /// Returns the groups that the node has deleted.
 pub(crate) fn retired_groups(node_dir: &Path) -> io::Result<Vec<GroupId>> {
     let group = |name: &String| GroupId::new(name[RETIRED_MARKER.len()..].parse().ok()?);
