@@ -33,8 +33,8 @@ pub enum RaftError {
     )]
     SnapshotMissing { first_index: u64 },
     #[error(
-        "the log has lost entries after {last_index}, and no other member has \
-         them: restore a backup. The damaged files are next to the log, as *.damaged"
+        "the log has lost entries after {last_index}, and no other member has them: restore a \
+         backup, or recover what is left. The damaged files are next to the log, as *.damaged"
     )]
     EntriesLost { last_index: u64, vote_floor: u64 },
     #[error("the state machine refuses the snapshot at {index}: {source}")]

@@ -54,19 +54,27 @@ pub enum WalError {
     #[error("entry {index} has {bytes} bytes, more than the limit of {limit}")]
     TooLarge { index: Index, bytes: usize, limit: usize },
     #[error(
-        "the journal {} is damaged, so this log may have lost acknowledged entries from {index} \
+        "the journal {} is damaged, so the log {} may have lost acknowledged entries from {index} \
          on; see docs/partitions.md#the-journal",
-        journal.display()
+        journal.display(),
+        log.display()
     )]
-    JournalLost { journal: PathBuf, index: Index },
+    JournalLost { journal: PathBuf, log: PathBuf, index: Index },
     /// No node removes that directory, so an incomplete copy is the likely cause.
     #[error(
-        "the journal {} is missing, and may have acknowledged entries of this log from {index} on. \
-         Put that directory back. If it is lost, create it empty, so that the node gets the \
-         entries from its peers (docs/partitions.md#the-journal)",
-        journal.display()
+        "the journal {} is missing, and may have acknowledged entries of the log {} from {index} \
+         on. Put that directory back; if it is lost, see docs/partitions.md#the-journal",
+        journal.display(),
+        log.display()
     )]
-    JournalMissing { journal: PathBuf, index: Index },
+    JournalMissing { journal: PathBuf, log: PathBuf, index: Index },
+    /// Only an inspection reports it: such a log opens, with its vote floor.
+    #[error(
+        "an earlier repair has cut the log {} before entry {index}, and no other member has sent \
+         the lost entries since",
+        log.display()
+    )]
+    BelowVoteFloor { log: PathBuf, index: Index },
 }
 
 impl WalError {

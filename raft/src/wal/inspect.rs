@@ -7,7 +7,7 @@ use super::disk::{DirLock, DiskFault};
 use super::journal::replay::JournalSource;
 use super::recovery::{self, Found, FoundSegment, Window, read_segment_header};
 use super::{Identity, LOCK_NAME, Recovered, Result, TornTail, WalError, repair};
-use crate::core::types::{HardState, Index, SnapshotMeta, Term};
+use crate::core::types::{Entry, HardState, Index, SnapshotMeta, Term};
 
 /// The result of [`inspect`].
 #[derive(Debug)]
@@ -141,8 +141,12 @@ pub fn inspect(
     let (state, verdict) = match recovery::read(dir, &identity, journal) {
         Ok((_, mut found)) => {
             let torn_tail = found.end.take().and_then(|end| end.torn);
-            let (state, _) = found.into_log();
-            (Some(info(state, state.next_index - 1)), Verdict::Sound { torn_tail })
+            let (state, entries) = found.into_log();
+            let verdict = match earlier_loss(dir, &state, &entries) {
+                Some(damage) => Verdict::Mendable { damage, vote_floor: state.vote_floor },
+                None => Verdict::Sound { torn_tail },
+            };
+            (Some(info(state, state.next_index - 1)), verdict)
         }
         Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity, journal)? {
             Some(left) => {
@@ -178,10 +182,18 @@ pub(crate) fn read_only(dir: &Path) -> Result<ReadOnlyLog> {
         },
         Err(error) => return Err(error),
     };
+    let damage = damage.or_else(|| earlier_loss(dir, &state, &entries));
     let LogState { hard_state, snapshot, vote_floor, .. } = state;
     let recovered =
         Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None };
     Ok(ReadOnlyLog { identity, recovered, damage, _lock })
+}
+
+/// A start that repairs a log must not hide the loss from a later recovery.
+fn earlier_loss(dir: &Path, state: &LogState, entries: &[Entry]) -> Option<WalError> {
+    let last = entries.last().map_or(state.snapshot, Entry::position);
+    (last.later(state.vote_floor) != last)
+        .then(|| WalError::BelowVoteFloor { log: dir.into(), index: state.next_index })
 }
 
 /// A copied directory may have no lock file, and gets none.

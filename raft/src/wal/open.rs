@@ -51,8 +51,8 @@ impl Wal {
     /// Like [`Wal::open_or_repair`], but keeps a second copy of the term.
     ///
     /// `peers_have_quorum` says that the other members can elect a leader without this one. Then a
-    /// log whose last segment is unreadable starts empty in the next term, and one that has lost
-    /// its journal continues there.
+    /// log whose last segment is unreadable starts empty in the next term, and one whose journal
+    /// is damaged is repaired.
     pub fn open_replica(
         dir: &Path,
         identity: Identity,
@@ -129,11 +129,12 @@ impl Wal {
             Err(error) if error.is_damage() => recovery::read(dir, &identity, journal),
             read => read,
         };
+        let has_quorum = repairs == Repairs::WithQuorumOfPeers;
         let (mut listing, recovery) = match read {
             // A repair is final, and the operator may still have the journal.
             Err(error @ WalError::JournalMissing { .. }) => return Err(error),
+            Err(error @ WalError::JournalLost { .. }) if !has_quorum => return Err(error),
             Err(error) if repairs != Repairs::None && error.is_damage() => {
-                let has_quorum = repairs == Repairs::WithQuorumOfPeers;
                 let plan = match repair::plan_repair(dir, &identity, journal)? {
                     None if error.is_unreadable() => term_copy::plan_empty_log(dir, &identity)?,
                     plan => plan,

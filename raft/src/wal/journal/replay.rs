@@ -60,7 +60,7 @@ impl JournalSource<'_> {
             JournalSource::OnDisk => Arc::new(Contents::read(&journal_dir(dir)?)?),
             JournalSource::Ignored => return Ok(Remainder::default()),
         };
-        let mut remainder = contents.remainder(attachment, next_index);
+        let mut remainder = contents.remainder(dir, attachment, next_index);
         remainder.loss.take_if(|_| planted(Bug::JournalLossUnnoticed));
         Ok(remainder)
     }
@@ -106,12 +106,12 @@ impl Contents {
         Ok(Contents { dir: dir.into(), end: reads.find_map(Result::transpose).transpose()? })
     }
 
-    fn remainder(&self, attachment: Attachment, next_index: Index) -> Remainder {
+    fn remainder(&self, log_dir: &Path, attachment: Attachment, next_index: Index) -> Remainder {
         let loss = |last, index| {
-            let journal = self.dir.clone();
+            let (journal, log) = (self.dir.clone(), log_dir.into());
             let error = match self.end {
-                None if !journal.exists() => WalError::JournalMissing { journal, index },
-                _ => WalError::JournalLost { journal, index },
+                None if !journal.exists() => WalError::JournalMissing { journal, log, index },
+                _ => WalError::JournalLost { journal, log, index },
             };
             Some(Loss { last, error })
         };

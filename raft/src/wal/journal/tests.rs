@@ -194,8 +194,10 @@ fn damage_before_the_last_write_gives_an_exact_vote_floor() {
         let (node, _) = Node::with_journaled_entries();
         node.damage(at, damaged);
         assert!(node.start(Repairs::None).is_err_and(|error| error.is_damage()));
+        assert!(at != JOURNAL || node.start(Repairs::WithPeers).is_err());
         for _ in 0..2 {
-            let [found, _] = node.start(Repairs::WithPeers).unwrap().found;
+            assert!(read_only(&node.path(0)).unwrap().damage.is_some());
+            let [found, _] = node.start(Repairs::WithQuorumOfPeers).unwrap().found;
             assert_eq!(found.entries, entries(kept));
             assert_eq!(found.hard_state, HardState { commit: kept, ..VOTED });
             // A damaged record of the log itself has only a bound.

@@ -419,7 +419,10 @@ impl Report {
             Verdict::Mendable { damage: damage @ WalError::JournalMissing { .. }, .. } => {
                 say!("The log is INCOMPLETE: {damage}");
             }
-            Verdict::Mendable { damage: damage @ WalError::JournalLost { .. }, .. } => say!(
+            Verdict::Mendable {
+                damage: damage @ (WalError::JournalLost { .. } | WalError::BelowVoteFloor { .. }),
+                ..
+            } => say!(
                 "The log is DAMAGED: {damage}\nIf the other members have a quorum, start the \
                  node: it gets those entries from them, and until then it does not lead."
             ),
