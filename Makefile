@@ -11,7 +11,7 @@ BENCHES = tier_bench backups_bench bench_threads bench_epoll bench_load bench_st
 .PHONY: all run check test test-long test-upgrade test-scenarios compat differential million \
 	connections models arm64 allocators glibc soak sim scenarios planted bench bench-runtime \
 	bench-store bench-page bench-backups bench-cores bench-partitions bench-placement instructions \
-	perf clean console install-c deb release fiberize FORCE
+	perf clean console install-c tuned deb release fiberize FORCE
 
 # The excluded package has the test programs a second time.
 BUILD = tools/build --workspace --exclude squall-test-bins-by-name
@@ -84,6 +84,10 @@ console: bin/kvserver bin/kvctl
 # Installs libsquall.so for C and C++, after `make`. Takes PREFIX, LIBDIR and DESTDIR.
 install-c:
 	hook/c/install.sh
+
+# bin/tuned/kvserver and kvctl, with profile-guided optimization. Compiles the server twice.
+tuned:
+	built=$$(packaging/tuned) && install -D -t bin/tuned "$$built/kvserver" "$$built/kvctl"
 
 # Debian packages for amd64 and arm64, into target/dist. `make deb DEB=amd64` builds one.
 deb:
@@ -170,7 +174,7 @@ connections:
 models:
 	RUSTFLAGS="--cfg loom" cargo test --release -p squall-fiber --lib --target-dir target/loom loom
 
-# On x86_64 Debian: lints and builds for ARM64, and tests in VMs with Linux 5.10 and 6.1.
+# On x86_64 Debian: lints and builds for ARM64, and tests the runtime and the store in qemu.
 arm64:
 	tools/arm64/run
 
