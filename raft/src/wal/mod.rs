@@ -295,6 +295,7 @@ impl Wal {
         })
     }
 
+    #[inline(always)]
     fn push_entries(&mut self, entries: &[Entry]) -> Result<()> {
         for batch in codec::record_batches(entries) {
             self.push(&Payload::Entries(batch))?;

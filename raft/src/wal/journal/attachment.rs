@@ -60,6 +60,7 @@ impl Wal {
 
     /// Precedes the records of an append. Detaches if the journal may not have them: a replay must
     /// never find replaced entries in the journal.
+    #[inline]
     pub(in crate::wal) fn note_append(
         &mut self,
         hard_state: Option<&HardState>,
@@ -85,19 +86,26 @@ impl Wal {
         let Some(Journaling { journal, on_disk, unsynced }) = &mut self.journaling else {
             return self.write_segment();
         };
-        let now = Instant::now();
-        let lasting = self.state.attachment.filter(|_| on_disk.is_some_and(|(_, due)| now < due));
+        let lasting =
+            self.state.attachment.filter(|_| on_disk.is_some_and(|(_, due)| Instant::now() < due));
         let Some(entries) = unsynced.take() else {
             return if lasting.is_some() { Ok(()) } else { self.flush() };
         };
-        let has_company = journal.note_sync(self.store.incarnation, now);
-        let commit = self.state.hard_state.commit;
-        if lasting.is_some_and(|attachment| journal.write(Piece { attachment, commit, entries })) {
-            return Ok(());
-        }
-        // On a full disk the journal would take the space that a snapshot needs.
-        let next = if has_company && self.store.has_reserve() { journal.attach() } else { None };
-        self.write_with_attachment(next)
+        let (journal, commit) = (Arc::clone(journal), self.state.hard_state.commit);
+        let write = |attachment| journal.write(Piece { attachment, commit, entries });
+        let synced = if !journal.begin_sync() {
+            // A write may block the worker, and would then hide that other logs are ready.
+            squall_fiber::yield_now();
+            self.write_with_attachment(None)
+        } else if lasting.is_some_and(write) {
+            Ok(())
+        } else {
+            // On a full disk the journal would take the space that a snapshot needs.
+            let next = if self.store.has_reserve() { journal.attach() } else { None };
+            self.write_with_attachment(next)
+        };
+        journal.end_sync();
+        synced
     }
 
     /// Appends what only the journal had, and detaches. After a crash the next start repeats this.

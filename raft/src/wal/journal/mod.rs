@@ -44,8 +44,8 @@ const DIR_NAME: &str = "journal";
 const SEGMENTS_MAX: usize = 4;
 /// All logs wait for each preallocation, so it is rarer than that of one log.
 const ZEROED_SLICE_BYTES: u64 = 512 << 10;
-/// A log attaches only if another one has synced within this time. Alone it would gain nothing.
-const COMPANY_WITHIN: Duration = Duration::from_millis(20);
+/// After this many syncs in a row that overlap no other, the journal would only add work.
+const LONE_SYNCS_MAX: u32 = 32;
 /// How long the journal stays closed after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The files go after this time without an attachment.
@@ -82,8 +82,9 @@ struct State {
     last_attachment: Option<Instant>,
     /// The pieces of the next write. A sender that is dropped reports a failure.
     batch: Vec<(Piece, fiber::OneshotSender<()>)>,
-    /// The incarnation of the log that has synced last, and when.
-    last_sync: Option<(u64, Instant)>,
+    running_syncs: usize,
+    /// How many more syncs may use the journal without an overlap.
+    lone_syncs_left: u32,
     write_count: u64,
 }
 
@@ -181,10 +182,19 @@ impl Journal {
         Ok(contents)
     }
 
-    /// Records a sync of the log with this incarnation. Returns whether another log is busy, too.
-    fn note_sync(&self, log: u64, now: Instant) -> bool {
-        let previous = self.state().last_sync.replace((log, now));
-        previous.is_some_and(|(other, at)| other != log && now - at <= COMPANY_WITHIN)
+    /// Counts a log's sync until [`Self::end_sync`]. Returns whether recent syncs have overlapped.
+    fn begin_sync(&self) -> bool {
+        let mut state = self.state();
+        state.lone_syncs_left = match state.running_syncs {
+            0 => state.lone_syncs_left.saturating_sub(1),
+            _ => LONE_SYNCS_MAX,
+        };
+        state.running_syncs += 1;
+        state.lone_syncs_left > 0
+    }
+
+    fn end_sync(&self) {
+        self.state().running_syncs -= 1;
     }
 
     /// Begins an attachment, unless the journal cannot take writes.

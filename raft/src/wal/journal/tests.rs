@@ -103,7 +103,7 @@ impl Wal {
     fn sync_in_company(&mut self) -> Result<()> {
         let later = Instant::now() + Duration::from_secs(3600);
         let journaling = self.journaling.as_mut().unwrap();
-        journaling.journal.state().last_sync = Some((0, later));
+        journaling.journal.state().lone_syncs_left = LONE_SYNCS_MAX;
         journaling.on_disk.iter_mut().for_each(|(_, due)| *due = later);
         self.sync()
     }
@@ -161,12 +161,14 @@ fn votes_replaced_entries_and_large_appends_bypass_the_journal() {
 }
 
 #[test]
-fn lone_log_creates_no_journal() {
+fn logs_that_sync_in_turn_create_no_journal() {
     let node = Node::new();
-    let [mut log, _] = node.start(Repairs::None).unwrap().logs;
+    let mut logs = node.start(Repairs::None).unwrap().logs;
     for entry in entries(5) {
-        log.append(None, &[entry]).unwrap();
-        log.sync().unwrap();
+        for log in &mut logs {
+            log.append(None, std::slice::from_ref(&entry)).unwrap();
+            log.sync().unwrap();
+        }
     }
     assert_eq!(node.disks[JOURNAL].calls(), 0);
 }
