@@ -1,5 +1,6 @@
 # Runs one unit of Redis's suite in this process, and writes the events that suite.py describes.
 # Usage: tclsh tcl_driver.tcl UNIT PORT CLOSED_PORT [OPTION...], in a folder with Redis's tests/.
+# PAUSE_MS in the environment is tcl_suite.py's --pause-ms.
 
 namespace eval driver {
     proc slurp {path} {
@@ -12,6 +13,8 @@ namespace eval driver {
     variable events [open events a]
     variable current ""
     variable second 0
+    # The connection that has just sent a command without waiting for its reply.
+    variable unanswered ""
     fconfigure $events -buffering line
 
     proc printable {text} {
@@ -82,6 +85,8 @@ proc ::redis::__dispatch__raw__ {id method argv} {
         set ::driver::second [clock seconds]
         ::driver::report alive
     }
+    if {$::env(PAUSE_MS) && $::driver::unanswered ni [list "" $id]} {after $::env(PAUSE_MS)}
+    set ::driver::unanswered [expr {$::redis::deferred($id) && $command ne "read" ? $id : ""}]
     # Tests name an unreachable primary by a fixed address, where another program may listen.
     if {$command in {replicaof slaveof} && [string is integer -strict [lindex $argv 1]]} {
         set argv [list 127.0.0.1 $::driver::closed_port]

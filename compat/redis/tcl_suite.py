@@ -8,10 +8,14 @@ suite" are skipped and count as not passed. Any other failure fails the run.
 With --partitions, database 0 is divided and the suite runs in its cluster mode. The baseline is
 then that of a Redis Cluster with one node, and "Exceptions in cluster mode" apply, too.
 
+Some tests send a command, and expect it to run before that of another connection without waiting
+for it. Only a server with one worker keeps that order; --pause-ms gives the command a head start.
+
 Examples:
   tcl_suite.py --data /dev/shm
   tcl_suite.py --only unit/type/list,unit/multi --at follower
   tcl_suite.py --partitions 4
+  SQUALL_RESTLESS_WORKERS=4 tcl_suite.py --pause-ms 30
   tcl_suite.py --set hot_bytes_max=1    also prints how many cold values the nodes have read
 
 Needs tclsh, redis-server, redis-cli, and for the download apt-get and dpkg-source.
@@ -38,6 +42,7 @@ class TclSuite(suite.Suite):
     def __init__(self, options: argparse.Namespace) -> None:
         super().__init__(options)
         self.source = downloads.redis_source()
+        self.environment = {"REDISCLI_HISTFILE": "/dev/null", "PAUSE_MS": str(options.pause_ms)}
         if options.partitions:
             settings = (*self.setup.settings, f"partitions={options.partitions}")
             self.setup = dataclasses.replace(
@@ -63,12 +68,13 @@ class TclSuite(suite.Suite):
         (folder / "src/redis-cli").symlink_to(cli)
         command = ["tclsh", self.driver, unit, server.port(), server.reserve_port()]
         command += ["--cluster-mode"] if self.setup.is_cluster else []
-        return Process(command, folder / "suite.log", env={"REDISCLI_HISTFILE": "/dev/null"})
+        return Process(command, folder / "suite.log", env=self.environment)
 
 
 def main() -> bool:
     parser = suite.parser(__doc__)
     parser.add_argument("--partitions", type=int, metavar="N", help="divide database 0")
+    parser.add_argument("--pause-ms", type=int, default=0, metavar="MS", help="default: 0")
     return TclSuite(parser.parse_args()).run()
 
 
