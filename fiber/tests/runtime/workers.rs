@@ -1,7 +1,7 @@
 //! Several workers: stealing, pinning and stopping.
 
 use crate::workers;
-use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
+use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls, worker_index};
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::hint::black_box;
@@ -172,22 +172,18 @@ fn shared_fibers_stay_where_they_started_and_keep_errno() {
 #[test]
 fn a_pinned_fiber_runs_on_its_worker_only() {
     let scheduler = workers(2);
-    let threads: Vec<i32> = (0..2)
-        .map(|worker| scheduler.spawn(Builder::new().worker(worker), kernel_thread).join().unwrap())
-        .collect();
-    assert_ne!(threads[0], threads[1]);
+    // The thread would not do: after a stall, a worker continues on a spare one.
     let fibers: Vec<_> = (0..100usize)
         .map(|number| {
-            let thread = threads[number % 2];
             scheduler.spawn(Builder::new().worker(number), move || {
                 // Pinned to the other worker, from inside this one.
-                let elsewhere = Builder::new().worker(number + 1).spawn(kernel_thread);
+                let elsewhere = Builder::new().worker(number + 1).spawn(worker_index);
                 for _ in 0..100 {
-                    assert_eq!(kernel_thread(), thread);
+                    assert_eq!(worker_index(), Some(number % 2));
                     compute();
                     squall_fiber::yield_now();
                 }
-                assert_ne!(elsewhere.join().unwrap(), thread);
+                assert_eq!(elsewhere.join().unwrap(), Some((number + 1) % 2));
             })
         })
         .collect();
