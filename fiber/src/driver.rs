@@ -1,6 +1,6 @@
 //! How an idle worker waits: on a futex here, in epoll with `squall-iomanager`.
 
-use crate::sys;
+use crate::{Current, sys};
 use core::any::Any;
 use core::sync::atomic::{AtomicU32, Ordering};
 use std::io;
@@ -38,6 +38,13 @@ pub trait Driver: Send + Any {
         Instant::now()
     }
 
+    /// Returns the clocks of the fibers that have an extension, if they differ from
+    /// [`Driver::now`]. Called once.
+    #[doc(hidden)]
+    fn program_clocks(&self) -> Option<&'static dyn ProgramClocks> {
+        None
+    }
+
     /// Whether [`Driver::pick`] replaces first-in, first-out order. Called once.
     fn picks(&self) -> bool {
         false
@@ -48,6 +55,16 @@ pub trait Driver: Send + Any {
         let _ = runnable;
         0
     }
+}
+
+/// The clocks of simulated programs. Each deadline of a wait is on the clock of its program.
+#[doc(hidden)]
+pub trait ProgramClocks: Sync {
+    /// Converts a deadline to the clock of [`Driver::now`].
+    fn true_time(&self, current: Current<'_>, deadline: Instant) -> Instant;
+
+    /// Runs after a timeout, and suspends the fiber while its program is paused.
+    fn hold_if_paused(&self, current: Current<'_>);
 }
 
 /// Ends a [`Driver::poll`], also one that is about to begin.
@@ -110,7 +127,7 @@ pub(crate) fn require_real_threads() -> io::Result<()> {
     if is_simulated() { Err(io::Error::new(io::ErrorKind::Unsupported, MESSAGE)) } else { Ok(()) }
 }
 
-impl crate::Current<'_> {
+impl Current<'_> {
     /// Whether a simulation may make the fiber wait here, between any two instructions. The result
     /// covers the runtime's locks only with debug assertions.
     #[doc(hidden)]

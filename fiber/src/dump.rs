@@ -292,7 +292,10 @@ fn list_with(shared: &Shared, inspect: impl Fn(&Inner) -> FiberInfo) -> Vec<Fibe
         shared.registry.all().iter().map(|fiber| inspect(fiber)).collect();
     // Read from the timers, so that a wait need not store its deadline.
     let deadlines = deadlines(shared);
-    let now = Instant::now();
+    let now = crate::with_current(|current| match current.zip(shared.program_clocks()) {
+        Some((current, clocks)) => clocks.true_time(current, Instant::now()),
+        None => Instant::now(),
+    });
     for fiber in fibers.iter_mut().filter(|fiber| fiber.state == FiberState::Waiting) {
         fiber.deadline_in =
             deadlines.get(&fiber.id).map(|deadline| deadline.saturating_duration_since(now));

@@ -952,6 +952,28 @@ impl Wait<'_> {
 
     #[inline(always)]
     fn suspend(self, deadline: Option<Instant>) -> Wake {
+        match deadline {
+            Some(end) if self.current.extension().is_some() => self.suspend_on_program_clock(end),
+            _ => self.suspend_on_driver_clock(deadline),
+        }
+    }
+
+    #[cold]
+    fn suspend_on_program_clock(self, deadline: Instant) -> Wake {
+        let current = self.current;
+        // SAFETY: the fiber runs, so it has not ended.
+        let Some(clocks) = unsafe { current.inner.scheduler() }.program_clocks() else {
+            return self.suspend_on_driver_clock(Some(deadline));
+        };
+        let wake = self.suspend_on_driver_clock(Some(clocks.true_time(current, deadline)));
+        if wake == Wake::TimedOut {
+            clocks.hold_if_paused(current);
+        }
+        wake
+    }
+
+    #[inline(always)]
+    fn suspend_on_driver_clock(self, deadline: Option<Instant>) -> Wake {
         let inner = self.current.inner;
         // A fiber that leaves a borrowed thread is resumed before its wait has ended.
         loop {

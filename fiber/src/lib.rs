@@ -120,7 +120,7 @@ pub use compat::*;
 pub use context::worker_index;
 pub use context::{in_fiber, with_current};
 pub use dedicated::DedicateError;
-pub use driver::{Driver, Unpark};
+pub use driver::{Driver, ProgramClocks, Unpark};
 pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};
 #[doc(hidden)]
 pub use duration::Rounded;

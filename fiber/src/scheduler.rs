@@ -3,7 +3,7 @@
 use crate::ambient::Heritage;
 use crate::completion::Completion;
 use crate::dedicated::{self, DedicatedThread};
-use crate::driver::{Driver, ThreadDriver};
+use crate::driver::{Driver, ProgramClocks, ThreadDriver};
 use crate::dump::{self, FiberInfo};
 use crate::fiber::{BlankFiber, Inner, NewFiber, Runnable, Tls, WaitKind};
 use crate::handle::{Builder, JoinHandle};
@@ -198,6 +198,10 @@ impl Shared {
 
     pub(crate) fn is_simulated(&self) -> bool {
         self.workers[0].driver_picks
+    }
+
+    pub(crate) fn program_clocks(&self) -> Option<&'static dyn ProgramClocks> {
+        self.workers[0].program_clocks
     }
 
     pub(crate) fn thread_name(&self, role: impl core::fmt::Display) -> String {

@@ -284,7 +284,7 @@ pub trait Os: Send + Sync {
         None
     }
 
-    /// Converts a deadline on the caller's clock, which may drift, to the scheduler's clock.
+    /// Converts a futex wait's deadline to the scheduler's clock, if the driver does not.
     fn deadline(&self, current: Current<'_>, deadline: Instant) -> Instant {
         let _ = current;
         deadline

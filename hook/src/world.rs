@@ -13,7 +13,7 @@ use squall_fiber::{Current, with_current};
 use std::ffi::CString;
 use std::net::IpAddr;
 use std::os::fd::RawFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The file that a call refers to.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,12 @@ pub struct DirectoryEntry {
 pub trait World: Os {
     /// `clock_gettime`, `gettimeofday`, `time`.
     fn clock(&self, current: Current<'_>, clock: libc::clockid_t) -> Duration;
-    /// Runs after each futex wait, so that the world can hold back the fibers of a paused program.
+    /// Converts a deadline on the program's monotonic clock to the clock of the timers.
+    #[doc(hidden)]
+    fn true_time(&self, deadline: Instant) -> Instant {
+        deadline
+    }
+    /// Runs after each futex wait and each timeout, to hold back the fibers of a paused program.
     fn has_waited(&self, current: Current<'_>);
     /// `getrandom`. Fills the whole buffer.
     fn fill_random(&self, current: Current<'_>, buffer: &mut [MaybeUninit<u8>]);

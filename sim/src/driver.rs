@@ -3,7 +3,8 @@
 use crate::kernel::Kernel;
 use crate::stall::{self, Cause, Stall};
 use core::any::Any;
-use squall_fiber::{Driver, Unpark};
+use squall_fiber::{Current, Driver, ProgramClocks, Unpark};
+use squall_hook::{OsExtension, World};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
@@ -69,6 +70,10 @@ impl Driver for SimDriver {
         self.kernel.instant(now)
     }
 
+    fn program_clocks(&self) -> Option<&'static dyn ProgramClocks> {
+        Some(&HostClocks)
+    }
+
     fn picks(&self) -> bool {
         true
     }
@@ -76,6 +81,25 @@ impl Driver for SimDriver {
     fn pick(&mut self, runnable: usize) -> usize {
         self.kernel.lock().pick(runnable)
     }
+}
+
+/// Gives each fiber the clock of its program's host.
+struct HostClocks;
+
+impl ProgramClocks for HostClocks {
+    fn true_time(&self, current: Current<'_>, deadline: Instant) -> Instant {
+        world_of(current).map_or(deadline, |world| world.true_time(deadline))
+    }
+
+    fn hold_if_paused(&self, current: Current<'_>) {
+        if let Some(world) = world_of(current) {
+            world.has_waited(current);
+        }
+    }
+}
+
+fn world_of(current: Current<'_>) -> Option<&'static dyn World> {
+    current.extension()?.downcast_ref::<OsExtension>()?.0.world()
 }
 
 /// The worker never sleeps, so there is nothing to unpark.

@@ -133,13 +133,12 @@ impl ProcessOs {
                 Err(Stop::Fail(errno)) => return (state, Err(errno)),
                 Err(Stop::Wait(queue)) => queue,
             };
-            deadline = deadline.or(timeout.map(|timeout| state.now + timeout.as_nanos() as u64));
+            deadline = deadline.or_else(|| self.clock_after(&state, 0).checked_add(timeout?));
             let wait = current.begin_wait(kind, fd as u64);
             let waker = wait.waker();
             state.enqueue(queue, waker.clone());
             drop(state);
-            let wake =
-                wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
+            let wake = wait.block_interruptible(deadline);
             state = self.gate(current);
             if wake == Wake::Ready {
                 continue;
@@ -171,15 +170,14 @@ impl ProcessOs {
                 Ok(Err(queues)) => queues,
                 Err(errno) => return (state, Err(errno)),
             };
-            deadline = deadline.or(timeout.map(|timeout| state.now + timeout.as_nanos() as u64));
+            deadline = deadline.or_else(|| self.clock_after(&state, 0).checked_add(timeout?));
             let wait = current.begin_wait(WaitKind::Poll, queues.len() as u64);
             let waker = wait.waker();
             for queue in &queues {
                 state.enqueue(*queue, waker.clone());
             }
             drop(state);
-            let wake =
-                wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
+            let wake = wait.block_interruptible(deadline);
             state = self.gate(current);
             queues.into_iter().for_each(|queue| state.dequeue(queue, &waker));
             match wake {
@@ -253,6 +251,11 @@ impl ProcessOs {
         }
     }
 
+    /// Returns what the host's clock shows after `nanos` of true time.
+    fn clock_after(&self, state: &State, nanos: u64) -> Instant {
+        self.kernel.instant(state.hosts[self.host].clock.at(state.now + nanos))
+    }
+
     /// Sleeps in true time, unaffected by the host's clock drift.
     fn pass<'a>(
         &'a self,
@@ -260,9 +263,9 @@ impl ProcessOs {
         state: StateGuard<'a, State>,
         time: Duration,
     ) -> StateGuard<'a, State> {
-        let until = state.now + time.as_nanos() as u64;
+        let until = self.clock_after(&state, time.as_nanos() as u64);
         drop(state);
-        current.begin_wait(WaitKind::Sleep, 0).block(Some(self.kernel.instant(until)));
+        current.begin_wait(WaitKind::Sleep, 0).block(Some(until));
         self.gate(current)
     }
 
@@ -613,7 +616,6 @@ impl Os for ProcessOs {
         let mut state = self.enter(current, Call::Sleep);
         self.trace(&mut state, Call::Sleep, 0, Ok(0));
         drop(state);
-        let deadline = deadline.map(|deadline| self.deadline(current, deadline));
         current.begin_wait(WaitKind::Sleep, 0).block_interruptible(deadline);
         drop(self.gate(current));
     }
@@ -921,9 +923,5 @@ impl Os for ProcessOs {
 
     fn world(&self) -> Option<&dyn World> {
         Some(self)
-    }
-
-    fn deadline(&self, _: Current<'_>, deadline: Instant) -> Instant {
-        self.kernel.true_time(self.host, deadline)
     }
 }

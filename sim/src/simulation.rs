@@ -476,7 +476,8 @@ impl Host {
         });
     }
 
-    /// Sets the offset of the wall clock, and the drift of the wall and monotonic clocks.
+    /// Sets the offset of the wall clock, and the drift of the wall and monotonic clocks. A wait
+    /// that has begun keeps its end in true time.
     pub fn set_clock(&self, ahead_ms: i64, drift_ppm: i64) {
         self.world.state(|state| {
             state.note(
@@ -627,7 +628,7 @@ impl Process {
         });
     }
 
-    /// Blocks all calls of the process until [`Process::resume`], like SIGSTOP.
+    /// Blocks all calls and timeouts of the process until [`Process::resume`], like SIGSTOP.
     pub fn pause(&self) {
         self.change(ProcessState::Running, ProcessState::Paused, "the program is paused");
         self.world.count_fault("pause");

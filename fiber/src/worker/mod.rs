@@ -51,7 +51,7 @@ pub(crate) use spares::{Origin, Spares};
 pub(crate) use thread::{Tenure, WorkerThread};
 
 use crate::clock::Moment;
-use crate::driver::{Driver, Unpark};
+use crate::driver::{Driver, ProgramClocks, Unpark};
 use crate::fiber::{AbortOnUnwind, Inner, Runnable, Wake, Waker};
 use crate::heap::{self, Queue};
 use crate::lock::Lock;
@@ -108,6 +108,7 @@ pub(crate) struct Worker {
     driver: UnsafeCell<Box<dyn Driver>>,
     /// Caches [`Driver::picks`]: true in a simulation.
     pub(crate) driver_picks: bool,
+    pub(crate) program_clocks: Option<&'static dyn ProgramClocks>,
     /// The scheduler has other workers.
     has_others: bool,
     pub(crate) unparker: Arc<dyn Unpark>,
@@ -154,6 +155,7 @@ impl Worker {
             timers: Lock::new(Timers::new()),
             unparker: driver.unparker(),
             driver_picks: driver.picks(),
+            program_clocks: driver.program_clocks(),
             has_others,
             driver: UnsafeCell::new(driver),
             inbox: Lock::new(Queue::new()),

@@ -198,7 +198,7 @@ pub(crate) struct Clock {
 
 impl Clock {
     #[inline]
-    fn at(&self, now: u64) -> u64 {
+    pub(crate) fn at(&self, now: u64) -> u64 {
         if self.drift_ppm == 0 {
             return self.shown + (now - self.since);
         }
@@ -212,10 +212,15 @@ impl Clock {
     }
 
     /// Converts a reading to true time. Rounds up, or a timer would fire early and wait again.
-    fn true_time(&self, shown: u64) -> u64 {
-        let left = i128::from(shown.saturating_sub(self.shown));
+    /// Returns `None` beyond the end of the clock.
+    fn true_time(&self, shown: Duration) -> Option<u64> {
+        let left = u64::try_from(shown.as_nanos()).ok()?.saturating_sub(self.shown);
+        if self.drift_ppm == 0 {
+            return self.since.checked_add(left);
+        }
         let drift = i128::from(1_000_000 + self.drift_ppm);
-        self.since + ((left * 1_000_000 + drift - 1) / drift) as u64
+        self.since
+            .checked_add(((i128::from(left) * 1_000_000 + drift - 1) / drift).try_into().ok()?)
     }
 }
 
@@ -411,16 +416,16 @@ impl Kernel {
         self.state.lock()
     }
 
-    /// Converts true time to an `Instant` for the scheduler's timers.
+    /// Converts a time since the start to an `Instant`.
     pub(crate) fn instant(&self, nanos: u64) -> Instant {
         self.origin + Duration::from_nanos(nanos)
     }
 
     /// Converts a deadline on a host's monotonic clock to true time.
     pub(crate) fn true_time(&self, host: HostId, deadline: Instant) -> Instant {
-        let shown = deadline.saturating_duration_since(self.origin).as_nanos() as u64;
+        let shown = deadline.saturating_duration_since(self.origin);
         let at = self.lock().hosts[host].clock.true_time(shown);
-        self.instant(at)
+        at.map_or(deadline, |at| self.instant(at))
     }
 }
 
@@ -1017,7 +1022,7 @@ mod tests {
             let second = clock.at(now + 1_000_000_000) - before;
             assert_eq!(second as i64, 1_000_000_000 + drift * 1000);
             for wanted in [before, before + 1, before + 12_345, before + 1_000_000_007] {
-                let at = clock.true_time(wanted);
+                let at = clock.true_time(Duration::from_nanos(wanted)).unwrap();
                 assert!(
                     clock.at(at) >= wanted && (at == now || clock.at(at - 1) < wanted),
                     "{drift} {wanted}"

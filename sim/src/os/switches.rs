@@ -11,7 +11,7 @@ impl ProcessOs {
     pub(super) fn draw_switch(&self, current: Current<'_>) {
         let mut state = self.kernel.lock();
         let Some(delay) = state.draw_switch(self.id, current.id()) else { return };
-        let until = self.kernel.instant(state.now + delay);
+        let until = self.clock_after(&state, delay);
         let wait = (delay > 0).then(|| current.begin_wait(WaitKind::Sleep, 0));
         if let Some(switches) = &mut state.switches {
             let waker = wait.as_ref().map(|wait| wait.waker());
@@ -25,6 +25,13 @@ impl ProcessOs {
         if let Some(switches) = &mut self.kernel.lock().switches {
             switches.preempted.retain(|preempted| preempted.fiber != current.id());
         }
+    }
+
+    pub(super) fn is_preempted(&self, current: Current<'_>) -> bool {
+        self.has_switches
+            && self.kernel.lock().switches.as_ref().is_some_and(|switches| {
+                switches.preempted.iter().any(|preempted| preempted.fiber == current.id())
+            })
     }
 
     /// Yields even during a wait that has begun: the fiber cannot proceed until another has run.

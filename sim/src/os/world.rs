@@ -18,7 +18,7 @@ use squall_hook_world::{real, traps};
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The permissions that a new file or directory does not get.
 const UMASK: u32 = 0o022;
@@ -44,8 +44,15 @@ impl World for ProcessOs {
         }
     }
 
+    fn true_time(&self, deadline: Instant) -> Instant {
+        self.kernel.true_time(self.host, deadline)
+    }
+
     fn has_waited(&self, current: Current<'_>) {
-        drop(self.gate(current));
+        // A preempted fiber goes on to its next call: it may hold a lock that all programs share.
+        if !self.is_preempted(current) {
+            drop(self.gate(current));
+        }
     }
 
     fn fill_random(&self, _: Current<'_>, buffer: &mut [MaybeUninit<u8>]) {

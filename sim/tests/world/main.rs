@@ -12,3 +12,4 @@ mod record_locks;
 mod stalls;
 mod system_calls;
 mod threads;
+mod timeouts;
