@@ -137,6 +137,10 @@ impl Wal {
             Err(error) if repairs != Repairs::None && error.is_damage() => {
                 let plan = match repair::plan_repair(dir, &identity, journal)? {
                     None if error.is_unreadable() => term_copy::plan_empty_log(dir, &identity)?,
+                    Some(RepairPlan {
+                        journal_error: Some(error @ WalError::JournalMissing { .. }),
+                        ..
+                    }) => return Err(error),
                     plan => plan,
                 };
                 let Some(repair) = plan.filter(|it| has_quorum || !it.needs_quorum_of_peers) else {

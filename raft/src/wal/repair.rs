@@ -50,6 +50,8 @@ pub(super) struct RepairPlan {
     pub last_sequence: u64,
     /// The log's last position is unknown, so the others must elect a leader without this member.
     pub needs_quorum_of_peers: bool,
+    /// Why the journal cannot complete the log.
+    pub journal_error: Option<WalError>,
 }
 
 impl RepairPlan {
@@ -59,6 +61,7 @@ impl RepairPlan {
         self.entries.extend(entries);
         hard_state.commit = hard_state.commit.max(commit);
         let Some(loss) = loss else { return };
+        self.journal_error = Some(loss.error);
         match loss.last {
             Some(last) => *vote_floor = vote_floor.later(last),
             None => {
@@ -96,6 +99,7 @@ pub(super) fn plan_repair(
         incarnation,
         last_sequence,
         needs_quorum_of_peers: false,
+        journal_error: None,
     };
     plan.add(remainder);
     Ok(Some(plan))

@@ -86,6 +86,7 @@ pub(super) fn plan_empty_log(
         entries: Vec::new(),
         incarnation,
         needs_quorum_of_peers: true,
+        journal_error: None,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),
         files: files.into_iter().map(|(_, path)| path).collect(),
     }))

@@ -11,9 +11,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Journal;
 use super::piece::Piece;
 use super::replay::Remainder;
+use super::{Journal, Outcome, Syncs};
 use crate::bugs::{Bug, planted};
 use crate::core::types::{Entry, HardState};
 use crate::wal::codec::{self, Attachment, Payload};
@@ -93,11 +93,11 @@ impl Wal {
         };
         let (journal, commit) = (Arc::clone(journal), self.state.hard_state.commit);
         let write = |attachment| journal.write(Piece { attachment, commit, entries });
-        let synced = if !journal.begin_sync() {
+        let synced = if journal.begin_sync() == Syncs::Lone {
             // A write may block the worker, and would then hide that other logs are ready.
             squall_fiber::yield_now();
             self.write_with_attachment(None)
-        } else if lasting.is_some_and(write) {
+        } else if lasting.map(write) == Some(Outcome::Durable) {
             Ok(())
         } else {
             // On a full disk the journal would take the space that a snapshot needs.

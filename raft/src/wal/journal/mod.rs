@@ -103,6 +103,21 @@ enum Phase {
     },
 }
 
+/// Whether the logs' recent syncs have run at the same time.
+#[derive(PartialEq, Eq)]
+enum Syncs {
+    Lone,
+    Overlapping,
+}
+
+/// What became of a write.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    Durable,
+    /// The journal is closed or at its limit, or has failed.
+    Refused,
+}
+
 impl Journal {
     /// Describes the journal in `node_dir/journal`, for groups whose directories are in `node_dir`.
     /// It takes at most five times `segment_bytes`, and has no files before its first use.
@@ -182,15 +197,15 @@ impl Journal {
         Ok(contents)
     }
 
-    /// Counts a log's sync until [`Self::end_sync`]. Returns whether recent syncs have overlapped.
-    fn begin_sync(&self) -> bool {
+    /// Counts a log's sync until [`Self::end_sync`].
+    fn begin_sync(&self) -> Syncs {
         let mut state = self.state();
         state.lone_syncs_left = match state.running_syncs {
             0 => state.lone_syncs_left.saturating_sub(1),
             _ => LONE_SYNCS_MAX,
         };
         state.running_syncs += 1;
-        state.lone_syncs_left > 0
+        if state.lone_syncs_left > 0 { Syncs::Overlapping } else { Syncs::Lone }
     }
 
     fn end_sync(&self) {
@@ -223,8 +238,8 @@ impl Journal {
         }
     }
 
-    /// Makes a piece durable together with those of other logs. Returns false if it has failed.
-    fn write(&self, piece: Piece) -> bool {
+    /// Makes a piece durable together with those of other logs.
+    fn write(&self, piece: Piece) -> Outcome {
         let (sender, written) = fiber::oneshot();
         let is_first = {
             let mut state = self.state();
@@ -238,21 +253,22 @@ impl Journal {
             let (pieces, senders): (_, Vec<_>) =
                 mem::take(&mut self.state().batch).into_iter().unzip();
             match files.log.as_mut().map(|log| self.write_batch(log, pieces)) {
-                Some(Ok(true)) => senders.into_iter().for_each(|sender| _ = sender.send(())),
-                Some(Ok(false)) | None => {}
+                Some(Ok(Outcome::Durable)) => {
+                    senders.into_iter().for_each(|sender| _ = sender.send(()))
+                }
+                Some(Ok(Outcome::Refused)) | None => {}
                 Some(Err(error)) => self.fail(&mut files, &error),
             }
         } else if planted(Bug::AckBeforeJournal) {
-            return true;
+            return Outcome::Durable;
         }
-        written.recv().is_ok()
+        written.recv().map_or(Outcome::Refused, |()| Outcome::Durable)
     }
 
-    /// Returns false if the journal is at its limit.
-    fn write_batch(&self, log: &mut Wal, pieces: Vec<Piece>) -> Result<bool> {
+    fn write_batch(&self, log: &mut Wal, pieces: Vec<Piece>) -> Result<Outcome> {
         self.compact(log)?;
         if log.segments() > SEGMENTS_MAX {
-            return Ok(false);
+            return Ok(Outcome::Refused);
         }
         let data = piece::encode(&pieces, &mut self.state().attached);
         let index = log.state.next_index;
@@ -261,7 +277,7 @@ impl Journal {
         let mut state = self.state();
         state.phase = Phase::open(log);
         state.write_count += 1;
-        Ok(true)
+        Ok(Outcome::Durable)
     }
 
     /// Recycles the segments that no attachment needs.

@@ -255,6 +255,16 @@ fn missing_last_segment_and_missing_directory_are_noticed() {
 }
 
 #[test]
+fn damaged_log_is_not_repaired_while_its_journal_is_missing() {
+    let (node, _) = Node::with_journaled_entries();
+    node.damage(0, 1);
+    fs::remove_dir_all(node.path(JOURNAL)).unwrap();
+    let calls = node.disks[0].calls();
+    assert!(matches!(node.start(Repairs::WithQuorumOfPeers), Err(WalError::JournalMissing { .. })));
+    assert_eq!(node.disks[0].calls(), calls);
+}
+
+#[test]
 fn idle_journal_keeps_its_files_only_for_an_attached_log() {
     let (node, Running { journal, mut logs, .. }) = Node::with_journaled_entries();
     journal.state().last_attachment = Some(Instant::now() - IDLE_AFTER);
