@@ -84,6 +84,7 @@ pub(crate) unsafe fn preadv2(
             [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()],
         )
     }
+    .map_err(missing_call_as_missing_flag)
 }
 
 /// # Safety
@@ -103,6 +104,13 @@ pub(crate) unsafe fn pwritev2(
             [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()],
         )
     }
+    .map_err(missing_call_as_missing_flag)
+}
+
+/// qemu-user lacks the two calls above. Like glibc, report that as an unsupported flag.
+#[inline(always)]
+fn missing_call_as_missing_flag(errno: Errno) -> Errno {
+    if errno.0 == libc::ENOSYS { Errno::OPNOTSUPP } else { errno }
 }
 
 #[inline(always)]

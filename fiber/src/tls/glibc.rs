@@ -10,7 +10,8 @@ use crate::sys::{self, symbol};
 use core::ffi::{CStr, c_int, c_void};
 use core::mem::transmute;
 use core::ops::Range;
-use core::ptr;
+use core::sync::atomic::{AtomicIsize, Ordering};
+use core::{ptr, slice};
 
 type AllocateTls = unsafe extern "C" fn(*mut c_void) -> *mut c_void;
 type StaticInfo = unsafe extern "C" fn(*mut usize, *mut usize);
@@ -118,10 +119,33 @@ impl Glibc {
 }
 
 fn find_robust_list() -> Option<isize> {
-    Some(own_offset(robust_list_head())).filter(|offset| offset.unsigned_abs() < 4096)
+    Some(own_offset(robust_list_head()))
+        .filter(|offset| offset.unsigned_abs() < 4096)
+        .or_else(find_empty_robust_list)
 }
 
-/// The head that the kernel knows for the calling thread, whichever fiber it runs.
+/// Searches the caller's `struct pthread`, because an emulator such as qemu-user knows no head.
+/// An empty head points at itself, between a back pointer to it and an offset within a mutex.
+fn find_empty_robust_list() -> Option<isize> {
+    let mutex_offsets = -(size_of::<libc::pthread_mutex_t>() as isize)..0;
+    // SAFETY: the symbol is the size of the struct, which outlives this call. Other threads change
+    // some of its words, so they are read as atomics.
+    let words = unsafe {
+        let bytes = *symbol(c"_thread_db_sizeof_pthread")?.cast::<u32>() as usize;
+        slice::from_raw_parts(
+            libc::pthread_self() as *const AtomicIsize,
+            bytes / size_of::<isize>(),
+        )
+    };
+    words.windows(3).find_map(|window| {
+        let head = window[1].as_ptr();
+        let [last, first, futex] = [0, 1, 2].map(|at| window[at].load(Ordering::Relaxed));
+        let is_head = [last, first] == [head as isize; 2] && mutex_offsets.contains(&futex);
+        is_head.then(|| own_offset(head))
+    })
+}
+
+/// The head that the kernel knows for the calling thread, whichever fiber it runs; else null.
 pub(super) fn robust_list_head() -> *const c_void {
     let (mut head, mut bytes) = (ptr::null::<c_void>(), 0usize);
     // SAFETY: writes the calling thread's list head and its length through the two pointers.
@@ -187,4 +211,14 @@ fn libc_image() -> Option<Range<isize>> {
         let start = own_offset(module.dlpi_tls_data);
         Some(start..start + bytes).filter(|image| image.contains(&errno))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_finds_the_robust_list_that_the_kernel_knows() {
+        assert_eq!(find_empty_robust_list(), Some(own_offset(robust_list_head())));
+    }
 }

@@ -72,6 +72,10 @@ pub(crate) fn original_thread_pointer() -> Option<usize> {
         return Some(arch::thread_pointer());
     }
     // This is a worker, which never registers the list of a fiber.
-    let head = NonZeroUsize::new(glibc::robust_list_head() as usize)?;
+    let Some(head) = NonZeroUsize::new(glibc::robust_list_head() as usize) else {
+        // In an emulator. Unlike the kernel's answer, this one is missing during a switch.
+        let carrier = context::with_current(|current| current.map(|own| own.carrier()))?;
+        return (carrier as usize).checked_add_signed(-glibc.pthread);
+    };
     head.get().checked_add_signed(-glibc.robust_list)
 }
