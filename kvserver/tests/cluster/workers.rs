@@ -1,5 +1,6 @@
 //! Nodes with several workers. Most tests have four, among which each connection and each
-//! partition's applier changes as often as it can.
+//! partition's applier changes as often as it can. Those run the `kvserver` that `SQUALL_CURRENT`
+//! names, if it is set: `make arm64` passes an emulated one.
 
 use crate::blocking::block;
 use crate::bundles::together;
@@ -9,14 +10,12 @@ use crate::harness::{Cluster, eventually};
 const RESTLESS: &str = "SQUALL_RESTLESS_WORKERS";
 const WHOLE_AND_DIVIDED: [&[&str]; 2] = [&[], &["partitions=4"]];
 
-fn prepare_restless(settings: &[&str]) -> Cluster {
+fn start_restless(settings: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(settings);
     cluster.environment.push((RESTLESS, "4"));
-    cluster
-}
-
-fn start_restless(settings: &[&str]) -> Cluster {
-    let mut cluster = prepare_restless(settings);
+    if let Some(program) = std::env::var_os("SQUALL_CURRENT") {
+        cluster.program = program.into();
+    }
     cluster.start_all();
     cluster.wait_for_all_features();
     cluster
@@ -28,13 +27,14 @@ fn of_each_worker(cluster: &Cluster, id: u64, name: &str) -> Vec<f64> {
 }
 
 fn histories_are_linearizable_while_leaders_are_killed(settings: &[&str]) {
-    let mut cluster = prepare_restless(settings);
-    cluster.start_supervisor();
-    cluster.wait_for_all_features();
+    let mut cluster = start_restless(settings);
     let clients = Clients::of(&cluster, None);
     for _ in 0..3 {
         clients.wait_for_operations(100);
-        cluster.kill_node(cluster.wait_for_leader());
+        let leader = cluster.wait_for_leader();
+        cluster.kill_node(leader);
+        clients.wait_for_operations(100);
+        cluster.start_node(leader);
     }
     clients.wait_for_operations(100);
     println!("{} operations", clients.check());
