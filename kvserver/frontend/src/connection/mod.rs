@@ -248,12 +248,24 @@ impl<'a> Connection<'a> {
             // As in Redis, those of the client's own writes arrive together with the replies.
             self.deliver_messages();
         }
+        if self.is_closing {
+            self.stop_receiving();
+        }
         self.update_client_state();
         self.flush();
         self.debug_assert_invariants();
         if std::mem::take(&mut self.is_throttled) {
             std::thread::sleep(THROTTLE_PAUSE);
         }
+    }
+
+    /// Precedes the last replies: once the client has them, other workers must find it gone. It
+    /// stays registered, so that the limits and a shutdown can end a write that it does not read.
+    #[cold]
+    fn stop_receiving(&mut self) {
+        self.stop_listening();
+        self.stop_tracking();
+        self.client.mailbox.lock().is_closed = true;
     }
 
     /// Ends the connection without the collected calls and the unsent replies.
@@ -346,8 +358,7 @@ impl<'a> Connection<'a> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        self.stop_listening();
-        self.stop_tracking();
+        self.stop_receiving();
         self.front.clients().unregister(&self.client);
     }
 }
