@@ -15,6 +15,8 @@ namespace eval driver {
     variable second 0
     # The connection that has just sent a command without waiting for its reply.
     variable unanswered ""
+    # That command's head start, in milliseconds.
+    variable pause 0
     fconfigure $events -buffering line
 
     proc printable {text} {
@@ -85,7 +87,8 @@ proc ::redis::__dispatch__raw__ {id method argv} {
         set ::driver::second [clock seconds]
         ::driver::report alive
     }
-    if {$::env(PAUSE_MS) && $::driver::unanswered ni [list "" $id]} {after $::env(PAUSE_MS)}
+    if {$::driver::pause && $::driver::unanswered ni [list "" $id]} {after $::driver::pause}
+    set ::driver::pause [expr {$::env(PAUSE_MS) * ($command in {eval fcall} ? 20 : 1)}]
     set ::driver::unanswered [expr {$::redis::deferred($id) && $command ne "read" ? $id : ""}]
     # Tests name an unreachable primary by a fixed address, where another program may listen.
     if {$command in {replicaof slaveof} && [string is integer -strict [lindex $argv 1]]} {

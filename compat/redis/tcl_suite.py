@@ -10,12 +10,13 @@ then that of a Redis Cluster with one node, and "Exceptions in cluster mode" app
 
 Some tests send a command, and expect it to run before that of another connection without waiting
 for it. Only a server with one worker keeps that order; --pause-ms gives the command a head start.
+A script gets 20 times that, because others see it as busy only after its first 4 million steps.
 
 Examples:
   tcl_suite.py --data /dev/shm
   tcl_suite.py --only unit/type/list,unit/multi --at follower
   tcl_suite.py --partitions 4
-  SQUALL_RESTLESS_WORKERS=4 tcl_suite.py --pause-ms 30
+  SQUALL_RESTLESS_WORKERS=4 tcl_suite.py --pause-ms 30 --stall 120
   tcl_suite.py --set hot_bytes_max=1    also prints how many cold values the nodes have read
 
 Needs tclsh, redis-server, redis-cli, and for the download apt-get and dpkg-source.
