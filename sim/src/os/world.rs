@@ -49,7 +49,7 @@ impl World for ProcessOs {
     }
 
     fn has_waited(&self, current: Current<'_>) {
-        // A preempted fiber goes on to its next call: it may hold a lock that all programs share.
+        // A preempted fiber runs until its next call: it may hold a lock that all programs share.
         if !self.is_preempted(current) {
             drop(self.gate(current));
         }
