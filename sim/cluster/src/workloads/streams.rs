@@ -4,15 +4,16 @@
 use super::client::{Client, Failure, Outcome, parts, words};
 use super::queues::Ledger;
 use super::{Verdict, Workload, lock};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 const KEY: &str = "events";
 const GROUP: &str = "group";
 /// The only field of an entry. Its value is a token.
 const FIELD: &str = "f";
 /// Only an entry whose read was undone has been idle for so long: 30 years.
-const UNDELIVERED_IDLE_MS: &str = "946080000000";
+const UNDELIVERED_IDLE_MS: u64 = 946_080_000_000;
 const PRODUCERS: usize = 2;
 const CONSUMERS: [&str; 3] = ["a", "b", "c"];
 
@@ -34,10 +35,50 @@ impl Acks {
     }
 }
 
+/// The last read of a consumer.
+#[derive(Clone, Copy)]
+enum Read {
+    Running,
+    EndedAt(Duration),
+}
+
+/// Whether a claim is the first delivery of its entry to a client.
+#[derive(Debug, PartialEq, Eq)]
+enum Claim {
+    /// The entry has returned from a silent node.
+    First,
+    /// It may have overtaken the reply to a read. If the reader's node is then taken for dead, the
+    /// read waits again, and the entry stays with its new consumer.
+    MaybeFirst,
+    Repeated,
+}
+
+impl Claim {
+    /// Classifies a claim by the entry's row in `XPENDING` just before it.
+    fn of(row: &[String; 4], began: Duration, reads: &BTreeMap<String, Read>) -> Self {
+        let [_, owner, idle_ms, deliveries] = row;
+        let overlaps_read = reads.get(owner).is_some_and(|read| match read {
+            Read::Running => true,
+            Read::EndedAt(end) => *end >= began,
+        });
+        if idle_ms.parse().is_ok_and(|idle_ms: u64| idle_ms >= UNDELIVERED_IDLE_MS) {
+            Self::First
+        } else if overlaps_read && deliveries == "1" {
+            Self::MaybeFirst
+        } else {
+            Self::Repeated
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Streams {
     ledger: Mutex<Ledger>,
     acks: Mutex<Acks>,
+    /// By consumer.
+    reads: Mutex<BTreeMap<String, Read>>,
+    /// The tokens of each [`Claim::MaybeFirst`].
+    overtaken: Mutex<BTreeSet<String>>,
 }
 
 /// Returns the ids and the tokens of the entries in a reply.
@@ -70,7 +111,9 @@ impl Streams {
         let line = format!(
             "XREADGROUP GROUP {GROUP} {consumer} COUNT {count} BLOCK {block_ms} STREAMS {KEY} >"
         );
+        lock(&self.reads).insert(consumer.into(), Read::Running);
         let outcome = client.call(&line.split(' ').collect::<Vec<_>>())?;
+        lock(&self.reads).insert(consumer.into(), Read::EndedAt(client.cluster.world.now()));
         self.note_unknown(&outcome, count);
         let (ids, tokens) = outcome.map(|reply| entries(&words(&reply))).unwrap_or_default();
         require!(ids.len() <= count, "{line} delivered {ids:?}");
@@ -86,18 +129,24 @@ impl Streams {
 
     /// Takes over idle entries, and returns their ids.
     fn claim(&self, consumer: &str, client: &mut Client) -> Verdict<Vec<String>> {
-        let done = lock(&self.acks).done.clone();
+        let (done, began) = (lock(&self.acks).done.clone(), client.cluster.world.now());
         let outcome = client.transaction(&[
-            &["XPENDING", KEY, GROUP, "IDLE", UNDELIVERED_IDLE_MS, "-", "+", "1000"],
+            &["XPENDING", KEY, GROUP, "-", "+", "1000"],
             &["XAUTOCLAIM", KEY, GROUP, consumer, "500", "0", "COUNT", "4"],
         ])?;
         self.note_unknown(&outcome, 4);
         let Ok(reply) = outcome else { return Ok(Vec::new()) };
-        let [undelivered, claimed] = parts(&reply)?;
+        let [pending, claimed] = parts(&reply)?;
         let (ids, tokens) = entries(&claimed);
-        // The claim is the first delivery of an entry that has returned from a silent node.
-        let first = ids.iter().zip(tokens).filter(|(id, _)| undelivered.contains(id));
-        lock(&self.ledger).taken.extend(first.map(|(_, token)| token));
+        for (id, token) in ids.iter().zip(tokens) {
+            let row = pending.as_chunks().0.iter().find(|row| row[0] == *id);
+            let row = row.ok_or(format!("XAUTOCLAIM returned {id}, which was not pending"))?;
+            match Claim::of(row, began, &lock(&self.reads)) {
+                Claim::First => lock(&self.ledger).taken.push(token),
+                Claim::MaybeFirst => _ = lock(&self.overtaken).insert(token),
+                Claim::Repeated => {}
+            }
+        }
         require!(
             !ids.iter().any(|id| done.contains(id)),
             "XAUTOCLAIM returned an acknowledged entry: {ids:?}"
@@ -152,8 +201,11 @@ impl Workload for Streams {
         })?;
         let [undelivered, all, pending] = parts(&reply)?;
         let (ids, tokens) = entries(&all);
-        lock(&self.ledger).check_found("XRANGE", &tokens, 0)?;
-        lock(&self.ledger).check("XREADGROUP", &entries(&undelivered).1)?;
+        let (ledger, overtaken) = (lock(&self.ledger), lock(&self.overtaken));
+        ledger.check_found("XRANGE", &tokens, 0)?;
+        let (_, mut unread) = entries(&undelivered);
+        unread.extend(overtaken.iter().filter(|token| !ledger.taken.contains(token)).cloned());
+        ledger.check("XREADGROUP", &unread)?;
         ids.iter().try_for_each(|id| lock(&self.acks).check(id, pending.contains(id)))
     }
 }
@@ -161,6 +213,20 @@ impl Workload for Streams {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claim_may_be_the_first_delivery_only_during_a_read_of_the_owner() {
+        let claim = |row: [&str; 4], read| {
+            Claim::of(&row.map(String::from), Duration::from_secs(2), &[("a".into(), read)].into())
+        };
+        let [before, during] = [1, 3].map(|end| Read::EndedAt(Duration::from_secs(end)));
+        assert_eq!(claim(["1-0", "a", "1767225643937", "0"], before), Claim::First);
+        assert_eq!(claim(["1-0", "a", "600", "1"], Read::Running), Claim::MaybeFirst);
+        assert_eq!(claim(["1-0", "a", "600", "1"], during), Claim::MaybeFirst);
+        assert_eq!(claim(["1-0", "a", "600", "1"], before), Claim::Repeated);
+        assert_eq!(claim(["1-0", "b", "600", "1"], during), Claim::Repeated);
+        assert_eq!(claim(["1-0", "a", "600", "2"], during), Claim::Repeated);
+    }
 
     #[test]
     fn entry_must_be_either_acknowledged_or_pending() {
