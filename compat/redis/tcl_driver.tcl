@@ -88,7 +88,10 @@ proc ::redis::__dispatch__raw__ {id method argv} {
         ::driver::report alive
     }
     if {$::driver::pause && $::driver::unanswered ni [list "" $id]} {after $::driver::pause}
-    set ::driver::pause [expr {$::env(PAUSE_MS) * ($command in {eval fcall} ? 20 : 1)}]
+    if {$command ne "flush"} {
+        set is_script [regexp {^(eval|fcall)} $command]
+        set ::driver::pause [expr {$::env(PAUSE_MS) * ($is_script ? 20 : 1)}]
+    }
     set ::driver::unanswered [expr {$::redis::deferred($id) && $command ne "read" ? $id : ""}]
     # Tests name an unreachable primary by a fixed address, where another program may listen.
     if {$command in {replicaof slaveof} && [string is integer -strict [lindex $argv 1]]} {
