@@ -16,7 +16,7 @@ use squall_resp::{Frame, Protocol};
 use squall_rpc::tls::Stream;
 
 use super::counters::{Dismissal, Traffic};
-use super::mailbox::{Mailbox, Overflow};
+use super::mailbox::{Mailbox, Pushed};
 use super::memory::{Account, Chunks, ClientMemory};
 use crate::Port;
 use crate::sync::StdMutex;
@@ -226,9 +226,10 @@ impl Client {
     }
 
     /// Queues a message. A client that falls too far behind is disconnected, as in Redis.
-    pub fn push(&self, message: &Arc<Frame>) {
+    pub fn push(&self, message: &Arc<Frame>) -> Pushed {
         let bytes_max = self.account.node.message_bytes_max.load(Relaxed);
-        if let Err(Overflow) = self.mailbox.push(message, bytes_max) {
+        let pushed = self.mailbox.push(message, bytes_max);
+        if pushed == Pushed::Overflow {
             self.account.node.dismissals.count(Dismissal::Overflowed);
             log::warn!(
                 "{} is disconnected: as a subscriber it has over {bytes_max} unread bytes \
@@ -237,6 +238,7 @@ impl Client {
             );
             self.shut_down(Shutdown::Both);
         }
+        pushed
     }
 
     /// Returns the size of the replies and messages that the client has not read.

@@ -65,8 +65,15 @@ pub enum Input {
     Closed,
 }
 
-/// The unread messages have exceeded their limit, which has closed the mailbox.
-pub(super) struct Overflow;
+/// What became of a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pushed {
+    Queued,
+    /// The mailbox was closed already.
+    TooLate,
+    /// The unread messages have exceeded their limit, which has closed the mailbox.
+    Overflow,
+}
 
 impl Mail {
     pub fn message_count(&self) -> usize {
@@ -120,17 +127,19 @@ impl Mailbox {
         self.post(|_| ());
     }
 
-    /// Queues a message, unless more than `bytes_max` are unread. Fails at most once.
-    pub(super) fn push(&self, message: &Arc<Frame>, bytes_max: usize) -> Result<(), Overflow> {
+    /// Queues a message, unless more than `bytes_max` are unread.
+    pub(super) fn push(&self, message: &Arc<Frame>, bytes_max: usize) -> Pushed {
         self.post(|mail| {
-            if mail.message_bytes <= bytes_max {
+            if mail.is_closed {
+                Pushed::TooLate
+            } else if mail.message_bytes <= bytes_max {
                 mail.message_bytes += message.encoded_bytes_min() + MESSAGE_OVERHEAD_BYTES;
                 mail.messages.push(Arc::clone(message));
-            } else if !mail.is_closed {
+                Pushed::Queued
+            } else {
                 mail.is_closed = true;
-                return Err(Overflow);
+                Pushed::Overflow
             }
-            Ok(())
         })
     }
 

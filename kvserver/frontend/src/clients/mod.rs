@@ -25,7 +25,7 @@ pub use self::client::Addresses;
 pub(crate) use self::client::{Client, ClientState, Login, QueuedCommands, SubscriptionCounts};
 use self::counters::Dismissals;
 pub(crate) use self::counters::{Dismissal, Traffic};
-pub(crate) use self::mailbox::{BlockedMail, Input, Mail};
+pub(crate) use self::mailbox::{BlockedMail, Input, Mail, Pushed};
 use self::memory::ClientMemory;
 pub use self::output_buffer::OutputBuffer;
 use self::stalled::BufferedClients;

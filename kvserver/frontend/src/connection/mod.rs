@@ -260,7 +260,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Precedes the last replies: once the client has them, other workers must find it gone. It
-    /// stays registered, so that the limits and a shutdown can end a write that it does not read.
+    /// stays registered, so that `CLIENT KILL` can end a write that it does not read.
     #[cold]
     fn stop_receiving(&mut self) {
         self.stop_listening();
@@ -302,13 +302,18 @@ impl<'a> Connection<'a> {
         self.confirm_local(call)?;
         self.wait_for_own_writes(call);
         self.update_client_state();
-        // Messages precede the confirmation that ends their subscription, and invalidations a PONG.
+        self.deliver_earlier_messages();
+        Ok(())
+    }
+
+    /// Writes the messages and invalidations that precede the reply to a local command. Other
+    /// workers keep sending, so a command that ends a subscription stops them, and repeats this.
+    pub fn deliver_earlier_messages(&mut self) {
         let may_have_mail =
             !self.subscriptions.counts().is_empty() || self.receives_invalidations();
         if may_have_mail && !self.transaction.is_running {
             self.deliver_messages();
         }
-        Ok(())
     }
 
     /// Checks what holds between bursts.

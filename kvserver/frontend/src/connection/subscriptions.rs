@@ -78,12 +78,25 @@ impl Connection<'_> {
 
     /// Ends all subscriptions and `MONITOR`, without confirmations.
     pub fn stop_listening(&mut self) {
+        self.leave_subscribers();
+        self.subscriptions = Subscriptions::default();
+    }
+
+    /// Like [`Self::stop_listening`] for a connection that stays: the client gets each message that
+    /// has counted it, and no line for a monitor is left for its next user.
+    pub fn finish_listening(&mut self) {
+        self.leave_subscribers();
+        self.deliver_earlier_messages();
+        self.subscriptions = Subscriptions::default();
+        self.client.mailbox.take_messages();
+    }
+
+    fn leave_subscribers(&self) {
         let id = self.client.id;
-        let ended = std::mem::take(&mut self.subscriptions);
         let mut subscribers = self.front.shared.subscribers_at(self.client.port).lock();
         subscribers.monitors.remove(&id);
         for topic in Topic::ALL {
-            for name in &ended.names[topic as usize] {
+            for name in &self.subscriptions.names[topic as usize] {
                 subscribers.remove(topic, name, id);
             }
         }

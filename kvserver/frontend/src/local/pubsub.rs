@@ -61,7 +61,7 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
 ///
 /// It replies as [`subscribe`] does.
 pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let Connection { front, client, subscriptions, trailing, .. } = connection;
+    let Connection { front, client, subscriptions, .. } = connection;
     let names = match &args[1..] {
         [] => subscriptions.names[topic as usize].iter().cloned().collect(),
         names => names.to_vec(),
@@ -69,10 +69,14 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
     if names.is_empty() {
         return Ok(subscriptions.confirmation(topic, "unsubscribe", None));
     }
+    for name in paced(&names) {
+        front.shared.subscribers_at(client.port).lock().remove(topic, name, client.id);
+    }
+    connection.deliver_earlier_messages();
+    let Connection { subscriptions, trailing, .. } = connection;
     let first = trailing.len();
     for name in paced(&names) {
         subscriptions.names[topic as usize].remove(name);
-        front.shared.subscribers_at(client.port).lock().remove(topic, name, client.id);
         trailing.push(subscriptions.confirmation(topic, "unsubscribe", Some(name)));
     }
     let reply = trailing.remove(first);

@@ -45,12 +45,14 @@ pub fn select(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 /// `QUIT`
 pub fn quit(connection: &mut Connection) -> Outcome {
     connection.is_closing = true;
+    connection.client.mailbox.lock().is_closed = true;
+    connection.deliver_earlier_messages();
     Ok(Frame::OK)
 }
 
 /// `RESET`
 pub fn reset(connection: &mut Connection) -> Outcome {
-    connection.stop_listening();
+    connection.finish_listening();
     connection.transaction = Transaction::default();
     connection.replies = Replies::On;
     connection.protocol = Protocol::Resp2;

@@ -14,7 +14,7 @@ use squall_resp::Frame;
 
 use super::own_slots::{Named, is_foreign_event};
 use super::vacancy::Vacancy;
-use crate::clients::Client;
+use crate::clients::{Client, Pushed};
 use crate::{EntryId, LogStart, OwnSlots, Port};
 
 struct Subscription {
@@ -90,8 +90,8 @@ impl Subscribers {
 
     /// Counts the subscriptions that a message on `channel` matches.
     pub fn count_receivers(&self, topic: Topic, channel: &Bytes) -> usize {
-        let by_pattern = self.matching_patterns(topic, channel).map(|(_, audience)| audience.len());
-        self.of(topic).get(channel).map_or(0, Audience::len) + by_pattern.sum::<usize>()
+        let by_pattern = self.matching_patterns(topic, channel).map(|(_, audience)| audience);
+        by_pattern.chain(self.of(topic).get(channel)).flat_map(connected).count()
     }
 
     /// Delivers a message of `entry`, or one that bypasses the log. Returns the same as
@@ -113,14 +113,12 @@ impl Subscribers {
         let mut receivers = 0;
         if let Some(audience) = self.of(topic).get(channel) {
             let items = vec![topic.label("message"), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), entry, skipped(Named::Exactly));
-            receivers += audience.len();
+            receivers += deliver(audience, Frame::Push(items), entry, skipped(Named::Exactly));
         }
         for (pattern, audience) in self.matching_patterns(topic, channel) {
             let label = Topic::Pattern.label("message");
             let items = vec![label, bulk(pattern), bulk(channel), bulk(payload)];
-            deliver(audience, Frame::Push(items), entry, skipped(Named::ByPattern));
-            receivers += audience.len();
+            receivers += deliver(audience, Frame::Push(items), entry, skipped(Named::ByPattern));
         }
         receivers
     }
@@ -164,20 +162,35 @@ impl Subscribers {
     }
 }
 
-fn confirmed(audience: &Audience) -> impl Iterator<Item = &Subscription> {
-    audience.values().filter(|subscription| subscription.start.is_confirmed())
+/// A client that is killed keeps its subscriptions until its own fiber has run.
+fn connected(audience: &Audience) -> impl Iterator<Item = &Subscription> {
+    audience.values().filter(|subscription| !subscription.client.mailbox.is_closed())
 }
 
-/// The clients of the port `skipped` do not get the message.
-fn deliver(audience: &Audience, message: Frame, entry: Option<EntryId>, skipped: Option<Port>) {
+fn confirmed(audience: &Audience) -> impl Iterator<Item = &Subscription> {
+    connected(audience).filter(|subscription| subscription.start.is_confirmed())
+}
+
+/// Returns how many clients are connected. Those of the port `skipped` do not get the message.
+fn deliver(
+    audience: &Audience,
+    message: Frame,
+    entry: Option<EntryId>,
+    skipped: Option<Port>,
+) -> usize {
     debug_assert!(!audience.is_empty());
     let message = Arc::new(message);
+    let mut receivers = 0;
     for Subscription { client, start } in audience.values() {
-        if skipped == Some(client.port) {
-            continue;
-        }
-        if entry.is_none_or(|entry| start.precedes(entry)) || planted(Bug::PastMessagesPublished) {
-            client.push(&message);
-        }
+        let is_due = skipped != Some(client.port)
+            && (entry.is_none_or(|entry| start.precedes(entry))
+                || planted(Bug::PastMessagesPublished));
+        let is_connected = if is_due {
+            client.push(&message) != Pushed::TooLate
+        } else {
+            !client.mailbox.is_closed()
+        };
+        receivers += usize::from(is_connected);
     }
+    receivers
 }

@@ -1,6 +1,7 @@
 //! Tests the front end against one state machine.
 
 mod cluster;
+mod leaving;
 
 use std::sync::Arc;
 
@@ -224,33 +225,6 @@ fn a_subscriber_receives_messages_before_its_next_reply() {
     let output = Fixture::new().talk("HELLO 3\nPSUBSCRIBE a*\nPUBLISH ab x\nPUBLISH b x\nPING\n");
     let end = ":1 :0 >4 $8 pmessage $2 a* $2 ab $1 x +PONG ";
     assert!(output.replace("\r\n", " ").ends_with(end), "{output}");
-}
-
-#[test]
-fn client_that_has_the_reply_to_quit_receives_nothing_more() {
-    /// Records what another client sees during the last write.
-    struct Probe<'a>(&'a Fixture, String);
-
-    impl std::io::Write for Probe<'_> {
-        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            let id = self.0.front.clients().all()[0].id;
-            let redirect = format!("CLIENT TRACKING on REDIRECT {id}\nCLIENT TRACKINGINFO");
-            self.1 = self.0.talk(&format!("PUBLISH news 1\n{redirect}\n"));
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> std::io::Result<()> {
-            Ok(())
-        }
-    }
-
-    for (input, is_gone) in [("SUBSCRIBE news\n", false), ("SUBSCRIBE news\nQUIT\n", true)] {
-        let (fixture, address) = (Fixture::new(), "127.0.0.1:1000".parse().unwrap());
-        let mut probe = Probe(&fixture, String::new());
-        fixture.front.serve(&mut input.as_bytes(), &mut probe, address, address).unwrap();
-        let Probe(_, seen) = probe;
-        assert_eq!([seen.starts_with(":0"), seen.contains("broken")], [is_gone; 2], "{seen}");
-    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::users::Users;
 use squall_resp::{Frame, array};
 
-use crate::clients::Client;
+use crate::clients::{Client, Pushed};
 
 /// The limit of the remembered keys, whatever `tracking-table-max-keys` says.
 const KEY_BYTES_MAX: usize = 256 << 20;
@@ -64,11 +64,10 @@ impl Tracker {
 
     /// As in the protocol, `keys` is an array, or nil for all keys.
     fn invalidate(&self, keys: Frame) {
-        if self.is_broken() {
+        let invalidation = Arc::new(Frame::Push(vec!["invalidate".into(), keys]));
+        if self.target.push(&invalidation) != Pushed::Queued {
             let items = vec!["tracking-redir-broken".into(), self.target.id.into()];
             self.client.push(&Arc::new(Frame::Push(items)));
-        } else {
-            self.target.push(&Arc::new(Frame::Push(vec!["invalidate".into(), keys])));
         }
     }
 }
