@@ -189,6 +189,8 @@ pub struct Cluster {
     pub partitions: u64,
     /// Failed expectations about nodes and progress.
     pub unexpected: Mutex<Vec<String>>,
+    /// The plan has wrong clocks.
+    pub sets_clocks: bool,
     pub far_clocks: Mutex<FarClocks>,
     pub has_lasting_key: AtomicBool,
     /// The plan has graceful stops. Other runs skip the polling for them.

@@ -245,6 +245,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         parties: Mutex::default(),
         partitions: partitions.unwrap_or(1),
         unexpected: Mutex::default(),
+        sets_clocks,
         far_clocks: Mutex::default(),
         has_lasting_key: AtomicBool::new(false),
         has_stops: steps.iter().any(|step| matches!(step.fault, Fault::Stop(_))),

@@ -190,6 +190,7 @@ scenarios! {
     one_way_links;
     operator_slips;
     orderly_stops;
+    overtaken_reads;
     partial_restore;
     paused_leader;
     quorum_loss;

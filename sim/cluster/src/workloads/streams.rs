@@ -4,6 +4,7 @@
 use super::client::{Client, Failure, Outcome, parts, words};
 use super::queues::Ledger;
 use super::{Verdict, Workload, lock};
+use crate::cluster::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,6 +15,8 @@ const GROUP: &str = "group";
 const FIELD: &str = "f";
 /// Only an entry whose read was undone has been idle for so long: 30 years.
 const UNDELIVERED_IDLE_MS: u64 = 946_080_000_000;
+/// How far the cluster's time may stray from the world's while all clocks are right.
+const TIME_ERROR: Duration = Duration::from_millis(500);
 const PRODUCERS: usize = 2;
 const CONSUMERS: [&str; 3] = ["a", "b", "c"];
 
@@ -35,11 +38,10 @@ impl Acks {
     }
 }
 
-/// The last read of a consumer.
-#[derive(Clone, Copy)]
-enum Read {
-    Running,
-    EndedAt(Duration),
+/// One `XREADGROUP`, in the world's time.
+struct Read {
+    began: Duration,
+    ended: Option<Duration>,
 }
 
 /// Whether a claim is the first delivery of its entry to a client.
@@ -54,16 +56,15 @@ enum Claim {
 }
 
 impl Claim {
-    /// Classifies a claim by the entry's row in `XPENDING` just before it.
-    fn of(row: &[String; 4], began: Duration, reads: &BTreeMap<String, Read>) -> Self {
-        let [_, owner, idle_ms, deliveries] = row;
-        let overlaps_read = reads.get(owner).is_some_and(|read| match read {
-            Read::Running => true,
-            Read::EndedAt(end) => *end >= began,
-        });
-        if idle_ms.parse().is_ok_and(|idle_ms: u64| idle_ms >= UNDELIVERED_IDLE_MS) {
+    /// Classifies a claim by the entry's row in `XPENDING` just before it, and by how long its
+    /// owner had been reading, if it read during the claim.
+    fn of([.., idle_ms, deliveries]: &[String; 4], reading: Option<Duration>) -> Self {
+        let idle_ms = idle_ms.parse().unwrap_or_default();
+        if idle_ms >= UNDELIVERED_IDLE_MS {
             Self::First
-        } else if overlaps_read && deliveries == "1" {
+        } else if deliveries == "1"
+            && reading.is_some_and(|time| time >= Duration::from_millis(idle_ms))
+        {
             Self::MaybeFirst
         } else {
             Self::Repeated
@@ -76,7 +77,7 @@ pub(super) struct Streams {
     ledger: Mutex<Ledger>,
     acks: Mutex<Acks>,
     /// By consumer.
-    reads: Mutex<BTreeMap<String, Read>>,
+    reads: Mutex<BTreeMap<String, Vec<Read>>>,
     /// The tokens of each [`Claim::MaybeFirst`].
     overtaken: Mutex<BTreeSet<String>>,
 }
@@ -111,14 +112,31 @@ impl Streams {
         let line = format!(
             "XREADGROUP GROUP {GROUP} {consumer} COUNT {count} BLOCK {block_ms} STREAMS {KEY} >"
         );
-        lock(&self.reads).insert(consumer.into(), Read::Running);
+        let read = Read { began: client.cluster.world.now(), ended: None };
+        lock(&self.reads).entry(consumer.into()).or_default().push(read);
         let outcome = client.call(&line.split(' ').collect::<Vec<_>>())?;
-        lock(&self.reads).insert(consumer.into(), Read::EndedAt(client.cluster.world.now()));
+        if let Some(read) = lock(&self.reads).get_mut(consumer).and_then(|reads| reads.last_mut()) {
+            read.ended = Some(client.cluster.world.now());
+        }
         self.note_unknown(&outcome, count);
         let (ids, tokens) = outcome.map(|reply| entries(&words(&reply))).unwrap_or_default();
         require!(ids.len() <= count, "{line} delivered {ids:?}");
         lock(&self.ledger).taken.extend(tokens);
         Ok(ids)
+    }
+
+    /// Returns how much of the cluster's time may have passed since the start of the consumer's
+    /// first read that was not over at `moment`.
+    fn reading_time(
+        &self,
+        consumer: &str,
+        moment: Duration,
+        cluster: &Cluster,
+    ) -> Option<Duration> {
+        let outlasts = |read: &&Read| read.ended.is_none_or(|end| end >= moment);
+        let began = lock(&self.reads).get(consumer)?.iter().find(outlasts)?.began;
+        let error = if cluster.sets_clocks { Duration::MAX } else { TIME_ERROR };
+        Some((cluster.world.now() - began).saturating_add(error))
     }
 
     fn note_unknown(&self, outcome: &Outcome, count: usize) {
@@ -141,7 +159,7 @@ impl Streams {
         for (id, token) in ids.iter().zip(tokens) {
             let row = pending.as_chunks().0.iter().find(|row| row[0] == *id);
             let row = row.ok_or(format!("XAUTOCLAIM returned {id}, which was not pending"))?;
-            match Claim::of(row, began, &lock(&self.reads)) {
+            match Claim::of(row, self.reading_time(&row[1], began, &client.cluster)) {
                 Claim::First => lock(&self.ledger).taken.push(token),
                 Claim::MaybeFirst => _ = lock(&self.overtaken).insert(token),
                 Claim::Repeated => {}
@@ -215,17 +233,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claim_may_be_the_first_delivery_only_during_a_read_of_the_owner() {
-        let claim = |row: [&str; 4], read| {
-            Claim::of(&row.map(String::from), Duration::from_secs(2), &[("a".into(), read)].into())
+    fn claim_may_be_the_first_delivery_only_during_the_read_that_took_the_entry() {
+        let claim = |idle_ms, deliveries, reading_ms: Option<u64>| {
+            let row = ["1-0", "a", idle_ms, deliveries].map(String::from);
+            Claim::of(&row, reading_ms.map(Duration::from_millis))
         };
-        let [before, during] = [1, 3].map(|end| Read::EndedAt(Duration::from_secs(end)));
-        assert_eq!(claim(["1-0", "a", "1767225643937", "0"], before), Claim::First);
-        assert_eq!(claim(["1-0", "a", "600", "1"], Read::Running), Claim::MaybeFirst);
-        assert_eq!(claim(["1-0", "a", "600", "1"], during), Claim::MaybeFirst);
-        assert_eq!(claim(["1-0", "a", "600", "1"], before), Claim::Repeated);
-        assert_eq!(claim(["1-0", "b", "600", "1"], during), Claim::Repeated);
-        assert_eq!(claim(["1-0", "a", "600", "2"], during), Claim::Repeated);
+        assert_eq!(claim("1767225643937", "0", None), Claim::First);
+        assert_eq!(claim("900", "1", Some(1_000)), Claim::MaybeFirst);
+        assert_eq!(claim("900", "1", Some(800)), Claim::Repeated);
+        assert_eq!(claim("900", "1", None), Claim::Repeated);
+        assert_eq!(claim("900", "2", Some(1_000)), Claim::Repeated);
     }
 
     #[test]
