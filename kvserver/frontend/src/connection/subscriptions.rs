@@ -82,13 +82,11 @@ impl Connection<'_> {
         self.subscriptions = Subscriptions::default();
     }
 
-    /// Like [`Self::stop_listening`] for a connection that stays: the client gets each message that
-    /// has counted it, and no line for a monitor is left for its next user.
+    /// Like [`Self::stop_listening`], but writes the messages that have arrived until then.
     pub fn finish_listening(&mut self) {
         self.leave_subscribers();
         self.deliver_earlier_messages();
         self.subscriptions = Subscriptions::default();
-        self.client.mailbox.take_messages();
     }
 
     fn leave_subscribers(&self) {

@@ -10,7 +10,7 @@ use squall_resp::Frame;
 
 use crate::Connection;
 
-/// `MONITOR`. [`Connection::stop_listening`] ends it.
+/// `MONITOR`. It lasts until `RESET`, or the end of the connection.
 pub fn monitor(connection: &mut Connection) -> Outcome {
     connection.subscriptions.is_monitor = true;
     let client = Arc::clone(&connection.client);

@@ -61,19 +61,21 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
 ///
 /// It replies as [`subscribe`] does.
 pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let Connection { front, client, subscriptions, .. } = connection;
-    let names = match &args[1..] {
-        [] => subscriptions.names[topic as usize].iter().cloned().collect(),
+    let names_of = |connection: &Connection| match &args[1..] {
+        [] => connection.subscriptions.names[topic as usize].iter().cloned().collect(),
         names => names.to_vec(),
     };
+    let subscribers = connection.front.shared.subscribers_at(connection.client.port);
+    for name in paced(names_of(connection)) {
+        subscribers.lock().remove(topic, &name, connection.client.id);
+    }
+    // This also ends and confirms the subscriptions whose slots have moved.
+    connection.deliver_earlier_messages();
+    let names = names_of(connection);
+    let Connection { subscriptions, trailing, .. } = connection;
     if names.is_empty() {
         return Ok(subscriptions.confirmation(topic, "unsubscribe", None));
     }
-    for name in paced(&names) {
-        front.shared.subscribers_at(client.port).lock().remove(topic, name, client.id);
-    }
-    connection.deliver_earlier_messages();
-    let Connection { subscriptions, trailing, .. } = connection;
     let first = trailing.len();
     for name in paced(&names) {
         subscriptions.names[topic as usize].remove(name);

@@ -60,6 +60,8 @@ pub fn reset(connection: &mut Connection) -> Outcome {
     connection.touches_keys = true;
     connection.is_read_only = false;
     connection.stop_tracking();
+    // The next user must see neither invalidations nor the lines of a monitor.
+    connection.client.mailbox.take_messages();
     connection.log_out();
     connection.trace_parent = None;
     connection.client.state().name.clear();
