@@ -94,7 +94,7 @@ impl Counter {
         Ok(counter)
     }
 
-    /// Returns the user-mode instructions per request, of all threads of the server.
+    /// Returns the server's user-mode instructions per request.
     pub fn count(&mut self, request: Request) -> Result<f64> {
         let mut counts = Vec::new();
         self.take_count()?;

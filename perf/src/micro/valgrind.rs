@@ -25,7 +25,7 @@ const CONTROL_BYTES: u64 = 16;
 /// Rust's allocator calls these.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 
-/// What all threads of a server have done in user mode.
+/// What the threads of a server have done in user mode, apart from the watchdog.
 #[derive(Debug, Default, PartialEq)]
 pub struct Counts {
     pub instructions: f64,
@@ -134,6 +134,9 @@ fn launcher(folder: &Path) -> Result<Vec<OsString>> {
         "SQUALL_SPARE_THREADS=0",
         "valgrind",
         "--tool=callgrind",
+        // The watchdog's thread wakes by the real time, so a busy host would raise the counts.
+        "--toggle-collect=squall_fiber::watchdog::run",
+        "--collect-atstart=yes",
         "--sigill-diagnostics=no",
         &pipes,
         "--compress-strings=no",
