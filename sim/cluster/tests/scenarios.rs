@@ -175,6 +175,7 @@ scenarios! {
     late_answers;
     late_requests;
     leases;
+    lost_before_the_first_split;
     lost_disk;
     lost_names;
     lost_nodes;

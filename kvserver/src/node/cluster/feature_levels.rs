@@ -1,7 +1,7 @@
 //! Tracks the feature level that each member sends in its handshake. See [`squall_api::features`].
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ pub(crate) struct FeatureLevels {
     started: Instant,
     /// The feature level that is assumed for an initial member that has never started.
     assumed: u32,
+    /// The feature level that is assumed for any other member that has not sent its own.
+    required: OnceLock<u32>,
 }
 
 impl FeatureLevels {
@@ -38,6 +40,7 @@ impl FeatureLevels {
             sites,
             started: Instant::now(),
             assumed: LEVEL_ASSUMED,
+            required: OnceLock::new(),
         }
     }
 
@@ -45,6 +48,12 @@ impl FeatureLevels {
     /// read.
     pub fn assuming(self, level: u32) -> Self {
         Self { assumed: self.assumed.max(level), ..self }
+    }
+
+    /// Assumes `level` also for the members that are down. Only for an empty cluster that cannot
+    /// serve below it: in any other, such a member may await its upgrade.
+    pub fn require(&self, level: u32) {
+        self.required.get_or_init(|| level);
     }
 
     pub fn own(&self) -> u32 {
@@ -79,9 +88,12 @@ impl FeatureLevels {
             // A standby node must not hold up the active site, and runs a release that has sites.
             return self.common([id]).or(Some(if never_started { LEVEL } else { SITES }));
         }
-        let is_assumed =
-            never_started && members.is_voter(id) && self.started.elapsed() >= START_WAIT;
-        self.common([id]).or(is_assumed.then_some(self.assumed))
+        let assumed = if never_started && members.is_voter(id) {
+            Some(self.assumed)
+        } else {
+            self.required.get().copied()
+        };
+        self.common([id]).or(assumed.filter(|_| self.started.elapsed() >= START_WAIT))
     }
 
     /// Returns the level that the cluster may use; `None` while a member's level is unknown.
@@ -114,6 +126,17 @@ mod tests {
         let levels = FeatureLevels::new(1, LEVEL, sites);
         assert_eq!(levels.usable(&members), Some(LEVEL));
         assert_eq!(levels.usable(&members.bound(&[(2, 7)])), Some(SITES));
+        levels.record(2, 5);
+        assert_eq!(levels.usable(&members), Some(5));
+    }
+
+    #[test]
+    fn required_level_holds_for_a_member_that_is_down_until_it_reports() {
+        let mut levels = FeatureLevels::new(1, LEVEL, Arc::default());
+        let members = Membership::of_voters([1, 2]).bound(&[(1, 7), (2, 8)]);
+        levels.started -= START_WAIT;
+        levels.require(6);
+        assert_eq!(levels.usable(&members), Some(6));
         levels.record(2, 5);
         assert_eq!(levels.usable(&members), Some(5));
     }

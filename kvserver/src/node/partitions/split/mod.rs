@@ -62,9 +62,12 @@ fn plan_first_split(partitions: &Partitions, map: &PartitionMap) -> Result<(), E
     let root = partitions.table.root();
     // A leader that replays its log has no keys yet, either.
     let is_current = root.follower.wait_until_current(Instant::now() + CATCH_UP_TIMEOUT).is_ok();
-    if is_current
-        && starts_split(partitions, map)
-        && partitions.node.level() >= features::PARTITIONS
+    if !is_current || !starts_split(partitions, map) {
+        return Ok(());
+    }
+    // All requests wait for this split, so a member that is down must not hold it up.
+    partitions.node.levels.require(features::PARTITIONS);
+    if partitions.node.level() >= features::PARTITIONS
         && let Ok(planned) = map.plan(0, partitions.settings().partitions as usize)
     {
         partitions.remap(map, &planned)?;
