@@ -67,8 +67,23 @@ pub fn changes_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
 /// # Safety
 /// `new` behaves as `calloc`, and returns memory of the same allocator.
 pub unsafe fn replace_calloc_of_linker(new: unsafe extern "C" fn(usize, usize) -> *mut c_void) {
+    // SAFETY: by the contract.
+    unsafe { replace_in_linker(libc::calloc as *const () as usize, new as usize) };
+}
+
+/// Makes the dynamic linker call `new` for `free`.
+///
+/// # Safety
+/// `new` behaves as `free`.
+pub unsafe fn replace_free_of_linker(new: unsafe extern "C" fn(*mut c_void)) {
+    // SAFETY: by the contract.
+    unsafe { replace_in_linker(libc::free as *const () as usize, new as usize) };
+}
+
+/// # Safety
+/// The function at the address `new` behaves as the function at `old`.
+unsafe fn replace_in_linker(old: usize, new: usize) {
     let in_linker = crate::real::next_symbol(c"_rtld_global_ro") as usize;
-    let old = libc::calloc as *const () as usize;
     modules::each(|module| {
         if !module.contains(in_linker) {
             return;
@@ -79,7 +94,7 @@ pub unsafe fn replace_calloc_of_linker(new: unsafe extern "C" fn(usize, usize) -
         // SAFETY: the places are aligned words of the linker, which no longer writes them.
         let mut words = places.map(|place| unsafe { AtomicUsize::from_ptr(place as *mut usize) });
         if let Some(word) = words.find(|word| word.load(Ordering::Relaxed) == old) {
-            module.unprotected(|| word.store(new as usize, Ordering::Release));
+            module.unprotected(|| word.store(new, Ordering::Release));
         }
     });
 }

@@ -12,8 +12,8 @@ use squall_fiber::lock::Lock;
 use squall_fiber::{foreign, heap, rest};
 
 use crate::glibc::Glibc;
-use crate::sys;
 use crate::thread::Thread;
+use crate::{memory, sys};
 
 /// Beyond this many, a carrier ends when its fiber leaves.
 const SPARES_MAX: usize = 16;
@@ -184,5 +184,6 @@ extern "C" fn serve(_: *mut c_void) -> *mut c_void {
             break;
         }
     }
+    memory::prepare_end_of_carrier();
     ptr::null_mut()
 }

@@ -187,3 +187,38 @@ SCENARIO(thread_stopped_in_malloc_blocks_no_signal) {
         REPEAT(ALL) join(all[i]);
     }
 }
+
+static ssize_t stop_in_write(void *cookie, const char *text, size_t length) {
+    if (is_stopped) OK(raise(SIGUSR1));
+    return length;
+}
+
+/* `malloc_stats` holds malloc's lock while it writes to stderr. */
+ROUTINE(stop_in_malloc) {
+    FILE *original = stderr;
+    stderr = fopencookie(NULL, "w", (cookie_io_functions_t){.write = stop_in_write});
+    setbuf(stderr, NULL);
+    malloc_stats();
+    stderr = original;
+    return NULL;
+}
+
+/* A kernel thread that ends may free memory under the lock that each new thread needs. */
+SCENARIO(threads_that_end_during_a_stop_block_no_signal) {
+    enum { EACH = 32 };
+    pthread_t ending[EACH], staying[EACH];
+    assert(mallopt(M_ARENA_MAX, 1));
+    prepare();
+    REPEAT(EACH) ending[i] = start(await_proceed, 0), staying[i] = start(read_byte, 0);
+    REPEAT(2) set_stopped(ending, EACH, i == 0);
+    is_stopped = 1;
+    pthread_t allocator = start(stop_in_malloc, 0);
+    OK(sem_wait(&answers));
+    REPEAT(EACH) OK(sem_post(&proceed));
+    settle();
+    REPEAT(2) set_stopped(staying, EACH, i == 0);
+    set_stopped(&allocator, 1, 0);
+    OK(close(ends[1]));
+    join(allocator);
+    REPEAT(EACH) join(ending[i]), join(staying[i]);
+}
