@@ -239,12 +239,12 @@ impl Overview {
         let Some((root, partitions)) = groups.split_first() else { return Vec::new() };
         let of_node = |node: &NodeView| {
             let id = node.id;
+            // An absent voter raises a group's quorum, even if the group has enough other voters.
+            let votes = node.votes_in_root || groups.iter().any(|it| it.voters.contains(&id));
             Some(match (node.state, node.lost_in_seconds) {
-                _ if root.ready.contains(&id) || node.is_drained() => return None,
+                _ if root.ready.contains(&id) || (node.is_drained() && !votes) => return None,
                 // Only the replicas of partitions are made again.
-                (NodeState::Lost, _) if !node.votes_in_root && !partitions.is_empty() => {
-                    return None;
-                }
+                (NodeState::Lost, _) if !votes && !partitions.is_empty() => return None,
                 (NodeState::Up, _) => format!("node {id} has not caught up"),
                 (NodeState::Down, Some(seconds)) if node.replicas > 0 => format!(
                     "node {id} does not respond; its replicas are made again in {seconds} s, or at \
@@ -274,5 +274,54 @@ impl Overview {
     pub fn missing_replicas(&self) -> usize {
         let missing = |view: &PartitionView| view.replicas_wanted.saturating_sub(view.replicas_up);
         self.partitions.iter().map(missing).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A group whose voters 1 to 3 are ready, and suffice.
+    fn group(id: u8, voters: &[u64]) -> Redundancy {
+        Redundancy {
+            group: GroupId::new(id).unwrap(),
+            leader: Some(1),
+            voters: voters.to_vec(),
+            learners: Vec::new(),
+            ready: vec![1, 2, 3],
+            voters_wanted: 3,
+            standbys_ready: 0,
+            standbys_wanted: 0,
+            is_changing_members: false,
+            progress: 0,
+        }
+    }
+
+    #[test]
+    fn absent_node_is_missed_while_it_votes_in_a_partition() {
+        for (state, is_draining) in [(NodeState::Lost, false), (NodeState::Down, true)] {
+            let absent = NodeView {
+                id: 4,
+                state,
+                is_draining,
+                votes_in_root: false,
+                rack: None,
+                site: None,
+                is_standby: false,
+                weight: 1,
+                replicas: 0,
+                leaders: 0,
+                bytes: 0,
+                capacity_bytes: None,
+                lost_in_seconds: None,
+            };
+            let overview = Overview { nodes: vec![absent], ..Overview::default() };
+            let with = |voters| overview.shortfalls_by(&[group(0, &[1, 2, 3]), group(1, voters)]);
+            assert!(with(&[1, 2, 3]).is_empty());
+            assert_eq!(
+                with(&[1, 2, 3, 4]),
+                ["node 4 does not respond; start it, or run `kvctl node remove 4`"]
+            );
+        }
     }
 }
