@@ -1,4 +1,4 @@
-//! Deletes the snapshots that are not kept, and the log before the oldest one that is.
+//! Deletes the snapshots that are not kept, and the log that only those would need.
 //!
 //! The present is the newest time that all groups can restore. So a group that falls behind holds
 //! the others back, and that time stays restorable.
@@ -43,6 +43,12 @@ impl Retention {
             older.count().saturating_sub(1)
         };
         by_age.min(snapshots.len().saturating_sub(self.snapshots.max(1)))
+    }
+
+    /// Returns whether one more snapshot would be kept, just before the oldest of `kept`.
+    fn keeps_earlier(&self, kept: &[StoredSnapshot], now_ms: u64) -> bool {
+        let with_earlier = Vec::from_iter(kept.first().into_iter().chain(kept).copied());
+        self.expired(&with_earlier, now_ms) == 0
     }
 
     /// Returns the oldest snapshots that the descendants of `parent` keep, once none of them needs
@@ -126,9 +132,13 @@ impl Archiver {
             log::info!("{prefix}deleted {expired} snapshots before entry {index}");
             self.reload_catalog()?;
         }
-        // A snapshot may be ahead of the log, whose last object shows where and what to continue.
-        let log_end = catalog.tip.map_or(0, |tip| tip.last);
-        self.delete_log_before(oldest.name.index.min(log_end))?;
+        // The upload of an earlier snapshot may end later, and that snapshot needs its log.
+        let present_ms = now_ms(catalog.newest_ms().min(root.stored_newest_ms()));
+        if !self.schedule.retention.keeps_earlier(&snapshots[expired..], present_ms) {
+            // A snapshot may be ahead of the log, whose last object shows what to continue.
+            let log_end = catalog.tip.map_or(0, |tip| tip.last);
+            self.delete_log_before(oldest.name.index.min(log_end))?;
+        }
         for folder in self.archive.folders() {
             bucket.remove_abandoned(&folder, ABANDONED_AFTER)?;
         }
@@ -226,13 +236,26 @@ mod tests {
     use super::*;
     use crate::lineage::tests::{catalog, lineage};
 
-    #[test]
-    fn snapshot_stays_if_either_rule_needs_it() {
-        let at = |time_ms| StoredSnapshot {
+    fn at(time_ms: u64) -> StoredSnapshot {
+        StoredSnapshot {
             name: SnapshotName { cluster_id: 1, group: GroupId::ROOT, index: time_ms, time_ms },
             bytes: 1,
             is_inherited: false,
+        }
+    }
+
+    #[test]
+    fn log_before_the_oldest_snapshot_stays_while_a_late_upload_would() {
+        let keeps_earlier = |age_ms, snapshots| {
+            let retention = Retention { age: Duration::from_millis(age_ms), snapshots };
+            retention.keeps_earlier(&[300, 400].map(at), 450)
         };
+        assert_eq!([150, 151].map(|age_ms| keeps_earlier(age_ms, 1)), [false, true]);
+        assert_eq!([2, 3].map(|count| keeps_earlier(0, count)), [false, true]);
+    }
+
+    #[test]
+    fn snapshot_stays_if_either_rule_needs_it() {
         let snapshots = [100, 200, 300, 400].map(at);
         let expired = |age_ms, count| {
             let retention = Retention { age: Duration::from_millis(age_ms), snapshots: count };
