@@ -25,9 +25,7 @@ pub(crate) struct FeatureLevels {
     reported: Mutex<BTreeMap<NodeId, u32>>,
     sites: Arc<Sites>,
     started: Instant,
-    /// The feature level that is assumed for an initial member that has never started.
-    assumed: u32,
-    /// The feature level that is assumed for any other member that has not sent its own.
+    /// The feature level that is assumed for a silent member, where `LEVEL_ASSUMED` is not.
     required: OnceLock<u32>,
 }
 
@@ -39,19 +37,12 @@ impl FeatureLevels {
             reported: Mutex::default(),
             sites,
             started: Instant::now(),
-            assumed: LEVEL_ASSUMED,
             required: OnceLock::new(),
         }
     }
 
-    /// Assumes at least `level`, for a configuration file that only a release with `level` can
-    /// read.
-    pub fn assuming(self, level: u32) -> Self {
-        Self { assumed: self.assumed.max(level), ..self }
-    }
-
-    /// Assumes `level` also for the members that are down. Only for an empty cluster that cannot
-    /// serve below it: in any other, such a member may await its upgrade.
+    /// Assumes `level` for the members that are down. Only for an empty cluster that cannot
+    /// serve below `level`. In a cluster with data, such a member may await its upgrade.
     pub fn require(&self, level: u32) {
         self.required.get_or_init(|| level);
     }
@@ -89,7 +80,7 @@ impl FeatureLevels {
             return self.common([id]).or(Some(if never_started { LEVEL } else { SITES }));
         }
         let assumed = if never_started && members.is_voter(id) {
-            Some(self.assumed)
+            Some(LEVEL_ASSUMED)
         } else {
             self.required.get().copied()
         };

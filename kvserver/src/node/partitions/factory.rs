@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
-use squall_api::features;
 use squall_api::partitions::{GroupId, Partition};
 use squall_client::config::{ConfigFile, MemberAddress};
 use squall_fiber::sync::Semaphore;
@@ -132,10 +131,7 @@ impl Factory {
             SharedState::during(Owner { node_id: id, run }, password, &file.server.transition);
         let changes = Arc::<Notify>::default();
         let sites = Arc::new(Sites::new(&file, changes.clone()));
-        let mut levels = FeatureLevels::new(id, startup.identity.feature_level, sites.clone());
-        if file.server.partitions > 1 {
-            levels = levels.assuming(features::PARTITIONS);
-        }
+        let levels = FeatureLevels::new(id, startup.identity.feature_level, sites.clone());
         let node = Arc::new(NodeContext {
             id,
             members: Arc::default(),
