@@ -30,6 +30,8 @@ const TICK_MAX: Duration = Duration::from_millis(5);
 const TICK_MIN: Duration = Duration::from_micros(100);
 /// How long a signal to the process waits for a thread before a fiber gets it.
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
+/// The checks before the first repetition of a signal: about a second.
+const CHECKS_BEFORE_REPETITION: u64 = 256;
 
 // Values of `si_code`, which is negative for all signals that a process makes up.
 /// The worker has used no CPU time. Only the handler can see whether it is in a system call.
@@ -73,8 +75,8 @@ struct Watch {
     /// The worker's CPU time at the first check, and at the latest one.
     cpu_at_start: Duration,
     cpu: Duration,
-    /// A signal is on its way. The kernel would queue more without limit.
-    is_signalled: bool,
+    /// Set while a signal seems to be on its way.
+    checks_since_signal: Option<u64>,
 }
 
 thread_local! {
@@ -184,7 +186,7 @@ impl Sysmon {
 impl Watch {
     fn new(turn: Turn) -> Self {
         let cpu = turn.cpu_time();
-        Self { turn, cpu_at_start: cpu, cpu, is_signalled: false }
+        Self { turn, cpu_at_start: cpu, cpu, checks_since_signal: None }
     }
 
     fn check(&mut self) {
@@ -193,15 +195,23 @@ impl Watch {
         self.cpu = cpu;
         if has_run {
             // A worker that runs has received its signal.
-            self.is_signalled = false;
+            self.checks_since_signal = None;
         }
-        if self.is_signalled {
-            return;
+        if let Some(checks) = &mut self.checks_since_signal {
+            // A virtual machine may book a handler's whole run as stolen time, so the signal is
+            // repeated. The intervals double, because the kernel queues every repetition.
+            *checks += 1;
+            if *checks < CHECKS_BEFORE_REPETITION || !checks.is_power_of_two() {
+                return;
+            }
         }
-        if cpu.saturating_sub(self.cpu_at_start) >= TURN_MAX {
-            self.is_signalled = self.send_signal(COMPUTES);
-        } else if !has_run {
-            self.is_signalled = self.send_signal(MAY_BE_BLOCKED);
+        let is_sent = if cpu.saturating_sub(self.cpu_at_start) >= TURN_MAX {
+            self.send_signal(COMPUTES)
+        } else {
+            !has_run && self.send_signal(MAY_BE_BLOCKED)
+        };
+        if is_sent {
+            self.checks_since_signal.get_or_insert(0);
         }
     }
 
