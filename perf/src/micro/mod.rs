@@ -185,7 +185,8 @@ fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> Result<V
     let mut counts = Vec::new();
     for &(name, what, test, _, count) in parts {
         progress(&format!("counting: {name}"));
-        let value = programs.instructions(SHARED, test, count).context(name)?;
+        let value = valgrind::on_one_processor(|| programs.instructions(SHARED, test, count))
+            .context(name)?;
         counts.push(Count { unit: Unit::Instructions, name, what, value });
     }
     let kvserver = || {

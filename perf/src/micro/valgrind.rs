@@ -82,7 +82,8 @@ impl Valgrind {
     }
 }
 
-/// Runs `start` on a thread with one processor. The servers inherit that, so they never spin.
+/// Runs `start` on a thread with one processor. The programs inherit the affinity and never spin.
+/// Spinning varies with the machine's load.
 pub fn on_one_processor<T: Send>(start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let pinned = || {
         program::pin_this_thread(&[program::default_cpu()])?;
