@@ -2,13 +2,15 @@
 //! files. So a restore, an import, an export and a recovery need memory for the keys only.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions};
-use squall_kvserver_core::store::{ColdRule, ColdSource, SnapshotError, Store};
+use squall_kvserver_core::store::{
+    ColdFile, ColdRule, ColdSource, SnapshotError, SpillBatch, Store,
+};
 use squall_raft::snapshot::StateFile;
 
 /// Changed values may take this fraction of the memory, and those that were only read half of it.
@@ -43,10 +45,12 @@ pub(crate) fn load(
 pub(crate) struct Spiller {
     /// Determined when it first matters.
     unsaved_bytes_max: Option<u64>,
+    /// The temporary file, for writes and for the store.
+    file: Option<(File, Arc<ColdFile>)>,
 }
 
 impl Spiller {
-    /// Moves the values to a temporary file in `dir`, if many have changed. That rewrites all.
+    /// Appends the oldest changed values to a temporary file in `dir`, if there are many.
     ///
     /// # Errors
     /// The errors of that file, or a command has failed to read its value since the last call.
@@ -58,15 +62,47 @@ impl Spiller {
         }
         let share = || (available_bytes().unwrap_or(0) / MEMORY_FRACTION).max(UNSAVED_BYTES_MIN);
         let bytes_max = *self.unsaved_bytes_max.get_or_insert_with(share);
-        if sizes.unsaved_bytes > bytes_max {
-            let file = tempfile::tempfile_in(dir)?;
-            let mut out = BufWriter::with_capacity(1 << 20, &file);
-            let manifest = store.view().write_with_manifest(&mut out)?;
-            out.flush()?;
-            drop(out);
-            store.adopt_snapshot(manifest, Arc::new(Spill(file)));
+        // A value that alone exceeds the limit may be growing, and would be written for each change.
+        let latest = store.large_unsaved().max();
+        let kept_bytes = bytes_max + latest.map_or(0, |(_, bytes)| bytes);
+        let is_at_rest = |id| latest.is_none_or(|(latest, _)| id != latest);
+        loop {
+            while store.tidy(bytes_max / 2) {}
+            let is_full = store.tier_sizes().unsaved_bytes > kept_bytes;
+            match is_full.then(|| store.spill_batch(bytes_max / 4, is_at_rest)).flatten() {
+                Some(batch) => self.append(batch, store, dir)?,
+                None => return Ok(()),
+            }
         }
-        while store.tidy(bytes_max / 2) {}
+    }
+
+    fn append(&mut self, batch: SpillBatch, store: &mut Store, dir: &Path) -> io::Result<()> {
+        let (mut file, cold_file) = match self.file.take() {
+            Some(open) => open,
+            None => {
+                let file = tempfile::tempfile_in(dir)?;
+                (file.try_clone()?, store.cold_file(Arc::new(Spill(file))))
+            }
+        };
+        let offset = file.stream_position()?;
+        let mut out = BufWriter::with_capacity(1 << 20, &file);
+        let manifest = batch.write(&mut out, offset)?;
+        out.flush()?;
+        drop(out);
+        store.adopt_spill(manifest, cold_file.clone());
+        self.file = Some((file, cold_file));
+        if offset > 2 * store.bytes() {
+            self.rewrite(store, dir)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the values to a new file, once most of the spill is overwritten or deleted.
+    fn rewrite(&mut self, store: &mut Store, dir: &Path) -> io::Result<()> {
+        let file = tempfile::tempfile_in(dir)?;
+        let manifest = store.view().write_with_manifest(&mut &file)?;
+        store.adopt_snapshot(manifest, Arc::new(Spill(file)));
+        self.file = None;
         Ok(())
     }
 }
@@ -96,13 +132,16 @@ fn available_bytes() -> Option<u64> {
 fn limit_files(groups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in groups.lines() {
-        let (mount, name, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
-            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (mount, names, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+            [_, "memory", group] => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group)
+            }
             _ => continue,
         };
-        let file = |group: &Path| format!("{mount}{}", group.join(name).display());
-        files.extend(Path::new(group).ancestors().map(file));
+        for group in Path::new(group).ancestors() {
+            files.extend(names.iter().map(|name| format!("{mount}{}", group.join(name).display())));
+        }
     }
     files
 }
@@ -119,6 +158,7 @@ mod tests {
             "/sys/fs/cgroup/memory/a/memory.limit_in_bytes",
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
             "/sys/fs/cgroup/memory.max",
+            "/sys/fs/cgroup/memory.high",
         ];
         assert_eq!(limit_files("4:memory:/a\n1:cpu:/b\n0::/\n"), expected);
     }
@@ -127,9 +167,9 @@ mod tests {
     fn changed_values_beyond_the_limit_move_to_a_file_and_stay_equal() {
         let (mut store, mut plain) = (Store::at_level(1, LEVEL), Store::at_level(1, LEVEL));
         store.enable_tier(ColdRule::WORTHWHILE);
-        let mut spiller = Spiller { unsaved_bytes_max: Some(UNSAVED_BYTES_MIN) };
-        for key in 0..100 {
-            let value = vec![key; 1 << 20];
+        let mut spiller = Spiller { unsaved_bytes_max: Some(UNSAVED_BYTES_MIN), file: None };
+        for write in 0..480_u32 {
+            let (key, value) = ((write % 140) as u8, write.to_le_bytes().repeat(1 << 18));
             store.set(&[key], &value, None);
             plain.set(&[key], &value, None);
             spiller.tidy(&mut store, &std::env::temp_dir()).unwrap();

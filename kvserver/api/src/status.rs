@@ -130,10 +130,12 @@ pub struct PartitionStatus {
 #[serde(default)]
 pub struct TierStatus {
     pub hot_bytes_max: u64,
-    /// Values in memory that can become cold, and the log entries since the last snapshots.
+    /// Values in memory that can become cold, and the log entries that wait to be applied.
     pub hot_bytes: u64,
-    /// The part of `hot_bytes` that needs a snapshot before it can leave memory.
+    /// The part of `hot_bytes` that needs a spill before it can leave memory.
     pub unsaved_bytes: u64,
+    /// Large values that stay in memory outside the limit, because they keep changing.
+    pub busy_bytes: u64,
     /// The part of `store_bytes` of the keys whose value is only on disk.
     pub cold_bytes: u64,
     #[serde(flatten)]
@@ -159,7 +161,9 @@ pub struct TierCounts {
     pub changed_bytes: u64,
     /// Bytes of the snapshots that the node has written.
     pub snapshot_bytes: u64,
-    /// Writes that were slowed because snapshots lag.
+    /// Bytes that it has written to spill files.
+    pub spilled_bytes: u64,
+    /// Writes that were slowed because spills or snapshots lag.
     pub delayed_writes: u64,
     /// The sum of their delays.
     pub write_delay_us: u64,
@@ -176,8 +180,10 @@ impl TierCounts {
 
     /// Returns the bytes of log and snapshots that were written for each byte changed.
     pub fn write_amplification(&self) -> Option<f64> {
-        (self.changed_bytes > 0)
-            .then(|| 1.0 + self.snapshot_bytes as f64 / self.changed_bytes as f64)
+        (self.changed_bytes > 0).then(|| {
+            1.0 + (self.snapshot_bytes as f64 + self.spilled_bytes as f64)
+                / self.changed_bytes as f64
+        })
     }
 
     pub fn is_zero(&self) -> bool {
@@ -200,6 +206,7 @@ impl TierCounts {
             changed_bytes: each(self.changed_bytes, other.changed_bytes),
             snapshot_bytes: each(self.snapshot_bytes, other.snapshot_bytes),
             delayed_writes: each(self.delayed_writes, other.delayed_writes),
+            spilled_bytes: each(self.spilled_bytes, other.spilled_bytes),
             write_delay_us: each(self.write_delay_us, other.write_delay_us),
             failed_reads: each(self.failed_reads, other.failed_reads),
         }

@@ -1,7 +1,6 @@
 //! The options of a start, and the configuration that they and the cluster's settings give each
 //! layer of a node. Nothing here opens a file or a socket.
 
-use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +30,6 @@ const SHARE_MAX: u64 = 16;
 /// Sharing makes no segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const JOURNAL_SEGMENT_BYTES_MAX: u64 = 8 << 20;
-/// What the log counts for an empty entry.
-const ENTRY_BYTES_MIN: u64 = 64;
 /// Short, so that a restarted node soon learns of the new leader.
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
@@ -61,7 +58,6 @@ pub(super) fn group(
     file: &ConfigFile,
     id: NodeId,
     partition: Partition,
-    hot_bytes_max: Option<NonZeroU64>,
     options: NodeOptions,
 ) -> GroupConfig {
     let NodeOptions { join, mut observer, append_bytes_max, log_keep_bytes } = options;
@@ -89,8 +85,6 @@ pub(super) fn group(
     };
     // A small limit on the log also limits what compaction keeps.
     let within_log = |bytes: u64| (bytes / share).min(snapshot_log_bytes);
-    // Each snapshot rewrites all cold values, so `hot_bytes_max` decides when one is worth that.
-    let hot_bytes_max = hot_bytes_max.map_or(0, u64::from);
     GroupConfig {
         initial_members: if join { Membership::default() } else { initial_members(file) },
         observer,
@@ -99,8 +93,9 @@ pub(super) fn group(
         reads,
         command_bytes_max: settings.limits().command_bytes_max(),
         proposal_bytes_max: proposal_bytes_max(settings),
-        snapshot_log_bytes: snapshot_log_bytes.max(hot_bytes_max / share / 2),
-        snapshot_log_entries: defaults.snapshot_log_entries.max(hot_bytes_max / ENTRY_BYTES_MIN),
+        snapshot_log_bytes,
+        // Entries leave memory without a snapshot, and the time of their replay has its own limit.
+        snapshot_log_entries: u64::MAX,
         log_keep_bytes: log_keep_bytes.unwrap_or(within_log(defaults.log_keep_bytes)),
         log_keep_lagging_bytes: within_log(defaults.log_keep_lagging_bytes),
         ..defaults

@@ -11,7 +11,7 @@ use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::{
     Entry, KvStateMachine, LogPosition, MachineOptions, SplitResult,
 };
-use squall_kvserver_core::store::Placement;
+use squall_kvserver_core::store::{ColdRule, Placement};
 use squall_raft::RaftError;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
@@ -21,6 +21,7 @@ use squall_raft::wal::{Identity, WalError};
 
 use super::{Announce, Omissions, Place, RecoverError, at};
 use crate::backup::BackupError;
+use crate::cold_load::Spiller;
 use crate::features::LEVEL;
 use crate::node::{self, files};
 
@@ -76,7 +77,7 @@ impl StoppedGroup {
         if node::is_diverged(&dir).map_err(at("list", dir.clone()))? {
             return Err(RecoverError::Diverged(dir));
         }
-        match StoppedMember::read(&dir) {
+        match StoppedMember::read_tail(&dir) {
             Ok(member) => Ok(Self { group, member }),
             Err(RaftError::Log(WalError::Locked { .. })) => Err(RecoverError::Running(dir)),
             Err(error) if group.is_root() => Err(RecoverError::Unreadable(error)),
@@ -100,8 +101,9 @@ impl StoppedGroup {
 
     /// Returns the members at the end of the log.
     pub fn members(&self) -> Option<Membership> {
-        let Replay { snapshot, entries, .. } = self.member.replays().next()?;
-        match entries.iter().rfind(|entry| entry.kind == EntryKind::Members) {
+        let Replay { start, snapshot, entries, .. } = self.member.replays().next()?;
+        let recent = entries.iter().rfind(|entry| entry.kind == EntryKind::Members);
+        match recent.or(self.member.old_configuration_after(start.index)) {
             Some(entry) => Membership::decode(&entry.data),
             None => Some(SnapshotReader::open(snapshot?).ok()?.members().clone()),
         }
@@ -112,13 +114,15 @@ impl StoppedGroup {
     }
 
     /// Rebuilds the state. `inherited` is the one that the parent's seal has given the group. It
-    /// stays if no replay can begin, for the files of another node.
+    /// stays if no replay can begin, for the files of another node. Values that exceed the memory
+    /// go to a temporary file in `spill_dir`.
     pub fn replay(
         &self,
         cluster_id: u128,
         inherited: &mut Option<Replayed>,
         omissions: &Omissions,
         announce: &mut Option<Announce>,
+        spill_dir: &Path,
     ) -> Result<Replayed, RecoverError> {
         let group = self.group;
         let omitted = || omissions.places().filter(|place| place.group == group);
@@ -128,10 +132,21 @@ impl StoppedGroup {
             return Err(RecoverError::NoSuchEntry { place: place.entry(), last });
         }
         let end = omissions.from.iter().find(|place| place.group == group).map(|place| place.index);
-        let is_wanted = |entry: &&types::Entry| end.is_none_or(|end| entry.index < end);
-        let mut skipped_requests = BTreeSet::new();
-        for stored in entries.iter().take_while(is_wanted) {
+        let (mut skipped_requests, mut spiller) = (BTreeSet::new(), Spiller::default());
+        for stored in self
+            .member
+            .old_entries_after(state.report.last.index)
+            .chain(entries.iter().cloned().map(Ok))
+        {
+            let stored = stored
+                .map_err(|error| RecoverError::UnreadableGroup { group, source: error.into() })?;
             let index = stored.index;
+            if end.is_some_and(|end| index >= end) {
+                break;
+            }
+            spiller
+                .tidy(state.machine.store_mut(), spill_dir)
+                .map_err(|error| at("write to", spill_dir.into())(error))?;
             state.report.last = stored.position();
             if stored.kind != EntryKind::Command {
                 continue;
@@ -208,7 +223,8 @@ impl StoppedGroup {
                     RecoverError::Compacted(Place { group: self.group, index, request: None });
                 continue;
             }
-            match snapshot.map_or(Ok(KvStateMachine::new(options)), |file| read(file, options)) {
+            let empty = || Ok(KvStateMachine::with_tier(options, ColdRule::WORTHWHILE));
+            match snapshot.map_or_else(empty, |file| read(file, options)) {
                 Ok(machine) => {
                     loaded =
                         Some((Replayed::new(self.identity().node_id, machine, start), entries));

@@ -286,7 +286,13 @@ impl Survivors {
             let file = target.filter(|_| is_needed).map(|target| self.write(&state, target));
             file.transpose().map(|file| state.finish(file))
         };
-        let mut root = self.replay_group(GroupId::ROOT, None, omissions, &mut announce)?;
+        // The new data will be on that disk, whereas the temporary directory may be in memory.
+        let temp_dir = std::env::temp_dir();
+        let beside_data =
+            target.and_then(|target| target.data.ancestors().find(|dir| dir.is_dir()));
+        let spill_dir = beside_data.unwrap_or(&temp_dir);
+        let mut root =
+            self.replay_group(GroupId::ROOT, None, omissions, &mut announce, spill_dir)?;
         if !root.partition().group.is_root() {
             return Err(RecoverError::OnlyAGroup(root.partition().group));
         }
@@ -298,7 +304,13 @@ impl Survivors {
         }
         let mut failure = None;
         for &group in self.logs.keys().filter(|group| !group.is_root()) {
-            match self.replay_group(group, inherited.remove(&group), omissions, &mut announce) {
+            match self.replay_group(
+                group,
+                inherited.remove(&group),
+                omissions,
+                &mut announce,
+                spill_dir,
+            ) {
                 Ok(mut state) => {
                     inherited.extend(state.take_children().into_iter().map(by_group));
                     groups.push(finish(state)?);
@@ -330,6 +342,7 @@ impl Survivors {
         mut inherited: Option<Replayed>,
         omissions: &Omissions,
         announce: &mut Option<Announce>,
+        spill_dir: &Path,
     ) -> Result<Replayed, RecoverError> {
         let mut failures = Vec::new();
         for stopped in &self.logs[&group] {
@@ -338,6 +351,7 @@ impl Survivors {
                 &mut inherited,
                 omissions,
                 announce,
+                spill_dir,
             ) {
                 Ok(mut state) => {
                     let note =

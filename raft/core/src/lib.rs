@@ -36,6 +36,11 @@
 //! [`flush_deferred`](Raft::flush_deferred) when idle and at regular intervals. A learner gets its
 //! next entries only after it has acknowledged the previous ones.
 //!
+//! # Old entries
+//!
+//! A caller that can read its log may let applied entries leave memory. The core keeps their terms
+//! (`outline.rs`), and requests the entries when a peer lacks them. `squall-raft` does that.
+//!
 //! # Quiescence
 //!
 //! An idle leader quiesces ([`Config::quiesce_ticks`]): it announces a longer heartbeat interval,
@@ -75,6 +80,7 @@ mod invariants;
 mod log;
 mod membership;
 mod message;
+mod outline;
 mod progress;
 pub mod quorum;
 mod raft;
@@ -89,10 +95,14 @@ pub use config::{Config, ConfigError};
 pub use log::LogError;
 pub use membership::{Member, MemberChange, Membership, MembershipError, PeerRole};
 pub use message::{Body, Message};
+#[doc(hidden)]
+pub use outline::Outline;
 pub use progress::ProgressState;
 pub use raft::{
     ChangeError, NewError, NotLeader, PeerStatus, Proposed, Raft, Status, StepError, TransferError,
 };
+#[doc(hidden)]
+pub use ready::Fetch;
 pub use ready::{ReadState, Ready, Role, SoftState};
 #[cfg(feature = "std")]
 pub use snapshot_view::SnapshotView;

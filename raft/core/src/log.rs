@@ -1,5 +1,10 @@
-//! The in-memory log: entries since the last compaction, and how far they are written, committed
-//! and applied. `raft.rs` makes the decisions.
+//! The log: entries since the last compaction, and how far they are written, committed and applied.
+//! `raft.rs` makes the decisions.
+//!
+//! ```text
+//!   compacted | old: committed, and only on disk | in memory
+//!        base ^                         last_old ^
+//! ```
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -11,8 +16,12 @@ use bytes::Bytes;
 use crate::deque::TakeFront;
 use crate::membership::Membership;
 use crate::message::POSITION_MAX;
+use crate::outline::Outline;
 use crate::rules;
 use crate::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
+
+/// The memory of an entry in addition to its command.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// The log recovered from disk is inconsistent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +60,10 @@ pub(crate) struct Log {
     base: SnapshotMeta,
     /// The latest snapshot, for peers that need an entry at or below `base`.
     pub snapshot: SnapshotMeta,
+    /// Invariant: exactly the entries after `base`, up to `last_old`.
+    old: Outline,
+    /// The entry before the first one in memory.
+    last_old: SnapshotMeta,
     entries: VecDeque<Entry>,
     /// Bytes of commands in `entries`.
     pub bytes: u64,
@@ -74,34 +87,44 @@ impl Log {
     pub fn new(
         snapshot: SnapshotMeta,
         membership: Membership,
+        mut old: Outline,
         entries: Vec<Entry>,
         hard_state: HardState,
     ) -> Result<Log, LogError> {
         let mut entries = VecDeque::from(entries);
         // If the log overlaps the snapshot, its first entry becomes the base: it cannot be sent,
         // because the term before it is unknown.
-        let overlap = entries.take_front_if(|first| first.index <= snapshot.index);
-        let base = overlap.as_ref().map_or(snapshot, Entry::position);
+        let first = old.first().or(entries.front().map(Entry::position));
+        let base = first.filter(|first| first.index <= snapshot.index).unwrap_or(snapshot);
+        old.drop_before(base.index.saturating_add(1));
+        entries.take_front_if(|first| first.index == base.index);
         let mut previous = base;
-        let mut memberships = vec![(snapshot.index, Arc::new(membership))];
-        for entry in &entries {
-            if entry.index != previous.index + 1 || entry.index >= POSITION_MAX {
-                return Err(LogError::Gap { expected: previous.index + 1, found: entry.index });
+        let runs = old.runs.iter().map(|run| (run.first, run.last, run.term));
+        for (first, last, term) in runs.chain(entries.iter().map(|e| (e.index, e.index, e.term))) {
+            if first != previous.index + 1 || last >= POSITION_MAX {
+                return Err(LogError::Gap { expected: previous.index + 1, found: first });
             }
-            if entry.term < previous.term || entry.term > hard_state.term {
+            if term < previous.term || term > hard_state.term {
                 let (least, most) = (previous.term, hard_state.term);
-                return Err(LogError::Term { index: entry.index, term: entry.term, least, most });
+                return Err(LogError::Term { index: first, term, least, most });
             }
+            previous = SnapshotMeta { index: last, term };
+        }
+        let mut memberships = vec![(snapshot.index, Arc::new(membership))];
+        for entry in old.configurations().iter().chain(&entries) {
             if entry.kind == EntryKind::Members && entry.index > snapshot.index {
                 let membership = Membership::decode(&entry.data)
                     .ok_or(LogError::Members { index: entry.index })?;
                 memberships.push((entry.index, Arc::new(membership)));
             }
-            previous = entry.position();
         }
+        let last_old = old.last().unwrap_or(base);
+        let applying = snapshot.index.max(last_old.index);
         let log = Log {
             base,
             snapshot,
+            old,
+            last_old,
             bytes: entries.iter().map(|e| e.data.len() as u64).sum(),
             entries,
             memberships,
@@ -110,8 +133,8 @@ impl Log {
             writes: VecDeque::new(),
             write_seq: 0,
             persisted: previous.index,
-            committed: hard_state.commit.min(previous.index).max(snapshot.index),
-            applying: snapshot.index,
+            committed: hard_state.commit.min(previous.index).max(applying),
+            applying,
             applied: snapshot.index,
         };
         match log.matches(snapshot.index, snapshot.term) {
@@ -124,12 +147,16 @@ impl Log {
         self.base.index + 1
     }
 
+    pub fn first_in_memory(&self) -> Index {
+        self.last_old.index + 1
+    }
+
     pub fn last_index(&self) -> Index {
-        self.base.index + self.entries.len() as u64
+        self.last_old.index + self.entries.len() as u64
     }
 
     pub fn last_term(&self) -> Term {
-        self.entries.back().map_or(self.base.term, |e| e.term)
+        self.entries.back().map_or(self.last_old.term, |e| e.term)
     }
 
     /// `None` if `index` is compacted or beyond the log.
@@ -137,10 +164,13 @@ impl Log {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        self.get(index).map(|e| e.term)
+        match self.position(index) {
+            Some(at) => self.entries.get(at).map(|e| e.term),
+            None => self.old.term(index),
+        }
     }
 
-    /// `None` if `index` is compacted or beyond the log.
+    /// `None` unless the entry is in memory.
     pub fn get(&self, index: Index) -> Option<&Entry> {
         self.entries.get(self.position(index)?)
     }
@@ -182,23 +212,17 @@ impl Log {
         let known = self.entries.partition_point(|e| e.index <= index && e.term <= term);
         match known.checked_sub(1).and_then(|at| self.entries.get(at)) {
             Some(entry) => (entry.index, entry.term),
-            None => (self.base.index.min(index), self.base.term),
+            None => {
+                let base = (self.base.index.min(index), self.base.term);
+                self.old.last_at_most(index, term).unwrap_or(base)
+            }
         }
     }
 
     /// Entries from `from` on, as many as fit in `bytes_max`, but at least one if there is any.
     pub fn slice(&self, from: Index, bytes_max: usize) -> (Vec<Entry>, usize) {
-        let mut bytes = 0;
-        let mut taken = Vec::new();
         let start = self.position(from).unwrap_or(self.entries.len());
-        for entry in self.entries.range(start.min(self.entries.len())..) {
-            if !taken.is_empty() && bytes + entry.data.len() > bytes_max {
-                break;
-            }
-            bytes += entry.data.len();
-            taken.push(entry.clone());
-        }
-        (taken, bytes)
+        batch(self.entries.range(start.min(self.entries.len())..), bytes_max)
     }
 
     /// The start of the longest run that ends at `last` and fits `count` and `bytes_max`.
@@ -206,9 +230,11 @@ impl Log {
         let mut start = last + 1;
         let mut bytes = 0;
         while start > self.first_index() && last + 1 - start < count {
-            let Some(entry) = self.position(start - 1).and_then(|at| self.entries.get(at)) else {
-                break;
-            };
+            if start <= self.first_in_memory() {
+                let by_bytes = self.old.start_of_last(start - 1, bytes_max - bytes);
+                return by_bytes.max((last + 1).saturating_sub(count));
+            }
+            let Some(entry) = self.get(start - 1) else { break };
             bytes += entry.data.len() as u64;
             if bytes > bytes_max {
                 break;
@@ -271,6 +297,7 @@ impl Log {
         self.memberships = vec![(snapshot.index, Arc::new(membership))];
         self.base = snapshot;
         self.snapshot = snapshot;
+        (self.old, self.last_old) = (Outline::default(), snapshot);
         self.entries.clear();
         self.bytes = 0;
         self.restored = Some(snapshot);
@@ -286,21 +313,37 @@ impl Log {
     /// Records a local snapshot and drops the entries before `keep_from`.
     pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) {
         // A snapshot from the leader may have overtaken this one.
-        if snapshot.index <= self.snapshot.index || snapshot.index > self.applied {
+        if snapshot.index < self.snapshot.index || snapshot.index > self.applied {
             return;
         }
         self.snapshot = snapshot;
         let known = self.memberships.partition_point(|(at, _)| *at <= snapshot.index);
         self.memberships.drain(..known.max(1) - 1);
-        while self.base.index + 1 < keep_from.min(snapshot.index + 1) {
-            let Some(gone) = self.entries.pop_front() else { break };
-            self.bytes -= gone.data.len() as u64;
-            self.base = gone.position();
+        let index = keep_from.saturating_sub(1).min(snapshot.index);
+        if let Some(term) = self.term(index) {
+            self.unload(index, 0);
+            self.old.drop_before(index + 1);
+            self.base = SnapshotMeta { index, term };
+        }
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.bytes + self.entries.len() as u64 * ENTRY_OVERHEAD_BYTES
+    }
+
+    /// Frees the entries up to `last`, which must be applied, while more than `kept_bytes` remain.
+    pub fn unload(&mut self, last: Index, kept_bytes: u64) {
+        while self.memory_bytes() > kept_bytes
+            && let Some(entry) = self.entries.take_front_if(|entry| entry.index <= last)
+        {
+            self.bytes -= entry.data.len() as u64;
+            self.last_old = entry.position();
+            self.old.push(&entry);
         }
     }
 
     pub fn take_unwritten(&mut self) -> (Option<SnapshotMeta>, Vec<Entry>) {
-        let start = (self.writing - self.base.index) as usize;
+        let start = (self.writing - self.last_old.index) as usize;
         self.writing = self.last_index();
         (self.restored.take(), self.entries.range(start..).cloned().collect())
     }
@@ -339,7 +382,8 @@ impl Log {
         if to <= self.applying {
             return Vec::new();
         }
-        let range = (self.applying - self.base.index) as usize..(to - self.base.index) as usize;
+        let before = self.last_old.index;
+        let range = (self.applying - before) as usize..(to - before) as usize;
         self.applying = to;
         self.entries.range(range).cloned().collect()
     }
@@ -360,13 +404,32 @@ impl Log {
         let rising = self.memberships.is_sorted_by(|(a, _), (b, _)| a < b);
         assert!(rising && self.memberships[0].0 <= self.snapshot.index, "{self:?}");
         assert!(self.membership().0 <= self.last_index(), "{self:?}");
-        assert!(self.entries.front().is_none_or(|e| e.index == self.first_index()), "{self:?}");
+        assert!(self.entries.front().is_none_or(|e| e.index == self.first_in_memory()), "{self:?}");
+        assert!(self.old.first().is_none_or(|first| first.index == base + 1), "{self:?}");
+        assert_eq!(self.old.last().unwrap_or(self.base), self.last_old, "{self:?}");
+        assert!(self.last_old.index <= self.applying, "{self:?}");
     }
 
-    /// The offset of `index` in `entries`, unless it is compacted.
+    /// The offset of `index` in `entries`, unless it precedes them.
     fn position(&self, index: Index) -> Option<usize> {
-        index.checked_sub(self.base.index + 1).map(|at| at as usize)
+        index.checked_sub(self.first_in_memory()).map(|at| at as usize)
     }
+}
+
+/// The first of `entries` with their size: as many as fit in `bytes_max`, but at least one.
+pub(crate) fn batch<'a>(
+    entries: impl IntoIterator<Item = &'a Entry>,
+    bytes_max: usize,
+) -> (Vec<Entry>, usize) {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for entry in entries {
+        if !taken.is_empty() && bytes + entry.data.len() > bytes_max {
+            break;
+        }
+        bytes += entry.data.len();
+        taken.push(entry.clone());
+    }
+    (taken, bytes)
 }
 
 #[cfg(test)]
@@ -391,7 +454,7 @@ mod tests {
         entries: Vec<Entry>,
         hard_state: HardState,
     ) -> Result<Log, LogError> {
-        Log::new(snapshot, Membership::of_voters([1]), entries, hard_state)
+        Log::new(snapshot, Membership::of_voters([1]), Outline::default(), entries, hard_state)
     }
 
     fn members(index: Index, term: Term, voters: &[u64]) -> Entry {
@@ -506,6 +569,47 @@ mod tests {
         assert_eq!(log.start_of_last(5, 9, 25), 4);
         assert_eq!(log.start_of_last(5, 9, 1000), 3);
         assert_eq!(log.start_of_last(5, 0, 1000), 6);
+    }
+
+    #[test]
+    fn old_entries_give_the_same_answers_as_those_in_memory() {
+        let applied = || {
+            let mut log = log(&[1, 1, 4, 4, 4, 6]);
+            assert!(log.commit_to(8));
+            log.take_committed();
+            log.set_applied(8);
+            log
+        };
+        for (last_old, keep_from) in (2..=8).flat_map(|old| (3..=9).map(move |keep| (old, keep))) {
+            let (mut whole, mut log) = (applied(), applied());
+            log.unload(last_old, 0);
+            assert_eq!(log.bytes, 10 * (8 - last_old));
+            for log in [&mut whole, &mut log] {
+                log.compact(SnapshotMeta { index: 8, term: 6 }, keep_from);
+                log.check_invariants();
+                assert_eq!((log.first_index(), log.last_term()), (keep_from, 6));
+            }
+            for (index, n) in (0..10).flat_map(|index| (0..8).map(move |n| (index, n))) {
+                assert_eq!(log.term(index), whole.term(index));
+                assert_eq!(log.agree_at_most(index, n), whole.agree_at_most(index, n));
+                let start = |log: &Log| log.start_of_last(index, 4, 8 * n);
+                assert_eq!(start(&log), start(&whole), "{index}, {n}: {log:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn recovered_old_entries_are_committed_and_keep_their_configuration() {
+        let mut old = Outline::default();
+        [entry(2, 1), members(3, 1, &[1, 2]), entry(4, 2)].iter().for_each(|it| old.push(it));
+        let hard_state = HardState { term: 2, ..HardState::default() };
+        let snapshot = SnapshotMeta { index: 2, term: 1 };
+        let mut log =
+            Log::new(snapshot, Membership::default(), old, vec![entry(5, 2)], hard_state).unwrap();
+        log.check_invariants();
+        assert_eq!((log.committed, in_force(&log)), (4, (3, "voters 1 2".into())));
+        assert!(log.commit_to(5));
+        assert_eq!(log.take_committed(), [entry(5, 2)]);
     }
 
     #[test]

@@ -26,6 +26,10 @@ pub(crate) struct Progress {
     pub state: ProgressState,
     /// Whether the peer has responded since the last quorum check.
     pub recent_active: bool,
+    /// The quorum checks in a row that the peer has missed.
+    pub missed_checks: u32,
+    /// The first of the old entries that are being read for the peer. Appends wait for them.
+    pub fetching: Option<Index>,
     /// The incarnation in the last response; 0 before the first.
     pub incarnation: u64,
     /// The latest heartbeat round acknowledged.
@@ -53,9 +57,29 @@ impl Progress {
     pub fn is_paused(&self) -> bool {
         match self.state {
             ProgressState::Probe => self.probe_sent,
-            ProgressState::Replicate => self.inflight.is_full(),
+            ProgressState::Replicate => self.inflight.is_full() || self.fetching.is_some(),
             ProgressState::Snapshot { .. } => true,
         }
+    }
+
+    /// The first entry that the peer may still need.
+    pub fn first_needed(&self) -> Index {
+        match self.state {
+            ProgressState::Replicate => self.matched + 1,
+            ProgressState::Probe => self.next,
+            ProgressState::Snapshot { index } => index + 1,
+        }
+    }
+
+    pub fn end_quorum_check(&mut self) {
+        let was_active = core::mem::take(&mut self.recent_active);
+        self.missed_checks = if was_active { 0 } else { self.missed_checks.saturating_add(1) };
+    }
+
+    /// Pauses until the peer's next response to a heartbeat.
+    pub fn postpone(&mut self) {
+        self.restart(ProgressState::Probe);
+        self.probe_sent = true;
     }
 
     /// Records a sent append. `last` is `next - 1` for an empty one.
@@ -158,6 +182,7 @@ impl Progress {
         self.state = state;
         self.probe_sent = false;
         self.resend = false;
+        self.fetching = None;
         self.commit_sent = 0;
         self.inflight.clear();
     }

@@ -14,17 +14,24 @@ use bytes::Bytes;
 use crate::config::{Config, ConfigError};
 use crate::deque::TakeFront;
 use crate::invariants::Checkpoint;
-use crate::log::{Log, LogError};
+use crate::log::{self, Log, LogError};
 use crate::membership::{Member, MemberChange, Membership, MembershipError};
 use crate::message::{Body, Message, POSITION_MAX};
+use crate::outline::Outline;
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::{Quorum, VoteResult};
-use crate::ready::{ReadState, Ready, Role, SoftState};
+use crate::ready::{Fetch, ReadState, Ready, Role, SoftState};
 use crate::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 
 /// Maximum lag of a learner at promotion, in entries: about that of a follower under load. With
 /// more, the quorum would wait for the new voter.
 const PROMOTION_LAG_MAX: u64 = 4096;
+
+/// The log on disk keeps entries for a peer that is silent for up to this many election timeouts.
+const MISSED_CHECKS_MAX: u32 = 20;
+/// Old entries count this many times in a peer's window, because only their messages keep them in
+/// memory.
+const FETCHED_WEIGHT: usize = 4;
 
 /// The peers that get all entries and the commit index. Each variant includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,7 +141,7 @@ pub struct Status {
     pub committed: Index,
     pub applied: Index,
     pub persisted: Index,
-    /// The first entry in memory.
+    /// The first entry that is not compacted.
     pub first_index: Index,
     pub last_index: Index,
     pub snapshot: SnapshotMeta,
@@ -230,6 +237,7 @@ pub struct Raft {
     messages: Vec<Message>,
     messages_after_persist: Vec<Message>,
     read_states: Vec<ReadState>,
+    fetches: Vec<Fetch>,
     checkpoint: Checkpoint,
 }
 
@@ -257,9 +265,30 @@ impl Raft {
         membership: Membership,
         entries: Vec<Entry>,
     ) -> Result<Raft, NewError> {
+        Raft::with_old_entries(
+            config,
+            hard_state,
+            snapshot,
+            membership,
+            Outline::default(),
+            entries,
+        )
+    }
+
+    /// As [`new`](Self::new), with the committed entries `old` before `entries`. The caller applies
+    /// those after the snapshot from its disk, before any [`Ready::committed`].
+    #[doc(hidden)]
+    pub fn with_old_entries(
+        config: Config,
+        hard_state: HardState,
+        snapshot: SnapshotMeta,
+        membership: Membership,
+        old: Outline,
+        entries: Vec<Entry>,
+    ) -> Result<Raft, NewError> {
         let config = config.with_aliases();
         config.validate()?;
-        let log = Log::new(snapshot, membership, entries, hard_state)?;
+        let log = Log::new(snapshot, membership, old, entries, hard_state)?;
         let (membership_index, membership) = log.membership();
         let membership = Arc::clone(membership);
         let reported = SoftState { role: Role::Follower, leader: None, term: hard_state.term };
@@ -304,6 +333,7 @@ impl Raft {
             messages: Vec::new(),
             messages_after_persist: Vec::new(),
             read_states: Vec::new(),
+            fetches: Vec::new(),
             checkpoint: Checkpoint::default(),
         };
         raft.check_invariants();
@@ -386,12 +416,8 @@ impl Raft {
         lagging_bytes_max: u64,
     ) -> Index {
         let start = self.log.start_of_last(snapshot, entries_max, bytes_max);
-        let needs = |peer: &Progress| match peer.state {
-            ProgressState::Replicate => peer.matched + 1,
-            ProgressState::Probe => peer.next,
-            ProgressState::Snapshot { index } => index + 1,
-        };
-        let needed = self.peers.values().filter(|peer| peer.recent_active).map(needs).min();
+        let active = self.peers.values().filter(|peer| peer.recent_active);
+        let needed = active.map(Progress::first_needed).min();
         match needed.filter(|needed| *needed < start) {
             Some(needed) => {
                 needed.max(self.log.start_of_last(snapshot, u64::MAX, lagging_bytes_max)).min(start)
@@ -413,7 +439,7 @@ impl Raft {
     /// Returns committed entries from `first` on: as many as fit in `bytes_max`, but at least one
     /// if there is any. `None` if `first` is compacted.
     pub fn committed_entries(&self, first: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        if first < self.log.first_index() {
+        if first < self.log.first_in_memory() {
             return None;
         }
         let (mut entries, _) = self.log.slice(first, bytes_max);
@@ -422,7 +448,7 @@ impl Raft {
     }
 
     /// Returns the last position of the log, and its entries after `after`, also those that are not
-    /// committed. They are `None` if they are compacted.
+    /// committed. They are `None` if they have left memory.
     #[doc(hidden)]
     pub fn log_tail(
         &self,
@@ -431,7 +457,7 @@ impl Raft {
     ) -> (SnapshotMeta, Option<Vec<Entry>>) {
         let last = SnapshotMeta { index: self.log.last_index(), term: self.log.last_term() };
         let first = after.unwrap_or(last.index).min(last.index) + 1;
-        (last, (first >= self.log.first_index()).then(|| self.log.slice(first, bytes_max).0))
+        (last, (first >= self.log.first_in_memory()).then(|| self.log.slice(first, bytes_max).0))
     }
 
     /// Returns the state for display.
@@ -780,6 +806,93 @@ impl Raft {
         (!ready.is_empty()).then_some(ready)
     }
 
+    // Old entries.
+
+    /// Returns the first entry whose command is in memory, or the index after the log.
+    #[doc(hidden)]
+    pub fn first_in_memory(&self) -> Index {
+        self.log.first_in_memory()
+    }
+
+    /// Returns the index up to which the log on disk has only committed entries.
+    #[doc(hidden)]
+    pub fn committed_on_disk(&self) -> Index {
+        self.log.committed.min(self.log.persisted)
+    }
+
+    /// Frees applied entries, which the caller can read from its disk up to `readable`. The last
+    /// `kept_bytes` stay, or up to `lagging_bytes_max` that a peer is about to get.
+    #[doc(hidden)]
+    #[inline]
+    pub fn unload(&mut self, readable: Index, kept_bytes: u64, lagging_bytes_max: u64) {
+        if self.log.memory_bytes() <= kept_bytes {
+            return;
+        }
+        let last = readable.min(self.log.applied).min(self.log.persisted);
+        let follows = |peer: &&Progress| {
+            peer.state == ProgressState::Replicate && peer.next >= self.log.first_in_memory()
+        };
+        let sent = self.peers.values().filter(follows).map(|peer| peer.next - 1);
+        self.log.unload(sent.fold(last, Index::min), kept_bytes);
+        self.log.unload(last, kept_bytes.max(lagging_bytes_max));
+        self.check_invariants();
+    }
+
+    /// Returns the first entry that each responding peer needs.
+    #[doc(hidden)]
+    pub fn needs_of_peers(&self) -> impl Iterator<Item = Index> {
+        let responds =
+            |peer: &&Progress| peer.recent_active || peer.missed_checks < MISSED_CHECKS_MAX;
+        self.peers.values().filter(responds).map(Progress::first_needed)
+    }
+
+    /// Takes the reads that [`ready`](Self::ready) has found necessary. Each must end with
+    /// [`fetched`](Self::fetched) or [`fetch_failed`](Self::fetch_failed).
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_fetches(&mut self) -> Vec<Fetch> {
+        mem::take(&mut self.fetches)
+    }
+
+    /// Sends the consecutive entries that were read, if the peer still needs them.
+    #[doc(hidden)]
+    pub fn fetched(&mut self, fetch: Fetch, mut entries: &[Entry]) {
+        if !self.end_fetch(fetch) {
+            return;
+        }
+        while let Some(peer) = self.peers.get_mut(&fetch.peer).filter(|peer| !peer.is_paused())
+            && entries.first().is_some_and(|first| first.index == peer.next)
+            && let Some(prev_term) = self.log.term(peer.next - 1)
+        {
+            let (batch, bytes) = log::batch(entries, self.config.append_bytes_max);
+            entries = &entries[batch.len()..];
+            self.send_append(fetch.peer, prev_term, batch, bytes * FETCHED_WEIGHT);
+        }
+        self.compose_appends(fetch.peer);
+        self.check_invariants();
+    }
+
+    /// Sends the snapshot in the place of entries that the disk lacks. If the snapshot precedes
+    /// them, the caller must take a new one.
+    #[doc(hidden)]
+    pub fn fetch_failed(&mut self, fetch: Fetch) {
+        if !self.end_fetch(fetch) {
+            return;
+        }
+        if fetch.first <= self.log.snapshot.index {
+            self.send_snapshot(fetch.peer);
+        } else if let Some(peer) = self.peers.get_mut(&fetch.peer) {
+            peer.postpone();
+        }
+        self.check_invariants();
+    }
+
+    /// Returns whether the peer has waited for this read.
+    fn end_fetch(&mut self, Fetch { peer, first, .. }: Fetch) -> bool {
+        let peer = self.peers.get_mut(&peer);
+        peer.is_some_and(|peer| peer.fetching.take_if(|index| *index == first).is_some())
+    }
+
     // Terms and elections.
 
     /// Adopts a higher term. Returns whether to handle the message.
@@ -1049,9 +1162,7 @@ impl Raft {
                 self.become_follower(self.term, None);
                 return;
             }
-            for peer in self.peers.values_mut() {
-                peer.recent_active = false;
-            }
+            self.peers.values_mut().for_each(Progress::end_quorum_check);
         }
         if let Some(transfer) = &mut self.transfer {
             transfer.elapsed += 1;
@@ -1540,24 +1651,41 @@ impl Raft {
     fn compose_appends(&mut self, id: NodeId) {
         while self.peers.get(&id).is_some_and(|peer| self.needs_append(peer)) {
             let Some(peer) = self.peers.get_mut(&id) else { return };
-            let (prev_index, commit) = (peer.next - 1, self.log.committed);
-            let Some(prev_term) = self.log.term(prev_index) else {
+            let Some(prev_term) = self.log.term(peer.next - 1) else {
                 // The entry before `next` is compacted. Only an active peer gets a snapshot.
                 if peer.recent_active {
-                    let snapshot = self.log.snapshot;
-                    peer.sent_snapshot(snapshot.index);
-                    let members = self.log.membership_at(snapshot.index).as_ref().clone();
-                    self.send(id, Body::InstallSnapshot { snapshot, members });
+                    self.send_snapshot(id);
                 }
                 return;
             };
+            // A probe among the old entries is empty, so a dead peer causes no read.
+            let last_old = self.log.first_in_memory() - 1;
+            if peer.next <= last_old && peer.state == ProgressState::Replicate {
+                peer.fetching = Some(peer.next);
+                return self.fetches.push(Fetch { peer: id, first: peer.next, last: last_old });
+            }
             let (entries, bytes) = self.log.slice(peer.next, self.config.append_bytes_max);
-            peer.sent_append(prev_index + entries.len() as u64, bytes);
-            peer.commit_sent = commit;
-            // An append ends the follower's quiescence.
-            self.idle_rounds = 0;
-            self.send(id, Body::Append { prev_index, prev_term, entries, commit });
+            self.send_append(id, prev_term, entries, bytes);
         }
+    }
+
+    /// Sends a peer its next entries, which take `bytes` of its window.
+    fn send_append(&mut self, id: NodeId, prev_term: Term, entries: Vec<Entry>, bytes: usize) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let (prev_index, commit) = (peer.next - 1, self.log.committed);
+        peer.sent_append(prev_index + entries.len() as u64, bytes);
+        peer.commit_sent = commit;
+        // An append ends the follower's quiescence.
+        self.idle_rounds = 0;
+        self.send(id, Body::Append { prev_index, prev_term, entries, commit });
+    }
+
+    fn send_snapshot(&mut self, id: NodeId) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let snapshot = self.log.snapshot;
+        peer.sent_snapshot(snapshot.index);
+        let members = self.log.membership_at(snapshot.index).as_ref().clone();
+        self.send(id, Body::InstallSnapshot { snapshot, members });
     }
 
     pub(crate) fn send(&mut self, to: NodeId, body: Body) {

@@ -36,6 +36,18 @@ pub struct ReadState {
     pub index: Index,
 }
 
+/// A request to read old entries for a peer; see [`take_fetches`](crate::Raft::take_fetches).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fetch {
+    /// The node that lacks the entries.
+    pub peer: NodeId,
+    /// The result must begin here.
+    pub first: Index,
+    /// The result must end here, or earlier.
+    pub last: Index,
+}
+
 /// One batch of work for the caller.
 #[derive(Debug, Default)]
 pub struct Ready {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use squall_fiber::sync as queue;
 
@@ -13,6 +13,7 @@ use super::raft_loop::{PendingProposal, PendingRead};
 use super::recovery;
 use super::replay_time::ReplayTime;
 use super::reply::{ProposeError, TakeSnapshotError};
+use super::schedule::log_bytes;
 use super::snapshot_worker::SnapshotJob;
 use super::traits::{FileBacked, Observer, StateMachine};
 use crate::bugs::{Bug, planted};
@@ -24,6 +25,10 @@ use crate::snapshot::{SnapshotStore, StateFile};
 
 /// Commands per prefetch: enough to overlap cache misses, few enough to stay in the cache.
 const EXPECTED_MAX: usize = 16;
+/// The interval of log lines during a replay.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// A replay that lacks disk space tries again this often.
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) enum ApplyJob<M: StateMachine> {
     /// Committed entries and the local proposals among them, both in log order.
@@ -31,6 +36,8 @@ pub(super) enum ApplyJob<M: StateMachine> {
         entries: Vec<Entry>,
         proposals: VecDeque<PendingProposal<M>>,
     },
+    /// The first job: applies the log on disk up to this entry.
+    Replay(Index),
     /// Reads to serve once `index` is applied.
     Read {
         index: Index,
@@ -70,14 +77,19 @@ impl<M: StateMachine> Applier<M> {
             observer.restored(*node, self.applied);
         }
         self.show_state();
+        self.note_snapshot_size();
         while let Some(job) = self.next_job() {
             match job {
                 ApplyJob::Apply { entries, proposals } => {
-                    let started = Instant::now();
+                    let bytes = log_bytes(&entries);
                     self.apply(entries, proposals)?;
-                    let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
-                    if self.replay_time.add(started.elapsed(), snapshot_bytes) {
-                        let _ = self.events.send(Event::SnapshotIsDue);
+                    let applied = &self.shared.sizes.applied;
+                    applied.set(applied.get() + bytes);
+                }
+                ApplyJob::Replay(last) => {
+                    self.replay(last)?;
+                    if self.applied.index < last {
+                        return Ok(());
                     }
                 }
                 // The reads in the queue may wait for entries that never arrive.
@@ -127,6 +139,35 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
+    /// Applies the old entries up to `last`, unless the group stops.
+    fn replay(&mut self, last: Index) -> Result<(), RaftError> {
+        let (shared, first) = (Arc::clone(&self.shared), self.applied.index + 1);
+        let mut pieces = shared.old_entries.pieces(first, last);
+        let mut logged_at = Instant::now();
+        while self.applied.index < last && !shared.stopping.load(Ordering::Relaxed) {
+            while self.machine.file_backed().is_some_and(FileBacked::tidy) {
+                std::thread::yield_now();
+            }
+            let is_full = self.machine.file_backed().is_some_and(|machine| machine.is_full());
+            if is_full {
+                std::thread::sleep(SPACE_RETRY_INTERVAL);
+            } else {
+                let entries = pieces.next().expect("a log with old entries has a reader")?;
+                self.apply(entries, VecDeque::new())?;
+            }
+            if logged_at.elapsed() >= PROGRESS_INTERVAL {
+                logged_at = Instant::now();
+                let name = shared.name;
+                let percent = (self.applied.index + 1 - first) * 100 / (last + 1 - first);
+                match is_full {
+                    true => log::warn!("{name} waits for disk space to replay its log"),
+                    false => log::info!("{name} replays its log: {percent} % so far"),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Alternates between jobs and the steps of the state machine's own work.
     fn next_job(&mut self) -> Option<ApplyJob<M>> {
         loop {
@@ -170,6 +211,7 @@ impl<M: StateMachine> Applier<M> {
         entries: Vec<Entry>,
         mut proposals: VecDeque<PendingProposal<M>>,
     ) -> Result<(), RaftError> {
+        let started = Instant::now();
         for (number, entry) in entries.iter().enumerate() {
             if number.is_multiple_of(EXPECTED_MAX) {
                 let next = entries[number..].iter().take(EXPECTED_MAX);
@@ -205,6 +247,9 @@ impl<M: StateMachine> Applier<M> {
             }
         }
         self.publish();
+        if self.replay_time.add(started.elapsed(), self.shared.sizes.snapshot.get()) {
+            let _ = self.events.send(Event::SnapshotIsDue);
+        }
         Ok(())
     }
 
@@ -222,6 +267,7 @@ impl<M: StateMachine> Applier<M> {
             observer.restored(*node, snapshot);
         }
         self.show_state();
+        self.note_snapshot_size();
         self.publish();
         Ok(())
     }
@@ -237,7 +283,15 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
+    /// Follows the load of a snapshot.
+    fn note_snapshot_size(&self) {
+        self.shared.sizes.snapshot.set(self.snapshots.size_of(self.applied));
+    }
+
     fn publish(&self) {
+        let (size, sizes) = (self.machine.size(), &self.shared.sizes);
+        sizes.state.set(size.bytes);
+        sizes.spilled.set(size.spilled_bytes);
         self.shared.applied.store(self.applied.index, Ordering::Release);
     }
 }

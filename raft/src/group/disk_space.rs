@@ -10,13 +10,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct DiskSpace {
     log_full: AtomicBool,
     snapshots_full: AtomicBool,
+    spills_full: AtomicBool,
 }
 
 impl DiskSpace {
     /// Returns whether the log is on its reserve, or the latest snapshot did not fit.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.log_full.load(Ordering::Relaxed) || self.snapshots_full.load(Ordering::Relaxed)
+        [&self.log_full, &self.snapshots_full, &self.spills_full]
+            .iter()
+            .any(|flag| flag.load(Ordering::Relaxed))
+    }
+
+    /// Records whether the state machine's own files lack space.
+    #[doc(hidden)]
+    pub fn set_spills(&self, is_full: bool) {
+        set(&self.spills_full, is_full, "changed values", "they stay in memory");
     }
 
     pub(super) fn log_is_short(&self) -> bool {

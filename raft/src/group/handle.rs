@@ -19,6 +19,7 @@ use super::disk_space::DiskSpace;
 use super::incoming::{Incoming, IncomingError, SnapshotHeader};
 use super::lease::Lease;
 use super::log_writer::{Batch, Extent, LogWriter, Waiting};
+use super::old_entries::{OldEntries, Unread};
 use super::raft_loop::{Channels, PendingRead, RaftLoop};
 use super::recovery::{self, Restart, Storage};
 use super::reply::{
@@ -27,11 +28,12 @@ use super::reply::{
 };
 use super::schedule::SnapshotReply;
 use super::scrubber::{Damage, Scrubber};
+use super::sizes::{DiskPressure, DiskUse, Sizes};
 use super::snapshot_worker::SnapshotWorker;
 use super::start_options::{MemberName, StartOptions};
 use super::traits::{Observer, ReadCheck, RecoveredState, StateMachine, Transport};
 use crate::core::types::{Entry, Index, NodeId, SnapshotMeta, Term};
-use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
+use crate::core::{Body, Fetch, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
 
@@ -69,16 +71,20 @@ pub(super) enum Event<M: StateMachine> {
         reply: MemberReply<NodeId>,
     },
     Status(Sender<GroupStatus>),
+    /// This reply and the next come with the last committed entry on disk.
     CommittedEntries {
         after: Option<Index>,
         bytes_max: usize,
-        reply: Sender<CommittedEntries>,
+        reply: Sender<(CommittedEntries, Index)>,
     },
     LogTail {
         after: Option<Index>,
         bytes_max: usize,
-        reply: Sender<LogTail>,
+        reply: Sender<(LogTail, Index)>,
     },
+    /// From the task that has read old entries for a peer.
+    Fetched(Fetch, Result<Vec<Entry>, Box<Unread>>),
+    DiskPressure(DiskPressure),
     /// From the log writer: everything up to this write is durable.
     Persisted(u64),
     /// From the log writer: writes wait for space, but the log has a durable snapshot here.
@@ -115,10 +121,8 @@ pub(super) struct Shared {
     pub applied: AtomicU64,
     pub lease: Lease,
     pub log_disk_bytes: AtomicU64,
-    /// The size of the last snapshot that this process has written.
-    pub snapshot_bytes: AtomicU64,
-    /// See [`GroupHandle::unsaved_log_bytes`].
-    pub unsaved_log_bytes: AtomicU64,
+    pub sizes: Sizes,
+    pub old_entries: OldEntries,
     pub are_snapshots_urgent: AtomicBool,
     /// Only the log writer changes it.
     pub log_syncs: AtomicU64,
@@ -277,29 +281,33 @@ impl Group {
         let initial = &config.initial_members;
         let name = MemberName { id, group: options.group, worker: options.worker };
         let votes_by_incarnation = options.votes_by_incarnation;
-        let snapshot_turns = options.snapshot_turns.clone();
-        let held_bytes_max = options.held_bytes_max;
         let restart = recovery::restart(
             &mut *log,
             recovered,
             &snapshots,
             &mut machine,
             initial,
-            options,
+            options.clone(),
             id,
         )?;
         let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, .. } =
             restart;
         // No lease can depend on a member that has never responded.
         config.raft.cautious_start &= !(restart.is_seeded && restart.is_new);
+        let (old, old_entries) = (log.old_at_open(), OldEntries(log.reader()));
+        let first = old.first().or(entries.first().map(Entry::position));
+        let first_index = first.map_or(log_snapshot + 1, |first| first.index);
         if let Some(observer) = &config.observer {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
+            let pieces = old_entries.pieces(first_index, old.last().map_or(0, |last| last.index));
+            let all = pieces.chain([Ok(entries.clone())]).collect::<Result<Vec<_>, _>>()?.concat();
             observer.recovers(id, RecoveredState { hard_state, incarnation, joining, vote_floor });
-            observer.writes(id, 0, Some(snapshot), &entries);
+            observer.writes(id, 0, Some(snapshot), &all);
         }
-        let first_index = entries.first().map_or(log_snapshot + 1, |entry| entry.index);
+        let replayed_bytes = old.bytes_after(snapshot.index);
+        let raft = config.raft.clone();
         let mut core =
-            Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
+            Raft::with_old_entries(raft, hard_state, snapshot, members.clone(), old, entries)?;
         core.set_vote_floor(vote_floor);
         if votes_by_incarnation {
             core.vote_by_incarnation();
@@ -323,8 +331,8 @@ impl Group {
             in_flight: Arc::default(),
             applied: AtomicU64::new(snapshot.index),
             lease: Lease::default(),
-            snapshot_bytes: AtomicU64::new(0),
-            unsaved_log_bytes: AtomicU64::new(0),
+            sizes: Sizes::default(),
+            old_entries,
             are_snapshots_urgent: AtomicBool::new(false),
             log_syncs: AtomicU64::new(0),
             scrubs: AtomicU64::new(0),
@@ -341,6 +349,8 @@ impl Group {
             term: AtomicU64::new(core.soft_state().term),
             changed: Condvar::new(),
         });
+        shared.sizes.state.set(machine.size().bytes);
+        shared.sizes.floor.set(config.snapshot_log_bytes);
         let incoming = Arc::new(Incoming::new(id, Arc::clone(&snapshots)));
         let handle = GroupHandle {
             events: events.clone(),
@@ -393,7 +403,7 @@ impl Group {
         };
         let snapshot_worker = SnapshotWorker {
             snapshots,
-            turns: snapshot_turns,
+            turns: options.snapshot_turns.clone(),
             jobs: snapshot_queue,
             apply_jobs: apply_jobs.clone(),
             events: events.clone(),
@@ -410,15 +420,15 @@ impl Group {
             tasks.push(start_task(name, "scrubber", stack, &events, move || scrubber.run()));
         }
         let last_job = LastJob(apply_jobs.clone());
-        let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
+        let channels = Channels { mailbox, events, log_jobs, apply_jobs, snapshot_jobs };
         let raft_loop =
             RaftLoop::new(core, config, channels, transport, shared.clone(), seed, log_snapshot)
-                .holding_at_most(held_bytes_max);
+                .with_options(options);
         name.task("owner").stack_bytes(stack).spawn(move || {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
-            let result = raft_loop.run();
+            let result = raft_loop.run(replayed_bytes);
             // The queues are closed, so the other tasks drain them and end.
             drop((last_job, stop_scrubber));
             end.shared.stopping.store(true, Ordering::Relaxed);
@@ -722,30 +732,63 @@ impl<M: StateMachine> GroupHandle<M> {
     /// fit in `bytes_max`, but at least one if there is any. `None` if the group has stopped.
     ///
     /// # Blocking
-    /// Until the Raft loop has responded.
+    /// Until the Raft loop has responded, and for the disk.
     #[must_use]
     pub fn committed_entries(
         &self,
         after: Option<Index>,
         bytes_max: usize,
     ) -> Option<CommittedEntries> {
-        self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })
+        let (mut found, last) =
+            self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })?;
+        let (after, first) = (found.after, found.after.saturating_add(1));
+        found.previous = found.previous.or_else(|| self.read_old(after, last, 0)?.pop());
+        found.entries = found.entries.or_else(|| self.read_old(first, last, bytes_max));
+        Some(found)
+    }
+
+    /// Reads from the disk as many of the entries from `first` to `last` as fit in `bytes_max`, but
+    /// at least one. `None` if the first is compacted or unreadable.
+    fn read_old(&self, first: Index, last: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let unread = loop {
+            let piece = match self.shared.old_entries.read(first + entries.len() as u64, last) {
+                Ok(piece) => piece,
+                Err(unread) => break unread,
+            };
+            for entry in piece {
+                bytes += entry.data.len();
+                if bytes > bytes_max && !entries.is_empty() {
+                    return Some(entries);
+                }
+                entries.push(entry);
+            }
+        };
+        if let Unread::Damaged(error) | Unread::Failed(error) = &unread {
+            log::warn!("{} cannot read its log: {error}", self.shared.name);
+        }
+        if let Unread::Damaged(_) = unread {
+            let _ = self.events.send(Event::Damaged(Damage::Log));
+        }
+        (!entries.is_empty()).then_some(entries)
     }
 
     /// Reads the entries after `after`, or none, whether they are committed or not. Only the
     /// recovery of a group without a quorum may use them. `None` if the group has stopped.
     ///
     /// # Blocking
-    /// For the Raft loop.
+    /// For the Raft loop, and for the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn log_tail(&self, after: Option<Index>, bytes_max: usize) -> Option<LogTail> {
-        self.request(|reply| Event::LogTail { after, bytes_max, reply })
+        let (mut tail, last) = self.request(|reply| Event::LogTail { after, bytes_max, reply })?;
+        tail.entries = tail.entries.or_else(|| self.read_old(after? + 1, last, bytes_max));
+        Some(tail)
     }
 
     /// Keeps the entries from `first` on for [`committed_entries`](Self::committed_entries)
-    /// although they are compacted: in memory only, up to `snapshot_log_bytes` of them, and for 5
-    /// minutes after the last call with this id of a reader. Does not block.
+    /// although a snapshot has them: at least `snapshot_log_bytes` of them unless the disk is
+    /// short, and for 5 minutes after the last call with this id of a reader. Does not block.
     pub fn hold_entries(&self, reader: u64, first: Index) {
         let _ = self.events.send(Event::Hold { reader, first });
     }
@@ -850,17 +893,24 @@ impl<M: StateMachine> GroupHandle<M> {
         let _ = self.events.send(Event::SnapshotIsDue);
     }
 
-    /// Lets snapshots use the disk's whole rate, at the cost of the log's latency.
+    /// Sets how far the disk's free space limits the member. Does not block.
     #[doc(hidden)]
-    pub fn set_snapshots_urgent(&self, are_urgent: bool) {
-        self.shared.are_snapshots_urgent.store(are_urgent, Ordering::Relaxed);
+    pub fn set_disk_pressure(&self, pressure: DiskPressure) {
+        let _ = self.events.send(Event::DiskPressure(pressure));
     }
 
-    /// Returns the size of the committed entries that no snapshot includes. They are in memory.
+    /// Returns the sizes of the member's state and files. Does not block.
     #[doc(hidden)]
     #[must_use]
-    pub fn unsaved_log_bytes(&self) -> u64 {
-        self.shared.unsaved_log_bytes.load(Ordering::Relaxed)
+    pub fn disk_use(&self) -> DiskUse {
+        self.shared.sizes.disk_use()
+    }
+
+    /// Returns the size of the committed entries that wait in memory for the applier.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> u64 {
+        self.shared.sizes.unapplied_bytes()
     }
 
     /// Returns whether the Raft loop has ended. Does not block.

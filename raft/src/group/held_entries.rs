@@ -1,7 +1,8 @@
 //! Compacted entries that stay in memory for a reader outside the group, such as a backup process.
 //!
-//! A compaction never waits for that reader, and frees the disk as usual. These entries only spare
-//! it a gap when it is a few seconds behind, or is restarting. The Raft loop owns them.
+//! A compaction never waits for that reader. The log on disk keeps its entries as for a lagging
+//! peer, unless the disk is short. These entries then spare the reader a gap if it is only a little
+//! behind. The Raft loop owns them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

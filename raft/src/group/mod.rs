@@ -15,7 +15,9 @@
 //! - The **snapshot worker** writes snapshots, opens them for sending, and removes old ones.
 //! - The **scrubber** verifies all files periodically and reports damage.
 //!
-//! They share only channels and a few counters. A proposal succeeds after a quorum has synced it.
+//! Applied entries leave memory. A short-lived task reads them from the log for a peer that lags.
+//!
+//! The tasks share only channels and counters. A proposal succeeds after a quorum has synced it.
 //!
 //! A full disk acts like a slow one ([`DiskSpace`]). Any other failure of the log, or a panic in a
 //! task, stops the group: waiting clients get an error, and [`GroupHandle::wait`] the cause.
@@ -27,12 +29,14 @@ mod held_entries;
 mod incoming;
 mod lease;
 mod log_writer;
+mod old_entries;
 mod raft_loop;
 mod recovery;
 mod replay_time;
 mod reply;
 mod schedule;
 mod scrubber;
+mod sizes;
 mod snapshot_worker;
 mod start_options;
 mod stopped;
@@ -53,6 +57,8 @@ pub use handle::{CommittedEntries, Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
 pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
+#[doc(hidden)]
+pub use sizes::{DiskPressure, DiskUse, StateSize};
 pub use start_options::{Seed, StartOptions};
 pub use stopped::{Replay, StoppedMember};
 pub use timeline::{Stage, Timeline};
@@ -91,8 +97,7 @@ pub struct GroupConfig {
     pub proposal_bytes_max: usize,
     /// A larger command is refused as [`ProposeError::TooLarge`]. Default 64 MiB.
     pub command_bytes_max: usize,
-    /// Committed bytes that trigger a snapshot. An idle group takes one after an eighth of this,
-    /// if that exceeds an eighth of the last snapshot and twice `log_keep_bytes`. Default 64 MiB.
+    /// Committed bytes that trigger a snapshot. Default 64 MiB.
     ///
     /// Entries also trigger one once they have taken 2 s to apply, and 1 s for every 16 MiB of the
     /// last snapshot.
@@ -101,7 +106,7 @@ pub struct GroupConfig {
     pub snapshot_log_entries: u64,
     /// Entries that a compaction keeps for lagging followers. Default 10,000.
     pub log_keep_entries: u64,
-    /// Size limit of those entries. Default 16 MiB.
+    /// Size limit of those entries, and of the applied entries in memory. Default 16 MiB.
     pub log_keep_bytes: u64,
     /// The leader's limit while an active follower needs older entries. Default 64 MiB.
     pub log_keep_lagging_bytes: u64,

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use super::start_options::{Seed, StartOptions};
 use super::traits::{LogStore, StateMachine};
 use crate::bugs::{Bug, planted};
-use crate::core::Membership;
 use crate::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta};
+use crate::core::{Membership, Outline};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotOptions, SnapshotStore};
-use crate::wal::{Identity, Journal, Recovered, Wal, WalOptions};
+use crate::wal::{Identity, Journal, Load, Recovered, Wal, WalOptions};
+
+/// [`Storage::open_journaled`] loads this fraction of a segment's size.
+const LOADED_FRACTION: u64 = 4;
 
 /// A member's open log and snapshots.
 #[allow(missing_docs, reason = "the names are self-explanatory")]
@@ -35,7 +38,16 @@ impl Storage {
         wal: WalOptions,
         snapshots: SnapshotOptions,
     ) -> Result<Storage, RaftError> {
-        let (log, recovered) = Wal::open_or_repair(&dir.join("wal"), identity, wal)?;
+        let log = Wal::open_or_repair(&dir.join("wal"), identity, wal)?;
+        Storage::with_log(dir, identity, log, snapshots)
+    }
+
+    fn with_log(
+        dir: &Path,
+        identity: Identity,
+        (log, recovered): (Wal, Recovered),
+        snapshots: SnapshotOptions,
+    ) -> Result<Storage, RaftError> {
         let snapshots = Arc::new(SnapshotStore::open(&dir.join("snapshots"), identity, snapshots)?);
         Ok(Storage { log: Box::new(log), recovered, snapshots })
     }
@@ -53,11 +65,15 @@ impl Storage {
         wal: WalOptions,
         peers_have_quorum: bool,
     ) -> Result<Storage, RaftError> {
-        Storage::open_journaled(dir, identity, wal, peers_have_quorum, None)
+        let log = Wal::open_replica(&dir.join("wal"), identity, wal, peers_have_quorum)?;
+        Storage::with_log(dir, identity, log, SnapshotOptions::default())
     }
 
     /// Opens the storage as [`Storage::open_replica`] does. With a `journal`, the log shares its
     /// synced writes with the other groups of the node.
+    ///
+    /// The log may be larger than memory: `recovered` has only its last entries, and the group reads
+    /// the others through `log`.
     ///
     /// # Blocking
     /// Reads the whole log, and after a crash the journal.
@@ -71,11 +87,18 @@ impl Storage {
         peers_have_quorum: bool,
         journal: Option<&Arc<Journal>>,
     ) -> Result<Storage, RaftError> {
-        let (log, recovered) =
-            Wal::open_journaled(&dir.join("wal"), identity, wal, peers_have_quorum, journal)?;
-        let snapshots =
-            SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
-        Ok(Storage { log: Box::new(log), recovered, snapshots: Arc::new(snapshots) })
+        let load = Load::Tail { bytes: wal.segment_bytes / LOADED_FRACTION };
+        let log =
+            Wal::open_journaled(&dir.join("wal"), identity, wal, peers_have_quorum, journal, load)?;
+        Storage::with_log(dir, identity, log, SnapshotOptions::default())
+    }
+
+    /// Returns the first entry of the log, if it has any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_index(&self) -> Option<Index> {
+        let first = first_index(&self.recovered, &self.log.old_at_open());
+        (!self.recovered.entries.is_empty()).then_some(first)
     }
 
     /// Removes the snapshots and all entries, so that the leader sends its state. Term, vote and
@@ -108,6 +131,7 @@ pub(super) struct Restart {
     pub snapshot: SnapshotMeta,
     /// The group's members at that snapshot.
     pub members: Membership,
+    /// They follow [`LogStore::old_at_open`].
     pub entries: Vec<Entry>,
     /// The snapshot index of the log on disk, which never decreases.
     pub log_snapshot: Index,
@@ -140,9 +164,10 @@ pub(super) fn restart(
 ) -> Result<Restart, RaftError> {
     let Recovered { mut hard_state, mut vote_floor, .. } = recovered;
     let log_snapshot = recovered.snapshot.index;
+    let old = log.old_at_open();
     let mut damaged: Vec<(SnapshotMeta, SnapshotError)> = Vec::new();
     for meta in snapshots.list()? {
-        let fit = fit(&recovered, meta);
+        let fit = fit(&recovered, &old, meta);
         if fit == Fit::Unrelated {
             continue;
         }
@@ -162,7 +187,7 @@ pub(super) fn restart(
     }
     let is_new = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
     if let Some(Seed { position, members }) = options.seed
-        && fit(&recovered, position) != Fit::Unrelated
+        && fit(&recovered, &old, position) != Fit::Unrelated
     {
         damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
         let mut restart = continue_after(log, recovered, position, members)?;
@@ -171,11 +196,11 @@ pub(super) fn restart(
         }
         return Ok(Restart { is_new, is_seeded: true, ..restart });
     }
-    if recovered.entries_after(0).is_none() {
-        let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
+    let first_index = first_index(&recovered, &old);
+    if first_index > 1 {
         let expected =
             if initial_members.is_empty() { &options.expected_members } else { initial_members };
-        if !has_other_voter(&recovered, snapshots, expected, id) {
+        if !has_other_voter(&recovered, &old, snapshots, expected, id) {
             let newest = damaged.into_iter().next().map(|(_, error)| error.into());
             return Err(newest.unwrap_or(RaftError::SnapshotMissing { first_index }));
         }
@@ -215,7 +240,7 @@ fn continue_after(
     members: Membership,
 ) -> Result<Restart, RaftError> {
     let Recovered { mut hard_state, vote_floor, .. } = recovered;
-    let (entries, log_snapshot) = if fit(&recovered, snapshot) == Fit::InLog {
+    let (entries, log_snapshot) = if fit(&recovered, &log.old_at_open(), snapshot) == Fit::InLog {
         (recovered.entries, recovered.snapshot.index)
     } else {
         if hard_state.term < snapshot.term {
@@ -261,12 +286,14 @@ pub(super) fn load(
 /// Whether the latest readable configuration has another voter, which can supply the lost state.
 fn has_other_voter(
     recovered: &Recovered,
+    old: &Outline,
     snapshots: &SnapshotStore,
     initial_members: &Membership,
     id: NodeId,
 ) -> bool {
     let in_log = recovered.entries.iter().rev().find(|entry| entry.kind == EntryKind::Members);
-    let in_log = in_log.and_then(|entry| Membership::decode(&entry.data));
+    let in_log =
+        in_log.or(old.configurations().last()).and_then(|entry| Membership::decode(&entry.data));
     // The configuration at the start of a damaged snapshot may be intact.
     let in_snapshot = || {
         let metas = snapshots.list().ok()?;
@@ -287,13 +314,20 @@ pub(super) enum Fit {
     Unrelated,
 }
 
-pub(super) fn fit(recovered: &Recovered, meta: SnapshotMeta) -> Fit {
+/// Returns the first entry of a log, or the index at which an empty one continues.
+pub(super) fn first_index(recovered: &Recovered, old: &Outline) -> Index {
+    let first = old.first().or(recovered.entries.first().map(Entry::position));
+    first.map_or(recovered.snapshot.index + 1, |first| first.index)
+}
+
+pub(super) fn fit(recovered: &Recovered, old: &Outline, meta: SnapshotMeta) -> Fit {
     let in_entries =
         recovered.entries.iter().find(|entry| entry.index == meta.index).map(|entry| entry.term);
     let noted = (recovered.snapshot.index == meta.index).then_some(recovered.snapshot.term);
     // A compacted entry was committed, so its term cannot differ.
-    let term = in_entries.or(noted).unwrap_or(meta.term);
-    if term == meta.term && recovered.entries_after(meta.index).is_some() {
+    let term = in_entries.or(old.term(meta.index)).or(noted).unwrap_or(meta.term);
+    let last = recovered.entries.last().map_or(recovered.snapshot, Entry::position);
+    if term == meta.term && (first_index(recovered, old) - 1..=last.index).contains(&meta.index) {
         Fit::InLog
     } else if meta.index > recovered.snapshot.index {
         Fit::Ahead

@@ -1,10 +1,14 @@
 //! Decides when a local snapshot is due, and tracks requests for one. The Raft loop calls it.
+//!
+//! A snapshot writes the whole state, so it is due only when the writes have paid for it: once log
+//! and spills have grown in proportion to the state, or once more than half of the state is deleted.
 
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use super::GroupConfig;
 use super::reply::TakeSnapshotError;
+use super::sizes::StateSize;
 use crate::core::types::{Entry, Index, SnapshotMeta};
 
 /// Log bytes charged per entry in addition to its command.
@@ -17,28 +21,46 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// The group is idle after an interval in which the log grew by less than [`IDLE_BYTES_MAX`].
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_BYTES_MAX: u64 = 16 << 10;
-/// An idle group takes a snapshot once the log has reached this fraction of both its limit and the
-/// last snapshot. That frees the log's memory, and bounds the additional writes.
-const IDLE_FRACTION: u64 = 8;
+/// Deletions cause a snapshot only if they free this fraction of `snapshot_log_bytes`.
+const DELETED_FRACTION: u64 = 16;
+/// A snapshot is urgent once the growth has passed the due size by this fraction.
+const OVERDUE_FRACTION: u64 = 4;
+
+/// Returns the size that entries count as.
+pub(super) fn log_bytes(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum()
+}
+
+/// Why a snapshot begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Growth,
+    /// Most of the files' content is deleted.
+    Deletions,
+    /// A request, a repair, a slow replay or a retry.
+    Demand,
+}
 
 pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 
 /// Invariant: at most one snapshot is taken at a time.
 #[derive(Default)]
 pub(super) struct SnapshotSchedule {
-    log_bytes_max: u64,
+    floor_bytes: u64,
+    percent: u64,
     log_entries_max: u64,
-    /// What a compaction may keep.
-    log_keep_bytes: u64,
-    /// Committed since the last snapshot started.
+    state: StateSize,
+    /// The largest state since the last snapshot started.
+    peak_state_bytes: u64,
+    /// The growth of log and spills since that start.
     bytes: u64,
     entries: u64,
-    /// Committed before that start, until a snapshot has succeeded.
+    /// The growth before that start, until a snapshot has succeeded.
     earlier_bytes: u64,
     /// The start of the current idle interval, and the bytes committed since.
     interval_start: Option<Instant>,
     interval_bytes: u64,
-    running: bool,
+    running: Option<Cause>,
     /// A snapshot is due, however short the log is.
     forced: bool,
     /// Requests, with the index that their snapshot must include.
@@ -48,45 +70,53 @@ pub(super) struct SnapshotSchedule {
 }
 
 impl SnapshotSchedule {
-    pub fn new(config: &GroupConfig) -> SnapshotSchedule {
+    pub fn new(config: &GroupConfig, percent: u64) -> SnapshotSchedule {
         SnapshotSchedule {
-            log_bytes_max: config.snapshot_log_bytes,
+            floor_bytes: config.snapshot_log_bytes,
+            percent,
             log_entries_max: config.snapshot_log_entries,
-            log_keep_bytes: config.log_keep_bytes,
             ..SnapshotSchedule::default()
         }
     }
 
-    pub fn is_running(&self) -> bool {
+    pub fn running(&self) -> Option<Cause> {
         self.running
     }
 
-    /// Returns the size of the committed entries that no snapshot includes.
-    pub fn unsaved_bytes(&self) -> u64 {
+    /// Returns the size of the committed entries and the spills that no snapshot includes.
+    pub fn growth_bytes(&self) -> u64 {
         self.earlier_bytes + self.bytes
     }
 
-    /// Counts committed entries.
-    pub fn count(&mut self, entries: &[Entry]) {
-        let bytes: u64 = entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum();
-        self.entries += entries.len() as u64;
+    pub fn due_bytes(&self) -> u64 {
+        self.floor_bytes.max((self.state.bytes / 100).saturating_mul(self.percent))
+    }
+
+    /// Whether the writes outrun the snapshots.
+    pub fn is_overdue(&self) -> bool {
+        self.growth_bytes().saturating_sub(self.due_bytes()) > self.due_bytes() / OVERDUE_FRACTION
+    }
+
+    /// Counts committed entries, which have these [`log_bytes`].
+    pub fn count(&mut self, entries: u64, bytes: u64) {
+        self.entries += entries;
         self.bytes += bytes;
         self.interval_bytes += bytes;
     }
 
-    /// Returns whether an idle interval has just ended, and makes a snapshot due if it is worth its
-    /// cost then. `snapshot_bytes` is the size of the last one.
-    pub fn check_idle(&mut self, now: Instant, snapshot_bytes: u64) -> bool {
+    pub fn set_state(&mut self, state: StateSize) {
+        self.bytes += state.spilled_bytes.saturating_sub(self.state.spilled_bytes);
+        self.peak_state_bytes = self.peak_state_bytes.max(state.bytes);
+        self.state = state;
+    }
+
+    /// Returns whether an idle interval has just ended.
+    pub fn check_idle(&mut self, now: Instant) -> bool {
         if now < *self.interval_start.get_or_insert(now) + IDLE_INTERVAL {
             return false;
         }
         self.interval_start = Some(now);
-        let is_idle = std::mem::take(&mut self.interval_bytes) < IDLE_BYTES_MAX;
-        let worthwhile_bytes = self.log_bytes_max.max(snapshot_bytes) / IDLE_FRACTION;
-        self.forced |= is_idle
-            && !self.running
-            && self.bytes > worthwhile_bytes.max(self.log_keep_bytes.saturating_mul(2));
-        is_idle
+        std::mem::take(&mut self.interval_bytes) < IDLE_BYTES_MAX
     }
 
     /// Records that the leader's snapshot has replaced the log.
@@ -106,7 +136,7 @@ impl SnapshotSchedule {
 
     /// Whether no snapshot is in progress, forced or to be retried.
     pub fn is_settled(&self) -> bool {
-        !self.running && !self.forced && self.retry.is_none()
+        self.running.is_none() && !self.forced && self.retry.is_none()
     }
 
     /// Requests a snapshot that includes `index`.
@@ -114,24 +144,29 @@ impl SnapshotSchedule {
         self.waiting.push((index, reply));
     }
 
-    /// Returns whether a snapshot is due, and if so marks it as running.
-    pub fn begin(&mut self, now: Instant) -> bool {
-        let is_long = self.bytes >= self.log_bytes_max || self.entries >= self.log_entries_max;
-        let is_due = match self.retry {
-            Some((at, _)) => now >= at,
-            None => is_long || self.forced,
-        };
-        let is_wanted = is_due || !self.waiting.is_empty();
-        if self.running || !is_wanted {
-            return false;
+    /// Returns why a snapshot should begin now, if it should.
+    pub fn due(&self, now: Instant) -> Option<Cause> {
+        let deleted_bytes = self.peak_state_bytes - self.state.bytes;
+        let is_deleted = deleted_bytes > self.state.bytes.max(self.floor_bytes / DELETED_FRACTION);
+        let is_long = self.bytes >= self.due_bytes() || self.entries >= self.log_entries_max;
+        let is_requested = !self.waiting.is_empty();
+        match self.retry {
+            _ if self.running.is_some() => None,
+            Some((at, _)) if now < at && !is_requested => None,
+            _ if is_deleted => Some(Cause::Deletions),
+            None if !self.forced && !is_requested => is_long.then_some(Cause::Growth),
+            _ => Some(Cause::Demand),
         }
-        (self.earlier_bytes, self.bytes, self.entries) = (self.unsaved_bytes(), 0, 0);
-        (self.running, self.forced) = (true, false);
-        true
+    }
+
+    pub fn begin(&mut self, cause: Cause) {
+        (self.earlier_bytes, self.bytes, self.entries) = (self.growth_bytes(), 0, 0);
+        self.peak_state_bytes = self.state.bytes;
+        (self.running, self.forced) = (Some(cause), false);
     }
 
     pub fn ended(&mut self, result: &Result<SnapshotMeta, TakeSnapshotError>, now: Instant) {
-        self.running = false;
+        self.running = None;
         let waited = self.retry.take().map(|(_, waited)| waited);
         if result.is_err() {
             let wait = waited.map_or(RETRY_AFTER_MIN, |waited| {
@@ -153,21 +188,18 @@ impl SnapshotSchedule {
 mod tests {
     use std::sync::mpsc;
 
-    use bytes::Bytes;
-
     use super::*;
     use crate::core;
-    use crate::core::types::EntryKind;
 
     fn schedule() -> SnapshotSchedule {
-        SnapshotSchedule::new(&GroupConfig {
-            snapshot_log_bytes: 200,
-            ..GroupConfig::new(core::Config::new(1))
-        })
+        let defaults = GroupConfig::new(core::Config::new(1));
+        SnapshotSchedule::new(&GroupConfig { snapshot_log_bytes: 200, ..defaults }, 100)
     }
 
-    fn entry() -> Entry {
-        Entry { index: 1, term: 1, kind: EntryKind::Command, data: Bytes::from(vec![0; 100]) }
+    impl SnapshotSchedule {
+        fn begins(&mut self, now: Instant) -> bool {
+            self.due(now).map(|cause| self.begin(cause)).is_some()
+        }
     }
 
     fn failure() -> TakeSnapshotError {
@@ -177,42 +209,46 @@ mod tests {
     #[test]
     fn snapshots_follow_log_growth_and_back_off_after_failures() {
         let (mut schedule, now) = (schedule(), Instant::now());
-        schedule.count(&[entry()]);
-        assert!(!schedule.begin(now));
-        schedule.count(&[entry()]);
-        assert!(schedule.begin(now));
-        assert!(!schedule.begin(now), "one at a time");
+        schedule.count(1, 164);
+        assert!(!schedule.begins(now));
+        schedule.count(1, 164);
+        assert!(schedule.begins(now));
+        assert!(!schedule.begins(now), "one at a time");
         let mut at = now;
         for wait in [2, 4, 8, 16, 32, 60, 60] {
             schedule.ended(&Err(failure()), at);
-            assert!(!schedule.begin(at + Duration::from_secs(wait - 1)));
+            assert!(!schedule.begins(at + Duration::from_secs(wait - 1)));
             at += Duration::from_secs(wait);
-            assert!(schedule.begin(at), "{wait}");
+            assert!(schedule.begins(at), "{wait}");
         }
         schedule.ended(&Ok(SnapshotMeta { index: 9, term: 1 }), at);
-        assert!(!schedule.begin(at + RETRY_AFTER_MAX));
+        assert!(!schedule.begins(at + RETRY_AFTER_MAX));
     }
 
     #[test]
-    fn idle_group_takes_a_snapshot_of_a_log_that_is_long_enough() {
-        const MIB: u64 = 1 << 20;
-        let config =
-            GroupConfig { snapshot_log_bytes: 512 * MIB, ..GroupConfig::new(core::Config::new(1)) };
-        let large = Entry { data: vec![0; MIB as usize].into(), ..entry() };
-        for (log_mib, snapshot_mib, is_due) in
-            [(60, 0, false), (70, 0, true), (70, 800, false), (110, 800, true)]
-        {
-            let (mut schedule, mut now) = (SnapshotSchedule::new(&config), Instant::now());
-            assert!(!schedule.check_idle(now, 0));
-            for _ in 0..log_mib {
-                schedule.count(std::slice::from_ref(&large));
-                now += IDLE_INTERVAL;
-                assert!(!schedule.check_idle(now, 0) && !schedule.begin(now), "under load");
-            }
-            schedule.count(&[entry()]);
-            assert!(schedule.check_idle(now + IDLE_INTERVAL, snapshot_mib * MIB));
-            assert_eq!(schedule.begin(now), is_due, "{log_mib} MiB after {snapshot_mib} MiB");
+    fn large_state_waits_until_log_and_spills_match_it() {
+        let (mut schedule, now) = (schedule(), Instant::now());
+        schedule.count(1, 5000);
+        schedule.set_state(StateSize { bytes: 10_000, spilled_bytes: 4999 });
+        assert_eq!(schedule.due(now), None);
+        schedule.set_state(StateSize { bytes: 10_000, spilled_bytes: 5000 });
+        assert!(schedule.begins(now) && !schedule.is_overdue());
+        schedule.count(1, 2501);
+        assert!(schedule.is_overdue());
+        schedule.ended(&Ok(SnapshotMeta::default()), now);
+        assert_eq!((schedule.growth_bytes(), schedule.due(now)), (2501, None));
+    }
+
+    #[test]
+    fn deletion_of_most_of_the_state_causes_one_snapshot() {
+        let (mut schedule, now) = (schedule(), Instant::now());
+        for (bytes, cause) in [(10_000, None), (5000, None), (4999, Some(Cause::Deletions))] {
+            schedule.set_state(StateSize { bytes, spilled_bytes: 0 });
+            assert_eq!(schedule.due(now), cause);
         }
+        assert!(schedule.begins(now));
+        schedule.ended(&Ok(SnapshotMeta::default()), now);
+        assert_eq!(schedule.due(now), None);
     }
 
     #[test]
@@ -221,12 +257,12 @@ mod tests {
         let (early, first) = mpsc::channel();
         let (late, second) = mpsc::channel();
         schedule.ask(5, early);
-        assert!(schedule.begin(now));
+        assert!(schedule.begins(now));
         schedule.ask(7, late);
         let snapshot = SnapshotMeta { index: 6, term: 1 };
         schedule.ended(&Ok(snapshot), now);
         assert_eq!((first.try_recv(), second.try_recv().is_err()), (Ok(Ok(snapshot)), true));
-        assert!(schedule.begin(now), "another one for who came too late");
+        assert!(schedule.begins(now), "another one for who came too late");
         schedule.ended(&Err(failure()), now);
         assert_eq!(second.try_recv(), Ok(Err(failure())));
     }

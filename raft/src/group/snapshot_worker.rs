@@ -62,6 +62,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
                         continue;
                     }
                     let written = self.write(snapshot, &members, view);
+                    self.shared.sizes.draft.set(0);
                     if is_kept {
                         self.pass_to_applier(written.is_ok().then_some(snapshot));
                     }
@@ -116,7 +117,9 @@ impl<M: StateMachine> SnapshotWorker<M> {
         let mut out = Stoppable { out: file, bytes: 0, shared: &self.shared };
         view.write_to(&mut out)?;
         out.out.finish()?;
-        self.shared.snapshot_bytes.store(out.bytes, Ordering::Relaxed);
+        let sizes = &self.shared.sizes;
+        sizes.snapshot.set(out.bytes);
+        sizes.snapshots.set(sizes.snapshots.get() + 1);
         Ok(())
     }
 
@@ -183,7 +186,10 @@ impl Write for Stoppable<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_running(self.shared)?;
         self.out.set_throttled(!self.shared.are_snapshots_urgent.load(Ordering::Relaxed));
-        self.out.write(bytes).inspect(|written| self.bytes += *written as u64)
+        let written = self.out.write(bytes)?;
+        self.bytes += written as u64;
+        self.shared.sizes.draft.set(self.bytes);
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

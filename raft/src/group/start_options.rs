@@ -30,6 +30,9 @@ pub struct StartOptions {
     /// The bytes of compacted entries that stay in memory for
     /// [readers](super::GroupHandle::hold_entries). Default: `snapshot_log_bytes`.
     pub held_bytes_max: Option<u64>,
+    /// A snapshot is not due before log and spills have grown by this share of the state's size.
+    #[doc(hidden)]
+    pub snapshot_log_percent: u64,
 }
 
 /// A state in memory that takes the place of a group's first snapshot. All members must have the

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::recovery::{Fit, fit};
+use super::recovery::{Fit, first_index, fit};
 use crate::core::types::{Entry, Index, SnapshotMeta};
 use crate::error::RaftError;
 use crate::snapshot::{self, SnapshotError};
 use crate::wal::inspect::{ReadOnlyLog, read_only};
-use crate::wal::{Identity, WalError};
+use crate::wal::{Identity, Load, WalError};
 
 /// The log and snapshots of a member. It cannot start while this value exists.
 pub struct StoppedMember {
@@ -36,7 +36,18 @@ impl StoppedMember {
     /// # Errors
     /// The member runs, or its log is missing or beyond repair.
     pub fn read(dir: &Path) -> Result<StoppedMember, RaftError> {
-        let log = read_only(&dir.join("wal"))?;
+        StoppedMember::load(dir, Load::All)
+    }
+
+    /// As [`read`](Self::read), for a log that may be larger than memory. The slices of entries
+    /// then continue [`old_entries_after`](Self::old_entries_after).
+    #[doc(hidden)]
+    pub fn read_tail(dir: &Path) -> Result<StoppedMember, RaftError> {
+        StoppedMember::load(dir, Load::Tail { bytes: 0 })
+    }
+
+    fn load(dir: &Path, load: Load) -> Result<StoppedMember, RaftError> {
+        let log = read_only(&dir.join("wal"), load)?;
         let snapshots = snapshot::files(&dir.join("snapshots")).map_err(SnapshotError::from)?;
         Ok(StoppedMember { log, snapshots })
     }
@@ -69,11 +80,31 @@ impl StoppedMember {
     #[must_use]
     pub fn entries_after(&self, start: SnapshotMeta) -> Option<&[Entry]> {
         let log = &self.log.recovered;
-        match fit(log, start) {
-            Fit::InLog => log.entries_after(start.index),
+        match fit(log, &self.log.old, start) {
+            Fit::InLog => log.entries_after(start.index.max(self.last_old())),
             Fit::Ahead => Some(&[]),
             Fit::Unrelated => None,
         }
+    }
+
+    /// Reads the entries after `index` that are not in memory, in pieces.
+    #[doc(hidden)]
+    pub fn old_entries_after(&self, index: Index) -> impl Iterator<Item = Result<Entry, WalError>> {
+        self.log.reader.pieces(index + 1, self.last_old()).flat_map(|piece| match piece {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+
+    /// Returns the last configuration among those entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn old_configuration_after(&self, index: Index) -> Option<&Entry> {
+        self.log.old.configurations().last().filter(|entry| entry.index > index)
+    }
+
+    fn last_old(&self) -> Index {
+        self.log.old.last().map_or(0, |last| last.index)
     }
 
     /// Lists the ways to rebuild the state, from the newest snapshot to none.
@@ -83,7 +114,8 @@ impl StoppedMember {
             let entries = self.entries_after(*start)?;
             Some(Replay { start: *start, snapshot: Some(file), entries })
         });
-        let whole_log = log.entries_after(0).filter(|entries| !entries.is_empty());
+        let is_whole = first_index(log, &self.log.old) == 1 && !log.entries.is_empty();
+        let whole_log = is_whole.then_some(&log.entries[..]);
         let start = SnapshotMeta::default();
         from_snapshots.chain(whole_log.map(|entries| Replay { start, snapshot: None, entries }))
     }

@@ -10,12 +10,13 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::incoming::SnapshotHeader;
+use super::sizes::StateSize;
 pub use squall_raft_core::SnapshotView;
 
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
-use crate::core::{Membership, Message, SoftState};
+use crate::core::{Membership, Message, Outline, SoftState};
 use crate::snapshot::StateFile;
-use crate::wal::{Identity, Wal, WalError};
+use crate::wal::{EntryReader, Identity, Wal, WalError};
 
 /// The replicated state. The applier owns it and calls it in log order.
 ///
@@ -82,6 +83,12 @@ pub trait StateMachine: Send + 'static {
     /// The content is unreadable or invalid. The state must be unchanged.
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()>;
 
+    /// Returns the size of the state, by which snapshots become rarer. Follows each batch.
+    #[doc(hidden)]
+    fn size(&self) -> StateSize {
+        StateSize::default()
+    }
+
     /// Returns itself if it leaves a part of its state in the snapshot files.
     #[doc(hidden)]
     fn file_backed(&mut self) -> Option<&mut dyn FileBacked> {
@@ -114,6 +121,11 @@ pub trait FileBacked: Send {
 
     /// Does a short step of the work that no job waits for. Returns whether more is left.
     fn tidy(&mut self) -> bool;
+
+    /// Returns whether a replay must wait, because neither memory nor the disk has room.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// The result of [`Transport::send`].
@@ -357,6 +369,18 @@ pub trait LogStore: Send + 'static {
     fn location(&self) -> Option<(PathBuf, Identity)> {
         None
     }
+
+    /// Returns a reader of the written entries. Without one they all stay in memory.
+    #[doc(hidden)]
+    fn reader(&self) -> Option<Arc<EntryReader>> {
+        None
+    }
+
+    /// Returns the committed entries that precede the recovered ones.
+    #[doc(hidden)]
+    fn old_at_open(&self) -> Outline {
+        Outline::default()
+    }
 }
 
 impl LogStore for Wal {
@@ -414,5 +438,13 @@ impl LogStore for Wal {
 
     fn location(&self) -> Option<(PathBuf, Identity)> {
         Some(Wal::location(self))
+    }
+
+    fn reader(&self) -> Option<Arc<EntryReader>> {
+        Some(Arc::clone(&self.reader))
+    }
+
+    fn old_at_open(&self) -> Outline {
+        self.old_at_open.clone()
     }
 }

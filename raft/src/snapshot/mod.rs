@@ -11,6 +11,7 @@
 //! | `snapshot.lock` | held with `flock` while the store is open; never removed |
 //! | `snapshot-INDEX-TERM.snap` | a snapshot: whole, and durable before it had this name |
 //! | `snapshot-*.tmp` | being written or received; removed when given up, or at the next open |
+//! | `spill-N.tmp` | values that have left memory (`spill.rs`); removed at the next open |
 //!
 //! # Format, version 2
 //!
@@ -43,6 +44,7 @@
 
 mod error;
 mod format;
+mod spill;
 mod state_file;
 
 #[cfg(test)]
@@ -66,6 +68,8 @@ pub use error::SnapshotError;
 #[doc(hidden)]
 pub use format::FileChecksum;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
+#[doc(hidden)]
+pub use spill::SpillWriter;
 #[doc(hidden)]
 pub use state_file::StateFile;
 
@@ -142,7 +146,8 @@ impl SnapshotStore {
         let lock =
             DirLock::acquire(&lock_path)?.ok_or(SnapshotError::Locked { path: lock_path })?;
         for name in file_names(dir)? {
-            if name.starts_with("snapshot-") && name.ends_with(".tmp") {
+            let is_own = name.starts_with("snapshot-") || name.starts_with(spill::PREFIX);
+            if is_own && name.ends_with(".tmp") {
                 let path = dir.join(name);
                 disk.remove(&path).map_err(DiskFault::of("remove", &path))?;
             }
@@ -158,6 +163,13 @@ impl SnapshotStore {
             options: SnapshotOptions { block_bytes },
             unfinished: AtomicU64::new(0),
         })
+    }
+
+    /// Returns the directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.directory.path
     }
 
     /// Starts a snapshot file. It becomes visible with [`SnapshotFileWriter::finish`].
@@ -254,8 +266,12 @@ impl SnapshotStore {
 
     /// Returns the total size of all snapshots.
     pub fn size_bytes(&self) -> Result<u64> {
-        let size = |meta| self.path(meta).metadata().map_or(0, |file| file.len());
-        Ok(self.list()?.into_iter().map(size).sum())
+        Ok(self.list()?.into_iter().map(|meta| self.size_of(meta)).sum())
+    }
+
+    /// Returns the size of one snapshot; 0 if it is missing.
+    pub(crate) fn size_of(&self, meta: SnapshotMeta) -> u64 {
+        self.path(meta).metadata().map_or(0, |file| file.len())
     }
 
     /// Removes a snapshot durably. Another one must have replaced it.

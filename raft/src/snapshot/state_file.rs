@@ -1,4 +1,4 @@
-//! Reads any part of the state in a snapshot file, for a state machine that leaves data there.
+//! Reads any part of a snapshot's state or of a spill, for a state machine that leaves data there.
 //!
 //! A part is usually far smaller than a block, so this verifies no checksum: the caller must have
 //! its own.
@@ -7,23 +7,34 @@ use std::io;
 use std::path::Path;
 
 use super::format::{BLOCK_HEADER_BYTES, HEADER_BYTES};
+use super::spill::SpillName;
 use crate::wal::reader::Reader;
 
-/// A longer part is read in pieces, which bounds the buffer of a direct read.
-const PIECE_BYTES_MAX: usize = 1 << 20;
-
-/// An open snapshot file. It stays readable, and keeps its space, after it was removed.
+/// An open file. It stays readable, and keeps its space, after it was removed.
 pub struct StateFile {
     file: Reader,
-    /// The data of each block but the last.
-    block_bytes: u64,
-    /// The bytes of data that precede the state.
-    state_offset: u64,
+    layout: Layout,
+}
+
+enum Layout {
+    Snapshot {
+        /// The data of each block but the last.
+        block_bytes: u64,
+        /// The bytes of data that precede the state.
+        state_offset: u64,
+    },
+    Spill {
+        _name: SpillName,
+    },
 }
 
 impl StateFile {
     pub(super) fn new(file: Reader, block_bytes: u64, state_offset: u64) -> Self {
-        Self { file, block_bytes, state_offset }
+        Self { file, layout: Layout::Snapshot { block_bytes, state_offset } }
+    }
+
+    pub(super) fn of_spill(file: Reader, name: SpillName) -> Self {
+        Self { file, layout: Layout::Spill { _name: name } }
     }
 
     /// Returns the path at which it was opened.
@@ -49,29 +60,27 @@ impl StateFile {
     /// # Blocking
     /// For the disk. Any number of tasks may read at once.
     pub fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let first = self.state_offset + offset;
-        let start = self.file_offset(first);
-        let mut bytes = vec![0; (self.file_offset(first + length as u64) - start) as usize];
-        let (mut file, mut filled) = (self.file.share(), 0);
-        for piece in bytes.chunks_mut(PIECE_BYTES_MAX) {
-            filled += file.read_up_to(piece, start + filled as u64)?;
-        }
+        let Layout::Snapshot { block_bytes, state_offset } = self.layout else {
+            return self.file.share().read_range(offset, length);
+        };
+        let file_offset = |data_offset: u64| {
+            let block_headers = data_offset / block_bytes + 1;
+            HEADER_BYTES as u64 + block_headers * BLOCK_HEADER_BYTES as u64 + data_offset
+        };
+        let first = state_offset + offset;
+        let (start, end) = (file_offset(first), file_offset(first + length as u64));
+        let mut bytes = self.file.share().read_range(start, (end - start) as usize)?;
+        let filled = bytes.len();
         // Close the gaps that the headers of the blocks leave.
-        let mut kept = filled.min((self.block_bytes - first % self.block_bytes) as usize);
-        let step = BLOCK_HEADER_BYTES + self.block_bytes as usize;
+        let mut kept = filled.min((block_bytes - first % block_bytes) as usize);
+        let step = BLOCK_HEADER_BYTES + block_bytes as usize;
         for from in (kept + BLOCK_HEADER_BYTES..filled).step_by(step) {
-            let to = filled.min(from + self.block_bytes as usize);
+            let to = filled.min(from + block_bytes as usize);
             bytes.copy_within(from..to, kept);
             kept += to - from;
         }
         bytes.truncate(kept);
         Ok(bytes)
-    }
-
-    /// Returns where the file has a byte of the blocks' data.
-    fn file_offset(&self, data_offset: u64) -> u64 {
-        let block_headers = data_offset / self.block_bytes + 1;
-        HEADER_BYTES as u64 + block_headers * BLOCK_HEADER_BYTES as u64 + data_offset
     }
 }
 

@@ -1,13 +1,16 @@
 //! Read-only inspection of a log: its files, its records, and the outcome of a recovery.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::codec::{self, BadPayload, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::{DirLock, DiskFault};
+use super::found_entries::{FoundEntries, Load};
 use super::journal::replay::JournalSource;
 use super::recovery::{self, Found, FoundSegment, Window, read_segment_header};
-use super::{Identity, LOCK_NAME, Recovered, Result, TornTail, WalError, repair};
-use crate::core::types::{Entry, HardState, Index, SnapshotMeta, Term};
+use super::{EntryReader, Identity, LOCK_NAME, Recovered, Result, TornTail, WalError, repair};
+use crate::core::Outline;
+use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
 /// The result of [`inspect`].
 #[derive(Debug)]
@@ -138,7 +141,8 @@ pub fn inspect(
         last_index,
     };
     let journal = if running { JournalSource::Ignored } else { JournalSource::OnDisk };
-    let (state, verdict) = match recovery::read(dir, &identity, journal) {
+    let load = Load::Tail { bytes: 0 };
+    let (state, verdict) = match recovery::read(dir, &identity, journal, load) {
         Ok((_, mut found)) => {
             let torn_tail = found.end.take().and_then(|end| end.torn);
             let (state, entries) = found.into_log();
@@ -148,13 +152,15 @@ pub fn inspect(
             };
             (Some(info(state, state.next_index - 1)), verdict)
         }
-        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity, journal)? {
-            Some(left) => {
-                let state = info(left.state, left.state.snapshot.index + left.entries.len() as u64);
-                (Some(state), Verdict::Mendable { damage, vote_floor: left.state.vote_floor })
+        Err(damage) if damage.is_damage() => {
+            match repair::plan_repair(dir, &identity, journal, load)? {
+                Some(left) => {
+                    let state = info(left.state, left.state.snapshot.index + left.entries.len());
+                    (Some(state), Verdict::Mendable { damage, vote_floor: left.state.vote_floor })
+                }
+                None => (None, Verdict::Lost { damage }),
             }
-            None => (None, Verdict::Lost { damage }),
-        },
+        }
         Err(error) => return Err(error),
     };
     Ok(Inspection { identity, incarnation, segments, state, verdict })
@@ -164,34 +170,40 @@ pub fn inspect(
 pub(crate) struct ReadOnlyLog {
     pub identity: Identity,
     pub recovered: Recovered,
+    /// The entries before those of `recovered`.
+    pub old: Outline,
+    pub reader: Arc<EntryReader>,
     /// What a node would repair at its start.
     pub damage: Option<WalError>,
     _lock: Option<DirLock>,
 }
 
 /// Returns what [`Wal::open_or_repair`](super::Wal::open_or_repair) would, but changes nothing.
-pub(crate) fn read_only(dir: &Path) -> Result<ReadOnlyLog> {
+pub(crate) fn read_only(dir: &Path, load: Load) -> Result<ReadOnlyLog> {
     let _lock = lock(dir)?;
     let (identity, incarnation) = owner(dir)?;
     let journal = JournalSource::OnDisk;
-    let ((state, entries), damage) = match recovery::read(dir, &identity, journal) {
+    let ((state, entries), damage) = match recovery::read(dir, &identity, journal, load) {
         Ok((_, found)) => (found.into_log(), None),
-        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity, journal)? {
-            Some(left) => ((left.state, left.entries), Some(damage)),
-            None => return Err(damage),
-        },
+        Err(damage) if damage.is_damage() => {
+            match repair::plan_repair(dir, &identity, journal, load)? {
+                Some(left) => ((left.state, left.entries), Some(damage)),
+                None => return Err(damage),
+            }
+        }
         Err(error) => return Err(error),
     };
     let damage = damage.or_else(|| earlier_loss(dir, &state, &entries));
     let LogState { hard_state, snapshot, vote_floor, .. } = state;
+    let (reader, old, entries) = (entries.reader(dir), entries.old, entries.recent.into());
     let recovered =
         Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None };
-    Ok(ReadOnlyLog { identity, recovered, damage, _lock })
+    Ok(ReadOnlyLog { identity, recovered, old, reader, damage, _lock })
 }
 
 /// A start that repairs a log must not hide the loss from a later recovery.
-fn earlier_loss(dir: &Path, state: &LogState, entries: &[Entry]) -> Option<WalError> {
-    let last = entries.last().map_or(state.snapshot, Entry::position);
+fn earlier_loss(dir: &Path, state: &LogState, entries: &FoundEntries) -> Option<WalError> {
+    let last = entries.last().unwrap_or(state.snapshot);
     (last.later(state.vote_floor) != last)
         .then(|| WalError::BelowVoteFloor { log: dir.into(), index: state.next_index })
 }

@@ -1,7 +1,7 @@
 //! The write-ahead log: a member's entries and hard state, in segment files of one directory.
 //!
 //! Owns the directory's files. It does not interpret entries, decide on compaction or start tasks.
-//! The group's log writer is its only caller.
+//! The group's log writer is its only writer; other tasks read old entries through `index.rs`.
 //!
 //! # Files
 //!
@@ -117,6 +117,8 @@
 mod codec;
 pub(crate) mod disk;
 mod error;
+mod found_entries;
+mod index;
 pub mod inspect;
 mod journal;
 mod open;
@@ -137,8 +139,10 @@ mod full_disk_tests;
 use std::collections::VecDeque;
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::bugs::{Bug, planted};
+use crate::core::Outline;
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 use codec::{
@@ -146,6 +150,10 @@ use codec::{
 };
 use disk::{Blocks, DirLock, DiskFault};
 pub use error::WalError;
+pub(crate) use found_entries::Load;
+#[doc(hidden)]
+pub use index::EntryReader;
+use index::{EntryIndex, Place, Span};
 pub use journal::Journal;
 use journal::attachment::{ATTACHMENT_SPACE_BYTES, Journaling};
 use segment::{ActiveSegment, ClosedSegment, END_BYTES, SegmentStore};
@@ -239,6 +247,11 @@ pub struct Wal {
     active: ActiveSegment,
     /// Empty, or `active.block` and the records not yet written, up to `active.tail.end`.
     buffer: Blocks,
+    /// The buffer's records with entries.
+    buffered: Vec<Span>,
+    pub(crate) reader: Arc<EntryReader>,
+    /// The entries before [`Recovered::entries`], until the log restarts.
+    pub(crate) old_at_open: Outline,
     state: LogState,
     poison: Option<String>,
     /// The term in `wal.term`; `None` if the log keeps no copy.
@@ -351,6 +364,7 @@ impl Wal {
         self.push(&payload)?;
         self.flush()?;
         self.state = state;
+        self.reader.update(|index| index.drop_before(keep_from));
         self.drop_closed(|segment| {
             segment.last_live < keep_from + u64::from(planted(Bug::NeededSegmentRemoved))
         })
@@ -516,7 +530,16 @@ impl Wal {
         };
         let (bytes, link) = header.encode(active.chain, active.tail.end);
         header_place.copy_from_slice(&bytes);
-        active.tail = Tail { end: active.tail.end + header.record_bytes(), link };
+        let (start, end) = (active.tail, active.tail.end + header.record_bytes());
+        active.tail = Tail { end, link };
+        if let Payload::Entries(entries @ [Entry { index: first, .. }, ..]) = payload {
+            let place = Place { sequence: active.sequence, chain: active.chain, start, end };
+            self.buffered.push(Span {
+                first: *first,
+                last: first + entries.len() as u64 - 1,
+                place,
+            });
+        }
         if self.buffer.bytes().len() >= BUFFER_BYTES { self.write_durably() } else { Ok(()) }
     }
 
@@ -526,7 +549,9 @@ impl Wal {
             return Ok(());
         }
         let written = self.store.write_records(&mut self.active, &mut self.buffer);
-        written.map_err(|fault| self.fatal(fault))
+        written.map_err(|fault| self.fatal(fault))?;
+        self.reader.update(|index| self.buffered.drain(..).for_each(|record| index.add(record)));
+        Ok(())
     }
 
     /// Continues in a new segment, whose header holds `state`.
@@ -539,6 +564,10 @@ impl Wal {
         let active = self.store.publish(draft).map_err(|fault| self.fatal(fault))?;
         self.closed.push_back(std::mem::replace(&mut self.active, active).close());
         self.state = state;
+        if restarts {
+            self.reader.update(|index| *index = EntryIndex::default());
+            self.old_at_open = Outline::default();
+        }
         Ok(())
     }
 

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use super::codec::{LogState, Tail};
 use super::disk::{DirLock, Disk, OsDisk, create_dir_durably};
+use super::index::{EntryIndex, EntryReader};
 use super::journal::attachment::Journaling;
 use super::journal::replay::JournalSource;
 use super::recovery::{self, Listing, Recovery};
 use super::repair::{self, RepairPlan};
 use super::segment::{ActiveSegment, SegmentStore};
 use super::{
-    Identity, Journal, LOCK_NAME, Recovered, Result, Wal, WalError, WalOptions, term_copy,
+    Identity, Journal, LOCK_NAME, Load, Recovered, Result, Wal, WalError, WalOptions, term_copy,
 };
-use crate::core::types::{Entry, HardState};
+use crate::core::types::HardState;
 
 /// The damage with which a log still opens.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,7 +60,7 @@ impl Wal {
         options: WalOptions,
         peers_have_quorum: bool,
     ) -> Result<(Wal, Recovered)> {
-        Wal::open_journaled(dir, identity, options, peers_have_quorum, None)
+        Wal::open_journaled(dir, identity, options, peers_have_quorum, None, Load::All)
     }
 
     /// Like [`Wal::open_replica`], for a log that may share its syncs through `journal`.
@@ -69,12 +70,13 @@ impl Wal {
         options: WalOptions,
         peers_have_quorum: bool,
         journal: Option<&Arc<Journal>>,
+        load: Load,
     ) -> Result<(Wal, Recovered)> {
         let repairs =
             if peers_have_quorum { Repairs::WithQuorumOfPeers } else { Repairs::WithPeers };
         let source = journal.map_or(JournalSource::OnDisk, |journal| JournalSource::Open(journal));
         let (mut wal, recovered) =
-            Wal::open_from(Arc::new(OsDisk), dir, identity, options, repairs, source)?;
+            Wal::open_from(Arc::new(OsDisk), dir, identity, options, repairs, source, load)?;
         wal.journaling = journal.cloned().map(Journaling::new);
         wal.copy_term()?;
         Ok((wal, recovered))
@@ -103,7 +105,7 @@ impl Wal {
         options: WalOptions,
         repairs: Repairs,
     ) -> Result<(Wal, Recovered)> {
-        Wal::open_from(disk, dir, identity, options, repairs, JournalSource::OnDisk)
+        Wal::open_from(disk, dir, identity, options, repairs, JournalSource::OnDisk, Load::All)
     }
 
     pub(super) fn open_from(
@@ -113,6 +115,7 @@ impl Wal {
         options: WalOptions,
         repairs: Repairs,
         journal: JournalSource,
+        load: Load,
     ) -> Result<(Wal, Recovered)> {
         let lock_path = dir.join(LOCK_NAME);
         if !lock_path.exists() {
@@ -125,8 +128,8 @@ impl Wal {
         }
         let lock = DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?;
         // A disk may return wrong bytes once, so read again before discarding anything.
-        let read = match recovery::read(dir, &identity, journal) {
-            Err(error) if error.is_damage() => recovery::read(dir, &identity, journal),
+        let read = match recovery::read(dir, &identity, journal, load) {
+            Err(error) if error.is_damage() => recovery::read(dir, &identity, journal, load),
             read => read,
         };
         let has_quorum = repairs == Repairs::WithQuorumOfPeers;
@@ -135,7 +138,7 @@ impl Wal {
             Err(error @ WalError::JournalMissing { .. }) => return Err(error),
             Err(error @ WalError::JournalLost { .. }) if !has_quorum => return Err(error),
             Err(error) if repairs != Repairs::None && error.is_damage() => {
-                let plan = match repair::plan_repair(dir, &identity, journal)? {
+                let plan = match repair::plan_repair(dir, &identity, journal, load)? {
                     None if error.is_unreadable() => term_copy::plan_empty_log(dir, &identity)?,
                     Some(RepairPlan {
                         journal_error: Some(error @ WalError::JournalMissing { .. }),
@@ -181,16 +184,19 @@ impl Wal {
             store.sync_dir()?;
         }
         let (closed, active) = store.resume(&recovery.segments, state, end.as_ref())?;
-        let last = recovery.entries.last().map_or(state.snapshot, Entry::position);
+        let last = recovery.entries.last().unwrap_or(state.snapshot);
         if last.later(state.vote_floor) == last {
             for path in &listing.damaged {
                 store.remove(path)?;
             }
         }
         store.sync_dir()?;
-        let mut wal = Wal { closed, ..Wal::new(store, active, state, lock) };
+        let reader = recovery.entries.reader(&store.dir);
+        let mut wal = Wal { closed, reader, ..Wal::new(store, active, state, lock) };
         wal.append_remainder(&recovery.remainder)?;
-        let (state, entries) = recovery.into_log();
+        let (state, found) = recovery.into_log();
+        wal.old_at_open = found.old;
+        let entries = found.recent.into();
 
         let torn_tail = end.and_then(|end| end.torn);
         if let Some(torn) = &torn_tail {
@@ -213,8 +219,20 @@ impl Wal {
     }
 
     fn new(store: SegmentStore, active: ActiveSegment, state: LogState, lock: DirLock) -> Wal {
-        let (closed, buffer, poison, copied_term, journaling) = Default::default();
-        Wal { store, closed, active, buffer, state, poison, copied_term, journaling, _lock: lock }
+        Wal {
+            reader: EntryReader::new(&store.dir, EntryIndex::default()),
+            store,
+            active,
+            state,
+            _lock: lock,
+            closed: Default::default(),
+            buffer: Default::default(),
+            buffered: Vec::new(),
+            old_at_open: Default::default(),
+            poison: None,
+            copied_term: None,
+            journaling: None,
+        }
     }
 
     /// Restarts the log with the intact part of a damaged one.
@@ -226,7 +244,7 @@ impl Wal {
     ) -> Result<(Wal, Recovered)> {
         let RepairPlan { mut state, entries, files, incarnation, last_sequence, .. } = repair;
         let LogState { hard_state, snapshot, vote_floor, .. } = state;
-        let last_index = snapshot.index + entries.len() as u64;
+        let last_index = snapshot.index + entries.len();
         if let WalError::Corrupt { file, offset, reason, .. } = damage {
             log::error!("{} is corrupt at byte {offset}: {reason}", file.display());
         } else {
@@ -248,12 +266,18 @@ impl Wal {
             );
         }
         // A crash may leave the new segment without the entries, so the floor must cover them.
-        let vote_floor = vote_floor.later(entries.last().map_or(vote_floor, Entry::position));
+        let vote_floor = vote_floor.later(entries.last().unwrap_or(vote_floor));
         state.vote_floor = vote_floor;
         store.fill_reserve()?;
         let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
         let active = store.publish(draft)?;
         let mut wal = Wal::new(store, active, state, lock);
+        let last_old = entries.old.last().unwrap_or(snapshot).index;
+        for piece in entries.reader(&wal.store.dir).pieces(snapshot.index + 1, last_old) {
+            wal.append(None, &piece?)?;
+        }
+        wal.old_at_open = entries.old;
+        let entries = Vec::from(entries.recent);
         wal.append(None, &entries)?;
         wal.sync()?;
         // The new segment overrides them already, so a crash before this loses only evidence.

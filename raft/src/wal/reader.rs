@@ -10,6 +10,8 @@ use super::disk::{Access, BLOCK_BYTES};
 
 /// A place is unreadable after this many failed reads in a row.
 const ATTEMPTS: u32 = 8;
+/// A longer range is read in pieces, between which other requests reach the disk.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Whether the disk cannot deliver the bytes. File systems with checksums report EBADMSG.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
@@ -53,19 +55,25 @@ impl Reader {
         &self.path
     }
 
-    /// Fills `out`, unless the file ends. Returns the number of bytes.
-    pub(crate) fn read_up_to(&mut self, out: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.position = offset;
-        let mut filled = 0;
-        while filled < out.len() {
-            match self.read(&mut out[filled..]) {
+    /// Returns `length` bytes at `offset`, fewer at the file's end. Allocates only the result.
+    pub(crate) fn read_range(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let skipped = (offset % BLOCK_BYTES as u64) as usize;
+        let blocks_bytes = (skipped + length).next_multiple_of(BLOCK_BYTES);
+        let mut bytes = vec![0; blocks_bytes + BLOCK_BYTES];
+        let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
+        let (first, mut end) = (start + skipped, start);
+        self.position = offset - skipped as u64;
+        while end < first + length {
+            match self.read(&mut bytes[end..(start + blocks_bytes).min(end + READ_BYTES_MAX)]) {
                 Ok(0) => break,
-                Ok(count) => filled += count,
+                Ok(count) => end += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(filled)
+        bytes.truncate(end.clamp(first, first + length));
+        bytes.drain(..first);
+        Ok(bytes)
     }
 
     pub(crate) fn len(&self) -> io::Result<u64> {
@@ -78,7 +86,8 @@ impl Reader {
     }
 
     fn read_once(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.access == Access::Cached {
+        let bounds = [self.position as usize, out.len(), out.as_ptr().addr()];
+        if self.access == Access::Cached || bounds.iter().all(|it| it.is_multiple_of(BLOCK_BYTES)) {
             return self.file.read_at(out, self.position);
         }
         let skipped = (self.position % BLOCK_BYTES as u64) as usize;

@@ -12,13 +12,15 @@ use super::codec::{
     RECORD_HEADER_BYTES, RecordHeader, SegmentHeader, Tail,
 };
 use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
+use super::found_entries::{FoundEntries, Load};
+use super::index::Place;
 use super::journal::replay::{JournalSource, Remainder};
 use super::reader::{Reader, is_unreadable};
 use super::repair::segment_files;
 use super::segment::{NOTE_BYTES, NOTE_COPIES, NOTE_NAME, sequence_note};
 use super::{Identity, Result, TornTail, WalError};
 use crate::bugs::{Bug, planted};
-use crate::core::types::{Entry, Index};
+use crate::core::types::Index;
 
 /// Size of the read buffer.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -45,6 +47,14 @@ pub(super) struct FoundSegment {
     pub(super) last_live: Index,
 }
 
+impl FoundSegment {
+    /// Returns the place of the record that has `header` at `start`.
+    pub(super) fn place(&self, start: Tail, header: &RecordHeader) -> Place {
+        let end = start.end + header.record_bytes();
+        Place { sequence: self.header.sequence, chain: self.chain, start, end }
+    }
+}
+
 pub(super) struct Recovery {
     /// The segments that make up the log, oldest first.
     pub(super) segments: Vec<FoundSegment>,
@@ -52,7 +62,7 @@ pub(super) struct Recovery {
     pub(super) obsolete: Vec<FoundSegment>,
     pub(super) state: LogState,
     /// Exactly the entries from `state.first_index` up to `state.next_index`.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: FoundEntries,
     /// The end of the last segment; none when there is no segment yet.
     pub(super) end: Option<End>,
     /// What follows `entries`. It has no loss.
@@ -61,7 +71,7 @@ pub(super) struct Recovery {
 
 impl Recovery {
     /// Returns the state and the entries, including the remainder.
-    pub(super) fn into_log(self) -> (LogState, Vec<Entry>) {
+    pub(super) fn into_log(self) -> (LogState, FoundEntries) {
         let Recovery { mut state, mut entries, remainder, .. } = self;
         state.next_index += remainder.entries.len() as u64;
         state.hard_state.commit = state.hard_state.commit.max(remainder.commit);
@@ -185,9 +195,10 @@ pub(super) fn read(
     dir: &Path,
     identity: &Identity,
     journal: JournalSource,
+    load: Load,
 ) -> Result<(Listing, Recovery)> {
     let mut listing = list(dir, identity)?;
-    let recovery = recover(dir, std::mem::take(&mut listing.segments))?;
+    let recovery = recover(dir, std::mem::take(&mut listing.segments), load)?;
     let LogState { attachment, next_index, .. } = recovery.state;
     match journal.remainder(dir, attachment, next_index)? {
         Remainder { loss: Some(loss), .. } => Err(loss.error),
@@ -195,7 +206,7 @@ pub(super) fn read(
     }
 }
 
-pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery> {
+pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>, load: Load) -> Result<Recovery> {
     // Removals may become durable out of order, so the log is the newest unbroken run of segments.
     // A restart also ends a run: a crash during a repair leaves the damaged segments before it.
     let is_break = |pair: &[FoundSegment]| {
@@ -204,13 +215,14 @@ pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recov
     let gap = listed.windows(2).rposition(is_break);
     let run = listed.split_off(gap.map_or(0, |before| before + 1));
 
-    let mut replay = Replay { segments: run, state: LogState::EMPTY, entries: Vec::new() };
+    let mut replay =
+        Replay { segments: run, state: LogState::EMPTY, entries: FoundEntries::new(load) };
     let mut end = None;
     for at in 0..replay.segments.len() {
         end = Some(replay.segment(at)?);
     }
     let Replay { segments, state, entries } = replay;
-    if entries.len() as u64 != state.next_index - state.first_index {
+    if entries.len() != state.next_index - state.first_index {
         let (first, last, count) = (state.first_index, state.next_index - 1, entries.len());
         let reason = format!(
             "the log needs entries {first} to {last}, but has only {count} of them: its older \
@@ -232,7 +244,7 @@ pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recov
 struct Replay {
     segments: Vec<FoundSegment>,
     state: LogState,
-    entries: Vec<Entry>,
+    entries: FoundEntries,
 }
 
 impl Replay {
@@ -260,7 +272,8 @@ impl Replay {
         let stop = loop {
             match window.record(chain, tail)? {
                 Found::Record { header, crc, payload } => {
-                    self.apply(at, &path, tail.end, header.kind, payload)?;
+                    let place = self.segments[at].place(tail, &header);
+                    self.apply(at, &path, place, header.kind, payload)?;
                     synced_to = synced_to.max(header.synced_to);
                     tail = Tail { end: tail.end + header.record_bytes(), link: crc };
                 }
@@ -320,7 +333,7 @@ impl Replay {
 
     fn restart(&mut self, state: LogState) {
         self.state = state;
-        self.entries.clear();
+        self.entries.take();
         for segment in &mut self.segments {
             segment.last_live = 0;
         }
@@ -330,10 +343,11 @@ impl Replay {
         &mut self,
         at: usize,
         path: &Path,
-        offset: u64,
+        place: Place,
         kind: u8,
         payload: Bytes,
     ) -> Result<()> {
+        let offset = place.start.end;
         match codec::decode_payload(kind, &payload) {
             Ok(Decoded::HardState(hard_state, attachment)) => {
                 (self.state.hard_state, self.state.attachment) = (hard_state, attachment);
@@ -345,13 +359,7 @@ impl Replay {
                         format!("entry {first} does not continue the state {}", self.state);
                     return Err(self.corrupt(path, offset, reason));
                 }
-                match self.entries.first() {
-                    Some(oldest) if first > oldest.index => {
-                        self.entries.truncate((first - oldest.index) as usize);
-                    }
-                    _ => self.entries.clear(),
-                }
-                self.entries.extend(entries);
+                self.entries.add(entries, place, self.state.hard_state.commit);
                 self.state.next_index = last + 1;
                 for segment in &mut self.segments[..at] {
                     segment.last_live = segment.last_live.min(first - 1);
@@ -366,8 +374,7 @@ impl Replay {
                     return Err(self.corrupt(path, offset, reason));
                 }
                 self.state = state;
-                let dropped = self.entries.partition_point(|entry| entry.index < first_index);
-                self.entries.drain(..dropped);
+                self.entries.drop_before(first_index);
             }
             Err(BadPayload::Unknown(what)) => {
                 return Err(WalError::Unsupported { file: path.to_path_buf(), what });
@@ -614,7 +621,7 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(format!("{:020}.wal", 1)), file).unwrap();
-        recover(dir.path(), list(dir.path(), &IDENTITY)?.segments)
+        recover(dir.path(), list(dir.path(), &IDENTITY)?.segments, Load::All)
     }
 
     fn payload(payload: codec::Payload) -> Vec<u8> {

@@ -23,11 +23,12 @@
 //! have replaced the others. The leader learns of the loss from the first response and resends.
 //! Until then the lost entries have one replica less.
 
-use std::mem;
 use std::path::{Path, PathBuf};
 
 use super::codec::{self, Attachment, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::file_names;
+use super::found_entries::{FoundEntries, Load};
+use super::index::Place;
 use super::journal::replay::{JournalSource, Remainder};
 use super::recovery::{
     Found, FoundSegment, READS, Window, noted_end, parse_name, read_segment_header,
@@ -43,7 +44,7 @@ const ENTRY_BYTES_MIN: u64 = 16;
 pub(super) struct RepairPlan {
     /// The state before `entries` are appended after the snapshot.
     pub state: LogState,
-    pub entries: Vec<Entry>,
+    pub entries: FoundEntries,
     /// The old segments, to be set aside.
     pub files: Vec<PathBuf>,
     pub incarnation: u64,
@@ -86,12 +87,14 @@ pub(super) fn plan_repair(
     dir: &Path,
     identity: &Identity,
     journal: JournalSource,
+    load: Load,
 ) -> Result<Option<RepairPlan>> {
-    let Some(scanned) = read_repeatedly(dir, identity)? else { return Ok(None) };
+    let Some(scanned) = read_repeatedly(dir, identity, load)? else { return Ok(None) };
     let Scanned { scan, files, incarnation, last_sequence } = scanned;
     let attachment = scan.attachment;
-    let Some((state, entries)) = scan.end() else { return Ok(None) };
-    let remainder = journal.remainder(dir, attachment, state.next_index + entries.len() as u64)?;
+    let Some((state, mut entries)) = scan.end() else { return Ok(None) };
+    entries.load_last(dir)?;
+    let remainder = journal.remainder(dir, attachment, state.next_index + entries.len())?;
     let mut plan = RepairPlan {
         state,
         entries,
@@ -107,14 +110,15 @@ pub(super) fn plan_repair(
 
 /// Returns the entries from the last damage to the log's end; none if that end is unknown.
 pub(super) fn entries_after_damage(dir: &Path, identity: &Identity) -> Result<Vec<Entry>> {
-    Ok(read_repeatedly(dir, identity)?.map(|scanned| scanned.scan.entries).unwrap_or_default())
+    let scanned = read_repeatedly(dir, identity, Load::All)?;
+    Ok(scanned.map(|scanned| scanned.scan.entries.recent.into()).unwrap_or_default())
 }
 
-fn read_repeatedly(dir: &Path, identity: &Identity) -> Result<Option<Scanned>> {
-    let first = read(dir, identity)?;
+fn read_repeatedly(dir: &Path, identity: &Identity, load: Load) -> Result<Option<Scanned>> {
+    let first = read(dir, identity, load)?;
     for _ in 1..READS {
         // A wrong read could hide the last vote.
-        if read(dir, identity)? != first {
+        if read(dir, identity, load)? != first {
             return Ok(None);
         }
     }
@@ -133,7 +137,7 @@ pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
-fn read(dir: &Path, identity: &Identity) -> Result<Option<Scanned>> {
+fn read(dir: &Path, identity: &Identity, load: Load) -> Result<Option<Scanned>> {
     let files = segment_files(dir)?;
     let mut segments = Vec::new();
     for (sequence, path) in &files {
@@ -146,7 +150,7 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<Scanned>> {
     // Without the last segment's header, its votes and entries are unknown.
     let Some(Some(last)) = segments.last() else { return Ok(None) };
     let (incarnation, last_sequence) = (last.header.incarnation, last.header.sequence);
-    let mut scan = Scan::default();
+    let mut scan = Scan { entries: FoundEntries::new(load), ..Scan::default() };
     for (at, segment) in segments.iter().enumerate() {
         if at > 0 && files[at - 1].0 + 1 != files[at].0 {
             scan.lose(0, true);
@@ -177,13 +181,13 @@ struct Scan {
     snapshot: SnapshotMeta,
     vote_floor: SnapshotMeta,
     /// The consecutive entries since the last damage.
-    entries: Vec<Entry>,
+    entries: FoundEntries,
     /// No entry of the log has a higher index.
     last_index_max: Index,
     /// `entries` ends where the log does.
     is_exact: bool,
     /// The committed entries before the first damage.
-    intact: Option<Vec<Entry>>,
+    intact: Option<FoundEntries>,
 }
 
 impl Scan {
@@ -191,9 +195,10 @@ impl Scan {
     fn segment(&mut self, segment: &FoundSegment, end: Option<Option<Tail>>) -> Result<()> {
         let LogState { hard_state, snapshot, next_index, vote_floor, .. } = segment.header.state;
         if segment.header.restarts {
-            *self = Scan::default();
+            self.entries.take();
+            *self = Scan { entries: std::mem::take(&mut self.entries), ..Scan::default() };
         }
-        if self.last_index_max != next_index - 1 && !self.entries.is_empty() {
+        if self.last_index_max != next_index - 1 && self.entries.last().is_some() {
             self.lose(0, true);
         }
         (self.hard_state, self.attachment) = (Some(hard_state), segment.header.state.attachment);
@@ -210,7 +215,7 @@ impl Scan {
             match window.record(chain, tail)? {
                 Found::Record { header, crc, payload } => {
                     match codec::decode_payload(header.kind, &payload) {
-                        Ok(decoded) => self.apply(decoded),
+                        Ok(decoded) => self.apply(decoded, segment.place(tail, &header)),
                         Err(codec::BadPayload::Unknown(what)) => {
                             return Err(WalError::Unsupported { file: segment.path.clone(), what });
                         }
@@ -252,32 +257,31 @@ impl Scan {
         Ok(())
     }
 
-    fn apply(&mut self, decoded: Decoded) {
+    fn apply(&mut self, decoded: Decoded, place: Place) {
         match decoded {
             Decoded::HardState(hard_state, attachment) => {
                 (self.hard_state, self.attachment) = (Some(hard_state), attachment);
             }
             Decoded::Compaction(snapshot, _) => self.snapshot = snapshot,
             Decoded::Entries(entries) => {
-                let (first, last) = (entries[0].index, entries[0].index + entries.len() as u64 - 1);
-                let known = self.entries.first().map_or(first, |oldest| oldest.index);
+                self.last_index_max = entries[entries.len() - 1].index;
                 // After damage, entries may start at any index.
-                let follows = known <= first && first <= known + self.entries.len() as u64;
-                self.entries.truncate(if follows { (first - known) as usize } else { 0 });
-                self.entries.extend(entries);
-                self.last_index_max = last;
+                self.entries.add(entries, place, self.commit());
                 self.is_exact = true;
             }
         }
     }
 
+    fn commit(&self) -> Index {
+        self.hard_state.map_or(0, |hard_state| hard_state.commit)
+    }
+
     /// Accounts for a damaged range of `bytes`.
     fn lose(&mut self, bytes: u64, may_be_hard_state: bool) {
-        let before = mem::take(&mut self.entries);
+        let mut before = self.entries.take();
         if self.intact.is_none() {
-            let commit = self.hard_state.map_or(0, |hard_state| hard_state.commit);
-            self.intact =
-                Some(before.into_iter().take_while(|entry| entry.index <= commit).collect());
+            before.drop_after(self.commit());
+            self.intact = Some(before);
         }
         self.is_exact = false;
         self.last_index_max += bytes / ENTRY_BYTES_MIN;
@@ -286,22 +290,22 @@ impl Scan {
         }
     }
 
-    fn end(self) -> Option<(LogState, Vec<Entry>)> {
+    fn end(self) -> Option<(LogState, FoundEntries)> {
         let Scan { snapshot, mut vote_floor, mut entries, last_index_max, is_exact, .. } = self;
         let mut hard_state = self.hard_state?;
         let is_whole = last_index_max <= snapshot.index
-            || (is_exact && entries.first().is_some_and(|first| first.index <= snapshot.index + 1));
+            || (is_exact && entries.first_index().is_some_and(|first| first <= snapshot.index + 1));
         if !is_whole {
             let last = entries.last().filter(|_| is_exact);
             let bound = SnapshotMeta { term: hard_state.term, index: last_index_max };
-            vote_floor = vote_floor.later(last.map_or(bound, Entry::position));
+            vote_floor = vote_floor.later(last.unwrap_or(bound));
             entries = self.intact.unwrap_or_default();
         }
-        entries.retain(|entry| entry.index > snapshot.index);
-        if entries.first().is_some_and(|first| first.index != snapshot.index + 1) {
-            entries.clear();
+        entries.drop_before(snapshot.index + 1);
+        if entries.first_index().is_some_and(|first| first != snapshot.index + 1) {
+            entries.take();
         }
-        let last_index = snapshot.index + entries.len() as u64;
+        let last_index = snapshot.index + entries.len();
         hard_state.commit = match is_whole {
             true => hard_state.commit.clamp(snapshot.index, last_index),
             // A higher commit index would refer to lost entries.

@@ -271,7 +271,7 @@ impl SegmentStore {
         let path = match self.spares.pop() {
             Some(spare) => spare,
             None => {
-                let fresh = self.segment_path(sequence).with_extension("wal.tmp");
+                let fresh = segment_path(&self.dir, sequence).with_extension("wal.tmp");
                 self.disk.create(&fresh).map_err(DiskFault::of("create", &fresh))?;
                 fresh
             }
@@ -307,7 +307,7 @@ impl SegmentStore {
 
     /// Gives a drafted segment its name, durably.
     pub(super) fn publish(&self, draft: ActiveSegment) -> Result<ActiveSegment> {
-        let path = self.segment_path(draft.sequence);
+        let path = segment_path(&self.dir, draft.sequence);
         self.rename(&draft.path, &path)?;
         if !planted(Bug::NameNotSynced) {
             self.sync_dir()?;
@@ -433,10 +433,10 @@ impl SegmentStore {
     pub(super) fn sync_dir(&self) -> Result<()> {
         self.disk.sync_dir(&self.dir).map_err(DiskFault::of("sync the directory", &self.dir))
     }
+}
 
-    fn segment_path(&self, sequence: u64) -> PathBuf {
-        self.dir.join(format!("{sequence:020}.wal"))
-    }
+pub(super) fn segment_path(dir: &Path, sequence: u64) -> PathBuf {
+    dir.join(format!("{sequence:020}.wal"))
 }
 
 /// The end of the note, which shows that a segment has existed.

@@ -14,6 +14,7 @@ use std::path::Path;
 
 use super::codec::LogState;
 use super::disk::{Access, Disk, DiskFault};
+use super::found_entries::FoundEntries;
 use super::reader::Reader;
 use super::repair::{RepairPlan, segment_files};
 use super::{Identity, WalError};
@@ -83,7 +84,7 @@ pub(super) fn plan_empty_log(
     let files = segment_files(dir)?;
     Ok(Some(RepairPlan {
         state: LogState::after(SnapshotMeta::default(), hard_state, vote_floor),
-        entries: Vec::new(),
+        entries: FoundEntries::default(),
         incarnation,
         needs_quorum_of_peers: true,
         journal_error: None,

@@ -61,18 +61,6 @@ fn few_slow_commands_cause_a_snapshot_on_every_member() {
 }
 
 #[test]
-fn idle_members_compact_a_log_below_its_limit() {
-    let cluster = Cluster::tuned(3, |config| {
-        (config.snapshot_log_bytes, config.log_keep_bytes) = (800_000, 1000);
-    });
-    cluster.propose(&"x".repeat(200_000));
-    for id in cluster.ids() {
-        wait_for("a compaction", || (snapshot_index(&cluster, id) > 0).then_some(()));
-    }
-    assert_eq!(cluster.read().len(), 1);
-}
-
-#[test]
 fn a_lagging_follower_catches_up_by_snapshot() {
     let mut cluster = Cluster::tuned(3, |config| {
         often(config);

@@ -209,6 +209,9 @@ settings! {
     "compare_interval_ms" => compare_interval_ms = 300_000, 0..=31_536_000_000;
     /// The highest rate at which a node reads its state for such a comparison.
     "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
+    /// A snapshot is due once log and spill have grown by this share of a group's data, and by
+    /// snapshot_log_bytes.
+    "snapshot_log_percent" => snapshot_log_percent = 100, 0..=1000;
     /// The partitions of database 0 in a new cluster. With 1 the cluster is not split.
     "partitions" => partitions = 1, 1..=squall_api::partitions::PARTITIONS_MAX as u64 - 1;
     /// The replicas of each database, from the first split on. Later, use `kvctl config set`.
@@ -219,8 +222,8 @@ settings! {
     "move_bytes_per_second" => move_bytes_per_second = 64 * MIB, 1024..=1024 * GIB;
     /// A divided database is split further when its partitions exceed this; 0 disables that.
     "partition_bytes_max" => partition_bytes_max = 8 * GIB, 0..=1024 * GIB;
-    /// The memory for values of a node, with the changed ones and their log entries; the other
-    /// values stay on disk. 0 keeps all values in memory.
+    /// The memory for values of a node, including the changed ones; the other values
+    /// stay on disk. 0 keeps all values in memory.
     "hot_bytes_max" => hot_bytes_max = 0, 0..=1024 * 1024 * GIB;
 }
 

@@ -4,6 +4,69 @@ use alloc::vec::Vec;
 
 use crate::host::io::{self, BufRead, Read, Write};
 use crate::host::yield_to_fibers;
+use crate::store::{Digest, SnapshotOutput};
+
+/// [`Summer`] sums this much at once, and then yields.
+const STEP_BYTES: usize = 64 << 10;
+/// A cold value takes as long as this many bytes.
+const COLD_VALUE_BYTES: usize = 256;
+
+/// Computes the digest of a snapshot without the bytes of its cold values.
+pub(super) struct Summer<'a> {
+    digest: Digest,
+    /// Follows the bytes of `digest`. Most writes are tiny.
+    buffer: Vec<u8>,
+    step_bytes: usize,
+    /// Gets the work of each step, in bytes.
+    pace: &'a mut dyn FnMut(usize),
+}
+
+impl<'a> Summer<'a> {
+    pub fn new(pace: &'a mut dyn FnMut(usize)) -> Self {
+        Self { digest: Digest::default(), buffer: Vec::new(), step_bytes: 0, pace }
+    }
+
+    pub fn finish(mut self) -> Digest {
+        self.sum_buffer();
+        self.digest
+    }
+
+    fn sum_buffer(&mut self) {
+        self.digest.add(&self.buffer);
+        self.buffer.clear();
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.step_bytes += bytes;
+        if self.step_bytes >= STEP_BYTES {
+            self.sum_buffer();
+            (self.pace)(core::mem::take(&mut self.step_bytes));
+            yield_to_fibers();
+        }
+    }
+}
+
+impl Write for Summer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(STEP_BYTES);
+        self.buffer.extend_from_slice(&bytes[..taken]);
+        self.count(taken);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl SnapshotOutput for Summer<'_> {
+    fn skip(&mut self, value: Digest) -> bool {
+        self.sum_buffer();
+        self.digest.join(value);
+        self.count(COLD_VALUE_BYTES);
+        true
+    }
+}
 
 /// Checksums what it writes. It yields after each write, so put a buffer before it.
 pub(super) struct ChecksumWriter<'a> {

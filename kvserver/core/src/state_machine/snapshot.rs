@@ -23,14 +23,15 @@ use alloc::vec::Vec;
 use squall_api::features::{DELIVERIES, LAYOUT, LEVEL_FIRST, PARTITIONS, TYPES};
 use squall_raft_core::bugs::{Bug, planted};
 
-use super::checksum::{ChecksumReader, ChecksumWriter};
+use super::checksum::{ChecksumReader, ChecksumWriter, Summer};
 use super::sessions::{Sessions, SessionsView};
 use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
 use crate::command::acl;
 use crate::host::io::{self, BufWriter, Read, Write};
 use crate::store::{
-    ColdLoad, ColdRule, ColdSource, Manifest, Placement, SnapshotError, Store, StoreView,
+    ColdLoad, ColdRule, ColdSource, Manifest, Placement, SnapshotError, SnapshotOutput, Store,
+    StoreView,
 };
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
@@ -72,19 +73,38 @@ impl MachineView {
         self.write(out, Some(&mut manifest)).map(|()| manifest)
     }
 
+    /// Returns the checksum with which the snapshot would end, and its size. Reads no cold value.
+    /// `pace` gets the work of each step, in bytes. Fails only if a command has lacked its value.
+    #[doc(hidden)]
+    pub fn checksum(self, pace: &mut dyn FnMut(usize)) -> io::Result<(u32, u64)> {
+        let mut out = Summer::new(pace);
+        self.write_content(&mut out, None)?;
+        let digest = out.finish();
+        Ok((digest.checksum, (digest.length + size_of::<u32>()) as u64))
+    }
+
     fn write(self, out: &mut dyn Write, manifest: Option<&mut Manifest>) -> io::Result<()> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter::new(out));
+        self.write_content(&mut out, manifest)?;
+        out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
+    }
+
+    fn write_content(
+        self,
+        out: &mut impl SnapshotOutput,
+        manifest: Option<&mut Manifest>,
+    ) -> io::Result<()> {
         let header = self.header.encode();
         out.write_all(&header)?;
-        self.store.write_listed(&mut out, header.len() as u64, manifest)?;
-        self.sessions.write(&mut out)?;
+        self.store.write_listed(out, header.len() as u64, manifest)?;
+        self.sessions.write(out)?;
         for (level, section) in [(TYPES, &self.waiters), (DELIVERIES, &self.deliveries)] {
             if self.header.level >= level {
                 out.write_all(&codec::Varint::new(section.len() as u64))?;
                 out.write_all(section)?;
             }
         }
-        out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
+        Ok(())
     }
 }
 

@@ -14,7 +14,7 @@
 //! **Versions.** Each change increments the revision, which becomes the record's version. The store
 //! buffers changes for watchers until its owner takes them.
 //!
-//! **Tier.** With one, values leave memory once a snapshot has them; see `tier/`.
+//! **Tier.** With one, values leave memory once a snapshot or a spill has them; see `tier/`.
 //!
 //! **Time.** The store has no clock: callers pass the time. An expired record is invisible, and
 //! stays in memory until [`Store::purge_expired`], so all replicas hold the same records.
@@ -54,6 +54,7 @@ mod tier;
 mod tier_sizes;
 pub(crate) mod types;
 mod undo;
+mod unsaved;
 pub mod users;
 mod view;
 mod work;
@@ -86,19 +87,21 @@ pub(crate) use self::put_backs::Fingerprint;
 use self::put_backs::PutBacks;
 pub use self::record::Record;
 #[doc(hidden)]
-pub use self::record::{ColdSource, ColdValue, Fetched, Unreadable};
-pub(crate) use self::record::{Pass, StringLayout};
+pub use self::record::{ColdFile, ColdSource, ColdValue, Fetched, Unreadable};
+pub(crate) use self::record::{Digest, Pass, StringLayout};
 use self::removed::RemovedVersions;
 pub use self::settings::{
     AnySetting, DeliveryMode, Eviction, EvictionOrder, Setting, Settings, parse_amount,
 };
-pub(crate) use self::snapshot::ColdLoad;
+pub(crate) use self::snapshot::{ColdLoad, SnapshotOutput};
 use self::tier::Tier;
 #[doc(hidden)]
-pub use self::tier::{Manifest, TierUses};
+pub use self::tier::{Manifest, SpillBatch, TierUses};
 #[doc(hidden)]
 pub use self::tier_sizes::{ColdRule, TierSizes};
 use self::undo::UndoLog;
+#[doc(hidden)]
+pub use self::unsaved::{LARGE_VALUE_BYTES, ValueId};
 use self::users::Users;
 pub use self::view::StoreView;
 pub(crate) use self::work::ELEMENT_BYTES;

@@ -1,6 +1,7 @@
 //! Which records can be cold, and how much of a database is in memory and on disk; see `tier/`.
 
 use super::record::{Record, Temperature};
+use super::unsaved::LARGE_VALUE_BYTES;
 
 /// A smaller record stays in memory: as a cold one it would take a third of that.
 const COLD_BYTES_MIN: u64 = 384;
@@ -37,8 +38,10 @@ impl ColdRule {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierSizes {
-    /// They can leave memory after the next snapshot.
+    /// They can leave memory after a spill or a snapshot.
     pub unsaved_bytes: u64,
+    /// The part of `unsaved_bytes` in records above [`LARGE_VALUE_BYTES`].
+    pub large_bytes: u64,
     /// They can leave memory at any time.
     pub warm_bytes: u64,
     /// They have left it.
@@ -50,11 +53,13 @@ pub struct TierSizes {
 impl TierSizes {
     pub(super) fn add(&mut self, temperature: Temperature, bytes: u64) {
         *self.bytes_mut(temperature) += bytes;
+        self.large_bytes += large_part(temperature, bytes);
         self.warm_len += u64::from(temperature == Temperature::Warm);
     }
 
     pub(super) fn remove(&mut self, temperature: Temperature, bytes: u64) {
         *self.bytes_mut(temperature) -= bytes;
+        self.large_bytes -= large_part(temperature, bytes);
         self.warm_len -= u64::from(temperature == Temperature::Warm);
     }
 
@@ -67,10 +72,15 @@ impl TierSizes {
     }
 }
 
+fn large_part(temperature: Temperature, bytes: u64) -> u64 {
+    if temperature == Temperature::Unsaved && bytes > LARGE_VALUE_BYTES { bytes } else { 0 }
+}
+
 impl core::iter::Sum for TierSizes {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, sizes| Self {
             unsaved_bytes: sum.unsaved_bytes + sizes.unsaved_bytes,
+            large_bytes: sum.large_bytes + sizes.large_bytes,
             warm_bytes: sum.warm_bytes + sizes.warm_bytes,
             cold_bytes: sum.cold_bytes + sizes.cold_bytes,
             warm_len: sum.warm_len + sizes.warm_len,

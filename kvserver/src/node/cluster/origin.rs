@@ -82,8 +82,7 @@ impl Origin {
     fn derive(storage: &Storage, bootstraps: bool) -> Option<Self> {
         // The group's start reports unreadable files.
         let Some(oldest) = storage.snapshots.list().ok()?.pop() else {
-            let first = storage.recovered.entries.first();
-            let is_whole = first.is_some_and(|entry| entry.index == BOOTSTRAP_INDEX);
+            let is_whole = storage.first_index() == Some(BOOTSTRAP_INDEX);
             return (bootstraps || is_whole).then_some(Self::EMPTY);
         };
         let mut reader = storage.snapshots.open_reader(oldest).ok()?;

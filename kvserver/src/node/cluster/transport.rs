@@ -125,8 +125,8 @@ impl RaftTransport {
     #[inline]
     fn refuses_entries(&self, group: &RaftGroup) -> bool {
         self.tier.get().is_some_and(|tier| {
-            let unsaved_bytes = tier.gauges.unsaved_bytes.load(Relaxed);
-            let own_bytes = self.gauges.tier.lock().sizes.unsaved_bytes + group.unsaved_log_bytes();
+            let unsaved_bytes = tier.paced_bytes.load(Relaxed);
+            let own_bytes = self.gauges.tier.lock().unsaved.paced_bytes + group.unapplied_bytes();
             tier.write_budget().refuses_entries(unsaved_bytes, own_bytes, self.disks.is_own_short())
         })
     }

@@ -31,7 +31,7 @@ use crate::node::error::NodeError;
 use crate::node::notify::Notify;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
-    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, Tier, TierSlot, Traces,
+    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, SpillPlace, Tier, TierSlot, Traces,
 };
 use crate::node::request::{Evictor, Replica};
 use crate::node::shared::Shared;
@@ -163,6 +163,8 @@ impl Factory {
             snapshot_turns: Arc::new(Semaphore::new(SNAPSHOT_WRITERS_MAX)),
         };
         factory.set_hot_limit(hot_limit);
+        // No value is in memory yet.
+        factory.node.tier.get().inspect(|tier| tier.enforce_limit());
         Ok((factory, Stored { partition: Partition::UNSPLIT, epoch: 0, storage, repair }))
     }
 
@@ -262,6 +264,8 @@ impl Factory {
         let (state, seed) = child.unzip();
         let machine_options =
             MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
+        let spill_place =
+            SpillPlace { dir: storage.snapshots.dir().into(), disk_space: disk_space.clone() };
         let machine = ReplicatedMachine::new(
             state.unwrap_or_else(|| KvStateMachine::new(machine_options)),
             self.startup.identity.feature_level,
@@ -273,19 +277,19 @@ impl Factory {
             ),
             self.node.front_state.owner.run ^ u64::from(u8::from(group_id)),
         )
-        .with_tier(self.node.tier.clone())
+        .with_tier(self.node.tier.clone(), spill_place)
         .following((!group_id.is_root()).then(|| self.node.front_state.workers.clone()));
 
         let tier = self.node.tier.get();
-        let hot_bytes_max = tier.and_then(|tier| tier.limit());
         let config = GroupConfig {
             disk_space,
             timeline: timeline.clone(),
-            ..options::group(&self.file, id, partition, hot_bytes_max, node_options)
+            ..options::group(&self.file, id, partition, node_options)
         };
         let mut start_options = StartOptions::default();
         start_options.group = group_id.into();
         start_options.worker = Some(MAIN_WORKER);
+        start_options.snapshot_log_percent = self.file.server.snapshot_log_percent;
         start_options.seed = seed;
         // A majority may need a member that has missed the seal.
         start_options.votes_by_incarnation = inherits_members;

@@ -152,6 +152,7 @@ impl Partitions {
         spawn("replica-upkeep", |all| {
             upkeep::tend_replicas(&all.table, &all.factory.file.cluster.settings);
         });
+        spawn("disk-budget", |all| upkeep::budget_disk(&all.table, &|| all.disk_free_bytes()));
         spawn("balancer", |all| balance::run(all));
         spawn("settings", settings::follow);
         spawn("progress", |all| all.report_progress());

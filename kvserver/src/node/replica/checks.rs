@@ -3,7 +3,6 @@
 //! The applier starts a check at each `CHECK` entry; `upkeep/comparison.rs` compares the results.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,41 +90,21 @@ impl Checks {
     }
 }
 
-/// Computes the checksum. Without a limit on the rate it takes about 1 s per GB, and yields.
-/// Returns `None` for a damaged cold value, which has its own repair.
+/// Computes the checksum. Without a rate it takes about 1 s per GB in memory, and yields.
+/// Returns `None` if a command has lacked a cold value, which has its own repair.
 fn compute(
     number: u64,
     index: Index,
     view: MachineView,
     bytes_per_second: Option<u64>,
 ) -> Option<Check> {
-    let mut sink = SnapshotSink { tail: [0; 4], bytes: 0, bytes_per_second };
-    view.write_snapshot(&mut sink).ok()?;
-    let checksum = format!("{:08x}", u32::from_le_bytes(sink.tail));
-    Some(Check { number, index, checksum, bytes: sink.bytes })
-}
-
-/// Discards a snapshot, except for its size and its checksum.
-struct SnapshotSink {
-    /// Ends up as the snapshot's own CRC. A CRC over all bytes, including it, would be constant.
-    tail: [u8; 4],
-    bytes: u64,
-    bytes_per_second: Option<u64>,
-}
-
-impl Write for SnapshotSink {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.tail = bytes.last_chunk().copied().unwrap_or_default();
-        self.bytes += bytes.len() as u64;
-        if let Some(rate) = self.bytes_per_second {
-            std::thread::sleep(Duration::from_secs_f64(bytes.len() as f64 / rate as f64));
+    let mut pace = |bytes| {
+        if let Some(rate) = bytes_per_second {
+            std::thread::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64));
         }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    };
+    let (checksum, bytes) = view.checksum(&mut pace).ok()?;
+    Some(Check { number, index, checksum: format!("{checksum:08x}"), bytes })
 }
 
 #[cfg(test)]

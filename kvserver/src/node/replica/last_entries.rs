@@ -3,6 +3,7 @@
 //! A node may delete a parent within milliseconds of its split, and never waits for that process.
 //! The replica manager saves the entries, and the RPC `KV_COMMITTED` serves them.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -12,6 +13,9 @@ use super::RaftGroup;
 
 /// As long as a running group holds entries for a silent reader.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// A reader that lacks more than this gets a gap: the log may be larger than memory.
+const SAVED_BYTES_MAX: u64 = 128 << 20;
+const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct LastEntries(Mutex<Option<Saved>>);
@@ -33,18 +37,24 @@ pub(crate) struct Excerpt {
 }
 
 impl LastEntries {
-    /// Takes the entries that the group holds for readers, before it stops. Blocks for Raft.
+    /// Takes the entries that the group holds for readers, before it stops. Blocks for the disk.
     pub fn save(&self, group: &RaftGroup) {
-        let read = |after| group.committed_entries(after, usize::MAX);
+        let read = |after| group.committed_entries(after, PIECE_BYTES);
         let Some(mut after) = read(None).and_then(|end| end.first_held) else { return };
-        let mut entries = Vec::from_iter(read(Some(after)).and_then(|first| first.previous));
+        let mut entries = VecDeque::from_iter(read(Some(after)).and_then(|first| first.previous));
+        let size = |entry: &Entry| entry.data.len() as u64;
+        let mut bytes: u64 = entries.iter().map(size).sum();
         while let Some(next) = read(Some(after)).and_then(|next| next.entries)
             && let Some(last) = next.last()
         {
             after = last.index;
+            bytes += next.iter().map(size).sum::<u64>();
             entries.extend(next);
+            while bytes > SAVED_BYTES_MAX && entries.len() > 1 {
+                bytes -= entries.pop_front().as_ref().map_or(0, size);
+            }
         }
-        *self.0.lock() = Some(Saved { entries, used_at: Instant::now() });
+        *self.0.lock() = Some(Saved { entries: entries.into(), used_at: Instant::now() });
     }
 
     /// Frees the entries if no reader has requested them for a while.

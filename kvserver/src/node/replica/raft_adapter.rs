@@ -24,11 +24,11 @@ use squall_kvserver_frontend::change_feed::ChangeFeed;
 use squall_kvserver_frontend::{ApplyObserver, MovableTask, TaskKind, Workers};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, Term};
-use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine};
+use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine, StateSize};
 use squall_raft::snapshot::StateFile;
 
 use super::gauges::Gauges;
-use super::tier::{ReplicaTier, TierSlot};
+use super::tier::{ReplicaTier, SpillPlace, TierSlot};
 use super::traces::Traces;
 use crate::node::notify::Notify;
 use crate::node::oneshot;
@@ -166,6 +166,7 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     /// Random numbers for reads, which need not agree with other nodes.
     random: Random,
     node_tier: TierSlot,
+    spill_place: SpillPlace,
     /// Invariant: present exactly if the store has a tier.
     tier: Option<Box<ReplicaTier>>,
     /// A write has lacked a cold value. Nothing of this state may leave it from then on.
@@ -198,6 +199,7 @@ impl<O: Observer> ReplicatedMachine<O> {
             random: Random(seed),
             observer,
             node_tier: TierSlot::default(),
+            spill_place: SpillPlace::default(),
             tier: None,
             is_broken: false,
             workers: None,
@@ -205,8 +207,8 @@ impl<O: Observer> ReplicatedMachine<O> {
     }
 
     /// Lets the values leave memory once the node has a tier.
-    pub fn with_tier(mut self, node_tier: TierSlot) -> Self {
-        self.node_tier = node_tier;
+    pub fn with_tier(mut self, node_tier: TierSlot, spill_place: SpillPlace) -> Self {
+        (self.node_tier, self.spill_place) = (node_tier, spill_place);
         self.adopt_tier();
         self
     }
@@ -232,7 +234,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         if !store.has_tier() {
             offload_if(store.stored_len() >= LONG_COST, || store.enable_tier(tier.rule()));
         }
-        self.tier = Some(Box::new(ReplicaTier::new(tier)));
+        self.tier = Some(Box::new(ReplicaTier::new(tier, self.spill_place.clone())));
         self.in_tier(|_, _| ());
     }
 
@@ -466,8 +468,11 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
         self.follow_workers();
         let small = commands.filter(|entry| !command::is_large_message(entry.len()));
-        match &mut self.tier {
-            Some(tier) => tier.fetch_for(&self.machine, small),
+        match self.tier {
+            Some(_) => self.in_tier(|tier, machine| {
+                tier.make_room(machine);
+                tier.fetch_for(machine, small);
+            }),
             None => self.machine.prefetch_entries(small),
         }
     }
@@ -538,6 +543,11 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
         self.load(content, |this, content| this.machine.restore(content))
     }
 
+    fn size(&self) -> StateSize {
+        let spilled_bytes = self.tier.as_ref().map_or(0, |tier| tier.spilled_bytes());
+        StateSize { bytes: self.gauges.store_bytes(), spilled_bytes }
+    }
+
     fn file_backed(&mut self) -> Option<&mut dyn FileBacked> {
         if self.tier.is_none() && self.node_tier.get().is_some() {
             self.adopt_tier();
@@ -573,6 +583,10 @@ impl<O: Observer> FileBacked for ReplicatedMachine<O> {
 
     fn tidy(&mut self) -> bool {
         self.in_tier(ReplicaTier::tidy)
+    }
+
+    fn is_full(&self) -> bool {
+        self.tier.as_ref().is_some_and(|tier| tier.is_full())
     }
 }
 

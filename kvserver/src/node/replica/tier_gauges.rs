@@ -15,10 +15,12 @@ pub(crate) struct TierGauges {
     /// 0 if all values stay in memory.
     pub hot_bytes_max: AtomicU64,
     /// What counts against the limit: values in memory that can become cold, and the log entries
-    /// since the last snapshots.
+    /// that wait to be applied.
     pub hot_bytes: AtomicU64,
-    /// The part of `hot_bytes` that needs a snapshot before it can leave memory.
+    /// The part of `hot_bytes` that needs a spill before it can leave memory.
     pub unsaved_bytes: AtomicU64,
+    /// Large values that stay in memory outside the limit, because they keep changing.
+    pub busy_bytes: AtomicU64,
     /// The accounted size of the keys whose value is only on disk.
     pub cold_bytes: AtomicU64,
     /// Uses of a value that can be cold, and was in memory.
@@ -29,7 +31,9 @@ pub(crate) struct TierGauges {
     pub changed_bytes: AtomicU64,
     /// Bytes of the snapshots that the node has written.
     pub snapshot_bytes: AtomicU64,
-    /// Writes that were slowed because snapshots lag.
+    /// Bytes that it has written to spill files.
+    pub spilled_bytes: AtomicU64,
+    /// Writes that were slowed because spills or snapshots lag.
     pub delayed_writes: AtomicU64,
     /// The sum of their delays.
     pub write_delay_us: AtomicU64,
@@ -56,6 +60,7 @@ impl TierGauges {
             misses: self.misses.load(Relaxed),
             changed_bytes: self.changed_bytes.load(Relaxed),
             snapshot_bytes: self.snapshot_bytes.load(Relaxed),
+            spilled_bytes: self.spilled_bytes.load(Relaxed),
             delayed_writes: self.delayed_writes.load(Relaxed),
             write_delay_us: self.write_delay_us.load(Relaxed),
             failed_reads: self.failed_reads.load(Relaxed),
@@ -66,6 +71,7 @@ impl TierGauges {
             hot_bytes_max,
             hot_bytes: self.hot_bytes.load(Relaxed),
             unsaved_bytes: self.unsaved_bytes.load(Relaxed),
+            busy_bytes: self.busy_bytes.load(Relaxed),
             cold_bytes: self.cold_bytes.load(Relaxed),
             counts,
             hit_rate: counts.hit_rate(),

@@ -1,5 +1,5 @@
 //! The steps of a request on a node with `hot_bytes_max`: it reads cold values in its own task, so
-//! that the applier does not wait for the disk, and a write waits while snapshots lag.
+//! that the applier does not wait for the disk, and a write waits while the disk lags.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Shortage, flag};
-use squall_kvserver_core::store::{ColdValue, Fetched, Unreadable};
+use squall_kvserver_core::store::{ColdValue, Fetched, LARGE_VALUE_BYTES, Unreadable};
 
 use super::admission::check_disk_space;
 use super::failure::{NO_LEADER, from_read_error};
@@ -101,9 +101,10 @@ pub(super) fn prepare_writes<'a, 't>(
     let mut paced = batches.filter(|batch| batch.has(paced_flags)).peekable();
     let mut admitted = None;
     if let Some(first) = paced.peek().copied() {
-        // A write makes its whole value unsaved.
+        // A write makes its whole value unsaved. A large one is then outside the limit.
         let own_bytes: u64 = paced.map(|batch| REQUEST_BYTES + 2 * batch.bytes() as u64).sum();
-        let bytes = own_bytes + values.iter().map(ColdValue::bytes).sum::<u64>();
+        let bytes =
+            own_bytes + values.iter().map(|it| it.bytes().min(LARGE_VALUE_BYTES)).sum::<u64>();
         admitted = wait_for_turn(shared, tier, first, bytes)?;
     }
     let fetched = match fetch(tier, &values) {
@@ -154,7 +155,7 @@ fn wait_for_turn<'t>(
         } else if started.elapsed() >= WRITE_DELAY_MAX {
             let reason = match shared.gauges.tier.lock().is_damaged {
                 true => "snapshots fail for a damaged value; delete the key that the log names",
-                false => "snapshots lag behind the writes, which have filled hot_bytes_max",
+                false => "spills or snapshots lag behind the writes; see hot_bytes_max",
             };
             break Err(ExecuteFailure::Overloaded(reason.into()));
         }

@@ -1,4 +1,4 @@
-//! Serves committed entries to the backup process, from the log in memory.
+//! Serves committed entries to the backup process, from the log.
 //!
 //! No compaction waits for that process. If it is too far behind, its archive gets a gap.
 

@@ -4,7 +4,7 @@
 //! and `workers/`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
 //! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`. It also spawns
-//! `all_replicas.rs` and, once the node has a `hot_bytes_max`, `tier_controller.rs`.
+//! `all_replicas.rs`, `disk_budget.rs` and, with a `hot_bytes_max`, `tier_controller.rs`.
 //!
 //! They are separate tasks because each may block for long: on the log, a disk, a peer or the
 //! resolver.
@@ -12,6 +12,7 @@
 mod all_replicas;
 mod certificates;
 mod comparison;
+mod disk_budget;
 mod free_space;
 mod leader_wait;
 mod names;
@@ -25,6 +26,7 @@ pub(super) use self::all_replicas::tend_replicas;
 pub use self::certificates::reload_certificates;
 pub(super) use self::certificates::watch_certificates;
 pub(super) use self::comparison::Comparisons;
+pub(super) use self::disk_budget::budget_disk;
 pub(super) use self::free_space::free_space;
 pub(super) use self::names::resolve_names;
 pub(super) use self::presence::serve_presence;

@@ -1,7 +1,7 @@
 //! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
 //!
-//! Each round divides the room for warm values, starts the snapshot that frees most, and sets the
-//! pace of writes. If a replica has lost cold values, the task transfers its leadership and
+//! Each round divides the room for warm values, wakes the appliers that must spill, and sets
+//! the pace of writes. If a replica has lost cold values, the task transfers its leadership and
 //! restarts the node.
 
 use std::collections::BTreeMap;
@@ -12,17 +12,19 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::GroupId;
 use squall_hook::spawn_named;
 use squall_raft::RaftError;
+use squall_raft::group::DiskUse;
 
-use crate::node::context::SNAPSHOT_WRITERS_MAX;
-use crate::node::replica::{Query, Tier, TierState};
+use crate::node::replica::{Query, Room, Tier, TierState};
 use crate::node::request::Replica;
 use crate::node::routing::RoutingTable;
 
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The task checks this often whether the node has stopped.
 const ROUNDS_PER_CHECK: usize = 25;
-/// A group that has not begun its snapshot after this time gets another request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// A lower limit holds at the latest when the unsaved bytes have not fallen for this long.
+const SHRINK_PATIENCE: Duration = Duration::from_secs(2);
+/// Writes stop when logs and spills have grown to this share of the size at which snapshots are due.
+const GROWTH_PERCENT_MAX: u64 = 155;
 
 /// A transfer of leadership holds the group's writes, so one that fails is repeated only slowly.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
@@ -31,15 +33,18 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 struct Observed {
     replica: Arc<Replica>,
     state: TierState,
-    /// The size of the replica's unsaved values and of its unsaved log.
-    unsaved_bytes: u64,
+    unapplied_bytes: u64,
+    disk: DiskUse,
 }
 
 impl Observed {
     fn of(replica: Arc<Replica>) -> Self {
-        let state = *replica.shared.gauges.tier.lock();
-        let unsaved_bytes = state.sizes.unsaved_bytes + replica.shared.group.unsaved_log_bytes();
-        Self { replica, state, unsaved_bytes }
+        let (state, group) = (*replica.shared.gauges.tier.lock(), &replica.shared.group);
+        Self { state, unapplied_bytes: group.unapplied_bytes(), disk: group.disk_use(), replica }
+    }
+
+    fn paced_bytes(&self) -> u64 {
+        self.state.unsaved.paced_bytes + self.unapplied_bytes
     }
 }
 
@@ -47,12 +52,10 @@ struct TierController<'a> {
     table: &'a RoutingTable,
     stop_node: &'a dyn Fn(RaftError),
     tier: &'a Tier,
-    /// The latest request of a snapshot, and how many the group had begun by then.
-    requests: BTreeMap<GroupId, (Instant, u64)>,
     last_round: Instant,
     transferred_at: BTreeMap<GroupId, Instant>,
-    /// While the limit shrinks: how many snapshots each group had begun before.
-    saves_before: Option<BTreeMap<GroupId, u64>>,
+    /// While the limit shrinks: the fewest unsaved bytes so far, and when that was.
+    lowest: Option<(u64, Instant)>,
 }
 
 /// Runs until the root has stopped.
@@ -67,10 +70,9 @@ pub(crate) fn control_tier(
         table,
         stop_node,
         tier,
-        requests: BTreeMap::new(),
         last_round: Instant::now(),
         transferred_at: BTreeMap::new(),
-        saves_before: None,
+        lowest: None,
     };
     while root.is_running() {
         for _ in 0..ROUNDS_PER_CHECK {
@@ -86,88 +88,87 @@ impl TierController<'_> {
         // A parent that has retired keeps its last figures.
         let running = self.table.replicas().filter(|one| !one.shared.group.is_stopping());
         let all = Vec::from_iter(running.map(Observed::of));
-        let unsaved_bytes = all.iter().map(|one| one.unsaved_bytes).sum();
+        let unsaved_bytes =
+            all.iter().map(|one| one.state.unsaved.spillable_bytes + one.unapplied_bytes).sum();
+        self.tier.paced_bytes.store(all.iter().map(Observed::paced_bytes).sum(), Relaxed);
         let warm_bytes = Vec::from_iter(all.iter().map(|one| one.state.sizes.warm_bytes));
         let gauges = &self.tier.gauges;
         gauges.unsaved_bytes.store(unsaved_bytes, Relaxed);
         gauges.hot_bytes.store(unsaved_bytes + warm_bytes.iter().sum::<u64>(), Relaxed);
+        gauges.busy_bytes.store(all.iter().map(|one| one.state.busy_bytes()).sum(), Relaxed);
         gauges.cold_bytes.store(all.iter().map(|one| one.state.sizes.cold_bytes).sum(), Relaxed);
 
         self.follow_limit(&all);
-        self.limit_warm_bytes(&all, self.tier.budget().warm_bytes_max(unsaved_bytes, warm_bytes));
-        self.request_snapshot(&all);
-        self.pace_writes(&all, unsaved_bytes);
+        let warm_bytes_max = self.tier.budget().warm_bytes_max(unsaved_bytes, warm_bytes);
+        self.tier.warm_bytes_max.store(warm_bytes_max, Relaxed);
+        all.iter().for_each(|one| self.start_work(one, warm_bytes_max));
+        self.pace_writes(&all);
         self.tier.close_unused_files();
         if let Some(reason) = all.iter().find_map(lost_values) {
             (self.stop_node)(RaftError::StateLost { reason });
         }
     }
 
-    /// Enforces a lower limit once the writes have room in it, or snapshots cannot make more.
+    /// Enforces a lower limit once the writes have room in it, or spills cannot make more.
     fn follow_limit(&mut self, all: &[Observed]) {
         if self.tier.is_shrinking() {
-            let unaware = Vec::from_iter(all.iter().filter(|one| !one.state.is_known));
-            for one in &unaware {
-                // An applier looks for the tier after each job.
-                one.replica.shared.group.read_at(0, Query::barrier(), drop);
+            if all.iter().any(|one| !one.state.is_known) {
+                return;
             }
-            let saves = all.iter().map(|one| (one.replica.group_id(), one.state.saves));
-            let before = self.saves_before.get_or_insert_with(|| saves.collect());
-            // The second begins only when the first is complete.
-            let has_saved = |one: &Observed| {
-                one.state.saves >= before.get(&one.replica.group_id()).map_or(0, |saves| saves + 2)
-            };
-            let waiting = all.iter().filter(|one| !has_saved(one)).map(|one| one.unsaved_bytes);
-            if !unaware.is_empty() || self.tier.budget().wants_snapshot(waiting.sum()) {
+            let bytes = self.tier.unsaved.get().paced_bytes;
+            self.lowest.take_if(|(lowest, _)| bytes < *lowest);
+            let (_, since) = *self.lowest.get_or_insert((bytes, Instant::now()));
+            if bytes > self.tier.budget().room().slow_bytes && since.elapsed() < SHRINK_PATIENCE {
                 return;
             }
         }
-        self.saves_before = None;
+        self.lowest = None;
         self.tier.enforce_limit();
     }
 
-    fn limit_warm_bytes(&self, all: &[Observed], bytes_max: u64) {
-        self.tier.warm_bytes_max.store(bytes_max, Relaxed);
-        for one in all.iter().filter(|one| one.state.sizes.warm_bytes > bytes_max) {
-            // An applier looks at the limit after each job.
-            one.replica.shared.group.read_at(0, Query::barrier(), drop);
+    fn start_work(&self, Observed { replica, state, disk, .. }: &Observed, warm_bytes_max: u64) {
+        let batch =
+            self.tier.budget().batch_bytes(state.unsaved.spillable_bytes, self.tier.unsaved.get());
+        let spills = batch.is_some()
+            || state.is_spilling
+            || state.has_failed_spill
+            || state.busy_bytes() > 0;
+        if spills || !state.is_known || state.sizes.warm_bytes > warm_bytes_max {
+            // An applier looks at the tier after each job.
+            replica.shared.group.read_at(0, Query::barrier(), drop);
+        }
+        // A snapshot saves the values too, and frees space.
+        if state.has_failed_spill && state.saving_since.is_none() && disk.draft_bytes.is_none() {
+            replica.shared.group.schedule_snapshot();
         }
     }
 
-    /// A snapshot costs the whole size of its group, so the one with the most changes goes first.
-    fn request_snapshot(&mut self, all: &[Observed]) {
-        let is_saving = |one: &&Observed| one.state.saving_since.is_some();
-        let is_requested = |one: &&Observed| {
-            let request = self.requests.get(&one.replica.group_id());
-            request.is_some_and(|(at, saves)| {
-                *saves == one.state.saves && at.elapsed() < REQUEST_TIMEOUT
-            })
-        };
-        let others = || all.iter().filter(|one| !is_saving(one) && !is_requested(one));
-        if all.iter().filter(is_saving).count() < SNAPSHOT_WRITERS_MAX
-            && self.tier.budget().wants_snapshot(others().map(|one| one.unsaved_bytes).sum())
-            && let Some(fullest) = others().max_by_key(|one| one.unsaved_bytes)
-        {
-            fullest.replica.shared.group.schedule_snapshot();
-            self.requests.insert(fullest.replica.group_id(), (Instant::now(), fullest.state.saves));
-        }
-    }
-
-    fn pace_writes(&mut self, all: &[Observed], unsaved_bytes: u64) {
-        let with_keys = all.iter().filter(|one| !one.replica.shared.has_children());
-        let snapshot_time = with_keys.map(|one| one.state.save_time).max().unwrap_or_default();
-        let (budget, pace) = (self.tier.write_budget(), &self.tier.pace);
-        let led = || all.iter().filter(|one| one.replica.shared.is_leader());
-        let led_bytes: u64 = led().map(|one| one.unsaved_bytes).sum();
-        let pressure = budget
-            .pressure(led_bytes + pace.admitted_bytes(), unsaved_bytes.saturating_sub(led_bytes));
+    fn pace_writes(&mut self, all: &[Observed]) {
         let now = Instant::now();
         // A round that is late must not let a burst pass.
         let round = (now - std::mem::replace(&mut self.last_round, now)).min(2 * INTERVAL);
-        pace.allow(budget.write_allowance(pressure, round, snapshot_time));
-        let is_slowed = budget.slows_writes(pressure);
-        all.iter().for_each(|one| one.replica.shared.group.set_snapshots_urgent(is_slowed));
-        for one in led() {
+        let with_keys = || all.iter().filter(|one| !one.replica.shared.has_children());
+        let is_led = |one: &&Observed| one.replica.shared.is_leader();
+        let pressure = |room: Room, bytes: fn(&Observed) -> u64| {
+            let led_bytes: u64 = with_keys().filter(is_led).map(bytes).sum();
+            let followed_bytes = with_keys().map(bytes).sum::<u64>() - led_bytes;
+            room.pressure(led_bytes + self.tier.pace.admitted_bytes(), followed_bytes)
+        };
+        let memory = self.tier.write_budget().room();
+        let on_memory = pressure(memory, Observed::paced_bytes);
+
+        let due_bytes: u64 = with_keys().map(|one| one.disk.due_bytes).sum();
+        let by_schedule = (due_bytes * GROWTH_PERCENT_MAX / 100).max(memory.bytes_max);
+        let bytes_max =
+            by_schedule.min(self.tier.growth_bytes_max.load(Relaxed).max(memory.bytes_max));
+        let disk = Room { slow_bytes: bytes_max / 6 * 5, bytes_max };
+        let on_disk = pressure(disk, |one| one.disk.growth_bytes);
+        let snapshot_time = with_keys().map(|one| one.state.save_time).max().unwrap_or_default();
+
+        let by_memory = memory.write_allowance(on_memory, round, INTERVAL);
+        self.tier.pace.allow(by_memory.min(disk.write_allowance(on_disk, round, snapshot_time)));
+        let is_slowed = on_memory > memory.slow_bytes || on_disk > disk.slow_bytes;
+        for one in all.iter().filter(is_led) {
             let disks = &one.replica.shared.disks;
             let lacks_space = is_slowed && disks.is_own_short() && disks.has_quorum();
             if lacks_space || one.state.is_damaged {

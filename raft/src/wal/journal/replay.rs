@@ -18,7 +18,7 @@ use crate::bugs::{Bug, planted};
 use crate::core::types::{Entry, Index, SnapshotMeta};
 use crate::wal::codec::Attachment;
 use crate::wal::disk::DiskFault;
-use crate::wal::{Result, WalError, recovery, repair};
+use crate::wal::{Load, Result, WalError, recovery, repair};
 
 /// Where the reader of a log finds the journal.
 #[derive(Clone, Copy)]
@@ -143,15 +143,16 @@ impl IntactEnd {
         if recovery::noted_sequence(dir, incarnation) > last_sequence {
             return Ok(None);
         }
-        let (entries, next_index) = match recovery::read(dir, &identity, JournalSource::Ignored) {
-            Ok((_, found)) => (found.entries, found.state.next_index),
-            Err(error) if error.is_damage() => {
-                let entries = repair::entries_after_damage(dir, &identity)?;
-                let Some(last) = entries.last().map(|last| last.index) else { return Ok(None) };
-                (entries, last + 1)
-            }
-            Err(error) => return Err(error),
-        };
+        let (entries, next_index) =
+            match recovery::read(dir, &identity, JournalSource::Ignored, Load::All) {
+                Ok((_, found)) => (found.entries.recent.into(), found.state.next_index),
+                Err(error) if error.is_damage() => {
+                    let entries = repair::entries_after_damage(dir, &identity)?;
+                    let Some(last) = entries.last().map(|last| last.index) else { return Ok(None) };
+                    (entries, last + 1)
+                }
+                Err(error) => return Err(error),
+            };
         let indexes = next_index - entries.len() as u64..next_index;
         let mut logs = BTreeMap::<u64, LogEnd>::new();
         for entry in entries {

@@ -6,6 +6,7 @@ use super::attachment::Journaling;
 use super::replay::JournalSource;
 use super::*;
 use crate::core::types::{HardState, Term};
+use crate::wal::Load;
 use crate::wal::Recovered;
 use crate::wal::crash_disk::{CrashDisk, EIO, ENOSPC, Rng};
 use crate::wal::inspect::{Verdict, inspect, read_only};
@@ -49,7 +50,7 @@ impl Node {
         let journal = Arc::new(Journal { disk, ..Journal::new(self.dir.path(), IDENTITY, 8192) });
         let open = |at: usize| {
             let (disk, source) = (self.disks[at].clone(), JournalSource::Open(&journal));
-            Wal::open_from(disk, &self.path(at), IDENTITY, OPTIONS, repairs, source)
+            Wal::open_from(disk, &self.path(at), IDENTITY, OPTIONS, repairs, source, Load::All)
         };
         let (first, second) = (open(0)?, open(1)?);
         let journaling = || Some(Journaling::new(journal.clone()));
@@ -121,7 +122,7 @@ fn entries(last: Index) -> Vec<Entry> {
 #[test]
 fn start_and_tools_find_the_entries_that_only_the_journal_has() {
     let (node, _) = Node::with_journaled_entries();
-    assert_eq!(read_only(&node.path(0)).unwrap().recovered.entries, entries(6));
+    assert_eq!(read_only(&node.path(0), Load::All).unwrap().recovered.entries, entries(6));
     let inspection = inspect(&node.path(0), false, &mut |_, _| ()).unwrap();
     assert_eq!(inspection.segments[0].entries, Some((1, 2)));
     assert_eq!(inspection.state.unwrap().last_index, 6);
@@ -198,7 +199,7 @@ fn damage_before_the_last_write_gives_an_exact_vote_floor() {
         assert!(node.start(Repairs::None).is_err_and(|error| error.is_damage()));
         assert!(at != JOURNAL || node.start(Repairs::WithPeers).is_err());
         for _ in 0..2 {
-            assert!(read_only(&node.path(0)).unwrap().damage.is_some());
+            assert!(read_only(&node.path(0), Load::All).unwrap().damage.is_some());
             let [found, _] = node.start(Repairs::WithQuorumOfPeers).unwrap().found;
             assert_eq!(found.entries, entries(kept));
             assert_eq!(found.hard_state, HardState { commit: kept, ..VOTED });

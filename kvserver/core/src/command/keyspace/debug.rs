@@ -70,6 +70,7 @@ pub fn digest(_: &[Bytes]) -> Parsed<impl Query> {
         });
         let (mut sum, mut pass) = (0_u64, Pass::default());
         for (index, record) in paced(records) {
+            pass.read_ahead_in(record, db.store.database(index as usize));
             let loaded = pass.load(record).inspect_err(|_| db.store.count_tier_failure())?;
             let checksum = Digest::of(&loaded).checksum;
             sum = sum.wrapping_add(siphash_1_3(index, checksum.into(), record.key()));

@@ -81,7 +81,7 @@ impl Database {
                 break;
             }
             last_position = Some(position);
-            let indexed = Indexed::of(record, self.counts_names);
+            let indexed = Indexed::of(record, self.counting());
             division.count(position, record.key(), Indexed::default(), indexed);
         }
         let is_complete = division.next_position == Division::COMPLETE;

@@ -22,6 +22,7 @@ use super::record::Temperature;
 use super::removed::RemovedVersions;
 use super::tier_sizes::{ColdRule, TierSizes};
 use super::types::{Collection, Hash, Typed};
+use super::unsaved::{Unsaved, ValueId};
 use super::{Record, WrongType};
 use crate::host::{catch_unwind, resume_unwind};
 
@@ -97,6 +98,15 @@ pub struct Database {
     pub(super) cold_rule: ColdRule,
     /// Invariant: those of the records that are saved, or that the rule admits.
     tier_sizes: TierSizes,
+    /// Invariant: exactly the records of [`TierSizes::unsaved_bytes`].
+    pub(super) unsaved: Unsaved,
+}
+
+/// How a database counts its records.
+#[derive(Clone, Copy)]
+struct Counting {
+    with_names: bool,
+    has_tier: bool,
 }
 
 /// What the totals and the indexes hold for one record. The default is that of an absent one.
@@ -106,17 +116,20 @@ struct Indexed {
     expiry_ms: Option<u64>,
     field_expiry_ms: Option<u64>,
     temperature: Temperature,
+    /// Set only with a tier.
+    id: ValueId,
 }
 
 impl Indexed {
-    fn of(record: &Record, counts_names: bool) -> Self {
-        let name_bytes = if counts_names { record.name_bytes() } else { 0 };
+    fn of(record: &Record, counting: Counting) -> Self {
+        let name_bytes = if counting.with_names { record.name_bytes() } else { 0 };
         let (bytes, expiry_ms) = record.bytes_and_expiry();
         Self {
             bytes: bytes + name_bytes,
             expiry_ms,
             field_expiry_ms: record.field_expiry_ms(),
             temperature: record.temperature(),
+            id: if counting.has_tier { ValueId::of(record) } else { ValueId::default() },
         }
     }
 
@@ -156,13 +169,17 @@ impl Database {
         self.bytes
     }
 
+    fn counting(&self) -> Counting {
+        Counting { with_names: self.counts_names, has_tier: self.cold_rule != ColdRule::NEVER }
+    }
+
     pub(super) fn tier_sizes(&self) -> TierSizes {
         self.tier_sizes
     }
 
     /// Returns the memory accounted to a record.
     pub(crate) fn bytes_of(&self, record: &Record) -> u64 {
-        Indexed::of(record, self.counts_names).bytes
+        Indexed::of(record, self.counting()).bytes
     }
 
     /// Returns when the first key or field in memory expires.
@@ -406,6 +423,7 @@ impl Database {
             division: None,
             cold_rule: ColdRule::NEVER,
             tier_sizes: TierSizes::default(),
+            unsaved: Unsaved::default(),
         }
     }
 
@@ -416,7 +434,7 @@ impl Database {
             self.buckets.resize(SLOTS, Bucket::Empty);
         }
         let position = record.position();
-        let new = Indexed::of(&record, self.counts_names);
+        let new = Indexed::of(&record, self.counting());
         let (records, found) = self.buckets[slot_of(position)].entry(position, key, HASH_BITS);
         let replaced = match found {
             Ok(index) => Some(core::mem::replace(&mut records[index], record)),
@@ -431,7 +449,7 @@ impl Database {
                 None
             }
         };
-        let old = replaced.as_ref().map(|old| Indexed::of(old, self.counts_names));
+        let old = replaced.as_ref().map(|old| Indexed::of(old, self.counting()));
         self.reindex(key, old.unwrap_or_default(), new);
         replaced
     }
@@ -443,13 +461,14 @@ impl Database {
         key: &[u8],
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
+        let counting = self.counting();
         let bucket = self.buckets.get_mut(slot_of(position))?;
         let (records, found) = bucket.entry(position, key, HASH_BITS);
         let record = &mut records[found.ok()?];
-        let old = Indexed::of(record, self.counts_names);
+        let old = Indexed::of(record, counting);
         // The node survives a command's panic, so the totals must match what it has left.
         let result = catch_unwind(AssertUnwindSafe(|| change(record)));
-        let new = Indexed::of(record, self.counts_names);
+        let new = Indexed::of(record, counting);
         self.reindex(key, old, new);
         Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
@@ -462,14 +481,18 @@ impl Database {
 
     /// Gives a database without a tier its rule, and counts the records that this admits.
     pub(super) fn set_cold_rule(&mut self, rule: ColdRule) {
-        let mut sizes = TierSizes::default();
-        let all = self.records_from(0).map(|record| Indexed::of(record, self.counts_names));
-        for indexed in all.filter(|indexed| indexed.counts_in_tier(rule)) {
-            sizes.add(indexed.temperature, indexed.bytes);
-        }
-        (self.cold_rule, self.tier_sizes) = (rule, sizes);
+        self.cold_rule = rule;
+        (self.tier_sizes, self.unsaved) = self.count_tier();
         // Its parts were counted by the earlier rule.
         self.division = None;
+    }
+
+    fn count_tier(&self) -> (TierSizes, Unsaved) {
+        let mut totals = Database { cold_rule: self.cold_rule, ..Database::new(self.order) };
+        for record in self.records_from(0) {
+            totals.recount_tier(Indexed::default(), Indexed::of(record, self.counting()));
+        }
+        (totals.tier_sizes, totals.unsaved)
     }
 
     /// Makes all warm records cold, for when the tier loses track of them.
@@ -494,7 +517,7 @@ impl Database {
         }
         self.len -= 1;
         self.index.update(key, KeyChange::Removed);
-        self.reindex(key, Indexed::of(&record, self.counts_names), Indexed::default());
+        self.reindex(key, Indexed::of(&record, self.counting()), Indexed::default());
         Some(record)
     }
 
@@ -534,9 +557,15 @@ impl Database {
     fn recount_tier(&mut self, old: Indexed, new: Indexed) {
         if old.counts_in_tier(self.cold_rule) {
             self.tier_sizes.remove(old.temperature, old.bytes);
+            if old.temperature == Temperature::Unsaved {
+                self.unsaved.of_size(old.bytes).remove(&old.id);
+            }
         }
         if new.counts_in_tier(self.cold_rule) {
             self.tier_sizes.add(new.temperature, new.bytes);
+            if new.temperature == Temperature::Unsaved {
+                self.unsaved.of_size(new.bytes).insert(new.id, new.bytes);
+            }
         }
     }
 
@@ -545,11 +574,11 @@ impl Database {
         debug_assert!(self.len == 0 && self.accounts.is_empty());
         let mut expiries = Vec::new();
         self.buckets = bucket::of_slots(records.inspect(|record| {
-            let indexed = Indexed::of(record, self.counts_names);
+            let indexed = Indexed::of(record, self.counting());
             self.len += 1;
             self.bytes += indexed.bytes;
             if indexed.counts_in_tier(self.cold_rule) {
-                self.tier_sizes.add(indexed.temperature, indexed.bytes);
+                self.recount_tier(Indexed::default(), indexed);
             }
             if let Some(at_ms) = indexed.expiry_ms {
                 expiries.push((at_ms, Arc::from(record.key())));
@@ -569,6 +598,9 @@ impl Database {
         let mut records: Vec<Record> = self.records_from(0).map(moved).collect();
         records.sort_unstable_by(Record::order);
         self.buckets = bucket::of_slots(records.into_iter());
+        if self.cold_rule != ColdRule::NEVER {
+            (self.tier_sizes, self.unsaved) = self.count_tier();
+        }
     }
 
     /// Starts to count the names of groups and consumers. Takes one pass over all records.
@@ -577,7 +609,7 @@ impl Database {
         self.counts_names = true;
         let streams = self.records_from(0).filter(|record| record.name_bytes() > 0);
         for stream in Vec::from_iter(streams.cloned()) {
-            let with_names = Indexed::of(&stream, self.counts_names);
+            let with_names = Indexed::of(&stream, self.counting());
             let without_names = Indexed { bytes: stream.bytes(), ..with_names };
             self.reindex(stream.key(), without_names, with_names);
         }
@@ -612,13 +644,8 @@ impl Database {
         assert!(records.iter().all(|record| self.stored(record.key()).is_some()));
         assert_eq!(self.len, records.len());
         assert_eq!(self.bytes, records.iter().map(|record| self.bytes_of(record)).sum::<u64>());
-        let mut tier_sizes = TierSizes::default();
-        for indexed in records.iter().map(|record| Indexed::of(record, self.counts_names)) {
-            if indexed.counts_in_tier(self.cold_rule) {
-                tier_sizes.add(indexed.temperature, indexed.bytes);
-            }
-        }
-        assert_eq!(self.tier_sizes, tier_sizes);
+        let (tier_sizes, unsaved) = self.count_tier();
+        assert_eq!((self.tier_sizes, &self.unsaved), (tier_sizes, &unsaved));
         let deadlines = |time_of: fn(&Record) -> Option<u64>| {
             let deadline = |record: &&Record| Some((time_of(record)?, Arc::from(record.key())));
             Deadlines::from_iter(records.iter().filter_map(deadline))

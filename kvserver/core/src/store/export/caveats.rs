@@ -32,7 +32,7 @@ impl ExportView {
         let of_valkey = sources.iter().filter(|source| uses_server(source));
         let valkey_libraries = of_valkey.map(|source| library_name(source).into()).collect();
 
-        let (mut disputed_streams, mut pass) = (Vec::new(), Pass::default());
+        let (mut disputed_streams, pass) = (Vec::new(), Pass::default());
         for (_, record) in self.live_records().filter(|(_, it)| it.value_type() == Type::Stream) {
             let record = pass.load(record)?;
             let stream = self.open::<Stream>(&record)?;

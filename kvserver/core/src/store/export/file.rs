@@ -64,6 +64,7 @@ impl ExportView {
         };
         let (mut keys, mut pass) = (0, Pass::default());
         for (index, record) in records() {
+            pass.read_ahead(record, &self.databases[index as usize].buckets);
             let record = &*pass.load(record)?;
             let expiry_ms = record.expires_at_ms().map(|at_ms| dumper.to_unix_ms(at_ms));
             if let Some((kind, len, elements)) = record.large().and_then(plain_elements) {

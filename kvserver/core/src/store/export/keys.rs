@@ -58,14 +58,13 @@ impl ExportView {
     /// with 0, the key has expired at that server, and needs [`Self::write_keys`].
     pub fn write_changes(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
         let mut selection = Selection { out, database: None };
-        let [mut old_pass, mut pass] = [Pass::default(), Pass::default()];
-        self.compare(old, &mut |database, difference| {
+        self.compare(old, &mut |database, difference, pass| {
             let commands = &mut selection.of_key(database, difference.key())?;
             match difference {
                 Difference::Removed(_) => commands.delete(),
                 Difference::Written { old: None, new } => self.create(&*pass.load(new)?, commands),
                 Difference::Written { old: Some(old), new } => {
-                    self.update(&*old_pass.load(old)?, &*pass.load(new)?, commands)
+                    self.update(&*pass.load(old)?, &*pass.load(new)?, commands)
                 }
             }
         })
@@ -94,8 +93,7 @@ impl ExportView {
     /// That command is `DUMP`. For a large value that `old` has too, it gives only the length, so
     /// that a busy queue does not take as long in each comparison as in the first.
     pub fn write_checks(&self, old: Option<&Self>, out: Output) -> io::Result<()> {
-        let mut pass = Pass::default();
-        self.compare(old, &mut |database, difference| {
+        self.compare(old, &mut |database, difference, pass| {
             let (database, key) = (word(database), difference.key());
             let Difference::Written { old, new } = difference else {
                 return out(&[&database, key, b"", b"DUMP", b""]);
@@ -112,9 +110,9 @@ impl ExportView {
     fn compare(
         &self,
         old: Option<&Self>,
-        visit: &mut dyn FnMut(usize, Difference) -> io::Result<()>,
+        visit: &mut dyn FnMut(usize, Difference, &Pass) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut compared = 0_usize;
+        let (mut compared, mut pass) = (0_usize, Pass::default());
         for (index, database) in self.databases.iter().enumerate() {
             let old_buckets = old.map_or(&[][..], |old| &old.databases[index].buckets);
             if old_buckets.is_empty() && database.buckets.is_empty() {
@@ -129,7 +127,13 @@ impl ExportView {
                         if compared.is_multiple_of(RECORDS_PER_YIELD) {
                             yield_to_fibers();
                         }
-                        difference.map_or(Ok(()), |difference| visit(index, difference))
+                        // Otherwise few of the following records differ.
+                        if let (Some(Difference::Written { new, .. }), []) =
+                            (difference, old_buckets)
+                        {
+                            pass.read_ahead(new, &database.buckets);
+                        }
+                        difference.map_or(Ok(()), |difference| visit(index, difference, &pass))
                     })
                 })?;
             }

@@ -1,15 +1,15 @@
-//! Reads cold values from a snapshot file, and verifies them. Any task may do that.
+//! Reads cold values from a snapshot or a spill, and verifies them. Any task may do that.
 
-use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use core::ops::Range;
 
 use squall_raft_core::bugs::{Bug, planted};
 
-use super::Record;
+use super::{Digest, Record};
 use crate::host::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::host::{io, offload_if};
 
@@ -17,11 +17,8 @@ use crate::host::{io, offload_if};
 const ATTEMPTS: usize = 3;
 /// Checking and decoding a longer value takes too long for a fiber.
 const LONG_VALUE_BYTES: usize = 1 << 20;
-/// The bounds of what a pass reads beyond a value, once it has shown that it goes forward.
-const AHEAD_BYTES_MIN: usize = 16 << 10;
-const AHEAD_BYTES_MAX: usize = 512 << 10;
 
-/// The bytes of one snapshot of the state machine. The node supplies them.
+/// The bytes of one snapshot of the state machine, or of a spill. The node supplies them.
 pub trait ColdSource: Send + Sync {
     /// Reads one value. Returns fewer bytes at the end.
     ///
@@ -29,12 +26,11 @@ pub trait ColdSource: Send + Sync {
     /// The errors of the disk.
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
 
-    /// As [`Self::read_value`], for a pass over many values.
-    ///
-    /// # Errors
-    /// The errors of the disk.
-    fn read_ahead(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        self.read_value(offset, length)
+    /// Reads several ranges for a pass over many values. A range that fails is empty.
+    fn read_ranges(&self, ranges: &[Range<u64>]) -> Vec<Vec<u8>> {
+        let read =
+            |range: &Range<u64>| self.read_value(range.start, (range.end - range.start) as usize);
+        ranges.iter().map(|range| read(range).unwrap_or_default()).collect()
     }
 
     /// Receives the failure to read a key's value. Without a `cause`, the bytes were wrong.
@@ -59,26 +55,12 @@ pub(in crate::store) struct Place {
     pub offset: u64,
 }
 
-/// The length and the CRC-32C of a value's encoding.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::store) struct Digest {
-    pub length: usize,
-    pub checksum: u32,
-}
-
-impl Digest {
-    pub fn add(&mut self, bytes: &[u8]) {
-        self.length += bytes.len();
-        self.checksum = crc32c::crc32c_append(self.checksum, bytes);
-    }
-}
-
 /// A value that a task reads, or has read. Other tasks wait for that result.
 type Loading = Arc<OnceLock<Result<Record, Unreadable>>>;
 
-/// A snapshot that has values of a store. The last record that needs it closes it.
-pub(in crate::store) struct ColdFile {
-    source: Arc<dyn ColdSource>,
+/// A file that has values of a store. The last record that needs it closes it.
+pub struct ColdFile {
+    pub(super) source: Arc<dyn ColdSource>,
     /// The hash seed of the store's collections.
     seed: u64,
     /// By offset: the values that a [`Fetched`] holds, each with the number of its holders.
@@ -92,7 +74,7 @@ impl fmt::Debug for ColdFile {
 }
 
 impl ColdFile {
-    pub fn new(source: Arc<dyn ColdSource>, seed: u64) -> Arc<Self> {
+    pub(in crate::store) fn new(source: Arc<dyn ColdSource>, seed: u64) -> Arc<Self> {
         Arc::new(Self { source, seed, fetched: Mutex::default() })
     }
 
@@ -101,7 +83,12 @@ impl ColdFile {
     }
 
     /// Returns the verified encoding of a value.
-    fn read(&self, key: &[u8], offset: u64, saved: Digest) -> Result<Vec<u8>, Unreadable> {
+    pub(super) fn read(
+        &self,
+        key: &[u8],
+        offset: u64,
+        saved: Digest,
+    ) -> Result<Vec<u8>, Unreadable> {
         let mut cause = None;
         for _ in 0..ATTEMPTS {
             match self.source.read_value(offset, saved.length) {
@@ -113,20 +100,20 @@ impl ColdFile {
         Err(Unreadable)
     }
 
-    fn decode(&self, record: &Record, encoded: &[u8]) -> Result<Record, Unreadable> {
+    pub(super) fn decode(&self, record: &Record, encoded: &[u8]) -> Result<Record, Unreadable> {
         let is_long = encoded.len() >= LONG_VALUE_BYTES;
         offload_if(is_long, || record.with_encoded_value(encoded, self.seed)).ok_or(Unreadable)
     }
 }
 
-fn is_intact(encoded: &[u8], saved: Digest) -> bool {
+pub(super) fn is_intact(encoded: &[u8], saved: Digest) -> bool {
     let checksum = offload_if(encoded.len() >= LONG_VALUE_BYTES, || crc32c::crc32c(encoded));
     encoded.len() == saved.length
         && (checksum == saved.checksum || planted(Bug::ColdValueUnverified))
 }
 
 impl Record {
-    fn whereabouts(&self) -> (Place, Digest) {
+    pub(super) fn whereabouts(&self) -> (Place, Digest) {
         (self.place().clone(), self.saved().expect("it has a place").digest)
     }
 
@@ -212,49 +199,5 @@ impl Drop for Fetched {
                 record.free();
             }
         }
-    }
-}
-
-/// Reads cold values in about the order of the store, and so of the file. None stays in memory.
-#[derive(Default)]
-pub(crate) struct Pass {
-    /// Where `window` begins.
-    start: Option<Place>,
-    window: Vec<u8>,
-    /// How far the last read went beyond its value.
-    ahead_bytes: usize,
-}
-
-impl Pass {
-    /// Returns the verified encoding of a cold record's value.
-    pub(crate) fn encoded(&mut self, record: &Record) -> Result<&[u8], Unreadable> {
-        let (place, saved) = record.whereabouts();
-        let same_file = self.start.as_ref().filter(|start| Arc::ptr_eq(&start.file, &place.file));
-        let distance = same_file.and_then(|start| place.offset.checked_sub(start.offset));
-        let mut at = distance.map_or(usize::MAX, |distance| distance as usize);
-        if at.saturating_add(saved.length) > self.window.len() {
-            let goes_forward = at <= self.window.len() + self.ahead_bytes.max(AHEAD_BYTES_MIN);
-            self.ahead_bytes = match goes_forward {
-                true => (2 * self.ahead_bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX),
-                false => 0,
-            };
-            // The damage may be in another value, which this pass does not need.
-            let read = place.file.source.read_ahead(place.offset, saved.length + self.ahead_bytes);
-            (self.start, self.window, at) = (Some(place.clone()), read.unwrap_or_default(), 0);
-        }
-        if !self.window.get(at..at + saved.length).is_some_and(|value| is_intact(value, saved)) {
-            (self.window, at) = (place.file.read(record.key(), place.offset, saved)?, 0);
-            self.start = Some(place);
-        }
-        Ok(&self.window[at..at + saved.length])
-    }
-
-    /// Returns a record whose value is in memory.
-    pub(crate) fn load<'a>(&mut self, record: &'a Record) -> Result<Cow<'a, Record>, Unreadable> {
-        if !record.is_cold() {
-            return Ok(Cow::Borrowed(record));
-        }
-        let file = Arc::clone(&record.place().file);
-        file.decode(record, self.encoded(record)?).map(Cow::Owned)
     }
 }

@@ -1,4 +1,4 @@
-//! The records whose value is in a snapshot file; see `tier/`. Only a store with a tier has them.
+//! The records whose value is in a file; see `tier/`. Only a store with a tier has them.
 //!
 //! In the place of the value, the allocation of such a record has a [`Saved`]. A *cold* record has
 //! no more than that. A *warm* one wraps a cold one, and the same key as an ordinary record.
@@ -11,7 +11,8 @@ use core::sync::atomic::Ordering::Relaxed;
 use once_cell::race::OnceBox;
 use triomphe::ThinArc;
 
-use super::file::{Digest, Place, Unreadable};
+use super::digest::Digest;
+use super::file::{Place, Unreadable};
 use super::{LargeSize, Layout, PACKED_STRING_BYTES_MAX, Record, StringLayout, Value, ValueSize};
 use crate::codec;
 use crate::host::resume_unwind;
@@ -24,12 +25,12 @@ const USES_MAX: u8 = 3;
 /// Where the value of a record is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) enum Temperature {
-    /// Only in memory: it has changed since the last snapshot, or must stay.
+    /// Only in memory: no snapshot or spill has it yet, or must stay.
     #[default]
     Unsaved,
-    /// In memory, and in a snapshot.
+    /// In memory, and in a file.
     Warm,
-    /// Only in a snapshot.
+    /// Only in a file.
     Cold,
 }
 
@@ -104,7 +105,7 @@ impl Record {
         }
     }
 
-    /// Whether a snapshot file has its value.
+    /// Whether a file has its value.
     #[inline]
     pub(in crate::store) fn is_saved(&self) -> bool {
         self.temperature() != Temperature::Unsaved

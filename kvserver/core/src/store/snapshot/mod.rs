@@ -30,6 +30,7 @@ use alloc::vec::Vec;
 use squall_api::features::{REMOVED_VERSIONS, TYPES};
 use squall_script::Catalog;
 
+pub(crate) use self::write::SnapshotOutput;
 use super::ids::Ids;
 use super::put_backs::PutBacks;
 use super::record::ColdFile;

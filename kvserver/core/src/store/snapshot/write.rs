@@ -6,27 +6,40 @@ use squall_api::features::TYPES;
 
 use super::TYPE_BITS;
 use crate::codec::{self, Varint};
-use crate::host::io::{self, Write};
+use crate::host::io::{self, BufWriter, Write};
+use crate::store::bucket::Bucket;
 use crate::store::record::Digest;
-use crate::store::tier::{Item, ValueId};
-use crate::store::{ColdRule, Manifest, Pass, Record, StoreView, Unreadable};
+use crate::store::tier::Item;
+use crate::store::types::Type;
+use crate::store::{ColdRule, Manifest, Pass, Record, StoreView, Unreadable, ValueId};
+
+/// Where a snapshot goes.
+pub(crate) trait SnapshotOutput: Write {
+    /// Takes a value's digest in the place of its bytes, if that suffices. Returns whether it has.
+    fn skip(&mut self, _value: Digest) -> bool {
+        false
+    }
+}
+
+impl<W: Write> SnapshotOutput for BufWriter<W> {}
 
 impl StoreView {
     pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
-        self.write_listed(out, 0, None)
+        self.write_listed(&mut BufWriter::with_capacity(0, out), 0, None)
     }
 
     /// Writes the store alone, and returns where that has the values that can be cold.
     #[doc(hidden)]
     pub fn write_with_manifest(self, out: &mut impl Write) -> io::Result<Manifest> {
-        let mut manifest = Manifest::default();
-        self.write_listed(out, 0, Some(&mut manifest)).map(|()| manifest)
+        let (mut out, mut manifest) = (BufWriter::with_capacity(1 << 20, out), Manifest::default());
+        self.write_listed(&mut out, 0, Some(&mut manifest))?;
+        out.flush().map(|()| manifest)
     }
 
     /// Also lists the values that can be cold in `manifest`. `out` has `offset` bytes already.
     pub(crate) fn write_listed(
         self,
-        out: &mut impl Write,
+        out: &mut impl SnapshotOutput,
         offset: u64,
         manifest: Option<&mut Manifest>,
     ) -> io::Result<()> {
@@ -44,8 +57,12 @@ impl StoreView {
                 records.write_number(database.len as u64)?;
             }
             // Each is dropped when it is written: freeing all at the end would take a while.
-            for bucket in database.buckets {
-                bucket.prefetched().try_for_each(|record| records.write(record))?;
+            let mut buckets = database.buckets;
+            for slot in 0..buckets.len() {
+                buckets[slot]
+                    .prefetched()
+                    .try_for_each(|record| records.write(record, &buckets))?;
+                buckets[slot] = Bucket::Empty;
             }
         }
         out.write_all(&self.trailer)?;
@@ -71,14 +88,14 @@ struct RecordWriter<'a, 'm, W> {
     manifest: Option<&'m mut Manifest>,
 }
 
-impl<W: Write> RecordWriter<'_, '_, W> {
+impl<W: SnapshotOutput> RecordWriter<'_, '_, W> {
     fn write_number(&mut self, number: u64) -> io::Result<()> {
         let encoded = Varint::new(number);
         self.offset += encoded.len() as u64;
         self.out.write_all(&encoded)
     }
 
-    fn write(&mut self, record: &Record) -> io::Result<()> {
+    fn write(&mut self, record: &Record, buckets: &[Bucket]) -> io::Result<()> {
         let saved = record.saved();
         let is_listed =
             self.manifest.is_some() && (saved.is_some() || self.cold_rule.admits_record(record));
@@ -91,12 +108,16 @@ impl<W: Write> RecordWriter<'_, '_, W> {
         }
         self.write_header(record, digest.length)?;
         if let Some(manifest) = self.manifest.as_mut().filter(|_| is_listed) {
-            let digest = saved.is_none().then_some(digest);
+            let digest = (saved.is_none() || record.value_type() != Type::String).then_some(digest);
             manifest.push(Item { id: ValueId::of(record), offset: self.offset, digest });
         }
         self.offset += digest.length as u64;
         if record.is_cold() {
-            return self.out.write_all(self.pass.encoded(record)?);
+            if self.out.skip(digest) {
+                return Ok(());
+            }
+            self.pass.read_ahead(record, buckets);
+            return self.out.write_all(&self.pass.encoded(record)?);
         }
         let mut result = Ok(());
         record.encode_value(&mut |bytes| {

@@ -1,4 +1,4 @@
-//! Where a new snapshot has each value that can be cold. Its writer lists them, and the store then
+//! Where a new snapshot or spill has each value. Its writer lists them, and the store then
 //! points its records at the file.
 //!
 //! The list holds no record, so it keeps no value in memory. An item takes about 12 bytes.
@@ -18,7 +18,7 @@ const ITEM_BYTES_MAX: usize = 5 * codec::VARINT_BYTES_MAX;
 pub(in crate::store) struct Item {
     pub id: ValueId,
     pub offset: u64,
-    /// `None` if the record was saved before, and so has it.
+    /// `None` for a string that was saved before: its version implies its digest.
     pub digest: Option<Digest>,
 }
 

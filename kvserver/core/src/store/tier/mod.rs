@@ -1,19 +1,21 @@
-//! Lets values leave memory once a snapshot has them, and brings them back for commands.
+//! Lets values leave memory once a file has them, and brings them back for commands.
 //!
-//! A record that can be cold is *unsaved* after a write, *warm* once a snapshot file has its value,
-//! and *cold* when only the file has it. A read makes it warm again. Keys, expiries, versions and
-//! sizes stay in memory. Nothing here is replicated, and nothing changes what a command sees.
+//! A record that can be cold is *unsaved* after a write, *warm* once a spill or a snapshot has its
+//! value, and *cold* when only that file has it. A read makes it warm again. Keys, expiries,
+//! versions and sizes stay in memory. Nothing here is replicated, or changes what a command sees.
 //!
 //! | file | job |
 //! |---|---|
 //! | `queues.rs` | Chooses the values that leave. |
-//! | `manifest.rs`, `relocation.rs` | The places in a new snapshot; points the records at them. |
+//! | `spill.rs`, `../unsaved.rs` | Writes unsaved values; lists them. |
+//! | `manifest.rs`, `relocation.rs` | The places in a new file; points the records at them. |
 //! | `../record/` | The warm and the cold form of a record; reads and verifies values. |
 //! | `../tier_sizes.rs` | Which records can be cold, and their sizes. |
 
 mod manifest;
 mod queues;
 mod relocation;
+mod spill;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -24,25 +26,13 @@ pub(super) use self::manifest::Item;
 pub use self::manifest::Manifest;
 use self::queues::{Queue, Queues};
 use self::relocation::Relocation;
+pub use self::spill::SpillBatch;
 use super::hash::slot_of;
 use super::record::Temperature;
-use super::{ColdRule, Counter, Database, Record, Store, TierSizes, Unreadable};
+use super::{ColdRule, Counter, Database, Record, Store, TierSizes, Unreadable, ValueId};
 
 /// The entries of the queues that one step examines.
 const STEP_ENTRIES: usize = 256;
-
-/// Identifies a value. A version belongs to one change of one key.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ValueId {
-    pub position: u64,
-    pub version: u64,
-}
-
-impl ValueId {
-    pub fn of(record: &Record) -> Self {
-        Self { position: record.position(), version: record.value_version() }
-    }
-}
 
 /// How often commands have used values that can be cold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +51,7 @@ pub(super) struct Tier {
     /// The entries of each queue that remain to be checked for their records.
     unchecked_entries: usize,
     relocation: Option<Relocation>,
+    spilled: Option<Relocation>,
     hits: Counter,
     misses: Counter,
     /// Commands that have not run, or only in part, because a value was unreadable.
@@ -110,7 +101,7 @@ impl Store {
         }
     }
 
-    /// Does a short step towards at most `warm_bytes_max`, and towards the latest snapshot. Returns
+    /// Does a short step towards at most `warm_bytes_max`, and towards the latest files. Returns
     /// whether more is left.
     pub fn tidy(&mut self, warm_bytes_max: u64) -> bool {
         let Some(tier) = &mut self.tier else { return false };
@@ -118,7 +109,7 @@ impl Store {
         self.relocate_some();
         let must_cool = self.cool_some();
         let must_prune = self.prune_queues();
-        must_cool || must_prune || self.is_relocating()
+        must_cool || must_prune || self.is_relocating() || self.is_adopting_spill()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Points the records at a new snapshot, in steps. The old file closes with its last record.
+//! Points the records at a new snapshot or spill, in steps. An old file closes with its last record.
 
 use alloc::sync::Arc;
 
@@ -18,15 +18,23 @@ const STEP_BYTES: usize = 1 << 20;
 pub(super) struct Relocation {
     manifest: Manifest,
     file: Arc<ColdFile>,
+    kind: FileKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FileKind {
+    /// It takes over the values of all earlier files.
+    Snapshot,
+    Spill,
 }
 
 impl Store {
     /// Begins to use a durable snapshot of this store. [`Store::tidy`] does the work.
     #[doc(hidden)]
     pub fn adopt_snapshot(&mut self, manifest: Manifest, source: Arc<dyn ColdSource>) {
-        let file = ColdFile::new(source, self.seed());
+        let file = self.cold_file(source);
         if let Some(tier) = &mut self.tier {
-            tier.relocation = Some(Relocation { manifest, file });
+            tier.relocation = Some(Relocation { manifest, file, kind: FileKind::Snapshot });
         }
     }
 
@@ -36,29 +44,67 @@ impl Store {
         self.tier.as_ref().is_some_and(|tier| tier.relocation.is_some())
     }
 
+    /// Prepares a file for [`Store::adopt_spill`].
+    #[doc(hidden)]
+    pub fn cold_file(&self, source: Arc<dyn ColdSource>) -> Arc<ColdFile> {
+        ColdFile::new(source, self.seed())
+    }
+
+    /// Begins to use a batch that is written to `file`. [`Store::tidy`] does the work.
+    #[doc(hidden)]
+    pub fn adopt_spill(&mut self, manifest: Manifest, file: Arc<ColdFile>) {
+        debug_assert!(!self.is_adopting_spill());
+        if let Some(tier) = &mut self.tier {
+            tier.spilled = Some(Relocation { manifest, file, kind: FileKind::Spill });
+        }
+    }
+
+    /// Whether [`Store::tidy`] still works on the last batch. The next batch must wait.
+    #[doc(hidden)]
+    pub fn is_adopting_spill(&self) -> bool {
+        self.tier.as_ref().is_some_and(|tier| tier.spilled.is_some())
+    }
+
     pub(super) fn relocate_some(&mut self) {
-        let Some(mut relocation) = self.tier_mut().relocation.take() else { return };
+        if let Some(relocation) = self.tier_mut().spilled.take() {
+            self.tier_mut().spilled = self.advance(relocation);
+        }
+        if let Some(relocation) = self.tier_mut().relocation.take() {
+            self.tier_mut().relocation = self.advance(relocation);
+        }
+    }
+
+    /// Does one step. Returns what is left.
+    fn advance(&mut self, mut relocation: Relocation) -> Option<Relocation> {
         let mut changed_bytes = 0;
         for _ in 0..STEP_VALUES {
-            let Some(item) = relocation.manifest.pop() else { return };
-            self.relocate(item, &relocation.file);
+            let item = relocation.manifest.pop()?;
+            self.relocate(item, &relocation);
             changed_bytes += item.digest.map_or(0, |digest| digest.length);
             if changed_bytes >= STEP_BYTES {
                 break;
             }
         }
-        self.tier_mut().relocation = Some(relocation);
+        Some(relocation)
     }
 
-    fn relocate(&mut self, Item { id, offset, digest }: Item, file: &Arc<ColdFile>) {
+    fn relocate(
+        &mut self,
+        Item { id, offset, digest }: Item,
+        Relocation { file, kind, .. }: &Relocation,
+    ) {
         let place = Place { file: Arc::clone(file), offset };
         let found = match planted(Bug::ChangedValueCooled) {
             true => self.find_by(id.position, |record| record.value_version() >= id.version),
             false => self.find_value(id),
         };
-        // Otherwise the value has changed since the snapshot began.
+        // Otherwise the value has changed since the write began.
         let Some((index, record)) = found else { return };
-        if record.is_saved() {
+        if let Some(saved) = record.saved() {
+            // A spill may have a later content with the same version; see `is_unchanged`.
+            if *kind == FileKind::Spill || digest.is_some_and(|digest| digest != saved.digest) {
+                return;
+            }
             // The lock is released first: this may close a file.
             let _old = core::mem::replace(&mut *record.place(), place);
         } else if let Some(digest) = digest.filter(|digest| is_unchanged(record, *digest)) {

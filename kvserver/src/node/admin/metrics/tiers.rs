@@ -18,7 +18,8 @@ pub(super) fn register(registry: &mut Registry, gauges: &TierGauges) {
     for (name, help, value) in [
         ("tier_hot_limit_bytes", "The node's hot_bytes_max", tiers.hot_bytes_max),
         ("tier_hot_bytes", "Values and log entries that count against it", tiers.hot_bytes),
-        ("tier_unsaved_bytes", "Hot bytes that wait for a snapshot", tiers.unsaved_bytes),
+        ("tier_unsaved_bytes", "Hot bytes that wait for a spill", tiers.unsaved_bytes),
+        ("tier_busy_bytes", "Large, changing values outside the limit", tiers.busy_bytes),
         ("tier_cold_bytes", "Size of the keys whose value is only on disk", tiers.cold_bytes),
     ] {
         gauges_of(registry)(name, help, value);
@@ -28,13 +29,14 @@ pub(super) fn register(registry: &mut Registry, gauges: &TierGauges) {
         ("tier_misses", "Uses of a value that was read from disk", counts.misses),
         ("tier_changed_bytes", "Bytes of committed log entries", counts.changed_bytes),
         ("tier_snapshot_bytes", "Bytes of snapshots written", counts.snapshot_bytes),
-        ("tier_delayed_writes", "Writes that waited for snapshots", counts.delayed_writes),
+        ("tier_spilled_bytes", "Bytes written to spill files", counts.spilled_bytes),
+        ("tier_delayed_writes", "Writes that waited for the disk", counts.delayed_writes),
         ("tier_failed_reads", "Reads of a damaged or unreadable value", counts.failed_reads),
     ] {
         counters_of(registry)(name, help, value);
     }
     let delay = ConstCounter::new(counts.write_delay_us as f64 / 1e6);
-    registry.register("tier_write_delay_seconds", "Time that writes waited for snapshots", delay);
+    registry.register("tier_write_delay_seconds", "Time that writes waited for the disk", delay);
     registry.register_collector(Box::new(Reads(gauges.reads())));
 }
 

@@ -1,4 +1,4 @@
-//! Connects one replica's store with its snapshot files. Only the applier runs this code.
+//! Connects one replica's store with its snapshots and spills. Only the applier runs this code.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::AtomicBool;
@@ -8,15 +8,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineView};
-use squall_kvserver_core::store::{Fetched, Manifest, SnapshotError, TierSizes, Unreadable};
+use squall_kvserver_core::store::{Fetched, Manifest, SnapshotError, Store, TierSizes, Unreadable};
 use squall_raft::group::SnapshotView;
 use squall_raft::snapshot::StateFile;
 
-use super::{SnapshotSource, Tier, fetch_all};
+use super::large_values::LargeValues;
+use super::spiller::{SpillPlace, Spiller};
+use super::unsaved::Unsaved;
+use super::{FileSource, Tier, fetch_all};
 use crate::node::oneshot;
 
 /// The applier reads this much ahead of its entries.
 const PREFETCHED_BYTES_MAX: u64 = 8 << 20;
+/// A replay that cannot spill may exceed what a follower accepts on a full disk by this much. So a
+/// node can start with all that it had in memory when it stopped.
+const REPLAY_EXTRA_BYTES: u64 = 64 << 20;
 
 /// What a replica publishes of its tier.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,9 +30,10 @@ pub(crate) struct TierState {
     /// The replica uses the tier, and has counted its values.
     pub is_known: bool,
     pub sizes: TierSizes,
-    /// How many snapshots have begun.
-    pub saves: u64,
-    /// The start of the latest one, until the records point at it, or it has failed.
+    pub unsaved: Unsaved,
+    pub is_spilling: bool,
+    pub has_failed_spill: bool,
+    /// The start of the latest snapshot, until the records point at it, or it has failed.
     pub saving_since: Option<Instant>,
     /// How long that took the last time.
     pub save_time: Duration,
@@ -34,32 +41,61 @@ pub(crate) struct TierState {
     pub is_damaged: bool,
 }
 
+impl TierState {
+    /// Returns the size of the large values that stay outside the limit, because they change.
+    pub fn busy_bytes(&self) -> u64 {
+        self.sizes.unsaved_bytes - self.unsaved.spillable_bytes
+    }
+}
+
 pub(crate) struct ReplicaTier {
     tier: Arc<Tier>,
     state: TierState,
     /// The snapshot that is being written.
     saving: Option<Saving>,
-    /// The files that it has opened, the latest last. Records decide how long they stay open.
-    files: Vec<Weak<SnapshotSource>>,
+    /// The files that it has opened. Records decide how long they stay open.
+    files: Vec<Weak<FileSource>>,
+    /// Those that the latest snapshot replaces, until the records point at it.
+    replaced_files: Vec<Weak<FileSource>>,
+    spiller: Spiller,
+    large: LargeValues,
     /// The cold values that were fetched in advance for the next entries.
     fetched: Vec<Fetched>,
 }
 
 struct Saving {
     outcome: oneshot::Receiver<Result<Manifest, Unreadable>>,
+    /// The files from before its view.
+    earlier_files: Vec<Weak<FileSource>>,
     /// Ends the write.
     is_abandoned: Arc<AtomicBool>,
 }
 
 impl ReplicaTier {
-    pub fn new(tier: Arc<Tier>) -> Self {
+    pub fn new(tier: Arc<Tier>, place: SpillPlace) -> Self {
         let state = TierState { is_known: true, ..TierState::default() };
-        Self { tier, state, saving: None, files: Vec::new(), fetched: Vec::new() }
+        Self {
+            spiller: Spiller::new(tier.clone(), place),
+            large: LargeValues::default(),
+            replaced_files: Vec::new(),
+            tier,
+            state,
+            saving: None,
+            files: Vec::new(),
+            fetched: Vec::new(),
+        }
     }
 
     /// Follows a split. The children may need any of the files, so none is superseded.
     pub fn pass_files_on(&mut self) {
         self.files.clear();
+        self.replaced_files.clear();
+        self.saving.iter_mut().for_each(|saving| saving.earlier_files.clear());
+        self.spiller.abandon();
+    }
+
+    pub fn spilled_bytes(&self) -> u64 {
+        self.spiller.spilled_bytes
     }
 
     /// Records that a request has met a damaged value.
@@ -95,8 +131,9 @@ impl ReplicaTier {
 
     pub fn view_to_save(&mut self, machine: &mut KvStateMachine) -> Box<dyn SnapshotView> {
         let ((sender, outcome), is_abandoned) = (oneshot::pair(), Arc::<AtomicBool>::default());
-        self.saving = Some(Saving { outcome, is_abandoned: is_abandoned.clone() });
-        self.state.saves += 1;
+        self.spiller.end_file();
+        let earlier_files = std::mem::take(&mut self.files);
+        self.saving = Some(Saving { outcome, earlier_files, is_abandoned: is_abandoned.clone() });
         self.state.saving_since = Some(Instant::now());
         let (view, tier) = (machine.view(), self.tier.clone());
         Box::new(ListedView { view, outcome: sender, is_abandoned, tier })
@@ -105,22 +142,28 @@ impl ReplicaTier {
     pub fn saved(&mut self, machine: &mut KvStateMachine, file: Option<StateFile>) {
         // Also a file that is not used: the node closes it.
         let source = file.map(|file| self.tier.open(file));
-        match (self.saving.take().and_then(|saving| saving.outcome.wait()), source) {
+        let Some(Saving { outcome, mut earlier_files, .. }) = self.saving.take() else { return };
+        match (outcome.wait(), source) {
             (Some(Ok(manifest)), Some(source)) => {
                 self.files.push(Arc::downgrade(&source));
+                self.replaced_files.append(&mut earlier_files);
                 self.state.is_damaged = false;
                 machine.adopt_snapshot(manifest, source);
             }
             (Some(Err(Unreadable)), _) => self.note_damage(),
             _ => {}
         }
+        self.files.append(&mut earlier_files);
     }
 
     pub fn discard(&mut self, machine: &mut KvStateMachine) {
         // The view of a snapshot in progress would keep the keys of the old state in memory.
         if let Some(saving) = self.saving.take() {
             saving.is_abandoned.store(true, Relaxed);
+            self.replaced_files.extend(saving.earlier_files);
         }
+        self.replaced_files.append(&mut self.files);
+        self.spiller.abandon();
         self.state.is_damaged = false;
         *machine = KvStateMachine::with_tier(machine.options(), self.tier.rule);
         // The threads that load the next state allocate elsewhere.
@@ -143,7 +186,64 @@ impl ReplicaTier {
     /// Does a step of the store's own work. Returns whether more is left.
     pub fn tidy(&mut self, machine: &mut KvStateMachine) -> bool {
         self.fetched.clear();
-        machine.tidy(self.tier.warm_bytes_max.load(Relaxed))
+        self.spiller.poll(machine.store_mut());
+        let has_work = machine.tidy(self.tier.warm_bytes_max.load(Relaxed));
+        self.count_unsaved(machine.store());
+        self.spill(machine.store());
+        has_work
+    }
+
+    /// Precedes a few entries. Waits for spills while the whole limit is in use: nothing slows a
+    /// replay, and a short entry may change large values.
+    pub fn make_room(&mut self, machine: &mut KvStateMachine) {
+        loop {
+            self.tidy(machine);
+            let is_spilling = self.spiller.is_writing() || machine.store().is_adopting_spill();
+            if !is_spilling
+                || self.tier.unsaved.get().paced_bytes <= self.tier.write_budget().full_bytes()
+            {
+                return;
+            }
+            self.spiller.finish(machine.store_mut());
+            std::thread::yield_now();
+        }
+    }
+
+    /// Whether a replay must wait for the disk's space.
+    pub fn is_full(&self) -> bool {
+        let bytes_max = 2 * self.tier.write_budget().full_bytes() + REPLAY_EXTRA_BYTES;
+        self.spiller.has_failed() && self.tier.unsaved.get().paced_bytes > bytes_max
+    }
+
+    fn count_unsaved(&mut self, store: &Store) {
+        self.state.sizes = store.tier_sizes();
+        let TierSizes { unsaved_bytes, large_bytes, .. } = self.state.sizes;
+        if large_bytes > 0 {
+            let of_node =
+                self.tier.unsaved.get().large_bytes - self.state.unsaved.large_bytes + large_bytes;
+            let excess_bytes = of_node.saturating_sub(self.tier.budget().large_bytes_max());
+            self.large.review(store, excess_bytes, Instant::now());
+        }
+        let small_bytes = unsaved_bytes - large_bytes;
+        let spillable_bytes = small_bytes + self.large.resting_bytes.min(large_bytes);
+        let paced_bytes = if self.large.is_crowded { spillable_bytes } else { small_bytes };
+        let replicas = u64::from(spillable_bytes > 0);
+        let unsaved = Unsaved { spillable_bytes, paced_bytes, large_bytes, replicas };
+        self.tier.unsaved.replace(&mut self.state.unsaved, unsaved);
+    }
+
+    /// Starts a batch if one is due.
+    fn spill(&mut self, store: &Store) {
+        let own_bytes = self.state.unsaved.spillable_bytes;
+        let Some(bytes) = self.tier.budget().batch_bytes(own_bytes, self.tier.unsaved.get()) else {
+            return self.spiller.forget_failure();
+        };
+        if self.spiller.is_ready()
+            && !store.is_adopting_spill()
+            && let Some(batch) = store.spill_batch(bytes, |id| self.large.is_at_rest(id))
+        {
+            self.spiller.start(batch, store, &mut self.files);
+        }
     }
 
     /// Passes the counts to the node's gauges, and returns the current state.
@@ -156,8 +256,7 @@ impl ReplicaTier {
             }
         }
         if !store.is_relocating() {
-            let earlier = self.files.drain(..self.files.len().saturating_sub(1));
-            for file in earlier.filter_map(|file| file.upgrade()) {
+            for file in self.replaced_files.drain(..).filter_map(|file| file.upgrade()) {
                 file.is_superseded.store(true, Relaxed);
             }
         }
@@ -165,8 +264,18 @@ impl ReplicaTier {
         if let Some(since) = self.state.saving_since.take_if(|_| !is_saving) {
             self.state.save_time = since.elapsed();
         }
-        self.state.sizes = store.tier_sizes();
+        if self.state.sizes != store.tier_sizes() {
+            self.count_unsaved(store);
+        }
+        self.state.is_spilling = self.spiller.is_writing();
+        self.state.has_failed_spill = self.spiller.has_failed();
         self.state
+    }
+}
+
+impl Drop for ReplicaTier {
+    fn drop(&mut self) {
+        self.tier.unsaved.replace(&mut self.state.unsaved, Unsaved::default());
     }
 }
 

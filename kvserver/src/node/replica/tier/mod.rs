@@ -1,20 +1,25 @@
 //! Keeps a node's values within `hot_bytes_max`. The store's part is `store/tier/` of the core.
 //!
-//! The limit covers the *unsaved* bytes, which are changed values and log entries, and the *warm*
-//! values, which a snapshot has too. Warm values get what the unsaved bytes leave. Only a snapshot
-//! lowers those, so the node takes more of them, and then slows the writes.
+//! The limit covers the *unsaved* bytes, which are changed values and unapplied entries, and the
+//! *warm* values, which a file has too. Warm values get what the unsaved bytes leave. Spills lower
+//! those, and the node slows the writes if its spills or snapshots lag.
 //!
 //! | file | job |
 //! |---|---|
 //! | `budget.rs` | Divides the limit. `upkeep/tier_controller.rs` applies that. |
-//! | `pace.rs` | Makes writes wait while snapshots lag. |
-//! | `applier.rs` | Connects one replica's store with its snapshot files. |
+//! | `pace.rs` | Makes writes wait. |
+//! | `applier.rs` | Connects one replica's store with its files. |
+//! | `spiller.rs`, `large_values.rs` | Writes spills; when a large value may go. |
+//! | `unsaved.rs` | Sums the unsaved bytes of all replicas. |
 //! | `source.rs` | Reads those files, for many values at once. |
 
 mod applier;
 mod budget;
+mod large_values;
 mod pace;
 mod source;
+mod spiller;
+mod unsaved;
 
 use std::num::NonZeroU64;
 use std::sync::atomic::AtomicU64;
@@ -27,11 +32,13 @@ use squall_raft::snapshot::StateFile;
 
 pub(super) use self::applier::ReplicaTier;
 pub(crate) use self::applier::TierState;
-pub(crate) use self::budget::Budget;
+pub(crate) use self::budget::{Budget, Room};
 pub(crate) use self::pace::Admitted;
 use self::pace::WritePace;
 pub(crate) use self::source::fetch_all;
-use self::source::{ReadLimit, SnapshotSource};
+use self::source::{FileSource, ReadLimit};
+pub(crate) use self::spiller::SpillPlace;
+use self::unsaved::UnsavedSums;
 use super::TierGauges;
 
 /// Stands for the limit of a node that no longer has one. Its values return when they are used.
@@ -43,7 +50,7 @@ pub(crate) type TierSlot = Arc<OnceLock<Arc<Tier>>>;
 /// What the replicas of a node share.
 pub(crate) struct Tier {
     snapshot_log_bytes: u64,
-    /// The limit by which writes are slowed. It follows a lower `hot_bytes_max` only once snapshots
+    /// The limit by which writes are slowed. It follows a lower `hot_bytes_max` only once spills
     /// have made room, or all writes would stop until then.
     paced_bytes_max: AtomicU64,
     pub pace: WritePace,
@@ -51,9 +58,16 @@ pub(crate) struct Tier {
     pub gauges: Arc<TierGauges>,
     /// The limit on the warm values of each replica.
     pub warm_bytes_max: AtomicU64,
+    pub unsaved: UnsavedSums,
+    /// The values for which writes wait, and the unapplied entries, as of the controller's round.
+    pub paced_bytes: AtomicU64,
+    /// How far logs and spills may grow together, by the free space; see `upkeep/disk_budget.rs`.
+    pub growth_bytes_max: AtomicU64,
+    /// Numbers the spill files.
+    spill_files: AtomicU64,
     rule: ColdRule,
-    /// The snapshot files that are open.
-    files: StdMutex<Vec<Arc<SnapshotSource>>>,
+    /// The snapshots and spills that are open.
+    files: StdMutex<Vec<Arc<FileSource>>>,
 }
 
 impl Tier {
@@ -70,6 +84,10 @@ impl Tier {
             reads: ReadLimit::default(),
             gauges,
             warm_bytes_max: AtomicU64::new(0),
+            unsaved: UnsavedSums::default(),
+            paced_bytes: AtomicU64::new(0),
+            growth_bytes_max: AtomicU64::new(UNLIMITED_BYTES),
+            spill_files: AtomicU64::new(1),
             rule: ColdRule::within(hot_bytes_max.get()),
             files: StdMutex::default(),
         }
@@ -88,7 +106,7 @@ impl Tier {
         self.limit().map_or(UNLIMITED_BYTES, u64::from)
     }
 
-    /// Returns the thresholds for snapshots and warm values.
+    /// Returns the thresholds for spills and warm values.
     pub fn budget(&self) -> Budget {
         Budget::new(self.limit_bytes(), self.snapshot_log_bytes)
     }
@@ -113,15 +131,15 @@ impl Tier {
         self.rule
     }
 
-    fn open(&self, file: StateFile) -> Arc<SnapshotSource> {
-        let source = Arc::new(SnapshotSource::new(file, self.gauges.clone()));
+    fn open(&self, file: StateFile) -> Arc<FileSource> {
+        let source = Arc::new(FileSource::new(file, self.gauges.clone()));
         self.files.lock().push(source.clone());
         source
     }
 
     /// Closes the files that no record needs.
     pub fn close_unused_files(&self) {
-        let is_unused = |file: &mut Arc<SnapshotSource>| Arc::strong_count(file) == 1;
+        let is_unused = |file: &mut Arc<FileSource>| Arc::strong_count(file) == 1;
         close(Vec::from_iter(self.files.lock().extract_if(.., is_unused)));
     }
 

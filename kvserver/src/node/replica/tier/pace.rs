@@ -1,4 +1,4 @@
-//! Admits writes in the order of their arrival, no faster than snapshots make room for them.
+//! Admits writes in the order of their arrival, no faster than spills and snapshots make room.
 //!
 //! A rate limiter: writes reserve bytes in the order of their arrival. A write may pass once the
 //! total of allowed bytes exceeds the total that earlier writes have reserved.

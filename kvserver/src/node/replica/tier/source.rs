@@ -1,6 +1,7 @@
-//! Reads cold values from a replica's snapshot files.
+//! Reads cold values from a replica's snapshots and spills.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +16,8 @@ use crate::node::replica::TierGauges;
 
 /// The reads that one request has in flight.
 const READERS_MAX: usize = 32;
+/// The reads that one snapshot or export has in flight.
+const PASS_READERS_MAX: usize = 16;
 /// The values that all requests of a node read at once. A larger request is alone.
 const READ_BYTES_MAX: usize = 32 << 20;
 /// A read counts as at least this. So reads leave room for the log in the ring and in the pool.
@@ -22,7 +25,7 @@ const READER_BYTES: usize = READ_BYTES_MAX / 96;
 /// The log shows this much of a key.
 const LOGGED_KEY_BYTES_MAX: usize = 200;
 
-pub(super) struct SnapshotSource {
+pub(super) struct FileSource {
     /// `None` once it is closed for its space.
     file: StdMutex<Option<Arc<StateFile>>>,
     /// The store has moved on to a later file, so only views still need this one.
@@ -32,7 +35,7 @@ pub(super) struct SnapshotSource {
     logged_key: StdMutex<Option<Vec<u8>>>,
 }
 
-impl SnapshotSource {
+impl FileSource {
     pub fn new(file: StateFile, gauges: Arc<TierGauges>) -> Self {
         let (file, is_superseded) = (StdMutex::new(Some(Arc::new(file))), AtomicBool::new(false));
         Self { file, is_superseded, gauges, logged_key: StdMutex::default() }
@@ -52,14 +55,18 @@ impl SnapshotSource {
     }
 }
 
-impl ColdSource for SnapshotSource {
+impl ColdSource for FileSource {
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let started = Instant::now();
-        self.read_ahead(offset, length).inspect(|_| self.gauges.record_read(started.elapsed()))
+        self.file()?.read_at(offset, length).inspect(|_| self.gauges.record_read(started.elapsed()))
     }
 
-    fn read_ahead(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        self.file()?.read_at(offset, length)
+    fn read_ranges(&self, ranges: &[Range<u64>]) -> Vec<Vec<u8>> {
+        let Ok(file) = self.file() else { return Vec::new() };
+        let read = move |range: &Range<u64>| {
+            file.read_at(range.start, (range.end - range.start) as usize).unwrap_or_default()
+        };
+        in_tasks(ranges, PASS_READERS_MAX, read).unwrap_or_default()
     }
 
     fn report_damage(&self, key: &[u8], cause: Option<&io::Error>) {
@@ -101,15 +108,24 @@ impl ReadLimit {
 /// # Blocking
 /// Until the disk has delivered all of them.
 pub(crate) fn fetch_all(values: &[ColdValue]) -> Result<Vec<Fetched>, Unreadable> {
-    let fetch = |values: &[ColdValue]| values.iter().map(ColdValue::fetch).collect();
-    let mut shares = values.chunks(values.len().div_ceil(READERS_MAX).max(1));
+    in_tasks(values, READERS_MAX, ColdValue::fetch).ok_or(Unreadable)?.into_iter().collect()
+}
+
+/// Returns the results of `read` in the order of `items`; `None` if a task has panicked.
+fn in_tasks<T: Clone + Send + 'static, R: Send + 'static>(
+    items: &[T],
+    tasks_max: usize,
+    read: impl Fn(&T) -> R + Clone + Send + 'static,
+) -> Option<Vec<R>> {
+    let mut shares = items.chunks(items.len().div_ceil(tasks_max).max(1));
     let own = shares.next().unwrap_or_default();
-    let spawn = |share: Vec<_>| squall_hook::spawn(move || fetch(&share));
-    let readers = Vec::from_iter(shares.map(<[_]>::to_vec).map(spawn));
-    let mut all: Result<Vec<_>, _> = fetch(own);
-    for reader in readers {
-        let fetched: Result<Vec<_>, _> = reader.join().unwrap_or(Err(Unreadable));
-        all = all.and_then(|mut all| fetched.map(|fetched| all.extend(fetched)).map(|()| all));
+    let tasks = Vec::from_iter(shares.map(|share| {
+        let (share, read) = (share.to_vec(), read.clone());
+        squall_hook::spawn(move || Vec::from_iter(share.iter().map(read)))
+    }));
+    let mut results = Vec::from_iter(own.iter().map(read));
+    for task in tasks {
+        results.extend(task.join().ok()?);
     }
-    all
+    Some(results)
 }

@@ -1,4 +1,8 @@
 //! The Raft loop: owns the core and dispatches its output. Never waits for the disk or a peer.
+//!
+//! `compaction.rs` has the part that takes snapshots, and decides what the log keeps.
+
+mod compaction;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -12,24 +16,25 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use squall_fiber::sync as queue;
 
-use super::GroupConfig;
+use self::compaction::{Compaction, DISCARD_GRACE};
 use super::applier::ApplyJob;
 use super::handle::{CommittedEntries, Event, GroupStatus, LogTail, MemberReply, Shared};
 use super::held_entries::HeldEntries;
 use super::lease;
 use super::log_writer::{LogJob, Write};
-use super::reply::{
-    MemberError, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError,
-};
-use super::schedule::{SnapshotReply, SnapshotSchedule};
+use super::old_entries::Unread;
+use super::reply::{MemberError, ProposeError, ProposeReply, ReadError, ReadReply};
+use super::schedule::{ENTRY_OVERHEAD_BYTES, SnapshotSchedule, log_bytes};
 use super::scrubber::Damage;
+use super::sizes::DiskPressure;
 use super::snapshot_worker::SnapshotJob;
 use super::timeline::Stage;
 use super::traits::{Observer, ReadCheck, Sent, StateMachine, Transport};
+use super::{GroupConfig, StartOptions};
 use crate::bugs::{Bug, planted};
-use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
+use crate::core::types::{Entry, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{
-    Body, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState,
+    Body, Fetch, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState,
 };
 use crate::error::RaftError;
 
@@ -41,8 +46,9 @@ const DEFER_IDLE_MAX: Duration = Duration::from_millis(1);
 const DEFER_MAX: Duration = Duration::from_millis(5);
 /// This many requests are always worth a batch, regardless of those in flight.
 const BATCH_MIN: u64 = 1024;
-/// After a discard, the time to wait for the leader's snapshot before taking a local one.
-const DISCARD_GRACE: Duration = Duration::from_secs(5);
+/// A follower drops appends while more than this waits for its applier. The leader's log on disk
+/// may be larger than the follower's memory.
+const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
 
 /// A local proposal that is in the log.
 pub(super) struct PendingProposal<M: StateMachine> {
@@ -86,6 +92,7 @@ impl<M: StateMachine> ReadBatch<M> {
 
 pub(super) struct Channels<M: StateMachine> {
     pub mailbox: queue::Receiver<Event<M>>,
+    pub events: queue::Sender<Event<M>>,
     pub log_jobs: queue::Sender<LogJob>,
     pub apply_jobs: queue::Sender<ApplyJob<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
@@ -118,6 +125,13 @@ pub(super) struct RaftLoop<M: StateMachine> {
     /// Callers that wait for a leadership transfer, with its target.
     transfers: Vec<(NodeId, MemberReply<NodeId>)>,
     schedule: SnapshotSchedule,
+    snapshot_turns: Option<Arc<queue::Semaphore>>,
+    disk_pressure: DiskPressure,
+    /// The last compaction, while it keeps entries that may become unnecessary.
+    unfinished_compaction: Option<Compaction>,
+    /// Until the applier has reached this entry, the member neither campaigns nor responds: it could
+    /// not serve as a leader, and a leader's snapshot would remove the entries.
+    replaying_to: Option<Index>,
     held: HeldEntries,
     /// The snapshot after which the log on disk begins.
     log_snapshot: Index,
@@ -146,7 +160,11 @@ impl<M: StateMachine> RaftLoop<M> {
     ) -> RaftLoop<M> {
         RaftLoop {
             soft_state: core.soft_state(),
-            schedule: SnapshotSchedule::new(&config),
+            schedule: SnapshotSchedule::new(&config, 0),
+            snapshot_turns: None,
+            disk_pressure: DiskPressure::None,
+            unfinished_compaction: None,
+            replaying_to: None,
             held: HeldEntries::new(config.snapshot_log_bytes),
             core,
             config,
@@ -174,19 +192,46 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    /// See [`StartOptions::held_bytes_max`](super::StartOptions::held_bytes_max).
-    pub fn holding_at_most(mut self, bytes_max: Option<u64>) -> Self {
-        self.held = bytes_max.map_or(self.held, HeldEntries::new);
+    pub fn with_options(mut self, options: StartOptions) -> Self {
+        self.held = options.held_bytes_max.map_or(self.held, HeldEntries::new);
+        self.snapshot_turns = options.snapshot_turns;
+        self.schedule = SnapshotSchedule::new(&self.config, options.snapshot_log_percent);
+        self.schedule.set_state(self.shared.sizes.state_size());
         self
     }
 
     /// Runs until shutdown or failure. Dropping `self` fails waiting clients and closes the queues.
-    pub fn run(mut self) -> Result<(), RaftError> {
-        let result = self.serve();
+    /// The old entries after the snapshot have commands of `replayed_bytes`.
+    pub fn run(mut self, replayed_bytes: u64) -> Result<(), RaftError> {
+        let result = self.start_replay(replayed_bytes).and_then(|()| self.serve());
         if result.is_err() {
             self.step_down();
         }
         result
+    }
+
+    fn start_replay(&mut self, bytes: u64) -> Result<(), RaftError> {
+        let last = self.core.first_in_memory() - 1;
+        let count = last.saturating_sub(self.core.snapshot().index);
+        if count == 0 {
+            return Ok(());
+        }
+        self.schedule.count(count, bytes + count * ENTRY_OVERHEAD_BYTES);
+        self.replaying_to = Some(last);
+        self.apply(ApplyJob::Replay(last))
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.replaying_to.is_some_and(|last| self.shared.applied.load(Ordering::Acquire) < last)
+    }
+
+    /// Whether to treat a message as lost. The leader sends it again.
+    fn must_drop(&self, message: &Message) -> bool {
+        let lacks_room = || {
+            self.disk_pressure == DiskPressure::Exhausted
+                || self.shared.sizes.unapplied_bytes() > UNAPPLIED_BYTES_MAX
+        };
+        self.is_replaying() || (matches!(message.body, Body::Append { .. }) && lacks_room())
     }
 
     fn serve(&mut self) -> Result<(), RaftError> {
@@ -224,7 +269,10 @@ impl<M: StateMachine> RaftLoop<M> {
                 if self.shared.lease.was_used() {
                     self.core.unquiesce(); // Quiescence would let the lease expire.
                 }
-                self.core.tick(random);
+                if !self.is_replaying() {
+                    self.core.tick(random);
+                }
+                self.continue_compaction(now)?;
                 // Missed ticks are skipped, so a paused node reads its backlog before it times out.
                 // Ticks are never shortened, because the leader's lease depends on their length.
                 next_tick = now + self.config.tick;
@@ -253,11 +301,8 @@ impl<M: StateMachine> RaftLoop<M> {
             {
                 self.schedule.retry_at(now + DISCARD_GRACE);
             }
-            self.use_idle_time(now);
-            self.shared.unsaved_log_bytes.store(self.schedule.unsaved_bytes(), Ordering::Relaxed);
-            if self.schedule.begin(now) {
-                self.apply(ApplyJob::Snapshot)?;
-            }
+            self.free_memory(now);
+            self.follow_schedule(now)?;
         }
     }
 
@@ -277,6 +322,11 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Discarded => self.schedule.retry_at(Instant::now() + DISCARD_GRACE),
             Event::Damaged(damage) => self.repair(damage)?,
             Event::NoSpace { offered, bytes } => self.make_space(offered, bytes)?,
+            Event::DiskPressure(pressure) => self.disk_pressure = pressure,
+            Event::Fetched(fetch, result) => {
+                self.end_fetch(fetch, result.map_err(|unread| *unread))?
+            }
+            Event::Receive(message) if self.must_drop(&message) => {}
             Event::Receive(message) => {
                 if let Body::InstallSnapshot { snapshot, .. } = message.body {
                     self.received = Some(snapshot);
@@ -313,11 +363,12 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => drop(reply.send(self.status())),
             Event::CommittedEntries { after, bytes_max, reply } => {
-                drop(reply.send(self.committed_entries(after, bytes_max)));
+                let found = self.committed_entries(after, bytes_max);
+                drop(reply.send((found, self.core.committed_on_disk())));
             }
             Event::LogTail { after, bytes_max, reply } => {
                 let (last, entries) = self.core.log_tail(after, bytes_max);
-                drop(reply.send(LogTail { last, entries }));
+                drop(reply.send((LogTail { last, entries }, self.core.committed_on_disk())));
             }
             Event::Hold { reader, first } => self.held.set_reader(reader, first, Instant::now()),
             Event::Died(error) => return Err(error),
@@ -383,7 +434,10 @@ impl<M: StateMachine> RaftLoop<M> {
         let in_flight = oldest.map_or(0, |it| self.proposed_requests - it.earlier_requests);
         let is_worthwhile = waiting >= (in_flight / 2).min(BATCH_MIN);
         // Proposals wait during a transfer, and proceed here if it fails.
-        waiting > 0 && is_worthwhile && !self.core.is_transferring()
+        waiting > 0
+            && is_worthwhile
+            && !self.core.is_transferring()
+            && self.disk_pressure != DiskPressure::Exhausted
     }
 
     fn propose(&mut self) {
@@ -441,6 +495,7 @@ impl<M: StateMachine> RaftLoop<M> {
             match self.core.ready(now) {
                 Some(ready) => self.handle_ready(ready)?,
                 None => {
+                    self.core.take_fetches().into_iter().for_each(|fetch| self.start_fetch(fetch));
                     self.end_changes();
                     return Ok(());
                 }
@@ -491,7 +546,9 @@ impl<M: StateMachine> RaftLoop<M> {
             self.config.timeline.reached(Stage::Committed, last.index);
             let own = self.pending.partition_point(|p| p.index <= last.index);
             let proposals = self.pending.drain(..own).collect();
-            self.schedule.count(&committed);
+            let (bytes, queued) = (log_bytes(&committed), &self.shared.sizes.queued);
+            queued.set(queued.get() + bytes);
+            self.schedule.count(committed.len() as u64, bytes);
             self.apply(ApplyJob::Apply { entries: committed, proposals })?;
         }
         for state in ready.read_states {
@@ -567,138 +624,42 @@ impl<M: StateMachine> RaftLoop<M> {
         self.read_round.take().unwrap_or_default().1.refuse(leader);
     }
 
-    // Local snapshots.
+    // Old entries for peers.
 
-    /// Frees the log's memory while that delays no client.
-    fn use_idle_time(&mut self, now: Instant) {
-        let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
-        self.has_compacted |= self.held.trim(now);
-        if self.schedule.check_idle(now, snapshot_bytes) && mem::take(&mut self.has_compacted) {
-            let _ = self.channels.snapshot_jobs.send(SnapshotJob::ReleaseMemory);
-        }
+    #[cold]
+    fn start_fetch(&self, fetch: Fetch) {
+        let (shared, events) = (Arc::clone(&self.shared), self.channels.events.clone());
+        self.shared.name.task("log reader").spawn(move || {
+            let result = shared.old_entries.read(fetch.first, fetch.last);
+            let _ = events.send(Event::Fetched(fetch, result.map_err(Box::new)));
+        });
     }
 
-    fn take_snapshot(&mut self, reply: SnapshotReply) {
-        let (applied, latest) = (self.shared.applied.load(Ordering::Acquire), self.core.snapshot());
-        if applied == 0 {
-            let _ = reply.send(Err(TakeSnapshotError::Nothing));
-        } else if applied == latest.index
-            && self.log_snapshot == applied
-            && self.schedule.is_settled()
-        {
-            let _ = reply.send(Ok(latest));
-        } else {
-            self.schedule.ask(applied, reply);
-        }
-    }
-
-    fn snapshot_taken(
+    /// A peer gets a snapshot in the place of entries that cannot be read.
+    fn end_fetch(
         &mut self,
-        result: Result<SnapshotMeta, TakeSnapshotError>,
+        fetch: Fetch,
+        result: Result<Vec<Entry>, Unread>,
     ) -> Result<(), RaftError> {
-        if let Ok(snapshot) = result {
-            self.core.applied(self.shared.applied.load(Ordering::Acquire));
-            let keep_from = self.core.keep_from(
-                snapshot.index,
-                self.config.log_keep_entries,
-                self.config.log_keep_bytes,
-                self.config.log_keep_lagging_bytes,
-            );
-            let keep_from = self
-                .keep_from_on_full_disks(snapshot.index)
-                .map_or(keep_from, |from| from.max(keep_from));
-            self.hold_entries_before(keep_from);
-            self.core.compacted(snapshot, keep_from);
-            self.has_compacted = true;
-            for peer in self.core.status().peers {
-                // The peer may have all entries in memory, and would never be offered the snapshot.
-                if peer.matched + 1 < keep_from && self.transport.is_disk_full(peer.id) {
-                    self.core.report_unreachable(peer.id);
+        let (name, peer) = (self.shared.name, fetch.peer);
+        match result {
+            Ok(entries) => {
+                self.core.fetched(fetch, &entries);
+                return Ok(());
+            }
+            Err(Unread::Failed(error)) => log::warn!("{name} cannot read for node {peer}: {error}"),
+            Err(Unread::Damaged(error)) if self.damaged_to.is_none() => {
+                log::error!("{name} cannot read its log, so node {peer} gets a snapshot: {error}");
+                self.repair(Damage::Log)?;
+            }
+            Err(Unread::Damaged(_) | Unread::Compacted) => {
+                if fetch.first > self.core.snapshot().index && self.schedule.is_settled() {
+                    self.schedule.force();
                 }
             }
-            // A snapshot from the leader may have overtaken this one.
-            if self.core.snapshot() == snapshot && snapshot.index >= self.log_snapshot {
-                let keep_from =
-                    if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };
-                self.damaged_to.take_if(|last| *last <= snapshot.index);
-                self.log_snapshot = snapshot.index;
-                self.write(LogJob::Compact { snapshot, keep_from })?;
-            }
         }
-        match &result {
-            Ok(_) => self.shared.disk_space.set_snapshots(false),
-            Err(TakeSnapshotError::Failed { disk_full: true, .. }) => {
-                self.shared.disk_space.set_snapshots(true);
-                self.write(LogJob::ReleaseSpace)?;
-            }
-            Err(_) => {}
-        }
-        let now = Instant::now();
-        self.schedule.ended(&result, now);
-        // Also after a success: the discard may have removed that very file.
-        if self.lacks_snapshot() {
-            self.schedule.retry_at(now + DISCARD_GRACE);
-        }
+        self.core.fetch_failed(fetch);
         Ok(())
-    }
-
-    /// Saves what a reader of committed entries needs from the compaction that follows.
-    fn hold_entries_before(&mut self, keep_from: Index) {
-        let Some(needed) = self.held.first_needed() else { return };
-        let (count, bytes_max) = (keep_from.saturating_sub(needed), self.config.snapshot_log_bytes);
-        let first = self.core.keep_from(keep_from - 1, count, bytes_max, 0);
-        let core = &self.core;
-        self.held.hold((first..keep_from).filter_map(|index| core.entry(index).cloned()));
-    }
-
-    /// If any disk is full, returns the first entry that an active peer with free space needs.
-    fn keep_from_on_full_disks(&self, snapshot: Index) -> Option<Index> {
-        let peers = self.core.status().peers.into_iter();
-        let (full, others): (Vec<_>, _) = peers.partition(|p| self.transport.is_disk_full(p.id));
-        let active = others.iter().filter(|peer| peer.recent_active);
-        let matched = active.map(|peer| peer.matched).fold(snapshot, Index::min);
-        (!full.is_empty() || self.shared.disk_space.is_short()).then_some(matched + 1)
-    }
-
-    fn lacks_snapshot(&self) -> bool {
-        self.shared.lacks_snapshot.load(Ordering::Relaxed)
-    }
-
-    /// Schedules a snapshot of the in-memory state to replace a damaged file.
-    fn repair(&mut self, damage: Damage) -> Result<(), RaftError> {
-        self.shared.damaged_files.fetch_add(1, Ordering::Relaxed);
-        if damage == Damage::Log {
-            self.damaged_to = Some(self.core.status().last_index);
-            self.write(LogJob::CloseSegment)?;
-        }
-        if self.shared.applied.load(Ordering::Acquire) > 0 {
-            self.schedule.force();
-        }
-        Ok(())
-    }
-
-    /// Requests a discard of local data for the leader's snapshot. The log writer decides.
-    fn make_space(&mut self, offered: Index, bytes: u64) -> Result<(), RaftError> {
-        if offered > self.core.committed() {
-            // The leader takes a smaller snapshot only for a member that reports a full disk.
-            self.refused_snapshot = Some(offered);
-            self.shared.disk_space.set_snapshots(true);
-        }
-        let index = self.shared.applied.load(Ordering::Acquire);
-        let Some(term) = self.core.entry_term(index) else { return Ok(()) };
-        if index == 0 || self.schedule.is_running() || self.lacks_snapshot() {
-            return Ok(());
-        }
-        self.write(LogJob::Discard { applied: SnapshotMeta { index, term }, offered, bytes })
-    }
-
-    /// Reports a snapshot that the core did not install because it has the entries in memory. The
-    /// log writer uses it if those entries do not fit on the disk.
-    fn report_received(&mut self) -> Result<(), RaftError> {
-        let Some(snapshot) = self.received.take() else { return Ok(()) };
-        let is_in_log =
-            (self.core.snapshot().index + 1..=self.core.committed()).contains(&snapshot.index);
-        if is_in_log { self.write(LogJob::Received(snapshot)) } else { Ok(()) }
     }
 
     // The other tasks.
@@ -740,7 +701,7 @@ impl<M: StateMachine> RaftLoop<M> {
             log_disk_bytes: self.shared.log_disk_bytes.load(Ordering::Relaxed),
             disk_full: self.shared.disk_space.is_short(),
             proposal_bytes: self.shared.proposal_bytes(),
-            snapshot_running: self.schedule.is_running(),
+            snapshot_running: self.schedule.running().is_some(),
             messages_refused: self.messages_refused,
         }
     }
