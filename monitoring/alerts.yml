@@ -151,8 +151,8 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} delays writes, because its snapshots lag"
-          description: "Raise hot_bytes_max, or run `kvctl database split`."
+          summary: "{{ $labels.instance }} delays writes, because its disk lags"
+          description: "Give the node a faster or larger disk, or add nodes."
       - alert: SquallReadOnly
         expr: squall_read_only == 1 and squall_raft_is_leader == 1
         for: 5m

@@ -27,6 +27,7 @@ spec:
     # One pod for each 450 MiB of all replicas, which is 45% of `memory_bytes_max`. With five pods
     # in three zones, one pod has all data, and is full when the average is at 60%. Unlike the sum
     # of `squall_replica_bytes`, this neither rises during a move nor falls while a pod is down.
+    # The last factor leaves out cold values, of which 115 bytes for each key stay in memory.
     - name: bytes
       type: prometheus
       metricType: AverageValue
@@ -35,6 +36,9 @@ spec:
         query: >-
           sum(max by (group) (squall_partition_bytes{job="squall"})
           * max by (group) (squall_partition_replicas_wanted{job="squall"}))
+          * (1 - (sum(clamp_min(squall_tier_cold_bytes{job="squall"}
+          - 115 * squall_keys{job="squall"}, 0))
+          / sum(squall_store_bytes{job="squall"} > 0) or vector(0)))
         threshold: "471859200"
         ignoreNullValues: "false"
     # 1 keeps the present size while replicas move or are missing. 0 has no effect.

@@ -272,7 +272,7 @@ impl Store {
         Ok(())
     }
 
-    fn log(&self, number: usize) -> PathBuf {
+    pub(crate) fn log(&self, number: usize) -> PathBuf {
         self.folder.path().join(format!("log-{number}"))
     }
 

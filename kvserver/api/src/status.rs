@@ -169,6 +169,8 @@ pub struct TierCounts {
     pub write_delay_us: u64,
     /// Reads of a cold value that was damaged or unreadable.
     pub failed_reads: u64,
+    /// Those of them for which a peer has sent the value.
+    pub recovered_values: u64,
 }
 
 impl TierCounts {
@@ -209,6 +211,7 @@ impl TierCounts {
             spilled_bytes: each(self.spilled_bytes, other.spilled_bytes),
             write_delay_us: each(self.write_delay_us, other.write_delay_us),
             failed_reads: each(self.failed_reads, other.failed_reads),
+            recovered_values: each(self.recovered_values, other.recovered_values),
         }
     }
 }

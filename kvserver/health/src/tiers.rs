@@ -13,12 +13,15 @@ const MISSES_MIN: u64 = 100_000;
 const HIT_RATE_MIN: f64 = 0.8;
 /// For the sum of the delays of all writes.
 const WRITE_DELAY_US_MAX: u64 = 1_000_000;
-/// Data of five times the memory cause 10 to 20.
-const WRITE_AMPLIFICATION_MAX: f64 = 30.0;
+/// A disk with enough space has 4, and one of 1.5 times the data up to 7.
+const WRITE_AMPLIFICATION_MAX: f64 = 10.0;
 /// A few snapshots may hold changes from before the period, or be those of backups.
 const REWRITES_MIN: u64 = 3;
 /// Less is no load for a disk.
 const SNAPSHOT_BYTES_MIN: u64 = 1 << 30;
+/// Busy values matter from this size on, and from this fraction of the limit.
+const BUSY_BYTES_MIN: u64 = 8 << 20;
+const BUSY_FRACTION: u64 = 4;
 
 /// The tables of `tiers.toml`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -28,6 +31,7 @@ enum Topic {
     DelayedWrites,
     Amplification,
     Misses,
+    BusyValues,
 }
 
 /// Examines the counts of each node's period. Failed reads count from the node's start.
@@ -51,8 +55,12 @@ pub(crate) fn examine(
         if tiers.counts.failed_reads > 0 {
             add(Topic::FailedReads, &[("count", &tiers.counts.failed_reads)]);
         }
+        if tiers.busy_bytes >= BUSY_BYTES_MIN.max(tiers.hot_bytes_max / BUSY_FRACTION) {
+            let key = report.workload.large_busy_key.as_deref().unwrap_or("…");
+            add(Topic::BusyValues, &[("mib", &(tiers.busy_bytes >> 20)), ("key", &key)]);
+        }
         let period = &report.workload.tiers;
-        // Both have one cause and one remedy.
+        // A short disk causes both.
         if period.write_delay_us >= WRITE_DELAY_US_MAX {
             let seconds = format!("{:.1}", period.write_delay_us as f64 / 1e6);
             add(Topic::DelayedWrites, &[("count", &period.delayed_writes), ("seconds", &seconds)]);
@@ -130,7 +138,7 @@ mod tests {
             (json!({ "delayed_writes": 7, "write_delay_us": 999_999 }), None),
             (delayed, Some("delayed 7 writes by 1.0 s")),
             (writes(GIB / 16, 3 * GIB), Some("49 bytes")),
-            (writes(GIB / 8, 3 * GIB), None),
+            (writes(GIB / 2, 3 * GIB), None),
             (writes(1, 2 * GIB), None),
             (writes(0, 9 * GIB), None),
         ] {
@@ -138,6 +146,13 @@ mod tests {
             assert_eq!(found.len(), usize::from(expected.is_some()), "{period}: {found:?}");
             assert!(expected.is_none_or(|part| found[0].contains(part)), "{found:?}");
         }
+    }
+
+    #[test]
+    fn busy_values_matter_from_a_quarter_of_the_limit_on() {
+        let found =
+            |bytes: u64| problems(json!({ "hot_bytes_max": GIB, "busy_bytes": bytes }), json!({}));
+        assert!(found(GIB / 4 - 1).is_empty() && found(GIB / 4)[0].contains("256 MiB"));
     }
 
     #[test]

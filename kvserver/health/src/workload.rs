@@ -27,6 +27,9 @@ pub struct Workload {
     /// Up to the node's last sample.
     #[serde(skip_serializing_if = "TierCounts::is_zero")]
     pub tiers: TierCounts,
+    /// Of one node, at present: the largest value that changes too often to leave memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub large_busy_key: Option<String>,
 }
 
 /// The slow requests with one command and one likely cause.

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use crate::harness::history::{Clients, REGISTERS};
 use crate::harness::{Cluster, Redis, Reply, eventually};
+use crate::tier_costs;
 
 /// A small log, so that snapshots come often and a small disk is enough.
 const SETTINGS: &[&str] = &["snapshot_log_bytes=2097152"];
@@ -226,4 +227,16 @@ fn follower_with_the_rest_of_the_log_in_memory_recovers_when_the_data_shrink() {
 #[ignore = "long: `make test-long`"]
 fn follower_on_its_reserve_recovers_when_the_data_shrink() {
     follower_recovers_when_the_data_shrink(&[], 370, false);
+}
+
+#[test]
+fn short_disk_takes_endless_overwrites() {
+    for tier in ["hot_bytes_max=0", "hot_bytes_max=1mb"] {
+        let settings = ["snapshot_log_bytes=1mb", "snapshot_log_percent=1000", tier];
+        let mut cluster = Cluster::prepare_to_grow(1, 1, &settings);
+        let Some(_disk) = SmallDisks::mount(&[cluster.node_dir(1)]) else { return };
+        cluster.start_all();
+        (0..8).for_each(|round| tier_costs::write(&cluster, 4, round));
+        tier_costs::check(&cluster, 1, 4, 7);
+    }
 }

@@ -91,6 +91,7 @@ mod split_messages;
 mod split_operations;
 mod stop;
 mod stored;
+mod tier_costs;
 mod tier_reports;
 mod tiers;
 mod tracking;

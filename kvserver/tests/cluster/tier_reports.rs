@@ -29,6 +29,7 @@ fn only_a_node_with_a_limit_reports_its_tiers() {
     eventually("all values are cold", || {
         (number(&info(1), "tier_cold_bytes")? >= data_bytes).then_some(())
     });
+    cluster.kvctl_ok(&["compact", "1"]);
     for key in &keys {
         assert_eq!(redis.call(&["GET", key]), Reply::bulk(&value));
     }
@@ -40,6 +41,7 @@ fn only_a_node_with_a_limit_reports_its_tiers() {
         ("hot_bytes", "hot_bytes", 0.0),
         ("misses", "misses_total", KEYS as f64),
         ("changed_bytes", "changed_bytes_total", data_bytes),
+        ("spilled_bytes", "spilled_bytes_total", data_bytes),
         ("snapshot_bytes", "snapshot_bytes_total", data_bytes),
     ] {
         assert!(number(&text, &format!("tier_{field}")) >= Some(min), "{field}: {text}");

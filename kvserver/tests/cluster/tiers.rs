@@ -2,7 +2,10 @@
 //! and on a disk that damages them.
 
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
+
+use nix::sys::signal::Signal;
 
 use crate::harness::history::Clients;
 use crate::harness::load::Load;
@@ -16,7 +19,7 @@ fn value(key: usize) -> String {
 }
 
 /// Returns a field `tier_<name>` of `INFO`; `None` while the node is down.
-fn figure(cluster: &Cluster, id: u64, name: &str) -> Option<u64> {
+pub fn figure(cluster: &Cluster, id: u64, name: &str) -> Option<u64> {
     let info = Redis::connect(cluster.redis_address(id)).ok()?.try_call(&["INFO"]).ok()?.text();
     info.lines().find_map(|line| line.strip_prefix(&format!("tier_{name}:"))?.parse().ok())
 }
@@ -49,19 +52,32 @@ fn check(cluster: &Cluster, id: u64) {
     }
 }
 
-/// Changes one byte of a key's string in the node's snapshot.
-fn rot(cluster: &Cluster, id: u64, key: usize) {
-    eventually("a snapshot has the value", || {
+/// Takes a snapshot at a node, and damages these keys' strings in it.
+fn rot(cluster: &Cluster, id: u64, keys: Range<usize>) {
+    cluster.kvctl_ok(&["compact", &id.to_string()]);
+    let newest = eventually("only that snapshot has values", || {
         let files = fs::read_dir(cluster.node_dir(id).join("snapshots")).unwrap();
         let names = files.map(|file| file.unwrap().path());
-        let newest = names.filter(|name| name.extension().is_some_and(|it| it == "snap")).max()?;
-        let name = format!("string-{key}");
-        let bytes = fs::read(&newest).ok()?;
-        let has_key = |part: &[u8]| part.starts_with(name.as_bytes()) && part[name.len()] >= 0x80;
-        let at = bytes.windows(name.len() + 1).position(has_key)? + 100;
-        let file = fs::File::options().write(true).open(newest).ok()?;
-        file.write_all_at(b"#", at as u64).and_then(|()| file.sync_all()).ok()
+        let mut names = Vec::from_iter(names.filter(|name| !name.ends_with("snapshot.lock")));
+        names.pop().filter(|_| names.is_empty() && !has_deleted_snapshot(cluster, id))
     });
+    wait_until_cold(cluster, id);
+    let (bytes, file) =
+        (fs::read(&newest).unwrap(), fs::File::options().write(true).open(newest).unwrap());
+    for name in keys.map(|key| format!("string-{key}")) {
+        let has_key = |part: &[u8]| part.starts_with(name.as_bytes()) && part[name.len()] >= 0x80;
+        // The header of a block may divide a name.
+        if let Some(at) = bytes.windows(name.len() + 1).position(has_key) {
+            file.write_all_at(b"##########", at as u64 + 100).unwrap();
+        }
+    }
+    file.sync_all().unwrap();
+}
+
+fn has_deleted_snapshot(cluster: &Cluster, id: u64) -> bool {
+    let open = fs::read_dir(format!("/proc/{}/fd", cluster.pid(id))).unwrap();
+    let mut names = open.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+    names.any(|name| name.to_string_lossy().ends_with(".snap (deleted)"))
 }
 
 fn start_cold(settings: &[&str]) -> Cluster {
@@ -76,8 +92,8 @@ fn start_cold(settings: &[&str]) -> Cluster {
 #[test]
 fn nodes_with_different_limits_stay_equal_through_restarts_and_a_lost_snapshot() {
     let mut cluster = start_cold(&["node1hotbytesmax=0", "node2hotbytesmax=200kb"]);
-    // A value that a restart replays from the log is hot, and its read would be no miss.
     wait_until_cold(&cluster, 1);
+    let cold_bytes = figure(&cluster, 1, "cold_bytes").unwrap();
     let clients = Clients::of(&cluster, None);
     for id in cluster.ids() {
         clients.wait_for_operations(100);
@@ -93,6 +109,11 @@ fn nodes_with_different_limits_stay_equal_through_restarts_and_a_lost_snapshot()
         cluster.wait_for_leader();
         if id == 3 {
             eventually("values are cold", || figure(&cluster, id, "cold_bytes").filter(|&n| n > 0));
+        }
+        if id == 1 {
+            eventually("the replayed values are cold", || {
+                figure(&cluster, id, "cold_bytes").filter(|&n| n >= cold_bytes)
+            });
         }
         check(&cluster, id);
     }
@@ -136,9 +157,7 @@ fn split_under_load_and_its_backup_keep_cold_values() {
         check(&cluster, id);
         // The files of the parent and of earlier snapshots are closed.
         eventually("no deleted snapshot is open", || {
-            let open = fs::read_dir(format!("/proc/{}/fd", cluster.pid(id))).unwrap();
-            let mut names = open.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
-            names.all(|name| !name.to_string_lossy().ends_with(".snap (deleted)")).then_some(())
+            (!has_deleted_snapshot(&cluster, id)).then_some(())
         });
     }
     let dir = tempfile::tempdir().unwrap();
@@ -153,35 +172,46 @@ fn split_under_load_and_its_backup_keep_cold_values() {
 }
 
 #[test]
-fn damaged_value_reaches_no_client_and_its_node_repairs_itself() {
+fn damaged_values_come_from_a_peer_without_a_restart() {
+    let cluster = start_cold(&["scrub_interval_ms=0"]);
+    for id in [2, 1] {
+        let mut redis = cluster.redis(id);
+        rot(&cluster, id, 0..103);
+        // A comparison would meet the damage if it read the values.
+        cluster.wait_until_replicas_agree();
+        assert_eq!(figure(&cluster, id, "failed_reads"), Some(0));
+        let before = cluster.number(id, "snapshot_index");
+        check(&cluster, id);
+        eventually("a snapshot replaces the file", || {
+            (cluster.number(id, "snapshot_index") > before).then_some(())
+        });
+        assert!(figure(&cluster, id, "recovered_values").unwrap() >= 100);
+        assert_eq!(redis.call(&["EXISTS", "string-1"]), Reply::Integer(1), "the same process");
+    }
+    cluster.wait_until_replicas_agree();
+}
+
+#[test]
+fn follower_restarts_for_a_write_whose_old_value_no_peer_has() {
     let cluster = start_cold(&["snapshot_log_bytes=1mb"]);
     // The log must not reach back to the start, or a node would replay that.
     for _ in 0..5 {
         fill(&cluster);
     }
-    // At a follower by a read, at the leader by a write, and in a follower's applier.
-    for (id, key) in [(2, 10), (1, 11), (3, 12)] {
-        cluster.ids().into_iter().for_each(|id| wait_until_cold(&cluster, id));
-        rot(&cluster, id, key);
-        let name = format!("string-{key}");
-        let mut redis = cluster.redis(2);
-        match id {
-            2 => match redis.try_call(&["GET", &name]) {
-                Ok(Reply::Error(_)) | Err(_) => {}
-                Ok(reply) => assert_eq!(reply, Reply::bulk(value(key))),
-            },
-            _ => drop(redis.call(&["SETRANGE", &name, "0", "value"])),
-        }
-        eventually("the node has the leader's snapshot", || {
-            let log = cluster.log(&format!("node-{id}"));
-            log.split_once("cannot read the value")?
-                .1
-                .contains("installs the snapshot")
-                .then_some(())
-        });
-        cluster.wait_until_replicas_agree();
-        check(&cluster, id);
+    cluster.wait_until_replicas_agree();
+    rot(&cluster, 3, 10..12);
+    cluster.signal(3, Signal::SIGSTOP);
+    for name in ["string-10", "string-11"] {
+        cluster.redis(1).call(&["SETRANGE", name, "0", "value"]);
     }
+    check(&cluster, 2);
+    cluster.signal(3, Signal::SIGCONT);
+    eventually("the node has the leader's snapshot", || {
+        let log = cluster.log("node-3");
+        log.split_once("cannot read the value")?.1.contains("installs the snapshot").then_some(())
+    });
+    cluster.wait_until_replicas_agree();
+    check(&cluster, 3);
 }
 
 #[test]
@@ -190,7 +220,7 @@ fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
     cluster.start_all();
     fill(&cluster);
     wait_until_cold(&cluster, 1);
-    rot(&cluster, 1, 10);
+    rot(&cluster, 1, 10..11);
     let mut redis = cluster.redis(1);
     for command in [&["GET", "string-10"][..], &["APPEND", "string-10", "x"]] {
         let Reply::Error(text) = redis.call(command) else { panic!("{command:?} has run") };
@@ -198,7 +228,7 @@ fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
     }
     assert_eq!(redis.call(&["GET", "string-11"]), Reply::bulk(value(11)));
     assert_eq!(redis.call(&["SET", "string-10", &value(10)]), Reply::ok());
-    wait_until_cold(&cluster, 1);
+    eventually("a snapshot", || cluster.kvctl(&["compact"]).status.success().then_some(()));
     cluster.kill_node(1);
     cluster.start_all();
     check(&cluster, 1);
@@ -207,7 +237,12 @@ fn only_node_refuses_a_damaged_value_until_it_is_overwritten() {
 #[test]
 fn fast_writes_are_slowed_and_a_follower_stays_within_a_lower_limit() {
     const MIB: u64 = 1 << 20;
-    let cluster = Cluster::start(&["hot_bytes_max=8mb", "node1hotbytesmax=6mb"]);
+    let cluster = Cluster::start(&[
+        "hot_bytes_max=8mb",
+        "snapshot_log_bytes=4mb",
+        "snapshot_log_percent=0",
+        "node1hotbytesmax=6mb",
+    ]);
     cluster.make_leader(2);
     let value = "v".repeat(64 << 10);
     let mut highest = 0;

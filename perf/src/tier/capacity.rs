@@ -51,6 +51,8 @@ pub struct Arguments {
 enum Step {
     /// Verify the loaded node.
     Verify,
+    /// Give every string another value.
+    Overwrite,
     /// Kill the node with SIGKILL, start it again, and verify it.
     Restart,
     /// Add a second member, and verify it.
@@ -166,6 +168,12 @@ impl<'a> Check<'a> {
         {
             match step {
                 Step::Verify => self.verify("verify", cluster, 0)?,
+                Step::Overwrite => self.counted("overwrite", cluster, |cluster| {
+                    Ok(Counts {
+                        retries: Some(data.overwrite(cluster.store.address(0))?),
+                        cold_reads: None,
+                    })
+                })?,
                 Step::Restart => {
                     self.timed("kill -9 and restart", cluster, |cluster| {
                         cluster.store.kill_node(0);

@@ -54,6 +54,8 @@ pub struct Data {
     value_bytes: usize,
     /// The keys take these in turn. Never empty.
     types: Vec<Type>,
+    /// How often the strings have been overwritten.
+    generation: AtomicU32,
 }
 
 fn key(number: u32) -> String {
@@ -65,7 +67,12 @@ impl Data {
         ensure!(VALUE_BYTES.contains(&value_bytes), "--value-bytes must be from 64 to 1mb");
         let keys = bytes / value_bytes;
         ensure!((1..=KEYS_MAX).contains(&keys), "--data gives {keys} keys, not 1 to {KEYS_MAX}");
-        Ok(Self { keys: keys as u32, value_bytes: value_bytes as usize, types: types.to_vec() })
+        Ok(Self {
+            keys: keys as u32,
+            value_bytes: value_bytes as usize,
+            types: types.to_vec(),
+            generation: 0.into(),
+        })
     }
 
     pub fn bytes(&self) -> u64 {
@@ -79,7 +86,9 @@ impl Data {
     /// Returns the strings of the reply that reads the whole value.
     fn content(&self, number: u32) -> Words {
         let mut value = vec![0; self.value_bytes];
-        fastrand::Rng::with_seed(number.into()).fill(&mut value);
+        let is_string = self.type_of(number) == Type::String;
+        let generation = if is_string { self.generation.load(Relaxed) } else { 0 };
+        fastrand::Rng::with_seed(u64::from(generation) << 32 | u64::from(number)).fill(&mut value);
         let bound = |index: usize| index * self.value_bytes / ELEMENTS;
         let element = |index: usize| value[bound(index)..bound(index + 1)].to_vec();
         let name = |index: usize| index.to_string().into_bytes();
@@ -152,7 +161,19 @@ impl Data {
 
     /// Verifies only the values of the first `keys` keys.
     pub fn verify_first(&self, keys: u32, server: SocketAddr) -> Result<()> {
-        Self { keys, types: self.types.clone(), ..*self }.run(Pass::Verify, server).map(drop)
+        self.first(keys).run(Pass::Verify, server).map(drop)
+    }
+
+    /// Gives every string another value. Returns the number of retries.
+    pub fn overwrite(&self, server: SocketAddr) -> Result<u32> {
+        self.generation.fetch_add(1, Relaxed);
+        self.write(server)
+    }
+
+    /// Returns the first `keys` keys with their present values.
+    pub fn first(&self, keys: u32) -> Self {
+        let generation = self.generation.load(Relaxed).into();
+        Self { keys, types: self.types.clone(), generation, ..*self }
     }
 
     fn run(&self, pass: Pass, server: SocketAddr) -> Result<u32> {
@@ -189,6 +210,9 @@ impl Data {
             // Otherwise all connections would use the same partition at the same time.
             let start = fastrand::usize(..numbers.len());
             numbers.rotate_left(start);
+            if matches!(pass, Pass::Write) && self.generation.load(Relaxed) > 0 {
+                numbers.retain(|number| self.type_of(*number) == Type::String);
+            }
             for batch in numbers.chunks(batch_keys) {
                 if shared.has_failed.load(Relaxed) {
                     return Ok(());

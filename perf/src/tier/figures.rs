@@ -165,12 +165,6 @@ impl Arguments {
     fn wants(&self, experiment: Experiment) -> bool {
         self.only.is_empty() || self.only.contains(&experiment)
     }
-
-    fn find_kvrocks(&self) -> Option<PathBuf> {
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        let mut paths = std::env::split_paths(&folders).map(|folder| folder.join("kvrocks"));
-        self.kvrocks.clone().or_else(|| paths.find(|path| path.is_file()))
-    }
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -224,11 +218,12 @@ impl Benchmark<'_> {
             Some(program) => self.start_squall(Contender::Before, program, None)?,
             None => eprintln!("SKIPPED: tier disabled ÷ before: --before names no program"),
         }
-        match arguments.find_kvrocks() {
+        match Kvrocks::find(arguments.kvrocks.as_deref()) {
             _ if !arguments.wants(Experiment::Ycsb) => {}
             Some(program) => {
                 eprintln!("loading `Kvrocks`");
-                let kvrocks = Kvrocks::start(&program, &common.disk, of_kvrocks, arguments.limit)?;
+                let kvrocks =
+                    Kvrocks::start(&program, &common.disk, of_kvrocks, arguments.limit, "")?;
                 self.data.write(kvrocks.address).context("loading Kvrocks")?;
                 self.kvrocks.insert(kvrocks).settle()?;
             }
@@ -247,7 +242,7 @@ impl Benchmark<'_> {
         super::start(&mut cluster)?;
         let written = self.data.write(cluster.store.address(0));
         cluster.store.check_running().and(written).context(who.label())?;
-        // Only a value that is in a snapshot can become cold.
+        // So that no round meets the snapshot of the load.
         cluster.kvctl(&["compact"])?;
         self.clusters.push((who, cluster));
         Ok(())

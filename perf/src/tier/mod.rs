@@ -4,7 +4,8 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `capacity.rs` | The check: load, restart, new member, backups and export. |
-//! | `figures.rs` | The measurements and their tables. |
+//! | `figures.rs` | The measurements of reads, and of mixed loads. |
+//! | `writes.rs` | The lasting cost of writes, and the restart. |
 //! | `cgroup.rs` | Limits and observes the memory of processes. |
 //! | `data.rs` | Derives each value from its key; writes and verifies all of them. |
 //! | `peers.rs` | Kvrocks, and the disk's own rate. |
@@ -14,6 +15,7 @@ mod cgroup;
 mod data;
 mod figures;
 mod peers;
+mod writes;
 
 use crate::cluster::{Cluster, Spec};
 use crate::program;
@@ -42,7 +44,7 @@ const SNAPSHOT_BYTES: &str = "tier_snapshot_bytes";
 #[command(
     version,
     after_help = "\
-Both commands need the right to create memory cgroups, as root has. They remove their processes,
+All commands need the right to create memory cgroups, as root has. They remove their processes,
 cgroups and data at the end, also after Ctrl-C. perf/tiers.md has the method.
 Exit codes: 0 done; 1 failed, as by a wrong value or an OOM kill; 2 wrong usage; 130 interrupted."
 )]
@@ -55,9 +57,10 @@ pub struct Arguments {
 enum Command {
     Capacity(capacity::Arguments),
     Figures(figures::Arguments),
+    Writes(writes::Arguments),
 }
 
-/// The options of both commands.
+/// The options of all commands.
 #[derive(clap::Args)]
 struct Common {
     /// The size of a value; of a collection, that of all its elements.
@@ -133,6 +136,7 @@ fn run(command: &Command) -> Result<()> {
     match command {
         Command::Capacity(arguments) => capacity::run(arguments),
         Command::Figures(arguments) => figures::run(arguments),
+        Command::Writes(arguments) => writes::run(arguments),
     }
 }
 

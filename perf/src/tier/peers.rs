@@ -1,4 +1,4 @@
-//! What `figures.rs` compares the tier with, besides Squall itself: Kvrocks, and the disk.
+//! What the benchmarks compare the tier with, besides Squall itself: Kvrocks, and the disk.
 
 use super::WAIT;
 use super::cgroup::Cgroup;
@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::{NamedTempFile, TempDir};
@@ -21,13 +21,26 @@ const WRITE_BYTES: usize = 1 << 20;
 pub struct Kvrocks {
     pub address: SocketAddr,
     /// Precedes the folder, so that the process ends before its files are deleted.
-    running: Running,
-    _folder: TempDir,
+    pub running: Running,
+    pub folder: TempDir,
 }
 
 impl Kvrocks {
+    /// Returns the `given` program, or else the one in the PATH.
+    pub fn find(given: Option<&Path>) -> Option<PathBuf> {
+        let folders = std::env::var_os("PATH").unwrap_or_default();
+        let mut paths = std::env::split_paths(&folders).map(|folder| folder.join("kvrocks"));
+        given.map(Path::to_owned).or_else(|| paths.find(|path| path.is_file()))
+    }
+
     /// Starts a server that syncs each write, as Squall does, and whose buffers fit `limit_bytes`.
-    pub fn start(program: &Path, disk: &Path, cgroup: &Cgroup, limit_bytes: u64) -> Result<Self> {
+    pub fn start(
+        program: &Path,
+        disk: &Path,
+        cgroup: &Cgroup,
+        limit_bytes: u64,
+        options: &str,
+    ) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("store-bench-").tempdir_in(disk)?;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let limit_mib = limit_bytes >> 20;
@@ -40,9 +53,13 @@ impl Kvrocks {
             (limit_mib / 16).clamp(1, 64),
         );
         let mut command = command_under(&cgroup.launcher(), program);
-        command.args(settings.split(' ')).arg("--dir").arg(folder.path());
+        command
+            .args(settings.split(' '))
+            .args(options.split_whitespace())
+            .arg("--dir")
+            .arg(folder.path());
         let running = Running::start(&mut command).context("starting kvrocks")?;
-        let mut kvrocks = Self { address, running, _folder: folder };
+        let mut kvrocks = Self { address, running, folder };
         WAIT.until("Kvrocks to serve", || {
             kvrocks.running.check_running("kvrocks")?;
             Ok(call(address, &["PING"]).is_ok())

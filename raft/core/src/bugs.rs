@@ -249,6 +249,26 @@ bugs! {
     VoteInJournal = "vote-in-journal",
     /// A partition's follower serves a read with the root's read index.
     ReadJoinsOtherGroupsRound = "read-joins-other-groups-round",
+    /// An entry leaves memory when it is applied, although only the journal has it.
+    EntryLeavesEarly = "entry-leaves-early",
+    /// The index of the log keeps an entry that a later leader has replaced.
+    IndexKeepsReplacedEntry = "index-keeps-replaced-entry",
+    /// A replay skips the first entry of a segment.
+    ReplaySkipsEntry = "replay-skips-entry",
+    /// A spill lets the log be compacted.
+    SpillCompactsLog = "spill-compacts-log",
+    /// A value that has changed during its spill leaves memory as if the file had it.
+    ChangedValueSpilled = "changed-value-spilled",
+    /// A compaction drops the entries that a member needs which is catching up.
+    CompactionIgnoresMember = "compaction-ignores-member",
+    /// The limit on memory starts snapshots.
+    MemoryStartsSnapshots = "memory-starts-snapshots",
+    /// Spilled values stay in their file after a snapshot.
+    SpilledValuesStay = "spilled-values-stay",
+    /// The checksum of a comparison omits the cold values.
+    ChecksumOmitsColdValues = "checksum-omits-cold-values",
+    /// A peer's newer value takes the place of a damaged one.
+    NewerValueFromPeer = "newer-value-from-peer",
 }
 
 /// Returns whether the bug is active.

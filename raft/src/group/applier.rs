@@ -152,7 +152,13 @@ impl<M: StateMachine> Applier<M> {
             if is_full {
                 std::thread::sleep(SPACE_RETRY_INTERVAL);
             } else {
-                let entries = pieces.next().expect("a log with old entries has a reader")?;
+                let mut entries = pieces.next().expect("a log with old entries has a reader")?;
+                if planted(Bug::ReplaySkipsEntry)
+                    && self.applied.index >= first
+                    && entries.len() > 1
+                {
+                    entries.remove(0);
+                }
                 self.apply(entries, VecDeque::new())?;
             }
             if logged_at.elapsed() >= PROGRESS_INTERVAL {

@@ -301,6 +301,7 @@ impl Group {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
             let pieces = old_entries.pieces(first_index, old.last().map_or(0, |last| last.index));
             let all = pieces.chain([Ok(entries.clone())]).collect::<Result<Vec<_>, _>>()?.concat();
+            observer.reads_old(id, &all[..all.len() - entries.len()]);
             observer.recovers(id, RecoveredState { hard_state, incarnation, joining, vote_floor });
             observer.writes(id, 0, Some(snapshot), &all);
         }
@@ -890,6 +891,9 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Makes a snapshot due, and does not wait for it.
     #[doc(hidden)]
     pub fn schedule_snapshot(&self) {
+        if let Some((node, observer)) = &self.shared.observer {
+            observer.hastens_snapshot(*node);
+        }
         let _ = self.events.send(Event::SnapshotIsDue);
     }
 

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +15,7 @@ use super::sizes::StateSize;
 pub use squall_raft_core::SnapshotView;
 
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
-use crate::core::{Membership, Message, Outline, SoftState};
+use crate::core::{Membership, Message, Outline, PeerStatus, SoftState};
 use crate::snapshot::StateFile;
 use crate::wal::{EntryReader, Identity, Wal, WalError};
 
@@ -255,6 +256,23 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
 
     /// Reports that a member removes its data to make space for the snapshot at `offered`.
     fn discards(&self, node: NodeId, offered: Index) {}
+
+    /// Reports that the entries before `first` have left memory. The member's own segments have
+    /// those up to `written`.
+    #[doc(hidden)]
+    fn unloads(&self, node: NodeId, first: Index, written: Index) {}
+
+    /// Reports the old entries that a member has read from its disk.
+    #[doc(hidden)]
+    fn reads_old(&self, node: NodeId, entries: &[Entry]) {}
+
+    /// Reports that a member drops entries for which its disk would have room.
+    #[doc(hidden)]
+    fn compacts(&self, node: NodeId, dropped: Range<Index>, peers: &[PeerStatus]) {}
+
+    /// Reports that the group's user makes a snapshot due before the writes have paid for it.
+    #[doc(hidden)]
+    fn hastens_snapshot(&self, node: NodeId) {}
 
     /// Reports the current configuration after a write to the log.
     fn uses_members(&self, node: NodeId, members: &Membership) {}

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{SnapshotError, SnapshotOptions, SnapshotStore};
+use super::{SnapshotError, SnapshotOptions, SnapshotStore, SpillWriter};
 use crate::core::Membership;
 use crate::core::types::SnapshotMeta;
 use crate::wal::Identity;
@@ -106,5 +106,46 @@ fn a_failed_call_or_a_loss_of_power_leaves_whole_snapshots_only() {
             }
         }
         assert!(failures > 20, "{failures}");
+    }
+}
+
+#[test]
+fn a_failed_call_spares_the_other_batches_of_a_spill_and_a_start_removes_it() {
+    for code in [EIO, ENOSPC] {
+        for call in 1.. {
+            let (root, disk) = (tempfile::tempdir().unwrap(), Arc::new(CrashDisk::default()));
+            let dir = root.path().join("snapshots");
+            let store = SnapshotStore::open_on(disk.clone(), &dir, IDENTITY, OPTIONS).unwrap();
+            store.create(METAS[0], &members()).unwrap().finish().unwrap();
+            let mut crashes = 0;
+            let mut lose_power = || {
+                crashes += 1;
+                let after = root.path().join(crashes.to_string());
+                fs::create_dir(&after).unwrap();
+                disk.lose_power(&mut Rng::new(call as u64 * 10 + crashes), &after);
+                let store = SnapshotStore::open(&after, IDENTITY, OPTIONS).unwrap();
+                store.verify(METAS[0]).unwrap();
+                assert_eq!(fs::read_dir(&after).unwrap().count(), 2, "the snapshot and the lock");
+            };
+            let failing = disk.calls() + call;
+            disk.fail_call(failing, code);
+            if let Ok((mut writer, file)) = SpillWriter::create_on(disk.clone(), &dir, 1) {
+                let mut written = Vec::new();
+                for batch in [vec![1; 100], vec![2; 600_000], vec![3; 5000]] {
+                    let offset = writer.append(|out, at| out.write_all(&batch).map(|()| at));
+                    written.extend(offset.map(|offset| (offset, batch)));
+                    lose_power();
+                }
+                assert!(written.len() >= 2);
+                for (offset, batch) in written {
+                    assert!(file.read_at(offset + 7, batch.len() - 7).unwrap() == batch[7..]);
+                }
+            }
+            lose_power();
+            if disk.calls() < failing {
+                assert!(call > 6 && !dir.join("spill-1.tmp").exists());
+                break;
+            }
+        }
     }
 }

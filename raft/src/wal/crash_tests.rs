@@ -5,7 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::Load;
 use super::crash_disk::{CrashDisk, EIO, ENOSPC, Rng};
+use super::journal::replay::JournalSource;
 use super::open::Repairs;
 use super::{Identity, Recovered, Wal, WalError, WalOptions};
 use crate::core::types::{Entry, EntryKind, HardState, Index, SnapshotMeta};
@@ -45,6 +47,10 @@ impl From<Recovered> for Model {
         let Recovered { hard_state, snapshot, entries, .. } = recovered;
         Model { hard_state, snapshot, entries }
     }
+}
+
+fn read(wal: &Wal, first: Index, last: Index) -> Vec<Entry> {
+    wal.reader.pieces(first, last).flat_map(Result::unwrap).collect()
 }
 
 /// A log with the states that it may be in after a crash: the last durable one, and all since, in
@@ -102,9 +108,23 @@ impl Tested {
         self.wal.as_mut().unwrap()
     }
 
+    /// Opens the log with few entries in memory, and reads the others through its index.
+    fn open_with(&self, repairs: Repairs) -> Result<(Wal, Recovered), WalError> {
+        let (disk, journal, load) =
+            (self.disk.clone(), JournalSource::OnDisk, Load::Tail { bytes: 500 });
+        let (wal, mut found) =
+            Wal::open_from(disk, &self.dir(), IDENTITY, self.options, repairs, journal, load)?;
+        if let Some((first, last)) = wal.old_at_open.first().zip(wal.old_at_open.last()) {
+            let old = read(&wal, first.index, last.index);
+            assert!(old.iter().all(|entry| wal.old_at_open.term(entry.index) == Some(entry.term)));
+            assert!(!found.entries.is_empty());
+            found.entries.splice(..0, old);
+        }
+        Ok((wal, found))
+    }
+
     fn open(&mut self) -> Result<(), WalError> {
-        let (wal, recovered) =
-            Wal::open_on(self.disk.clone(), &self.dir(), IDENTITY, self.options, Repairs::None)?;
+        let (wal, recovered) = self.open_with(Repairs::None)?;
         self.wal = Some(wal);
         let recovered = Model::from(recovered);
         let Some(found) = self.possible.iter().find(|model| model.recovered() == recovered) else {
@@ -167,6 +187,8 @@ impl Tested {
             }
             55..=84 => {
                 self.wal().sync()?;
+                let first = model.next_index() - model.entries.len() as u64;
+                assert_eq!(read(self.wal(), first, model.next_index() - 1), model.entries);
                 self.possible = vec![model];
                 Ok(())
             }
@@ -273,7 +295,8 @@ fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
         let entry =
             |index| Entry { index, term: 1, kind: EntryKind::Command, data: vec![7; 100].into() };
         for index in 1..=20 {
-            tested.wal().append(None, &[entry(index)]).unwrap();
+            let hard_state = HardState { term: 1, vote: None, commit: index - 1 };
+            tested.wal().append(Some(&hard_state), &[entry(index)]).unwrap();
             tested.wal().sync().unwrap();
         }
         // The damaged part is obsolete.
@@ -287,22 +310,14 @@ fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
         fs::write(&segment, bytes).unwrap();
 
         tested.disk.fail_call(tested.disk.calls() + call, EIO);
-        let open = |tested: &Tested| {
-            Wal::open_on(
-                tested.disk.clone(),
-                &tested.dir(),
-                IDENTITY,
-                tested.options,
-                Repairs::WithPeers,
-            )
-            .map(|(_, found)| found)
-        };
+        let open = |tested: &Tested| tested.open_with(Repairs::WithPeers).map(|(_, found)| found);
         let failed = open(&tested).is_err();
         tested.disk.fail_no_call();
         let found = open(&tested).unwrap();
         let last = found.entries.last().map_or(found.snapshot.index, |last| last.index);
         assert_eq!(last.max(found.vote_floor.index), 20, "call {call}");
         if !failed {
+            assert_eq!(found.entries, Vec::from_iter((11..=20).map(entry)));
             break;
         }
     }

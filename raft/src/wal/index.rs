@@ -12,6 +12,7 @@ use super::codec::{self, Chain, Kind, Tail};
 use super::recovery::{Found, READS, Window};
 use super::segment::segment_path;
 use super::{Result, WalError};
+use crate::bugs::{Bug, planted};
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, Index};
 
@@ -72,6 +73,11 @@ impl EntryIndex {
                     && record.place.end - span.place.start.end <= SPAN_BYTES =>
             {
                 (span.last, span.place.end) = (record.last, record.place.end);
+            }
+            Some(&mut Span { last, .. })
+                if planted(Bug::IndexKeepsReplacedEntry) && last >= record.first =>
+            {
+                self.0.extend((record.last > last).then_some(Span { first: last + 1, ..record }));
             }
             _ => {
                 self.drop_after(record.first - 1);

@@ -31,6 +31,11 @@ static ZEROES: Zeroes = Zeroes([0; 1 << 20]);
 /// Records that extend a segment by this much get allocated blocks instead of zeroes. Writing
 /// everything twice costs them more than the change of extents does.
 const ALLOCATED_BYTES_MIN: u64 = 64 << 10;
+/// So do all records while the average write has this size, and then in slices of the second size.
+const LARGE_WRITE_BYTES: u64 = 16 << 10;
+const ALLOCATED_SLICE_BYTES: u64 = 512 << 10;
+/// That average is of about this many writes.
+const AVERAGED_WRITES: u64 = 8;
 
 const RESERVE_NAME: &str = "wal.reserve";
 /// See [`SegmentStore::note`].
@@ -76,6 +81,8 @@ pub(super) struct ActiveSegment {
     noted_to: u64,
     /// The file's length, in whole blocks: writes below it need no more space.
     zeroed_to: u64,
+    /// A moving average of the new records in each write.
+    write_bytes: u64,
     /// No entry above this one is live in this segment.
     pub(super) last_live: Index,
 }
@@ -177,6 +184,7 @@ impl SegmentStore {
             block: Vec::new(),
             noted_to: 0,
             zeroed_to: found.file_bytes / BLOCK * BLOCK,
+            write_bytes: 0,
             last_live: found.last_live,
         };
         if end.synced_to < end.tail.end {
@@ -291,6 +299,7 @@ impl SegmentStore {
             block: Vec::new(),
             noted_to: start,
             zeroed_to: file_bytes / BLOCK * BLOCK,
+            write_bytes: 0,
             last_live: 0,
         };
         // The end marker overwrites a spare's first stale record.
@@ -328,6 +337,9 @@ impl SegmentStore {
         write(&*self.disk, segment, records.pad(END_BYTES), start)?;
         segment.block.clear();
         segment.block.extend_from_slice(&records.bytes()[length - length % BLOCK_BYTES..length]);
+        let new_bytes = segment.tail.end - segment.synced_to;
+        segment.write_bytes =
+            (segment.write_bytes * (AVERAGED_WRITES - 1) + new_bytes) / AVERAGED_WRITES;
         segment.synced_to = segment.tail.end;
         records.clear();
         Ok(())
@@ -338,15 +350,23 @@ impl SegmentStore {
         if end <= segment.zeroed_to {
             return Ok(());
         }
-        let missing = end.next_multiple_of(BLOCK) - segment.zeroed_to;
-        if missing >= ALLOCATED_BYTES_MIN
+        let end_of_slice = |bytes: u64| {
+            end.next_multiple_of(bytes.max(1))
+                .min(self.options.segment_bytes)
+                .max(end)
+                .next_multiple_of(BLOCK)
+        };
+        let has_large_writes =
+            segment.write_bytes >= LARGE_WRITE_BYTES && self.options.zeroed_slice_bytes > 0;
+        let missing = end_of_slice(if has_large_writes { ALLOCATED_SLICE_BYTES } else { BLOCK })
+            - segment.zeroed_to;
+        if (has_large_writes || missing >= ALLOCATED_BYTES_MIN)
             && self.disk.allocate(&segment.file, segment.zeroed_to, missing).is_ok()
         {
             segment.zeroed_to += missing;
             return Ok(());
         }
-        let slice_end = end.next_multiple_of(self.options.zeroed_slice_bytes.max(1));
-        let slice_end = slice_end.min(self.options.segment_bytes).max(end).next_multiple_of(BLOCK);
+        let slice_end = end_of_slice(self.options.zeroed_slice_bytes);
         while segment.zeroed_to < slice_end {
             let count = (slice_end - segment.zeroed_to).min(ZEROES.0.len() as u64);
             match write(&*self.disk, segment, &ZEROES.0[..count as usize], segment.zeroed_to) {

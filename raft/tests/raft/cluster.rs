@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_raft::RaftError;
 use squall_raft::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
-use squall_raft::core::{Config, Membership, Message, Role};
+use squall_raft::core::{Config, Membership, Message, Outline, Role};
 use squall_raft::group::{
     Group, GroupConfig, GroupHandle, LogStore, Sent, SnapshotTransfer, SnapshotView, StateMachine,
     Storage, Transport,
 };
-use squall_raft::snapshot::SnapshotOptions;
-use squall_raft::wal::{Identity, WalError, WalOptions};
+use squall_raft::wal::{EntryReader, Identity, WalError, WalOptions};
 use tempfile::TempDir;
 
 /// Only a hung test reaches this.
@@ -144,6 +143,19 @@ impl LogStore for TestLog {
     fn size_bytes(&self) -> u64 {
         self.log.size_bytes()
     }
+
+    fn close_segment(&mut self) -> Result<(), WalError> {
+        self.disk.check()?;
+        self.log.close_segment()
+    }
+
+    fn reader(&self) -> Option<Arc<EntryReader>> {
+        self.log.reader()
+    }
+
+    fn old_at_open(&self) -> Outline {
+        self.log.old_at_open()
+    }
 }
 
 /// The links between the nodes.
@@ -251,7 +263,7 @@ impl Cluster {
             spare_segments_max: 1,
             reserve_bytes: 0,
         };
-        Storage::open(&self.dir(id), Cluster::identity(id), wal, SnapshotOptions::default())
+        Storage::open_journaled(&self.dir(id), Cluster::identity(id), wal, false, None)
     }
 
     pub fn start(&mut self, id: NodeId) {

@@ -64,8 +64,8 @@ fn few_slow_commands_cause_a_snapshot_on_every_member() {
 fn a_lagging_follower_catches_up_by_snapshot() {
     let mut cluster = Cluster::tuned(3, |config| {
         often(config);
-        // The isolated follower counts as active until the next quorum check.
-        config.log_keep_lagging_bytes = 0;
+        // The isolated follower counts as active for a while.
+        (config.log_keep_lagging_bytes, config.snapshot_log_bytes) = (0, 100);
     });
     cluster.propose("first");
     let leader = cluster.leader();

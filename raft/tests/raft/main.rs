@@ -2,6 +2,7 @@
 
 mod cluster;
 mod group_failures;
+mod group_old_entries;
 mod group_replication;
 mod group_snapshots;
 mod old_names;

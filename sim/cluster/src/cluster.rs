@@ -66,6 +66,8 @@ pub struct Member {
     pub rotten: AtomicBool,
     /// That damage is only in cold values or the journal, so the node must not reject its data.
     pub must_repair: AtomicBool,
+    /// Its disk has had any fault in this run, other than being slow.
+    pub had_disk_faults: AtomicBool,
     /// It lost power and has not recovered its log since.
     pub has_lost_power: AtomicBool,
     /// Its reads may be misdirected.
@@ -99,6 +101,7 @@ impl Member {
             is_foreign: no(),
             rotten: no(),
             must_repair: no(),
+            had_disk_faults: no(),
             has_lost_power: no(),
             misreads: no(),
             has_misread: no(),
@@ -135,6 +138,9 @@ impl Member {
 
     pub fn set_disk_faults(&self, faults: DiskFaults) {
         self.host.set_disk_faults(faults);
+        let errors =
+            faults.read_error + faults.misdirected_read + faults.write_error + faults.sync_error;
+        self.had_disk_faults.fetch_or(errors > 0.0 || faults.capacity_bytes < u64::MAX, Relaxed);
         let mut disk = lock(&self.disk);
         *disk = (faults, disk.1.with(&faults));
     }
@@ -207,6 +213,7 @@ pub struct Cluster {
 #[derive(Debug, Clone, Copy)]
 pub struct Tuning {
     pub snapshot_log_bytes: u64,
+    pub snapshot_log_percent: u64,
     pub append_bytes_max: Option<usize>,
     pub log_keep_bytes: Option<u64>,
     pub lease_reads: bool,
@@ -412,6 +419,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let config = if lists_all { &inner.traffic.config } else { &inner.bootstrap };
             let mut config = squall_kvserver::config::ConfigFile::from(config.clone());
             config.server.compare_interval_ms = inner.tuning.compare_interval_ms;
+            config.server.snapshot_log_percent = inner.tuning.snapshot_log_percent;
             config.server.partitions = inner.partitions;
             config.server.hot_bytes_max = hot_bytes_max;
             config.cluster.settings.snapshot_log_bytes = tiers::log_bytes(&inner, hot_bytes_max);

@@ -125,6 +125,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         scrub_interval_ms: *random.choice(&[0, 3_000]),
         compare_interval_ms: *random.choice(&[0, 2_000]),
         workload: Kind::of(world_seed),
+        snapshot_log_percent: *random.choice(&[0, 100, 100, 400]),
     };
     if steps.iter().any(|step| matches!(step.fault, Fault::Diverge(_))) {
         // With a short log, the leader's snapshot would replace the state before a comparison.
@@ -324,6 +325,9 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     if let Some(backups) = cluster.backups.as_ref().filter(|_| failures.is_empty()) {
         let clocks = if sets_clocks { Clocks::Faulty } else { Clocks::Right };
         failures.extend(backups.finish(&cluster.checker, clocks));
+    }
+    if failures.is_empty() {
+        failures.extend(tiers::require_release_of_spills(&cluster));
     }
     failures.extend(lock(&cluster.unexpected).drain(..));
     failures.extend(cluster.checker.violations());

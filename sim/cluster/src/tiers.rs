@@ -5,6 +5,7 @@ use crate::clients::connect;
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Step, Target, TierFault};
 use redis::{Connection, InfoDict, cmd};
+use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::node::NodeError;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
@@ -17,11 +18,14 @@ use std::time::Duration;
 const LIMITS: [u64; 8] = [0, 0, 1, 1_500, 4_000, 4_000, 16_000, 16_000];
 const SHORT_LOG_BYTES: u64 = 3 << 10;
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+/// After a snapshot, views may hold the earlier spills for this long.
+const RELEASE_MAX: Duration = Duration::from_secs(30);
 /// The counters of `INFO`, with their names in the summary.
-const COUNTERS: [(&str, &str); 4] = [
+const COUNTERS: [(&str, &str); 5] = [
     ("tier_misses", "tier: cold read"),
     ("tier_hits", "tier: hot read"),
     ("tier_failed_reads", "tier: failed read"),
+    ("tier_recovered_values", "tier: value from a peer"),
     ("tier_delayed_writes", "tier: delayed write"),
 ];
 
@@ -58,7 +62,7 @@ impl Limits {
 /// limit, so only a node with less than its leader drops entries.
 pub fn log_bytes(cluster: &Cluster, hot_bytes_max: u64) -> u64 {
     match hot_bytes_max {
-        1..=4_000 => SHORT_LOG_BYTES,
+        1_500..=4_000 => SHORT_LOG_BYTES,
         _ => cluster.tuning.snapshot_log_bytes,
     }
 }
@@ -141,10 +145,13 @@ fn damage(cluster: &Cluster, target: Target, harm: Harm) {
         return;
     };
     let with_offsets = |path: String| {
-        let offsets = value_offsets(&member.host.content(&path)?);
+        let find = if is_spill(&path) { token_offsets } else { value_offsets };
+        let offsets = find(&member.host.content(&path)?);
         (!offsets.is_empty()).then_some((path, offsets))
     };
-    let files = Vec::from_iter(newest_snapshots(&member.host).filter_map(with_offsets));
+    let files = Vec::from_iter(
+        newest_snapshots(&member.host).chain(spills(&member.host)).filter_map(with_offsets),
+    );
     if files.is_empty() {
         return;
     }
@@ -152,6 +159,7 @@ fn damage(cluster: &Cluster, target: Target, harm: Harm) {
     let (path, offsets) = random.choice(&files);
     if harm(&member.host, path, offsets, &mut random) {
         cluster.world.count_fault("tier: damaged values");
+        member.had_disk_faults.store(true, Relaxed);
         cluster.checker.excuses(member.id);
         if !member.rotten.swap(true, Relaxed) {
             member.must_repair.store(true, Relaxed);
@@ -168,6 +176,39 @@ fn newest_snapshots(host: &Host) -> impl Iterator<Item = String> {
     paths.into_iter()
 }
 
+fn is_spill(path: &str) -> bool {
+    path.contains("/spill-")
+}
+
+fn spills(host: &Host) -> impl Iterator<Item = String> {
+    host.files("/data").into_iter().filter(|path| is_spill(path))
+}
+
+/// Returns where a spill, which has no keys, has the last digit of a token.
+fn token_offsets(file: &[u8]) -> Vec<usize> {
+    (1..file.len()).filter(|at| file[*at] == b',').map(|at| at - 1).collect()
+}
+
+/// Requires that a snapshot frees all earlier spills. Returns a failure otherwise.
+pub fn require_release_of_spills(cluster: &Cluster) -> Option<String> {
+    let mut operator = AdminClient::new(&cluster.traffic.config, Duration::from_secs(5));
+    for member in cluster.members.iter().filter(|member| member.host.is_up()) {
+        let (earlier, start) = (Vec::from_iter(spills(&member.host)), member.starts.load(Relaxed));
+        let until = cluster.world.now() + RELEASE_MAX;
+        while let Some(path) = spills(&member.host).find(|path| earlier.contains(path))
+            && operator.compact(member.id).is_ok()
+            && member.starts.load(Relaxed) == start
+        {
+            cluster.world.count_fault("tier: snapshot after a spill");
+            if cluster.world.now() > until {
+                return Some(format!("node {} keeps {path} after a snapshot", member.id));
+            }
+            std::thread::sleep(COUNT_INTERVAL);
+        }
+    }
+    None
+}
+
 /// Returns where a snapshot has the last digit of the first token of each client's value.
 fn value_offsets(file: &[u8]) -> Vec<usize> {
     let is_key =
@@ -179,12 +220,18 @@ fn value_offsets(file: &[u8]) -> Vec<usize> {
 }
 
 /// Adds a node's counters to the run's, for ever. A crash loses those of the last interval.
+/// Also checks the causes of its snapshots.
 pub fn count(cluster: &Cluster, member: &Member) {
     let mut connection: Option<Connection> = None;
     // The number of a start, and the counters of its process.
     let mut counted = (0, [0; COUNTERS.len()]);
     loop {
         std::thread::sleep(COUNT_INTERVAL);
+        // The simulated disks do not report their space, so only a fault justifies that.
+        let has_good_disk = !member.had_disk_faults.load(Relaxed) && !member.rotten.load(Relaxed);
+        if cluster.checker.take_early_snapshot(member.id) && has_good_disk {
+            cluster.fail(format!("node {} takes a snapshot that no write has paid for", member.id));
+        }
         let (start, limit) = (member.starts.load(Relaxed), member.hot_bytes_max.load(Relaxed));
         if counted.0 != start {
             (connection, counted) = (None, (start, Default::default()));

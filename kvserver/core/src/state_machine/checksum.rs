@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use squall_raft_core::bugs::{Bug, planted};
+
 use crate::host::io::{self, BufRead, Read, Write};
 use crate::host::yield_to_fibers;
 use crate::store::{Digest, SnapshotOutput};
@@ -62,7 +64,9 @@ impl Write for Summer<'_> {
 impl SnapshotOutput for Summer<'_> {
     fn skip(&mut self, value: Digest) -> bool {
         self.sum_buffer();
-        self.digest.join(value);
+        if !planted(Bug::ChecksumOmitsColdValues) {
+            self.digest.join(value);
+        }
         self.count(COLD_VALUE_BYTES);
         true
     }

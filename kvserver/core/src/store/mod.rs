@@ -87,7 +87,7 @@ pub(crate) use self::put_backs::Fingerprint;
 use self::put_backs::PutBacks;
 pub use self::record::Record;
 #[doc(hidden)]
-pub use self::record::{ColdFile, ColdSource, ColdValue, Fetched, Unreadable};
+pub use self::record::{ColdFile, ColdSource, ColdValue, Fetched, LostValue, Unreadable};
 pub(crate) use self::record::{Digest, Pass, StringLayout};
 use self::removed::RemovedVersions;
 pub use self::settings::{

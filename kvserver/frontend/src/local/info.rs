@@ -519,6 +519,7 @@ fn tiers(report: &mut Report) {
         ("tier_hits", &counts.hits),
         ("tier_misses", &counts.misses),
         ("tier_failed_reads", &counts.failed_reads),
+        ("tier_recovered_values", &counts.recovered_values),
         ("tier_changed_bytes", &counts.changed_bytes),
         ("tier_snapshot_bytes", &counts.snapshot_bytes),
         ("tier_spilled_bytes", &counts.spilled_bytes),

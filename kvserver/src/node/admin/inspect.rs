@@ -41,7 +41,8 @@ pub(crate) fn inspect(admin: &Admin, request: &InspectRequest) -> Result<Vec<u8>
 }
 
 fn report(admin: &Admin, window: &Window, now_ms: u64) -> Report {
-    let (workload, samples) = admin.history.report(&admin.root, window);
+    let (mut workload, samples) = admin.history.report(&admin.root, window);
+    workload.large_busy_key = admin.node.gauges.tiers.busy_key();
     let end_ms = window.end_ms.unwrap_or(now_ms);
     let start_ms = end_ms.saturating_sub(window.length_ms);
     let spans = admin.history.spans_since(start_ms);

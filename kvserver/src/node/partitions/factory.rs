@@ -24,7 +24,7 @@ use super::hot_limit::ChosenHotLimit;
 use super::{takeover, target_membership};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Origins, Pace, Peers,
-    PeersOwner, RaftTransport, Sites,
+    PeersOwner, RaftTransport, Sites, ValueRequests,
 };
 use crate::node::context::{NodeContext, SNAPSHOT_WRITERS_MAX};
 use crate::node::error::NodeError;
@@ -175,7 +175,8 @@ impl Factory {
         }
         let Some(limit) = limit else { return };
         let log_bytes = self.file.cluster.settings.snapshot_log_bytes;
-        let tier = Tier::new(limit, log_bytes, self.node.gauges.tiers.clone());
+        let others = ValueRequests::new(self.node.members.clone(), self.node.peers.clone());
+        let tier = Tier::new(limit, log_bytes, self.node.gauges.tiers.clone(), Arc::new(others));
         self.node.tier.get_or_init(|| Arc::new(tier));
         self.node.front_state.has_tier.store(true, Relaxed);
     }

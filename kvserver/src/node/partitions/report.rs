@@ -79,7 +79,10 @@ impl Partitions {
         let by_memory = memory.configured_bytes_max().filter(|_| memory.eviction_order().is_none());
         // A replica needs space for two snapshots.
         let held_bytes = self.table.machine_stats().store_bytes;
-        let by_disk = free_bytes.map(|free_bytes| held_bytes + free_bytes / 2);
+        // Logs and spills give way on a short disk.
+        let running = self.table.replicas().filter(|one| !one.shared.group.is_stopping());
+        let growth_bytes: u64 = running.map(|one| one.shared.group.disk_use().growth_bytes).sum();
+        let by_disk = free_bytes.map(|free_bytes| held_bytes + (free_bytes + growth_bytes) / 2);
         by_disk.into_iter().chain(by_memory.map(NonZeroU64::get)).min()
     }
 

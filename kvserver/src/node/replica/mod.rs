@@ -24,6 +24,8 @@ pub(super) use self::raft_adapter::{
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;
-pub(super) use self::tier::{Admitted, Room, SpillPlace, Tier, TierSlot, TierState, fetch_all};
+pub(super) use self::tier::{
+    Admitted, OtherReplicas, Room, SpillPlace, Tier, TierSlot, TierState, fetch_all,
+};
 pub(crate) use self::tier_gauges::TierGauges;
 pub(super) use self::traces::{TraceReport, Traces};

@@ -4,10 +4,23 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use squall_api::status::{TierCounts, TierStatus};
 use squall_client::latency::{Counted, Histogram};
+
+/// A key counts as busy for this long after an applier has seen that.
+const BUSY_TIME: Duration = Duration::from_secs(1);
+/// A report shows this much of it.
+const SHOWN_KEY_BYTES_MAX: usize = 128;
+
+#[derive(Debug)]
+struct BusyKey {
+    name: String,
+    bytes: u64,
+    seen_at: Instant,
+}
 
 /// The counters begin at 0 with the process.
 #[derive(Debug, Default)]
@@ -39,13 +52,31 @@ pub(crate) struct TierGauges {
     pub write_delay_us: AtomicU64,
     /// Reads of a cold value that was damaged or unreadable.
     pub failed_reads: AtomicU64,
+    /// Those of them for which a peer has sent the value.
+    pub recovered_values: AtomicU64,
     reads: Histogram,
+    /// The largest of the values in `busy_bytes`.
+    busy_key: Mutex<Option<BusyKey>>,
 }
 
 impl TierGauges {
     /// Counts the duration of one read from disk. The caller counts the miss.
     pub fn record_read(&self, took: Duration) {
         self.reads.record(took);
+    }
+
+    pub fn note_busy(&self, key: &[u8], bytes: u64) {
+        let mut largest = self.busy_key.lock();
+        if largest.as_ref().is_none_or(|it| it.bytes <= bytes || it.seen_at.elapsed() > BUSY_TIME) {
+            let name = key[..key.len().min(SHOWN_KEY_BYTES_MAX)].escape_ascii().to_string();
+            *largest = Some(BusyKey { name, bytes, seen_at: Instant::now() });
+        }
+    }
+
+    /// Returns the name of the largest value that is outside the limit.
+    pub fn busy_key(&self) -> Option<String> {
+        let is_busy = self.busy_bytes.load(Relaxed) > 0;
+        self.busy_key.lock().as_ref().filter(|_| is_busy).map(|key| key.name.clone())
     }
 
     pub fn reads(&self) -> Counted {
@@ -63,6 +94,7 @@ impl TierGauges {
             spilled_bytes: self.spilled_bytes.load(Relaxed),
             delayed_writes: self.delayed_writes.load(Relaxed),
             write_delay_us: self.write_delay_us.load(Relaxed),
+            recovered_values: self.recovered_values.load(Relaxed),
             failed_reads: self.failed_reads.load(Relaxed),
         };
         let reads = self.reads();

@@ -66,7 +66,7 @@ impl Follower {
         if let Some(read) = served.take_if(|served| matches!(served, Err(Unserved::Cold(_)))) {
             served = Some(cold::finish_read(&self.shared, &request.batch, read)?);
         }
-        // Another node has the value. This one is about to restart.
+        // The peers have not supplied a damaged value. The leader may have a later one.
         match served.filter(|served| !matches!(served, Err(Unserved::Unreadable))) {
             // Only the leader can advance log time.
             Some(Err(Unserved::NeedsTick)) => self.forward(leader, request),

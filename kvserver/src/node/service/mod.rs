@@ -24,7 +24,9 @@ use self::backups::Backups;
 use self::execute::ExecuteService;
 use self::failure::failed;
 use super::admin::{self, Admin};
-use super::cluster::{Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk};
+use super::cluster::{
+    Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk, serve_lost_value,
+};
 use super::context::NodeContext;
 use super::remote::{serve_changes, serve_poll};
 use super::request::{GroupHandle, Replica, serve_read_index};
@@ -182,6 +184,16 @@ impl Handler for Service {
             (Method::KV_CHANGES, Some(_)) => serve_changes(body, |selection, seen, wait| {
                 self.admin.partitions.table.own_changes(replica, selection, seen, wait)
             }),
+            (Method::KV_VALUE, Some(_)) => {
+                let replicas = self.admin.partitions.table.replicas();
+                let groups =
+                    replicas.map(|it| (it.shared.partition.scope, it.shared.group.clone()));
+                serve_lost_value(
+                    groups,
+                    body,
+                    self.admin.config.settings.limits().command_bytes_max(),
+                )
+            }
             (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
             (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
             (Method::KV_MEMBERS, _) if !replica.group_id().is_root() => {

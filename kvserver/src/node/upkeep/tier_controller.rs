@@ -1,8 +1,8 @@
 //! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
 //!
 //! Each round divides the room for warm values, wakes the appliers that must spill, and sets
-//! the pace of writes. If a replica has lost cold values, the task transfers its leadership and
-//! restarts the node.
+//! the pace of writes. It has a snapshot replace a damaged file. If the peers cannot supply the lost
+//! values, the task transfers the replica's leadership, and in the end restarts the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::GroupId;
 use squall_hook::spawn_named;
 use squall_raft::RaftError;
+use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::DiskUse;
 
 use crate::node::replica::{Query, Room, Tier, TierState};
@@ -26,6 +27,9 @@ const SHRINK_PATIENCE: Duration = Duration::from_secs(2);
 /// Writes stop when logs and spills have grown to this share of the size at which snapshots are due.
 const GROWTH_PERCENT_MAX: u64 = 155;
 
+/// A snapshot also fails for a damaged value that the peers have overwritten since its view. The
+/// next one no longer needs that value.
+const UNREADABLE_SNAPSHOTS_MAX: u32 = 3;
 /// A transfer of leadership holds the group's writes, so one that fails is repeated only slowly.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -133,12 +137,18 @@ impl TierController<'_> {
             || state.is_spilling
             || state.has_failed_spill
             || state.busy_bytes() > 0;
-        if spills || !state.is_known || state.sizes.warm_bytes > warm_bytes_max {
+        let is_outdated =
+            !state.is_known || state.failed_reads != self.tier.gauges.failed_reads.load(Relaxed);
+        if spills || is_outdated || state.sizes.warm_bytes > warm_bytes_max {
             // An applier looks at the tier after each job.
             replica.shared.group.read_at(0, Query::barrier(), drop);
         }
-        // A snapshot saves the values too, and frees space.
-        if state.has_failed_spill && state.saving_since.is_none() && disk.draft_bytes.is_none() {
+        // A snapshot replaces all files, and saves what a spill cannot.
+        let needs_snapshot = state.has_failed_spill
+            || state.has_damaged_file
+            || state.is_damaged
+            || (batch.is_some() && planted(Bug::MemoryStartsSnapshots));
+        if needs_snapshot && state.saving_since.is_none() && disk.draft_bytes.is_none() {
             replica.shared.group.schedule_snapshot();
         }
     }
@@ -177,7 +187,6 @@ impl TierController<'_> {
         }
     }
 
-    /// The only voter tries snapshots instead: one succeeds once the damaged key is deleted.
     fn transfer_leadership(&mut self, replica: &Replica) {
         let (shared, last) = (&replica.shared, self.transferred_at.get(&replica.group_id()));
         if last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL) {
@@ -189,8 +198,6 @@ impl TierController<'_> {
             spawn_named(shared.task_name("hand-over"), move || {
                 drop(group.transfer_leadership(None))
             });
-        } else {
-            group.schedule_snapshot();
         }
     }
 }
@@ -202,7 +209,7 @@ fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
     // Until another node leads, this log may have the only copy of an entry, and the other keys
     // are worth serving.
     let has_other_leader = || shared.unless_lost(shared.leader()).is_some_and(|id| id != shared.id);
-    if state.is_damaged && has_other_leader() {
+    if state.unreadable_snapshots >= UNREADABLE_SNAPSHOTS_MAX && has_other_leader() {
         return Some(format!("a cold value of group {group} on disk is damaged or unreadable"));
     }
     // A file that is open keeps its space.

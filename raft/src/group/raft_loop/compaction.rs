@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::RaftLoop;
+use crate::bugs::{Bug, planted};
 use crate::core::types::{Index, SnapshotMeta};
 use crate::error::RaftError;
 use crate::group::applier::ApplyJob;
@@ -37,8 +38,15 @@ impl<M: StateMachine> RaftLoop<M> {
     /// Lets applied entries leave memory, and returns that to the system while it delays no client.
     pub(super) fn free_memory(&mut self, now: Instant) {
         let GroupConfig { log_keep_bytes, log_keep_lagging_bytes, .. } = self.config;
-        let readable = self.shared.old_entries.last_readable();
+        let (before, written) =
+            (self.core.first_in_memory(), self.shared.old_entries.last_readable());
+        let readable = if planted(Bug::EntryLeavesEarly) { Index::MAX } else { written };
         self.core.unload(readable, log_keep_bytes, log_keep_lagging_bytes);
+        if let Some(observer) = &self.config.observer
+            && self.core.first_in_memory() > before
+        {
+            observer.unloads(self.core.id(), self.core.first_in_memory(), written);
+        }
         self.has_compacted |= self.held.trim(now);
         if self.schedule.check_idle(now) && mem::take(&mut self.has_compacted) {
             let _ = self.channels.snapshot_jobs.send(SnapshotJob::ReleaseMemory);
@@ -47,6 +55,12 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// Publishes the schedule's figures, and begins a snapshot if one is due.
     pub(super) fn follow_schedule(&mut self, now: Instant) -> Result<(), RaftError> {
+        if planted(Bug::SpillCompactsLog) && self.shared.sizes.spilled.get() > 0 {
+            let index = self.core.status().applied;
+            if let Some(term) = self.core.entry_term(index).filter(|_| index > self.log_snapshot) {
+                self.snapshot_taken(Ok(SnapshotMeta { index, term }))?;
+            }
+        }
         let sizes = &self.shared.sizes;
         self.schedule.set_state(sizes.state_size());
         sizes.growth.set(self.schedule.growth_bytes());
@@ -126,7 +140,11 @@ impl<M: StateMachine> RaftLoop<M> {
         self.unfinished_compaction = None;
         let earliest = self.core.keep_from(snapshot.index, u64::MAX, self.lagging_bytes_max(), 0);
         let needs = self.core.needs_of_peers().filter(|first| *first >= earliest);
-        let keep_from = needs.fold(goal, Index::min);
+        let keep_from =
+            needs.filter(|_| !planted(Bug::CompactionIgnoresMember)).fold(goal, Index::min);
+        if let Some(observer) = &self.config.observer {
+            observer.compacts(self.core.id(), earliest..keep_from, &self.core.status().peers);
+        }
         let keep_from = self
             .keep_from_on_full_disks(snapshot.index)
             .map_or(keep_from, |from| from.max(keep_from));

@@ -644,6 +644,7 @@ impl<M: StateMachine> RaftLoop<M> {
         let (name, peer) = (self.shared.name, fetch.peer);
         match result {
             Ok(entries) => {
+                self.config.observer.iter().for_each(|it| it.reads_old(name.id, &entries));
                 self.core.fetched(fetch, &entries);
                 return Ok(());
             }

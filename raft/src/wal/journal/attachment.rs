@@ -19,8 +19,10 @@ use crate::core::types::{Entry, HardState};
 use crate::wal::codec::{self, Attachment, Payload};
 use crate::wal::{Result, Wal, record_bytes};
 
-/// A log writes its own segment once it has buffered this much. So a large append is written once.
+/// A log writes its own segment once it has buffered this much.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
+/// It also does so for an append of this size, which is then written only once.
+const APPEND_BYTES_MAX: usize = 16 << 10;
 /// An attachment ends after this time, which bounds what the journal keeps and what it can lose.
 const LIFETIME: Duration = Duration::from_secs(1);
 /// Each append preallocates this for the records that end one attachment, and begin and end the
@@ -73,7 +75,8 @@ impl Wal {
         let keeps_vote = hard_state.is_none_or(|new| (new.term, new.vote) == (term, vote))
             || planted(Bug::VoteInJournal);
         let extends = entries.first().is_none_or(|first| first.index == self.state.next_index);
-        let is_small = self.buffer.bytes().len() + bytes < BUFFERED_BYTES_MAX;
+        let is_small =
+            bytes < APPEND_BYTES_MAX && self.buffer.bytes().len() + bytes < BUFFERED_BYTES_MAX;
         if self.state.attachment.is_some() && keeps_vote && extends && is_small {
             unsynced.extend_from_slice(entries);
             return Ok(());

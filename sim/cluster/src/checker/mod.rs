@@ -18,9 +18,10 @@ use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_kvserver::state_machine::SnapshotSummary;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use squall_raft::core::{Membership, PeerRole, Role, SoftState};
+use squall_raft::core::{Membership, PeerRole, PeerStatus, ProgressState, Role, SoftState};
 use squall_raft::group::{Observer, RecoveredState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -73,6 +74,8 @@ struct Seen {
     diverged: BTreeSet<NodeId>,
     /// See [`Checker::excuses`].
     excused: BTreeSet<NodeId>,
+    /// See [`Checker::take_early_snapshot`].
+    hastened: BTreeSet<NodeId>,
     violations: Vec<String>,
 }
 
@@ -143,6 +146,12 @@ impl Checker {
             self.may_lack_entries(node);
         }
         self.children().iter().for_each(|child| child.starts(node));
+    }
+
+    /// Returns whether a node has started a snapshot for its own reasons since the last call.
+    pub fn take_early_snapshot(&self, node: NodeId) -> bool {
+        let own = self.seen().hastened.remove(&node);
+        self.children().iter().fold(own, |any, child| child.take_early_snapshot(node) | any)
     }
 
     /// Records the state after every entry from now on. Each costs a snapshot.
@@ -553,6 +562,45 @@ impl Observer for Checker {
             fail!(seen, "node {node} discards entries up to {last} for a snapshot at {offered}");
         }
         seen.discarded.insert(node);
+    }
+
+    /// An entry leaves memory only once the node can read it again.
+    fn unloads(&self, node: NodeId, first: Index, written: Index) {
+        let seen = &mut *self.seen();
+        let (_, synced) = position(&seen.members.entry(node).or_default().disk);
+        // A snapshot may have taken the place of entries whose write waits for space.
+        if first - 1 > written || (first - 1 > synced && seen.members[&node].writes.is_empty()) {
+            fail!(seen, "node {node} frees entry {} before its log has written it", first - 1);
+        }
+    }
+
+    /// An entry that is read from disk is the committed one.
+    fn reads_old(&self, node: NodeId, entries: &[Entry]) {
+        let seen = &mut *self.seen();
+        for Entry { index, term, data, .. } in entries {
+            if seen.log.get(index).is_some_and(|applied| (&applied.0, &applied.1) != (term, data)) {
+                fail!(seen, "node {node} reads a replaced entry {index} of term {term}");
+            }
+        }
+    }
+
+    /// A member that keeps pace needs no further snapshot.
+    fn compacts(&self, node: NodeId, dropped: Range<Index>, peers: &[PeerStatus]) {
+        for peer in peers.iter().filter(|peer| peer.recent_active) {
+            let next = match peer.state {
+                ProgressState::Snapshot { index } => index + 1,
+                _ => peer.next,
+            };
+            if dropped.contains(&next)
+                && (peer.state != ProgressState::Replicate || dropped.contains(&(peer.matched + 1)))
+            {
+                fail!(self.seen(), "node {node} drops entry {next}, which node {} needs", peer.id);
+            }
+        }
+    }
+
+    fn hastens_snapshot(&self, node: NodeId) {
+        self.seen().hastened.insert(node);
     }
 
     /// The configuration in force is the latest in the node's log.

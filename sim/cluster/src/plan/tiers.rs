@@ -19,7 +19,7 @@ pub enum TierFault {
     StartAll(u64),
     /// `start nodeN with hot-bytes N`: the limit of one node; 0 keeps its values in memory.
     StartNode(u64, u64),
-    /// `rot-values NODE`: flips bits of values in a snapshot, and lets the node run. If it has no
+    /// `rot-values NODE`: flips bits of values in a file, and lets the node run. If it has no
     /// limit, another node takes its place.
     RotValues(Target),
     /// `break-values NODE`: the same with an unreadable sector.

@@ -12,13 +12,15 @@ use super::{Client, OPTIONS, show, words};
 use crate::command::Batch;
 use crate::state_machine::{KvStateMachine, MachineView, Proposal};
 use crate::store::export::Content;
-use crate::store::{ColdRule, ColdSource, Unreadable};
+use crate::store::{ColdRule, ColdSource, LostValue, SpillBatch, Unreadable};
 
-/// A snapshot file.
+/// A snapshot or a spill.
 #[derive(Default)]
 pub(super) struct Disk {
     bytes: Mutex<Vec<u8>>,
     reads: AtomicUsize,
+    /// What a peer sends for any damaged value.
+    of_peer: Mutex<Option<Vec<u8>>>,
 }
 
 impl ColdSource for Disk {
@@ -26,6 +28,10 @@ impl ColdSource for Disk {
         self.reads.fetch_add(1, Relaxed);
         let rest = &self.bytes.lock().unwrap()[offset as usize..];
         Ok(rest[..length.min(rest.len())].to_vec())
+    }
+
+    fn recover(&self, _: &LostValue<'_>) -> Option<Vec<u8>> {
+        self.of_peer.lock().unwrap().clone()
     }
 }
 
@@ -66,6 +72,21 @@ impl Client {
         let disk = Arc::new(Disk { bytes: bytes.into(), ..Disk::default() });
         self.machine.adopt_snapshot(manifest, disk.clone());
         self.tidy(warm_bytes_max);
+        disk
+    }
+
+    fn oldest(&self, bytes: u64) -> SpillBatch {
+        self.machine.store().spill_batch(bytes, |_| true).unwrap()
+    }
+
+    /// Writes a batch to a file of its own, and keeps no saved value in memory.
+    fn spill(&mut self, batch: SpillBatch) -> Arc<Disk> {
+        let mut bytes = vec![0; 9];
+        let manifest = batch.write(&mut bytes, 9).unwrap();
+        let disk = Arc::new(Disk { bytes: bytes.into(), ..Disk::default() });
+        let file = self.machine.store().cold_file(disk.clone());
+        self.machine.store_mut().adopt_spill(manifest, file);
+        self.tidy(0);
         disk
     }
 
@@ -249,4 +270,79 @@ fn pass_over_cold_values_reads_them_together() {
     let disk = client.save(0);
     assert_eq!(client.snapshot(), disk.bytes());
     assert!(disk.take_reads() < 20);
+}
+
+#[test]
+fn spill_takes_the_value_that_was_written_longest_ago() {
+    let mut client = Client::with_tier();
+    for line in
+        ["SET busy 1", "SET old first", "SWAPDB 0 1", "SET new second", "SWAPDB 0 1", "INCR busy"]
+    {
+        client.run(line);
+    }
+    for expected in ["first", "second", "2"] {
+        assert_eq!(client.spill(client.oldest(1)).bytes()[9..], *expected.as_bytes());
+    }
+    assert!(client.machine.store().spill_batch(1, |_| true).is_none());
+}
+
+#[test]
+fn changes_during_spills_and_snapshots_stay_and_a_snapshot_frees_the_earlier_spill() {
+    let [mut tiered, mut plain] = filled();
+    let mut change = |tiered: &mut Client, word: &str| {
+        // A stream's consumers change without a new version of its key.
+        for write in [
+            "RPUSH list _",
+            "APPEND string _",
+            "XREADGROUP GROUP group _ STREAMS stream 0",
+            "XREADGROUP GROUP group consumer STREAMS stream 0",
+        ] {
+            let line = write.replace('_', word);
+            assert_eq!(tiered.run(&line), plain.run(&line));
+        }
+    };
+    let batch = tiered.oldest(u64::MAX);
+    change(&mut tiered, "early");
+    let earlier = tiered.spill(batch);
+    let view = tiered.machine.view();
+    change(&mut tiered, "late");
+    let later = tiered.spill(tiered.oldest(u64::MAX));
+    tiered.adopt(view, 0);
+    assert_eq!([earlier, later].map(|file| Arc::strong_count(&file)), [1, 2]);
+    assert_eq!(tiered.machine.store().tier_sizes().cold_bytes, plain.machine.store().bytes());
+    assert_eq!(tiered.snapshot(), plain.snapshot());
+}
+
+#[test]
+fn pass_reads_together_although_its_values_alternate_between_files() {
+    let mut client = Client::with_tier();
+    client.run("DEBUG POPULATE 3000 key 1000");
+    let files = [(); 3].map(|()| client.spill(client.oldest(1 << 20)));
+    client.snapshot();
+    assert!(files.iter().all(|file| file.take_reads() <= 4));
+}
+
+#[test]
+fn checksum_is_that_of_the_snapshot_and_reads_no_cold_value() {
+    let [mut tiered, plain] = filled();
+    let (disk, snapshot) = (tiered.save(0), plain.snapshot());
+    let expected = (u32::from_le_bytes(*snapshot.last_chunk().unwrap()), snapshot.len() as u64);
+    for client in [tiered, plain] {
+        assert_eq!(client.machine.view().checksum(&mut |_| ()).unwrap(), expected);
+    }
+    assert_eq!(disk.take_reads(), 0);
+}
+
+#[test]
+fn only_the_same_value_from_a_peer_replaces_a_damaged_one() {
+    let mut client = Client::with_tier();
+    client.run("SET key precious");
+    let disk = client.save(0);
+    disk.damage("precious");
+    for (sent, reply) in
+        [("previous", &*format!("-ERR {Unreadable}")), ("precious", "\"precious\"")]
+    {
+        *disk.of_peer.lock().unwrap() = Some(sent.into());
+        assert_eq!(client.show("GET key"), reply);
+    }
 }

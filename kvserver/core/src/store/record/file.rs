@@ -35,6 +35,30 @@ pub trait ColdSource: Send + Sync {
 
     /// Receives the failure to read a key's value. Without a `cause`, the bytes were wrong.
     fn report_damage(&self, _key: &[u8], _cause: Option<&io::Error>) {}
+
+    /// Gets the encoding of a damaged value from another replica. The caller verifies it.
+    fn recover(&self, _value: &LostValue<'_>) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+/// Names a value to another replica.
+#[derive(Clone, Copy, Debug)]
+pub struct LostValue<'a> {
+    pub key: &'a [u8],
+    /// Of the record. Unlike that of the value, it is the same on all replicas.
+    pub version: u64,
+    /// The length and the CRC-32C of the value's encoding.
+    pub length: usize,
+    pub checksum: u32,
+}
+
+impl LostValue<'_> {
+    /// Whether `encoded` is this value.
+    pub fn is(&self, encoded: &[u8]) -> bool {
+        let Self { length, checksum, .. } = *self;
+        is_intact(encoded, Digest { length, checksum }) || planted(Bug::NewerValueFromPeer)
+    }
 }
 
 /// A cold value is damaged, or the disk cannot read it.
@@ -82,13 +106,21 @@ impl ColdFile {
         self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the verified encoding of a value.
+    /// Returns the verified encoding of a record's value: from the disk, or else from a peer.
     pub(super) fn read(
         &self,
-        key: &[u8],
+        record: &Record,
         offset: u64,
         saved: Digest,
     ) -> Result<Vec<u8>, Unreadable> {
+        self.read_own(record.key(), offset, saved).or_else(|error| {
+            let Digest { length, checksum } = saved;
+            let lost = LostValue { key: record.key(), version: record.version(), length, checksum };
+            self.source.recover(&lost).filter(|encoded| lost.is(encoded)).ok_or(error)
+        })
+    }
+
+    fn read_own(&self, key: &[u8], offset: u64, saved: Digest) -> Result<Vec<u8>, Unreadable> {
         let mut cause = None;
         for _ in 0..ATTEMPTS {
             match self.source.read_value(offset, saved.length) {
@@ -140,7 +172,19 @@ impl Record {
     }
 
     fn read(&self, Place { file, offset }: &Place, saved: Digest) -> Result<Record, Unreadable> {
-        file.decode(self, &file.read(self.key(), *offset, saved)?)
+        file.decode(self, &file.read(self, *offset, saved)?)
+    }
+
+    /// Returns the encoding of its value for a peer. Waits for the disk, but never for another peer.
+    #[doc(hidden)]
+    pub fn encode_for_peer(&self) -> Result<Vec<u8>, Unreadable> {
+        if self.is_cold() {
+            let (Place { file, offset }, saved) = self.whereabouts();
+            return file.read_own(self.key(), offset, saved);
+        }
+        let (mut encoded, is_long) = (Vec::new(), self.bytes() >= LONG_VALUE_BYTES as u64);
+        offload_if(is_long, || self.encode_value(&mut |bytes| encoded.extend_from_slice(bytes)));
+        Ok(encoded)
     }
 
     /// Returns what must be fetched, so that using its value does not wait for the disk.

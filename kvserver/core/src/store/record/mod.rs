@@ -21,7 +21,7 @@ use triomphe::{Arc, ThinArc};
 
 pub(crate) use self::digest::Digest;
 pub(super) use self::file::Place;
-pub use self::file::{ColdFile, ColdSource, ColdValue, Fetched, Unreadable};
+pub use self::file::{ColdFile, ColdSource, ColdValue, Fetched, LostValue, Unreadable};
 pub(crate) use self::pass::Pass;
 pub(super) use self::saved::Temperature;
 use self::saved::{Cold, Warm};

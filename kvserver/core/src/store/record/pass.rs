@@ -10,6 +10,7 @@ use core::ops::Range;
 
 use super::file::is_intact;
 use super::{ColdFile, Place, Record, Unreadable};
+use crate::store::Database;
 use crate::store::bucket::{self, Bucket};
 use crate::store::hash::{HASH_BITS, slot_of};
 
@@ -48,7 +49,7 @@ impl Pass {
     }
 
     /// As [`Self::read_ahead`], for a record of `database`.
-    pub fn read_ahead_in(&mut self, record: &Record, database: &crate::store::Database) {
+    pub fn read_ahead_in(&mut self, record: &Record, database: &Database) {
         self.read_ahead(record, database.buckets());
     }
 
@@ -91,7 +92,7 @@ impl Pass {
         match self.fetched(&place).and_then(|bytes| bytes.get(..saved.length)) {
             Some(value) if is_intact(value, saved) => Ok(Cow::Borrowed(value)),
             // A range also fails for damage to a value that this pass does not need.
-            _ => place.file.read(record.key(), place.offset, saved).map(Cow::Owned),
+            _ => place.file.read(record, place.offset, saved).map(Cow::Owned),
         }
     }
 

@@ -21,6 +21,7 @@ use alloc::borrow::Cow;
 use alloc::boxed::Box;
 
 use squall_api::partitions::Scope;
+use squall_raft_core::bugs::{Bug, planted};
 
 pub(super) use self::manifest::Item;
 pub use self::manifest::Manifest;
@@ -79,6 +80,17 @@ impl Store {
 
     pub fn tier_sizes(&self) -> TierSizes {
         self.used_databases().iter().map(Database::tier_sizes).sum()
+    }
+
+    /// Returns the record of `key` in any database, if it still has this version.
+    pub fn record_at_version(&self, key: &[u8], version: u64) -> Option<Record> {
+        let mut all = self.used_databases().iter().filter_map(|database| database.stored(key));
+        all.find(|it| it.version() == version || planted(Bug::NewerValueFromPeer)).cloned()
+    }
+
+    /// Returns the key that has a value.
+    pub fn key_of(&self, value: ValueId) -> Option<&[u8]> {
+        Some(self.find_value(value)?.1.key())
     }
 
     /// Takes the counts since the last call.

@@ -94,7 +94,11 @@ impl Store {
         Relocation { file, kind, .. }: &Relocation,
     ) {
         let place = Place { file: Arc::clone(file), offset };
-        let found = match planted(Bug::ChangedValueCooled) {
+        let bug = match kind {
+            FileKind::Snapshot => Bug::ChangedValueCooled,
+            FileKind::Spill => Bug::ChangedValueSpilled,
+        };
+        let found = match planted(bug) {
             true => self.find_by(id.position, |record| record.value_version() >= id.version),
             false => self.find_value(id),
         };
@@ -102,7 +106,8 @@ impl Store {
         let Some((index, record)) = found else { return };
         if let Some(saved) = record.saved() {
             // A spill may have a later content with the same version; see `is_unchanged`.
-            if *kind == FileKind::Spill || digest.is_some_and(|digest| digest != saved.digest) {
+            let keeps_place = *kind == FileKind::Spill || planted(Bug::SpilledValuesStay);
+            if keeps_place || digest.is_some_and(|digest| digest != saved.digest) {
                 return;
             }
             // The lock is released first: this may close a file.

@@ -158,6 +158,7 @@ fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Lan
 }
 
 fn hide_keys(workload: &mut Workload) {
+    workload.large_busy_key = None;
     workload.by_key = Default::default();
     for slow in &mut workload.slow {
         slow.key.clear();

@@ -32,6 +32,7 @@ pub(super) fn register(registry: &mut Registry, gauges: &TierGauges) {
         ("tier_spilled_bytes", "Bytes written to spill files", counts.spilled_bytes),
         ("tier_delayed_writes", "Writes that waited for the disk", counts.delayed_writes),
         ("tier_failed_reads", "Reads of a damaged or unreadable value", counts.failed_reads),
+        ("tier_recovered_values", "Damaged values that a peer has sent", counts.recovered_values),
     ] {
         counters_of(registry)(name, help, value);
     }

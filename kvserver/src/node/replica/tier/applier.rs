@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -37,11 +37,23 @@ pub(crate) struct TierState {
     pub saving_since: Option<Instant>,
     /// How long that took the last time.
     pub save_time: Duration,
-    /// A cold value was unreadable, and no snapshot has succeeded since.
+    /// The node's count of failed reads when the replica has last looked at its files.
+    pub failed_reads: u64,
+    /// A snapshot must replace one of them.
+    pub has_damaged_file: bool,
+    /// Neither the disk nor a peer has had a cold value, and no snapshot has succeeded since.
     pub is_damaged: bool,
+    /// The snapshots in a row that have failed for that.
+    pub unreadable_snapshots: u32,
 }
 
 impl TierState {
+    /// Follows the replacement of files. The next report looks at those that remain.
+    fn forget_damage(&mut self) {
+        (self.is_damaged, self.has_damaged_file) = (false, false);
+        (self.failed_reads, self.unreadable_snapshots) = (0, 0);
+    }
+
     /// Returns the size of the large values that stay outside the limit, because they change.
     pub fn busy_bytes(&self) -> u64 {
         self.sizes.unsaved_bytes - self.unsaved.spillable_bytes
@@ -147,10 +159,13 @@ impl ReplicaTier {
             (Some(Ok(manifest)), Some(source)) => {
                 self.files.push(Arc::downgrade(&source));
                 self.replaced_files.append(&mut earlier_files);
-                self.state.is_damaged = false;
+                self.state.forget_damage();
                 machine.adopt_snapshot(manifest, source);
             }
-            (Some(Err(Unreadable)), _) => self.note_damage(),
+            (Some(Err(Unreadable)), _) => {
+                self.note_damage();
+                self.state.unreadable_snapshots += 1;
+            }
             _ => {}
         }
         self.files.append(&mut earlier_files);
@@ -164,7 +179,7 @@ impl ReplicaTier {
         }
         self.replaced_files.append(&mut self.files);
         self.spiller.abandon();
-        self.state.is_damaged = false;
+        self.state.forget_damage();
         *machine = KvStateMachine::with_tier(machine.options(), self.tier.rule);
         // The threads that load the next state allocate elsewhere.
         squall_hook::release_free_memory();
@@ -222,7 +237,9 @@ impl ReplicaTier {
             let of_node =
                 self.tier.unsaved.get().large_bytes - self.state.unsaved.large_bytes + large_bytes;
             let excess_bytes = of_node.saturating_sub(self.tier.budget().large_bytes_max());
-            self.large.review(store, excess_bytes, Instant::now());
+            if let Some((key, bytes)) = self.large.review(store, excess_bytes, Instant::now()) {
+                self.tier.gauges.note_busy(key, bytes);
+            }
         }
         let small_bytes = unsaved_bytes - large_bytes;
         let spillable_bytes = small_bytes + self.large.resting_bytes.min(large_bytes);
@@ -254,6 +271,11 @@ impl ReplicaTier {
             if count > 0 {
                 counter.fetch_add(count, Relaxed);
             }
+        }
+        let failed_reads = gauges.failed_reads.load(Acquire);
+        if std::mem::replace(&mut self.state.failed_reads, failed_reads) != failed_reads {
+            let mut files = self.files.iter().filter_map(Weak::upgrade);
+            self.state.has_damaged_file |= files.any(|file| file.is_damaged());
         }
         if !store.is_relocating() {
             for file in self.replaced_files.drain(..).filter_map(|file| file.upgrade()) {

@@ -34,10 +34,16 @@ struct Seen {
 }
 
 impl LargeValues {
-    /// `excess_bytes` is the size of the node's large values beyond their room.
-    pub fn review(&mut self, store: &Store, excess_bytes: u64, now: Instant) {
+    /// `excess_bytes` is the size of the node's large values beyond their room. If a review is due,
+    /// returns the key and the size of the largest value that is not at rest.
+    pub fn review<'a>(
+        &mut self,
+        store: &'a Store,
+        excess_bytes: u64,
+        now: Instant,
+    ) -> Option<(&'a [u8], u64)> {
         if self.next_review.is_some_and(|at| now < at) {
-            return;
+            return None;
         }
         self.is_crowded = store.large_unsaved().all(|(_, bytes)| bytes < excess_bytes);
         let rate = if self.is_crowded { DISK_BYTES_PER_SECOND } else { ROOMY_BYTES_PER_SECOND };
@@ -52,6 +58,9 @@ impl LargeValues {
         }
         self.next_review =
             Some(now + REVIEW_INTERVAL + INTERVAL_PER_VALUE * self.seen.len() as u32);
+        let busy = store.large_unsaved().filter(|(id, _)| !self.is_at_rest(*id));
+        let (id, bytes) = busy.max_by_key(|(_, bytes)| *bytes)?;
+        Some((store.key_of(id)?, bytes))
     }
 
     pub fn is_at_rest(&self, id: ValueId) -> bool {

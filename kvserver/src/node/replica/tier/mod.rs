@@ -35,8 +35,8 @@ pub(crate) use self::applier::TierState;
 pub(crate) use self::budget::{Budget, Room};
 pub(crate) use self::pace::Admitted;
 use self::pace::WritePace;
-pub(crate) use self::source::fetch_all;
 use self::source::{FileSource, ReadLimit};
+pub(crate) use self::source::{OtherReplicas, fetch_all};
 pub(crate) use self::spiller::SpillPlace;
 use self::unsaved::UnsavedSums;
 use super::TierGauges;
@@ -66,6 +66,7 @@ pub(crate) struct Tier {
     /// Numbers the spill files.
     spill_files: AtomicU64,
     rule: ColdRule,
+    others: Arc<dyn OtherReplicas>,
     /// The snapshots and spills that are open.
     files: StdMutex<Vec<Arc<FileSource>>>,
 }
@@ -75,6 +76,7 @@ impl Tier {
         hot_bytes_max: NonZeroU64,
         snapshot_log_bytes: u64,
         gauges: Arc<TierGauges>,
+        others: Arc<dyn OtherReplicas>,
     ) -> Self {
         gauges.hot_bytes_max.store(hot_bytes_max.get(), Relaxed);
         Self {
@@ -83,6 +85,7 @@ impl Tier {
             pace: WritePace::default(),
             reads: ReadLimit::default(),
             gauges,
+            others,
             warm_bytes_max: AtomicU64::new(0),
             unsaved: UnsavedSums::default(),
             paced_bytes: AtomicU64::new(0),
@@ -132,7 +135,7 @@ impl Tier {
     }
 
     fn open(&self, file: StateFile) -> Arc<FileSource> {
-        let source = Arc::new(FileSource::new(file, self.gauges.clone()));
+        let source = Arc::new(FileSource::new(file, self.gauges.clone(), self.others.clone()));
         self.files.lock().push(source.clone());
         source
     }

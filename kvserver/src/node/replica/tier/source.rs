@@ -4,11 +4,11 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Instant;
 
 use squall_fiber::sync::{Semaphore, SemaphorePermit};
-use squall_kvserver_core::store::{ColdSource, ColdValue, Fetched, Unreadable};
+use squall_kvserver_core::store::{ColdSource, ColdValue, Fetched, LostValue, Unreadable};
 use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::snapshot::StateFile;
 
@@ -25,24 +25,35 @@ const READER_BYTES: usize = READ_BYTES_MAX / 96;
 /// The log shows this much of a key.
 const LOGGED_KEY_BYTES_MAX: usize = 200;
 
+/// The other nodes, as a source of values.
+pub(crate) trait OtherReplicas: Send + Sync {
+    /// Returns the value's encoding, if a node has it. Blocks for the network.
+    fn get(&self, value: &LostValue<'_>) -> Option<Vec<u8>>;
+}
+
 pub(super) struct FileSource {
     /// `None` once it is closed for its space.
     file: StdMutex<Option<Arc<StateFile>>>,
     /// The store has moved on to a later file, so only views still need this one.
     pub is_superseded: AtomicBool,
     gauges: Arc<TierGauges>,
+    others: Arc<dyn OtherReplicas>,
     /// Requests and snapshots meet the same damage again and again.
     logged_key: StdMutex<Option<Vec<u8>>>,
 }
 
 impl FileSource {
-    pub fn new(file: StateFile, gauges: Arc<TierGauges>) -> Self {
+    pub fn new(file: StateFile, gauges: Arc<TierGauges>, others: Arc<dyn OtherReplicas>) -> Self {
         let (file, is_superseded) = (StdMutex::new(Some(Arc::new(file))), AtomicBool::new(false));
-        Self { file, is_superseded, gauges, logged_key: StdMutex::default() }
+        Self { file, is_superseded, gauges, others, logged_key: StdMutex::default() }
     }
 
     fn file(&self) -> io::Result<Arc<StateFile>> {
         self.file.lock().clone().ok_or_else(|| io::Error::other("the file is closed"))
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.logged_key.lock().is_some()
     }
 
     pub fn size_bytes(&self) -> u64 {
@@ -71,7 +82,6 @@ impl ColdSource for FileSource {
 
     fn report_damage(&self, key: &[u8], cause: Option<&io::Error>) {
         let Ok(file) = self.file() else { return };
-        self.gauges.failed_reads.fetch_add(1, Relaxed);
         let key = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
         if self.logged_key.lock().replace(key.to_vec()).as_deref() != Some(key) {
             let cause = cause.map_or("it does not match its checksum".into(), io::Error::to_string);
@@ -82,6 +92,16 @@ impl ColdSource for FileSource {
                 file.path().display()
             );
         }
+        // Last, because the appliers look for damaged files when this changes.
+        self.gauges.failed_reads.fetch_add(1, Release);
+    }
+
+    fn recover(&self, value: &LostValue<'_>) -> Option<Vec<u8>> {
+        // A file that was closed for its space would send a whole export to the peers.
+        self.file().ok()?;
+        let encoded = self.others.get(value)?;
+        self.gauges.recovered_values.fetch_add(1, Relaxed);
+        Some(encoded)
     }
 }
 

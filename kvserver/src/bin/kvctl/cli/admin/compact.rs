@@ -18,8 +18,9 @@ const COMPACTIONS: Table<5> = Table([
 ]);
 
 const HELP: &str = "\
-A node does this automatically when its log reaches the setting snapshot_log_bytes. Run it by hand
-before a disk backup or a restart, or when a disk is nearly full.";
+A node does this automatically when its log is as large as its data, and has at least
+snapshot_log_bytes. Run it by hand before a disk backup, a restart or a rollback, or when a disk is
+nearly full.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
