@@ -62,7 +62,8 @@ impl Spiller {
         }
         let share = || (available_bytes().unwrap_or(0) / MEMORY_FRACTION).max(UNSAVED_BYTES_MIN);
         let bytes_max = *self.unsaved_bytes_max.get_or_insert_with(share);
-        // A value that alone exceeds the limit may be growing, and would be written for each change.
+        // A value that alone exceeds the limit may be growing, and would be written for each
+        // change.
         let latest = store.large_unsaved().max();
         let kept_bytes = bytes_max + latest.map_or(0, |(_, bytes)| bytes);
         let is_at_rest = |id| latest.is_none_or(|(latest, _)| id != latest);

@@ -59,7 +59,8 @@ impl Method {
     pub const KV_CHANGES: Method = Method(41);
     /// From an operator: a step of the recovery of groups that have no quorum.
     pub const KV_RECOVERY: Method = Method(42);
-    /// Between nodes: a value that the sender's disk has damaged, in protobuf → a part of its bytes.
+    /// Between nodes: a value that the sender's disk has damaged, in protobuf → a part of its
+    /// bytes.
     pub const KV_VALUE: Method = Method(43);
 
     /// Returns the method for the replica of Raft group `group`, whose number is the upper byte.

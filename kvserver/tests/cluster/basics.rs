@@ -101,7 +101,7 @@ fn each_node_reports_its_role() {
         assert!(fibers.contains(&format!("raft-{node}-owner")), "{fibers}");
         let (code, fibers) = http_get(cluster.admin_address(node), "/fibers?backtraces=1").unwrap();
         assert_eq!(code, 200);
-        assert!(fibers.contains("src/group/raft_loop.rs:"), "{fibers}");
+        assert!(fibers.contains("src/group/raft_loop/mod.rs:"), "{fibers}");
         assert_eq!(http_get(cluster.admin_address(node), "/nothing").unwrap().0, 404);
     }
 }

@@ -37,7 +37,7 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     let log = eventually("the dump is in the log", || {
         let log = cluster.log("node-1");
         // The dump may be incomplete. Only the frames of the Raft loop matter.
-        log.contains("src/group/raft_loop.rs:").then_some(log)
+        log.contains("src/group/raft_loop/mod.rs:").then_some(log)
     });
     let start =
         log.lines().position(|line| line.ends_with("workers")).expect("a line that says how many");
@@ -50,7 +50,7 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     let backtrace: Vec<_> =
         lines[owner + 1..].iter().take_while(|line| line.starts_with("    ")).collect();
     assert!(
-        backtrace.iter().any(|line| line.contains("src/group/raft_loop.rs:")),
+        backtrace.iter().any(|line| line.contains("src/group/raft_loop/mod.rs:")),
         "{backtrace:#?}"
     );
     // The node keeps running.

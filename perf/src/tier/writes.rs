@@ -1,4 +1,5 @@
-//! `tier_bench writes`: measures what writes cost in the long run, in time, written bytes and space.
+//! `tier_bench writes`: measures what writes cost in the long run, in time, written bytes and
+//! space.
 
 use super::cgroup::Cgroup;
 use super::data::{Data, Type};
@@ -33,7 +34,7 @@ The contenders run in turn. The run needs 5 times --data of free disk space.
 Examples:
   tier_bench writes --value-bytes 4kb --kvrocks DIR/bin/kvrocks --renew perf/tiers.md
   tier_bench writes --value-bytes 4kb --only tier --disk SMALL_DISK
-  tier_bench writes --data 64mb --hot-bytes-max 4mb --passes 1 --only tier,member     a smoke test")]
+  tier_bench writes --data 64mb --hot-bytes-max 4mb --passes 1 --only tier,member   a smoke test")]
 pub struct Arguments {
     /// The memory limit of the nodes with the tier, and of Kvrocks.
     #[arg(long, value_name = "SIZE", default_value = "384mb", value_parser = size)]

@@ -76,12 +76,6 @@ impl Outline {
         &self.configurations
     }
 
-    /// Estimates the size of the commands after `index`.
-    pub fn bytes_after(&self, index: Index) -> u64 {
-        let later = self.runs.iter().filter(|run| run.last > index);
-        later.map(|run| run.within(index + 1, run.last).bytes).sum()
-    }
-
     /// Drops the entries before `first`.
     pub fn drop_before(&mut self, first: Index) {
         while self.runs.take_front_if(|run| run.last < first).is_some() {}

@@ -840,10 +840,12 @@ impl Raft {
 
     /// Returns the first entry that each responding peer needs.
     #[doc(hidden)]
-    pub fn needs_of_peers(&self) -> impl Iterator<Item = Index> {
-        let responds =
-            |peer: &&Progress| peer.recent_active || peer.missed_checks < MISSED_CHECKS_MAX;
-        self.peers.values().filter(responds).map(Progress::first_needed)
+    pub fn needs_of_peers(&self) -> impl Iterator<Item = (NodeId, Index)> {
+        let responding = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.recent_active || peer.missed_checks < MISSED_CHECKS_MAX);
+        responding.map(|(id, peer)| (*id, peer.first_needed()))
     }
 
     /// Takes the reads that [`ready`](Self::ready) has found necessary. Each must end with

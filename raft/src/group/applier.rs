@@ -63,6 +63,8 @@ pub(super) struct Applier<M: StateMachine> {
     pub replay_time: ReplayTime,
     /// A snapshot waits for [`FileBacked::is_adopting`].
     pub is_snapshot_deferred: bool,
+    /// The jobs that have arrived during the replay.
+    pub after_replay: VecDeque<ApplyJob<M>>,
     pub jobs: queue::Receiver<ApplyJob<M>>,
     pub events: queue::Sender<Event<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
@@ -99,30 +101,8 @@ impl<M: StateMachine> Applier<M> {
                 ApplyJob::Read { index, reads } => self.reads.push_back((index, reads)),
                 ApplyJob::LeaseRead(read) => self.read_by_lease(read),
                 ApplyJob::Restore(snapshot) => self.restore(snapshot)?,
-                ApplyJob::Snapshot if !self.machine.may_snapshot() => {
-                    let reason = "the state still needs the log; try again".into();
-                    let failure = TakeSnapshotError::Failed { reason, disk_full: false };
-                    let _ = self.events.send(Event::SnapshotTaken(Err(failure)));
-                }
-                ApplyJob::Snapshot if self.is_adopting() => self.is_snapshot_deferred = true,
-                ApplyJob::Snapshot => {
-                    self.replay_time = ReplayTime::default();
-                    let kept = self.machine.file_backed().map(FileBacked::view_to_save);
-                    let is_kept = kept.is_some();
-                    let view = kept.unwrap_or_else(|| self.machine.snapshot());
-                    let mut snapshot = self.applied;
-                    if planted(Bug::SnapshotIndexOffByOne) {
-                        snapshot.index += 1;
-                    }
-                    let members = self.members.clone();
-                    let job = SnapshotJob::Write { snapshot, members, view, is_kept };
-                    let _ = self.snapshot_jobs.send(job);
-                }
-                ApplyJob::Saved(file) => {
-                    if let Some(machine) = self.machine.file_backed() {
-                        machine.saved(file.map(|file| *file));
-                    }
-                }
+                ApplyJob::Snapshot => self.begin_snapshot(),
+                ApplyJob::Saved(file) => self.saved(file),
                 ApplyJob::End => return Ok(()),
             }
             let applied = self.applied.index;
@@ -139,7 +119,38 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Applies the old entries up to `last`, unless the group stops.
+    fn begin_snapshot(&mut self) {
+        self.is_snapshot_deferred = self.is_adopting();
+        if self.is_snapshot_deferred {
+            return;
+        }
+        if !self.machine.may_snapshot() {
+            let reason = "the state still needs the log; try again".into();
+            let failure = TakeSnapshotError::Failed { reason, disk_full: false };
+            let _ = self.events.send(Event::SnapshotTaken(Err(failure)));
+            return;
+        }
+        self.replay_time = ReplayTime::default();
+        let kept = self.machine.file_backed().map(FileBacked::view_to_save);
+        let is_kept = kept.is_some();
+        let view = kept.unwrap_or_else(|| self.machine.snapshot());
+        let mut snapshot = self.applied;
+        if planted(Bug::SnapshotIndexOffByOne) {
+            snapshot.index += 1;
+        }
+        let members = self.members.clone();
+        let job = SnapshotJob::Write { snapshot, members, view, is_kept };
+        let _ = self.snapshot_jobs.send(job);
+    }
+
+    fn saved(&mut self, file: Option<Box<StateFile>>) {
+        if let Some(machine) = self.machine.file_backed() {
+            machine.saved(file.map(|file| *file));
+        }
+    }
+
+    /// Applies the old entries up to `last`, unless the group stops. Only snapshots overtake them:
+    /// the spills of a replay may need more space than the disk has.
     fn replay(&mut self, last: Index) -> Result<(), RaftError> {
         let (shared, first) = (Arc::clone(&self.shared), self.applied.index + 1);
         let mut pieces = shared.old_entries.pieces(first, last);
@@ -148,7 +159,16 @@ impl<M: StateMachine> Applier<M> {
             while self.machine.file_backed().is_some_and(FileBacked::tidy) {
                 std::thread::yield_now();
             }
-            let is_full = self.machine.file_backed().is_some_and(|machine| machine.is_full());
+            if let Ok(job) = self.jobs.try_recv() {
+                match job {
+                    ApplyJob::Snapshot => self.begin_snapshot(),
+                    ApplyJob::Saved(file) => self.saved(file),
+                    job => self.after_replay.push_back(job),
+                }
+                continue;
+            }
+            let is_full = shared.is_disk_exhausted.load(Ordering::Relaxed)
+                || self.machine.file_backed().is_some_and(|machine| machine.is_full());
             if is_full {
                 std::thread::sleep(SPACE_RETRY_INTERVAL);
             } else {
@@ -159,6 +179,7 @@ impl<M: StateMachine> Applier<M> {
                 {
                     entries.remove(0);
                 }
+                shared.sizes.replayed.set(shared.sizes.replayed.get() + log_bytes(&entries));
                 self.apply(entries, VecDeque::new())?;
             }
             if logged_at.elapsed() >= PROGRESS_INTERVAL {
@@ -181,6 +202,9 @@ impl<M: StateMachine> Applier<M> {
             if self.is_snapshot_deferred && !self.is_adopting() {
                 self.is_snapshot_deferred = false;
                 return Some(ApplyJob::Snapshot);
+            }
+            if let Some(job) = self.after_replay.pop_front() {
+                return Some(job);
             }
             if !has_work {
                 return self.jobs.recv().ok();

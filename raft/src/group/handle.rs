@@ -123,6 +123,8 @@ pub(super) struct Shared {
     pub log_disk_bytes: AtomicU64,
     pub sizes: Sizes,
     pub old_entries: OldEntries,
+    /// See [`DiskPressure::Exhausted`].
+    pub is_disk_exhausted: AtomicBool,
     pub are_snapshots_urgent: AtomicBool,
     /// Only the log writer changes it.
     pub log_syncs: AtomicU64,
@@ -305,7 +307,6 @@ impl Group {
             observer.recovers(id, RecoveredState { hard_state, incarnation, joining, vote_floor });
             observer.writes(id, 0, Some(snapshot), &all);
         }
-        let replayed_bytes = old.bytes_after(snapshot.index);
         let raft = config.raft.clone();
         let mut core =
             Raft::with_old_entries(raft, hard_state, snapshot, members.clone(), old, entries)?;
@@ -334,6 +335,7 @@ impl Group {
             lease: Lease::default(),
             sizes: Sizes::default(),
             old_entries,
+            is_disk_exhausted: AtomicBool::new(false),
             are_snapshots_urgent: AtomicBool::new(false),
             log_syncs: AtomicU64::new(0),
             scrubs: AtomicU64::new(0),
@@ -395,6 +397,7 @@ impl Group {
             reads: VecDeque::new(),
             replay_time: Default::default(),
             is_snapshot_deferred: false,
+            after_replay: VecDeque::new(),
             jobs: apply_queue,
             events: events.clone(),
             snapshot_jobs: snapshot_jobs.clone(),
@@ -429,7 +432,7 @@ impl Group {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
-            let result = raft_loop.run(replayed_bytes);
+            let result = raft_loop.run();
             // The queues are closed, so the other tasks drain them and end.
             drop((last_job, stop_scrubber));
             end.shared.stopping.store(true, Ordering::Relaxed);
@@ -743,7 +746,7 @@ impl<M: StateMachine> GroupHandle<M> {
         let (mut found, last) =
             self.request(|reply| Event::CommittedEntries { after, bytes_max, reply })?;
         let (after, first) = (found.after, found.after.saturating_add(1));
-        found.previous = found.previous.or_else(|| self.read_old(after, last, 0)?.pop());
+        found.previous = found.previous.or_else(|| self.read_old(after, last.min(after), 0)?.pop());
         found.entries = found.entries.or_else(|| self.read_old(first, last, bytes_max));
         Some(found)
     }

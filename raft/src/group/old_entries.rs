@@ -2,9 +2,14 @@
 //! and for the replay after a start. The Raft loop never does that itself.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::core::types::{Entry, Index};
 use crate::wal::{EntryReader, WalError};
+
+/// A shortage, as of descriptors, must last for all these attempts to cause a snapshot or a gap.
+const ATTEMPTS: usize = 25;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a read has no entries.
 pub(super) enum Unread {
@@ -25,6 +30,16 @@ impl OldEntries {
 
     /// Reads entry `first`, and some of those up to `last`. All must be committed and durable.
     pub fn read(&self, first: Index, last: Index) -> Result<Vec<Entry>, Unread> {
+        for _ in 1..ATTEMPTS {
+            match self.read_once(first, last) {
+                Err(Unread::Failed(_)) => std::thread::sleep(RETRY_INTERVAL),
+                result => return result,
+            }
+        }
+        self.read_once(first, last)
+    }
+
+    fn read_once(&self, first: Index, last: Index) -> Result<Vec<Entry>, Unread> {
         match self.0.as_ref().map_or(Ok(None), |reader| reader.read(first, last)) {
             Ok(entries) => entries.ok_or(Unread::Compacted),
             Err(error) if is_permanent(&error) => Err(Unread::Damaged(error)),

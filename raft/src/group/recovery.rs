@@ -72,8 +72,8 @@ impl Storage {
     /// Opens the storage as [`Storage::open_replica`] does. With a `journal`, the log shares its
     /// synced writes with the other groups of the node.
     ///
-    /// The log may be larger than memory: `recovered` has only its last entries, and the group reads
-    /// the others through `log`.
+    /// The log may be larger than memory: `recovered` has only its last entries, and the group
+    /// reads the others through `log`.
     ///
     /// # Blocking
     /// Reads the whole log, and after a crash the journal.

@@ -1,7 +1,8 @@
 //! Decides when a local snapshot is due, and tracks requests for one. The Raft loop calls it.
 //!
 //! A snapshot writes the whole state, so it is due only when the writes have paid for it: once log
-//! and spills have grown in proportion to the state, or once more than half of the state is deleted.
+//! and spills have grown in proportion to the state, or once more than half of the state is
+//! deleted.
 
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
@@ -57,6 +58,7 @@ pub(super) struct SnapshotSchedule {
     entries: u64,
     /// The growth before that start, until a snapshot has succeeded.
     earlier_bytes: u64,
+    earlier_peak_bytes: u64,
     /// The start of the current idle interval, and the bytes committed since.
     interval_start: Option<Instant>,
     interval_bytes: u64,
@@ -88,8 +90,17 @@ impl SnapshotSchedule {
         self.earlier_bytes + self.bytes
     }
 
-    pub fn due_bytes(&self) -> u64 {
-        self.floor_bytes.max((self.state.bytes / 100).saturating_mul(self.percent))
+    /// Returns the highest due size since the state of the last snapshot.
+    pub fn peak_due_bytes(&self) -> u64 {
+        self.due_bytes_at(self.peak_state_bytes.max(self.earlier_peak_bytes))
+    }
+
+    fn due_bytes(&self) -> u64 {
+        self.due_bytes_at(self.state.bytes)
+    }
+
+    fn due_bytes_at(&self, state_bytes: u64) -> u64 {
+        self.floor_bytes.max((state_bytes / 100).saturating_mul(self.percent))
     }
 
     /// Whether the writes outrun the snapshots.
@@ -161,6 +172,7 @@ impl SnapshotSchedule {
 
     pub fn begin(&mut self, cause: Cause) {
         (self.earlier_bytes, self.bytes, self.entries) = (self.growth_bytes(), 0, 0);
+        self.earlier_peak_bytes = self.earlier_peak_bytes.max(self.peak_state_bytes);
         self.peak_state_bytes = self.state.bytes;
         (self.running, self.forced) = (Some(cause), false);
     }
@@ -174,7 +186,7 @@ impl SnapshotSchedule {
             });
             self.retry = Some((now + wait, wait));
         } else {
-            self.earlier_bytes = 0;
+            (self.earlier_bytes, self.earlier_peak_bytes) = (0, 0);
         }
         // A request that came after the start may need another snapshot.
         let reached = result.as_ref().map_or(Index::MAX, |snapshot| snapshot.index);
@@ -247,8 +259,9 @@ mod tests {
             assert_eq!(schedule.due(now), cause);
         }
         assert!(schedule.begins(now));
+        assert_eq!(schedule.peak_due_bytes(), 10_000);
         schedule.ended(&Ok(SnapshotMeta::default()), now);
-        assert_eq!(schedule.due(now), None);
+        assert_eq!((schedule.due(now), schedule.peak_due_bytes()), (None, 4900));
     }
 
     #[test]

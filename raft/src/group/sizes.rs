@@ -23,7 +23,7 @@ pub struct DiskUse {
     pub snapshots: u64,
     /// What log and spills have grown by since the state of that snapshot.
     pub growth_bytes: u64,
-    /// The growth at which the next snapshot is due.
+    /// The growth at which the next snapshot is due. Deletions lower it only with that snapshot.
     pub due_bytes: u64,
     /// The lowest value of `due_bytes`.
     pub floor_bytes: u64,
@@ -64,6 +64,8 @@ impl Gauge {
 pub(super) struct Sizes {
     pub state: Gauge,
     pub spilled: Gauge,
+    /// The old entries that the start has applied so far. The schedule counts them with the spills.
+    pub replayed: Gauge,
     pub snapshot: Gauge,
     pub growth: Gauge,
     pub due: Gauge,
@@ -79,7 +81,10 @@ pub(super) struct Sizes {
 
 impl Sizes {
     pub fn state_size(&self) -> StateSize {
-        StateSize { bytes: self.state.get(), spilled_bytes: self.spilled.get() }
+        StateSize {
+            bytes: self.state.get(),
+            spilled_bytes: self.spilled.get() + self.replayed.get(),
+        }
     }
 
     pub fn unapplied_bytes(&self) -> u64 {

@@ -286,9 +286,8 @@ fn large_entries_survive_a_failure_and_a_crash_at_every_call() {
     assert!(allocations >= 10, "{allocations} allocations");
 }
 
-/// A crash between the new segment's rename and its entries must leave a vote floor.
 #[test]
-fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
+fn an_interrupted_repair_keeps_the_intact_entries() {
     for call in 1.. {
         let mut tested = Tested::new();
         tested.open().unwrap();
@@ -314,10 +313,8 @@ fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
         let failed = open(&tested).is_err();
         tested.disk.fail_no_call();
         let found = open(&tested).unwrap();
-        let last = found.entries.last().map_or(found.snapshot.index, |last| last.index);
-        assert_eq!(last.max(found.vote_floor.index), 20, "call {call}");
+        assert_eq!(found.entries, Vec::from_iter((11..=20).map(entry)), "call {call}");
         if !failed {
-            assert_eq!(found.entries, Vec::from_iter((11..=20).map(entry)));
             break;
         }
     }

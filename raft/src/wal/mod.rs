@@ -283,9 +283,8 @@ impl Wal {
         self.check_poison()?;
         self.check_entries(entries)?;
         let hard_state_payload = hard_state.map(Payload::HardState);
-        let batches = codec::record_batches(entries).map(Payload::Entries);
-        let bytes = hard_state_payload.iter().map(record_bytes).sum::<usize>()
-            + batches.map(|batch| record_bytes(&batch)).sum::<usize>();
+        let bytes =
+            hard_state_payload.iter().map(record_bytes).sum::<usize>() + records_bytes(entries);
         if bytes == 0 {
             return Ok(());
         }
@@ -365,6 +364,9 @@ impl Wal {
         self.flush()?;
         self.state = state;
         self.reader.update(|index| index.drop_before(keep_from));
+        if snapshot.later(state.vote_floor) == snapshot {
+            self.store.remove_damaged();
+        }
         self.drop_closed(|segment| {
             segment.last_live < keep_from + u64::from(planted(Bug::NeededSegmentRemoved))
         })
@@ -588,4 +590,9 @@ impl Wal {
 
 fn record_bytes(payload: &Payload) -> usize {
     RECORD_HEADER_BYTES + codec::padded(payload.length())
+}
+
+#[inline]
+fn records_bytes(entries: &[Entry]) -> usize {
+    codec::record_batches(entries).map(|batch| record_bytes(&Payload::Entries(batch))).sum()
 }

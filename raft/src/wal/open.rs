@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use super::codec::{LogState, Tail};
 use super::disk::{DirLock, Disk, OsDisk, create_dir_durably};
+use super::found_entries::FoundEntries;
 use super::index::{EntryIndex, EntryReader};
 use super::journal::attachment::Journaling;
 use super::journal::replay::JournalSource;
 use super::recovery::{self, Listing, Recovery};
 use super::repair::{self, RepairPlan};
-use super::segment::{ActiveSegment, SegmentStore};
+use super::segment::{ActiveSegment, END_BYTES, SegmentStore};
 use super::{
-    Identity, Journal, LOCK_NAME, Load, Recovered, Result, Wal, WalError, WalOptions, term_copy,
+    Identity, Journal, LOCK_NAME, Load, Recovered, Result, Wal, WalError, WalOptions,
+    records_bytes, term_copy,
 };
 use crate::core::types::HardState;
 
@@ -152,7 +154,7 @@ impl Wal {
                 let incarnation = Some(repair.incarnation);
                 let store =
                     SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
-                return Wal::repair(store, lock, repair, &error);
+                return Wal::repair(store, lock, repair, &error, repairs);
             }
             read => read?,
         };
@@ -185,10 +187,9 @@ impl Wal {
         }
         let (closed, active) = store.resume(&recovery.segments, state, end.as_ref())?;
         let last = recovery.entries.last().unwrap_or(state.snapshot);
+        store.damaged.clone_from(&listing.damaged);
         if last.later(state.vote_floor) == last {
-            for path in &listing.damaged {
-                store.remove(path)?;
-            }
+            store.remove_damaged();
         }
         store.sync_dir()?;
         let reader = recovery.entries.reader(&store.dir);
@@ -241,8 +242,9 @@ impl Wal {
         lock: DirLock,
         repair: RepairPlan,
         damage: &WalError,
+        repairs: Repairs,
     ) -> Result<(Wal, Recovered)> {
-        let RepairPlan { mut state, entries, files, incarnation, last_sequence, .. } = repair;
+        let RepairPlan { mut state, mut entries, files, incarnation, last_sequence, .. } = repair;
         let LogState { hard_state, snapshot, vote_floor, .. } = state;
         let last_index = snapshot.index + entries.len();
         if let WalError::Corrupt { file, offset, reason, .. } = damage {
@@ -265,20 +267,30 @@ impl Wal {
                 vote_floor.term
             );
         }
-        // A crash may leave the new segment without the entries, so the floor must cover them.
+        // The entries may not fit into the new segment, so the floor must cover them.
         let vote_floor = vote_floor.later(entries.last().unwrap_or(vote_floor));
         state.vote_floor = vote_floor;
         store.fill_reserve()?;
-        let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
-        let active = store.publish(draft)?;
+        let draft = |store: &mut SegmentStore| {
+            store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)
+        };
+        let active = draft(&mut store)?;
         let mut wal = Wal::new(store, active, state, lock);
-        let last_old = entries.old.last().unwrap_or(snapshot).index;
-        for piece in entries.reader(&wal.store.dir).pieces(snapshot.index + 1, last_old) {
-            wal.append(None, &piece?)?;
+        if let Err(error) = wal.copy(&entries) {
+            wal.store.discard(wal.active);
+            if !matches!(error, WalError::NoSpace { .. }) || repairs != Repairs::WithQuorumOfPeers {
+                return Err(error);
+            }
+            log::warn!("the intact entries do not fit on the disk; the other members supply them");
+            entries.take();
+            let active = draft(&mut wal.store)?;
+            wal = Wal::new(wal.store, active, state, wal._lock);
         }
-        wal.old_at_open = entries.old;
-        let entries = Vec::from(entries.recent);
-        wal.append(None, &entries)?;
+        wal.active = wal.store.publish(wal.active)?;
+        let commit = hard_state.commit.min(snapshot.index + entries.len());
+        let (hard_state, old, entries) =
+            (HardState { commit, ..hard_state }, entries.old, entries.recent.into());
+        wal.old_at_open = old;
         wal.sync()?;
         // The new segment overrides them already, so a crash before this loses only evidence.
         for file in files {
@@ -289,5 +301,20 @@ impl Wal {
             wal,
             Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None },
         ))
+    }
+
+    /// Writes entries of the damaged segments to a draft, however long that becomes. Until it has
+    /// its name, a crash or a failure leaves the log as it was.
+    fn copy(&mut self, entries: &FoundEntries) -> Result<()> {
+        let reader = entries.reader(&self.store.dir);
+        let old =
+            reader.pieces(self.state.next_index, entries.old.last().map_or(0, |last| last.index));
+        for piece in old.chain([Ok(entries.recent.clone().into())]) {
+            let piece = piece?;
+            let end = self.active.tail.end + (records_bytes(&piece) + END_BYTES) as u64;
+            self.store.zero(&mut self.active, end)?;
+            self.push_entries(&piece)?;
+        }
+        self.write_durably()
     }
 }

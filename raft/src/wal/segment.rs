@@ -105,6 +105,8 @@ pub(super) struct SegmentStore {
     spares: Vec<PathBuf>,
     reserve: Option<PathBuf>,
     note: File,
+    /// The segments that a repair has set aside.
+    pub(super) damaged: Vec<PathBuf>,
 }
 
 impl SegmentStore {
@@ -131,8 +133,17 @@ impl SegmentStore {
             false => disk.create(&note),
         };
         let note = note.map_err(DiskFault::of("open the note in", &dir))?;
-        let mut store =
-            Self { disk, dir, identity, incarnation, options, spares, reserve: None, note };
+        let mut store = Self {
+            disk,
+            dir,
+            identity,
+            incarnation,
+            options,
+            spares,
+            reserve: None,
+            note,
+            damaged: Vec::new(),
+        };
         while store.spares.len() > options.spare_segments_max
             && let Some(surplus) = store.spares.pop()
         {
@@ -307,8 +318,7 @@ impl SegmentStore {
         let filled = write(&*self.disk, &mut draft, beginning.pad(END_BYTES), 0)
             .and_then(|()| self.zero(&mut draft, start + END_BYTES as u64));
         if let Err(fault) = filled {
-            // Best effort: frees the space now instead of at the next open.
-            let _ = self.remove(&draft.path);
+            self.discard(draft);
             return Err(fault);
         }
         Ok(draft)
@@ -438,8 +448,19 @@ impl SegmentStore {
 
     /// Takes a damaged segment out of the log without removing it. Not durable before
     /// [`SegmentStore::sync_dir`].
-    pub(super) fn set_aside(&self, path: &Path) -> Result<()> {
-        self.rename(path, &path.with_extension("damaged"))
+    pub(super) fn set_aside(&mut self, path: &Path) -> Result<()> {
+        let aside = path.with_extension("damaged");
+        self.rename(path, &aside).map(|()| self.damaged.push(aside))
+    }
+
+    /// Best effort: an operator may have removed them, and the next open tries again.
+    pub(super) fn remove_damaged(&mut self) {
+        std::mem::take(&mut self.damaged).iter().for_each(|path| drop(self.remove(path)));
+    }
+
+    /// Best effort: frees a draft's space now instead of at the next open.
+    pub(super) fn discard(&self, draft: ActiveSegment) {
+        let _ = self.remove(&draft.path);
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {

@@ -37,6 +37,7 @@ mod held_expiries;
 mod ids;
 mod index;
 mod levels;
+mod pass;
 mod patch;
 mod placement;
 mod put_backs;
@@ -81,6 +82,7 @@ pub use self::events::Message;
 use self::hash::Order;
 pub(crate) use self::ids::ID_RANGE_MAX;
 use self::ids::Ids;
+pub(crate) use self::pass::Pass;
 #[doc(hidden)]
 pub use self::placement::Placement;
 pub(crate) use self::put_backs::Fingerprint;
@@ -88,7 +90,7 @@ use self::put_backs::PutBacks;
 pub use self::record::Record;
 #[doc(hidden)]
 pub use self::record::{ColdFile, ColdSource, ColdValue, Fetched, LostValue, Unreadable};
-pub(crate) use self::record::{Digest, Pass, StringLayout};
+pub(crate) use self::record::{Digest, StringLayout};
 use self::removed::RemovedVersions;
 pub use self::settings::{
     AnySetting, DeliveryMode, Eviction, EvictionOrder, Setting, Settings, parse_amount,

@@ -5,7 +5,8 @@ use alloc::collections::BTreeMap;
 
 use super::Record;
 
-/// A larger value is expensive to write again for a small change, so its owner decides on its spill.
+/// A larger value is expensive to write again for a small change, so its owner decides on its
+/// spill.
 pub const LARGE_VALUE_BYTES: u64 = 1 << 20;
 
 /// Identifies a value. A version belongs to one change of one key.

@@ -25,8 +25,10 @@ const CHUNK_BYTES_MAX: u64 = 1 << 20;
 const REMOTE_CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// A chunk is at most this fraction of `snapshot_log_bytes`, so small snapshots get small chunks.
 const CHUNK_FRACTION: u64 = 4;
-/// The timeout per chunk. For the last one the peer verifies and syncs the whole file.
+/// The timeout per chunk. For the last one the peer verifies and syncs the whole file, at
+/// this rate or faster.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+const VERIFIED_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The bounds of the backoff before a failed transfer resumes.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -201,7 +203,9 @@ fn send_chunk(
         data,
     };
     let method = Method::RAFT_SNAPSHOT_CHUNK.of_group(group.into());
-    client.call(method, proto::encode(&request), CHUNK_TIMEOUT, UNTRACED)
+    let verified_bytes = if request.done { header.total_bytes } else { 0 };
+    let timeout = CHUNK_TIMEOUT + Duration::from_secs(verified_bytes / VERIFIED_BYTES_PER_SECOND);
+    client.call(method, proto::encode(&request), timeout, UNTRACED)
 }
 
 /// Stores a chunk from `sender`, which is `None` for a client. Blocks for the disk. A copy for

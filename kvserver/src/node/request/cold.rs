@@ -71,8 +71,9 @@ pub(super) fn unreadable(shared: &Shared) -> ExecuteFailure {
         return NO_LEADER;
     }
     ExecuteFailure::Refused(format!(
-        "{Unreadable}, and no other node has it: delete the key that the log names and run `kvctl \
-         compact` before any restart, or restore a backup"
+        "{Unreadable}, and no other node has it. If the log names a spill file, restart the node. \
+         Otherwise delete the key that it names and run `kvctl compact` before any restart, or \
+         restore a backup"
     ))
 }
 
@@ -94,7 +95,7 @@ pub(super) fn prepare_writes<'a, 't>(
     let reading = Vec::from_iter(reading.filter(|_| state.sizes.cold_bytes > 0).cloned());
     let values = find_cold_values(shared, &reading)?;
     // Without snapshots no room returns, and a deletion may be what lets one succeed.
-    let paced_flags = match state.is_damaged || shared.disks.is_own_short() {
+    let paced_flags = match state.is_damaged || tier.is_disk_full.load(Relaxed) {
         true => Shortage::Disk.refused_flags(),
         false => flag::WRITE | flag::MAY_REPLICATE,
     };
@@ -150,11 +151,11 @@ fn wait_for_turn<'t>(
             break Ok(Some(admitted));
         } else if !shared.is_leader() {
             break Err(ExecuteFailure::NotLeader { leader: shared.leader() });
-        } else if check_disk_space(shared, batch).is_err() || frees_space(shared, batch) {
+        } else if check_disk_space(shared, batch).is_err() || frees_space(tier, batch) {
             break Ok(None);
         } else if started.elapsed() >= WRITE_DELAY_MAX {
             let reason = match shared.gauges.tier.lock().is_damaged {
-                true => "snapshots fail for a damaged value; delete the key that the log names",
+                true => "snapshots fail for a damaged value; see the node's log",
                 false => "spills or snapshots lag behind the writes; see hot_bytes_max",
             };
             break Err(ExecuteFailure::Overloaded(reason.into()));
@@ -166,6 +167,6 @@ fn wait_for_turn<'t>(
 }
 
 /// Whether the disk has become full while a deletion waits.
-fn frees_space(shared: &Shared, batch: &Batch) -> bool {
-    shared.disks.is_own_short() && !batch.has(Shortage::Disk.refused_flags())
+fn frees_space(tier: &Tier, batch: &Batch) -> bool {
+    tier.is_disk_full.load(Relaxed) && !batch.has(Shortage::Disk.refused_flags())
 }

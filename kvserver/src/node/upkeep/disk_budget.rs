@@ -1,8 +1,8 @@
 //! The task that keeps space on the disk for the next snapshots.
 //!
-//! Logs and spills grow until a snapshot frees them, and that snapshot needs space first. On a short
-//! disk the group with the most to free takes one early. Writes then cost more: at worst as much as
-//! if logs and changed values had to fit in memory.
+//! Logs and spills grow until a snapshot frees them, and that snapshot needs space first. On a
+//! short disk the group with the most to free takes one early. Writes then cost more: at worst as
+//! much as if logs and changed values had to fit in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,7 +119,8 @@ impl DiskBudget {
             Vec::from_iter(table.replicas().filter(|one| !one.shared.group.is_stopping()));
         let tier = table.node.tier.get().filter(|tier| tier.limit().is_some());
         let disk_use = |one: &Arc<Replica>| {
-            // A parent has passed its keys on, and takes no snapshot while the children need its log.
+            // A parent has passed its keys on, and takes no snapshot while the children need its
+            // log.
             let mut own = if one.shared.has_children() {
                 DiskUse::default()
             } else {

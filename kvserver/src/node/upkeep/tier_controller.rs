@@ -1,8 +1,8 @@
 //! The task that keeps all replicas of a node within its `hot_bytes_max`; see `replica/tier/`.
 //!
 //! Each round divides the room for warm values, wakes the appliers that must spill, and sets
-//! the pace of writes. It has a snapshot replace a damaged file. If the peers cannot supply the lost
-//! values, the task transfers the replica's leadership, and in the end restarts the node.
+//! the pace of writes. It has a snapshot replace a damaged file. If the peers cannot supply the
+//! lost values, the task transfers the replica's leadership, and in the end restarts the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +23,9 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// The task checks this often whether the node has stopped.
 const ROUNDS_PER_CHECK: usize = 25;
 /// A lower limit holds at the latest when the unsaved bytes have not fallen for this long.
-const SHRINK_PATIENCE: Duration = Duration::from_secs(2);
-/// Writes stop when logs and spills have grown to this share of the size at which snapshots are due.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Writes stop when logs and spills have grown to this share of the size at which snapshots are
+/// due.
 const GROWTH_PERCENT_MAX: u64 = 155;
 
 /// A snapshot also fails for a damaged value that the peers have overwritten since its view. The
@@ -122,7 +123,10 @@ impl TierController<'_> {
             let bytes = self.tier.unsaved.get().paced_bytes;
             self.lowest.take_if(|(lowest, _)| bytes < *lowest);
             let (_, since) = *self.lowest.get_or_insert((bytes, Instant::now()));
-            if bytes > self.tier.budget().room().slow_bytes && since.elapsed() < SHRINK_PATIENCE {
+            let is_saving = self.tier.prefers_snapshots()
+                && all.iter().any(|one| one.state.saving_since.is_some());
+            let may_fall = is_saving || since.elapsed() < SHRINK_TIMEOUT;
+            if may_fall && bytes > self.tier.budget().room().slow_bytes {
                 return;
             }
         }
@@ -131,8 +135,7 @@ impl TierController<'_> {
     }
 
     fn start_work(&self, Observed { replica, state, disk, .. }: &Observed, warm_bytes_max: u64) {
-        let batch =
-            self.tier.budget().batch_bytes(state.unsaved.spillable_bytes, self.tier.unsaved.get());
+        let batch = self.tier.budget().batch_bytes(state.unsaved, self.tier.unsaved.get());
         let spills = batch.is_some()
             || state.is_spilling
             || state.has_failed_spill
@@ -147,7 +150,8 @@ impl TierController<'_> {
         let needs_snapshot = state.has_failed_spill
             || state.has_damaged_file
             || state.is_damaged
-            || (batch.is_some() && planted(Bug::MemoryStartsSnapshots));
+            || (batch.is_some()
+                && (self.tier.prefers_snapshots() || planted(Bug::MemoryStartsSnapshots)));
         if needs_snapshot && state.saving_since.is_none() && disk.draft_bytes.is_none() {
             replica.shared.group.schedule_snapshot();
         }
@@ -178,6 +182,8 @@ impl TierController<'_> {
         let by_memory = memory.write_allowance(on_memory, round, INTERVAL);
         self.tier.pace.allow(by_memory.min(disk.write_allowance(on_disk, round, snapshot_time)));
         let is_slowed = on_memory > memory.slow_bytes || on_disk > disk.slow_bytes;
+        let is_disk_full = all.iter().any(|one| one.replica.shared.disks.is_own_short());
+        self.tier.is_disk_full.store(is_disk_full, Relaxed);
         for one in all.iter().filter(is_led) {
             let disks = &one.replica.shared.disks;
             let lacks_space = is_slowed && disks.is_own_short() && disks.has_quorum();

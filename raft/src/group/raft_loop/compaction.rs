@@ -1,4 +1,5 @@
-//! The Raft loop's part in snapshots: when one begins, and which entries stay in memory and on disk.
+//! The Raft loop's part in snapshots: when one begins, and which entries stay in memory and on
+//! disk.
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -21,13 +22,15 @@ pub(super) const DISCARD_GRACE: Duration = Duration::from_secs(5);
 const LAGGING_STATES_MAX: u64 = 2;
 /// The log releases what they no longer need this often.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
+/// After a start, they have this long to show what they need.
+const START_GRACE: Duration = Duration::from_secs(30);
 
 /// The removal of the entries that a snapshot has replaced.
 #[derive(Clone, Copy)]
 pub(super) struct Compaction {
     snapshot: SnapshotMeta,
     cause: Cause,
-    /// The first entry that stays even if nobody needs it.
+    /// The first entry that stays even if no node needs it.
     goal: Index,
     /// The first entry that the log on disk was told to keep; `None` before the first step.
     kept_from: Option<Index>,
@@ -64,13 +67,19 @@ impl<M: StateMachine> RaftLoop<M> {
         let sizes = &self.shared.sizes;
         self.schedule.set_state(sizes.state_size());
         sizes.growth.set(self.schedule.growth_bytes());
-        sizes.due.set(self.schedule.due_bytes());
+        sizes.due.set(self.schedule.peak_due_bytes());
         sizes.is_drafting.store(self.schedule.running().is_some(), Ordering::Relaxed);
         let is_urgent = self.schedule.is_overdue() || self.disk_pressure >= DiskPressure::Urgent;
         self.shared.are_snapshots_urgent.store(is_urgent, Ordering::Relaxed);
-        let Some(cause) = self.schedule.due(now).filter(|_| !self.is_replaying()) else {
+        let Some(cause) = self.schedule.due(now) else {
             return Ok(());
         };
+        if self.is_replaying()
+            && (self.disk_pressure == DiskPressure::None
+                || self.shared.applied.load(Ordering::Acquire) == 0)
+        {
+            return Ok(());
+        }
         // A view that waits for its turn holds memory, and frees less of the log.
         let would_wait = self.snapshot_turns.as_ref().is_some_and(|it| it.available() == 0);
         match cause {
@@ -127,6 +136,17 @@ impl<M: StateMachine> RaftLoop<M> {
         Ok(())
     }
 
+    /// Plans to release what the log has kept for others before the start.
+    pub(super) fn resume_compaction(&mut self) {
+        let (snapshot, first) = (self.core.snapshot(), self.core.status().first_index);
+        let GroupConfig { log_keep_entries, log_keep_bytes, .. } = self.config;
+        let goal = self.core.keep_from(snapshot.index, log_keep_entries, log_keep_bytes, 0);
+        let (kept_from, next_step_at) = (Some(first), Instant::now() + START_GRACE);
+        let compaction =
+            Compaction { snapshot, cause: Cause::Demand, goal, kept_from, next_step_at };
+        self.unfinished_compaction = (first < goal).then_some(compaction);
+    }
+
     pub(super) fn continue_compaction(&mut self, now: Instant) -> Result<(), RaftError> {
         match self.unfinished_compaction.take_if(|it| it.next_step_at <= now) {
             Some(compaction) => self.compact(Compaction { next_step_at: now, ..compaction }),
@@ -138,24 +158,31 @@ impl<M: StateMachine> RaftLoop<M> {
     fn compact(&mut self, compaction: Compaction) -> Result<(), RaftError> {
         let Compaction { snapshot, cause, goal, kept_from, next_step_at } = compaction;
         self.unfinished_compaction = None;
-        let earliest = self.core.keep_from(snapshot.index, u64::MAX, self.lagging_bytes_max(), 0);
-        let needs = self.core.needs_of_peers().filter(|first| *first >= earliest);
-        let keep_from =
-            needs.filter(|_| !planted(Bug::CompactionIgnoresMember)).fold(goal, Index::min);
-        if let Some(observer) = &self.config.observer {
-            observer.compacts(self.core.id(), earliest..keep_from, &self.core.status().peers);
-        }
-        let keep_from = self
-            .keep_from_on_full_disks(snapshot.index)
-            .map_or(keep_from, |from| from.max(keep_from));
-        let of_reader = self.held.first_needed().filter(|_| !self.shared.disk_space.is_short());
-        let on_disk_from = match of_reader {
-            _ if self.damaged_to.is_some() => snapshot.index + 1,
-            Some(needed) => keep_from.min(needed.max(earliest)),
-            None => keep_from,
+        // For a full disk the snapshot may be smaller than the entries.
+        let is_full = |id| self.transport.is_disk_full(id);
+        let mut peers = self.core.status().peers;
+        let has_full_peer = peers.extract_if(.., |peer| is_full(peer.id)).count() > 0;
+        let goal = if has_full_peer || self.shared.disk_space.is_short() {
+            snapshot.index + 1
+        } else {
+            goal
         };
-        // The core knows the sizes, so it keeps what the disk keeps, unless a peer needs a snapshot.
-        let has_full_peer = self.core.membership().ids().any(|id| self.transport.is_disk_full(id));
+        let earliest = self.core.keep_from(snapshot.index, u64::MAX, self.lagging_bytes_max(), 0);
+        let needs = self.core.needs_of_peers().filter(|(id, first)| {
+            *first >= earliest && !is_full(*id) && !planted(Bug::CompactionIgnoresMember)
+        });
+        let keep_from = needs.map(|(_, first)| first).fold(goal, Index::min);
+        if let Some(observer) = &self.config.observer {
+            observer.compacts(self.core.id(), earliest..keep_from, &peers);
+        }
+        let on_disk_from = match self.damaged_to {
+            Some(_) => snapshot.index + 1,
+            None => self
+                .kept_for_readers(earliest, kept_from)
+                .map_or(keep_from, |first| first.min(keep_from)),
+        };
+        // The core knows the sizes, so it keeps what the disk keeps, unless a peer needs a
+        // snapshot.
         let keep_from = if has_full_peer { keep_from } else { keep_from.min(on_disk_from) };
         self.hold_entries_before(keep_from);
         self.core.compacted(snapshot, keep_from);
@@ -205,13 +232,15 @@ impl<M: StateMachine> RaftLoop<M> {
         self.held.hold((first..keep_from).filter_map(|index| core.entry(index).cloned()));
     }
 
-    /// If any disk is full, returns the first entry that an active peer with free space needs.
-    fn keep_from_on_full_disks(&self, snapshot: Index) -> Option<Index> {
-        let peers = self.core.status().peers.into_iter();
-        let (full, others): (Vec<_>, _) = peers.partition(|p| self.transport.is_disk_full(p.id));
-        let active = others.iter().filter(|peer| peer.recent_active);
-        let matched = active.map(|peer| peer.matched).fold(snapshot, Index::min);
-        (!full.is_empty() || self.shared.disk_space.is_short()).then_some(matched + 1)
+    /// Returns the first entry that stays on disk for the readers, if any does. The log has room
+    /// from `earliest` on.
+    fn kept_for_readers(&self, earliest: Index, kept_from: Option<Index>) -> Option<Index> {
+        let needed = self.held.first_needed()?;
+        // The last step may have kept more than the core knows of, and within the limit.
+        let is_within_limit = kept_from.is_some() && earliest <= self.core.status().first_index;
+        // A full disk waits only for a reader that advances.
+        let may_wait = !self.shared.disk_space.is_short() || kept_from < Some(needed);
+        may_wait.then_some(if is_within_limit { needed } else { needed.max(earliest) })
     }
 
     pub(super) fn lacks_snapshot(&self) -> bool {
@@ -240,7 +269,11 @@ impl<M: StateMachine> RaftLoop<M> {
         }
         let index = self.shared.applied.load(Ordering::Acquire);
         let Some(term) = self.core.entry_term(index) else { return Ok(()) };
-        if index == 0 || self.schedule.running().is_some() || self.lacks_snapshot() {
+        if index == 0
+            || self.is_replaying()
+            || self.schedule.running().is_some()
+            || self.lacks_snapshot()
+        {
             return Ok(());
         }
         self.write(LogJob::Discard { applied: SnapshotMeta { index, term }, offered, bytes })

@@ -24,7 +24,7 @@ use super::lease;
 use super::log_writer::{LogJob, Write};
 use super::old_entries::Unread;
 use super::reply::{MemberError, ProposeError, ProposeReply, ReadError, ReadReply};
-use super::schedule::{ENTRY_OVERHEAD_BYTES, SnapshotSchedule, log_bytes};
+use super::schedule::{SnapshotSchedule, log_bytes};
 use super::scrubber::Damage;
 use super::sizes::DiskPressure;
 use super::snapshot_worker::SnapshotJob;
@@ -129,9 +129,11 @@ pub(super) struct RaftLoop<M: StateMachine> {
     disk_pressure: DiskPressure,
     /// The last compaction, while it keeps entries that may become unnecessary.
     unfinished_compaction: Option<Compaction>,
-    /// Until the applier has reached this entry, the member neither campaigns nor responds: it could
-    /// not serve as a leader, and a leader's snapshot would remove the entries.
+    /// Until the applier has reached this entry, no time passes for the core. So the member does
+    /// not become a leader that could not serve.
     replaying_to: Option<Index>,
+    /// A snapshot from the leader, which would remove the entries of that replay.
+    after_replay: Option<Message>,
     held: HeldEntries,
     /// The snapshot after which the log on disk begins.
     log_snapshot: Index,
@@ -165,6 +167,7 @@ impl<M: StateMachine> RaftLoop<M> {
             disk_pressure: DiskPressure::None,
             unfinished_compaction: None,
             replaying_to: None,
+            after_replay: None,
             held: HeldEntries::new(config.snapshot_log_bytes),
             core,
             config,
@@ -201,22 +204,20 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 
     /// Runs until shutdown or failure. Dropping `self` fails waiting clients and closes the queues.
-    /// The old entries after the snapshot have commands of `replayed_bytes`.
-    pub fn run(mut self, replayed_bytes: u64) -> Result<(), RaftError> {
-        let result = self.start_replay(replayed_bytes).and_then(|()| self.serve());
+    pub fn run(mut self) -> Result<(), RaftError> {
+        self.resume_compaction();
+        let result = self.start_replay().and_then(|()| self.serve());
         if result.is_err() {
             self.step_down();
         }
         result
     }
 
-    fn start_replay(&mut self, bytes: u64) -> Result<(), RaftError> {
+    fn start_replay(&mut self) -> Result<(), RaftError> {
         let last = self.core.first_in_memory() - 1;
-        let count = last.saturating_sub(self.core.snapshot().index);
-        if count == 0 {
+        if last <= self.core.snapshot().index {
             return Ok(());
         }
-        self.schedule.count(count, bytes + count * ENTRY_OVERHEAD_BYTES);
         self.replaying_to = Some(last);
         self.apply(ApplyJob::Replay(last))
     }
@@ -225,13 +226,26 @@ impl<M: StateMachine> RaftLoop<M> {
         self.replaying_to.is_some_and(|last| self.shared.applied.load(Ordering::Acquire) < last)
     }
 
-    /// Whether to treat a message as lost. The leader sends it again.
-    fn must_drop(&self, message: &Message) -> bool {
+    /// Passes a message to the core, or treats it as lost.
+    fn receive(&mut self, message: Message) {
         let lacks_room = || {
             self.disk_pressure == DiskPressure::Exhausted
                 || self.shared.sizes.unapplied_bytes() > UNAPPLIED_BYTES_MAX
         };
-        self.is_replaying() || (matches!(message.body, Body::Append { .. }) && lacks_room())
+        match message.body {
+            Body::Append { .. } if lacks_room() || self.after_replay.is_some() => return,
+            Body::TimeoutNow if self.is_replaying() => return,
+            Body::InstallSnapshot { .. } if self.is_replaying() => {
+                self.after_replay = Some(message);
+                return;
+            }
+            Body::InstallSnapshot { snapshot, .. } => self.received = Some(snapshot),
+            _ => {}
+        }
+        if let Err(error) = self.core.step(message) {
+            self.messages_refused += 1;
+            log::warn!("{} refuses a message: {error}", self.shared.name);
+        }
     }
 
     fn serve(&mut self) -> Result<(), RaftError> {
@@ -271,6 +285,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 }
                 if !self.is_replaying() {
                     self.core.tick(random);
+                    self.after_replay.take().into_iter().for_each(|message| self.receive(message));
                 }
                 self.continue_compaction(now)?;
                 // Missed ticks are skipped, so a paused node reads its backlog before it times out.
@@ -322,20 +337,16 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Discarded => self.schedule.retry_at(Instant::now() + DISCARD_GRACE),
             Event::Damaged(damage) => self.repair(damage)?,
             Event::NoSpace { offered, bytes } => self.make_space(offered, bytes)?,
-            Event::DiskPressure(pressure) => self.disk_pressure = pressure,
+            Event::DiskPressure(pressure) => {
+                self.disk_pressure = pressure;
+                self.shared
+                    .is_disk_exhausted
+                    .store(pressure == DiskPressure::Exhausted, Ordering::Relaxed);
+            }
             Event::Fetched(fetch, result) => {
                 self.end_fetch(fetch, result.map_err(|unread| *unread))?
             }
-            Event::Receive(message) if self.must_drop(&message) => {}
-            Event::Receive(message) => {
-                if let Body::InstallSnapshot { snapshot, .. } = message.body {
-                    self.received = Some(snapshot);
-                }
-                if let Err(error) = self.core.step(message) {
-                    self.messages_refused += 1;
-                    log::warn!("{} refuses a message: {error}", self.shared.name);
-                }
-            }
+            Event::Receive(message) => self.receive(message),
             Event::ChangeMembers { changes, reply } => self.change_members(&changes, reply),
             Event::ReplaceVoters { voters, reply } => match self.core.replace_voters(&voters) {
                 Ok(index) => {
@@ -437,7 +448,8 @@ impl<M: StateMachine> RaftLoop<M> {
         waiting > 0
             && is_worthwhile
             && !self.core.is_transferring()
-            && self.disk_pressure != DiskPressure::Exhausted
+            && (self.disk_pressure != DiskPressure::Exhausted
+                || self.soft_state.role != Role::Leader)
     }
 
     fn propose(&mut self) {

@@ -16,8 +16,8 @@ use super::replay::Remainder;
 use super::{Journal, Outcome, Syncs};
 use crate::bugs::{Bug, planted};
 use crate::core::types::{Entry, HardState};
-use crate::wal::codec::{self, Attachment, Payload};
-use crate::wal::{Result, Wal, record_bytes};
+use crate::wal::codec::{Attachment, Payload};
+use crate::wal::{Result, Wal, record_bytes, records_bytes};
 
 /// A log writes its own segment once it has buffered this much.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
@@ -116,9 +116,8 @@ impl Wal {
         if self.state.attachment.is_none() {
             return Ok(());
         }
-        let batches = || codec::record_batches(&remainder.entries).map(Payload::Entries);
         let end_bytes = record_bytes(&Payload::HardState(&self.state.hard_state));
-        self.preallocate(batches().map(|it| record_bytes(&it)).sum::<usize>() + end_bytes)?;
+        self.preallocate(records_bytes(&remainder.entries) + end_bytes)?;
         self.push_entries(&remainder.entries)?;
         let commit = &mut self.state.hard_state.commit;
         *commit = remainder.commit.max(*commit);

@@ -84,7 +84,7 @@ type Loading = Arc<OnceLock<Result<Record, Unreadable>>>;
 
 /// A file that has values of a store. The last record that needs it closes it.
 pub struct ColdFile {
-    pub(super) source: Arc<dyn ColdSource>,
+    pub(in crate::store) source: Arc<dyn ColdSource>,
     /// The hash seed of the store's collections.
     seed: u64,
     /// By offset: the values that a [`Fetched`] holds, each with the number of its holders.
@@ -107,7 +107,7 @@ impl ColdFile {
     }
 
     /// Returns the verified encoding of a record's value: from the disk, or else from a peer.
-    pub(super) fn read(
+    pub(in crate::store) fn read(
         &self,
         record: &Record,
         offset: u64,
@@ -132,20 +132,24 @@ impl ColdFile {
         Err(Unreadable)
     }
 
-    pub(super) fn decode(&self, record: &Record, encoded: &[u8]) -> Result<Record, Unreadable> {
+    pub(in crate::store) fn decode(
+        &self,
+        record: &Record,
+        encoded: &[u8],
+    ) -> Result<Record, Unreadable> {
         let is_long = encoded.len() >= LONG_VALUE_BYTES;
         offload_if(is_long, || record.with_encoded_value(encoded, self.seed)).ok_or(Unreadable)
     }
 }
 
-pub(super) fn is_intact(encoded: &[u8], saved: Digest) -> bool {
+pub(in crate::store) fn is_intact(encoded: &[u8], saved: Digest) -> bool {
     let checksum = offload_if(encoded.len() >= LONG_VALUE_BYTES, || crc32c::crc32c(encoded));
     encoded.len() == saved.length
         && (checksum == saved.checksum || planted(Bug::ColdValueUnverified))
 }
 
 impl Record {
-    pub(super) fn whereabouts(&self) -> (Place, Digest) {
+    pub(in crate::store) fn whereabouts(&self) -> (Place, Digest) {
         (self.place().clone(), self.saved().expect("it has a place").digest)
     }
 
@@ -175,7 +179,8 @@ impl Record {
         file.decode(self, &file.read(self, *offset, saved)?)
     }
 
-    /// Returns the encoding of its value for a peer. Waits for the disk, but never for another peer.
+    /// Returns the encoding of its value for a peer. Waits for the disk, but never for another
+    /// peer.
     #[doc(hidden)]
     pub fn encode_for_peer(&self) -> Result<Vec<u8>, Unreadable> {
         if self.is_cold() {

@@ -4,11 +4,10 @@
 //! the key's length, the key, the expiry, the version, and a short value. Numbers are varints.
 //! A small collection is such a value, in its encoding. A large one is changed in place, unless a
 //! view shares its record. `saved.rs` has the records whose value is on disk, and `file.rs` reads
-//! such values: one at a time, or for `pass.rs`.
+//! such values.
 
 mod digest;
 mod file;
-mod pass;
 mod saved;
 
 use alloc::borrow::Cow;
@@ -20,9 +19,8 @@ use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 pub(crate) use self::digest::Digest;
-pub(super) use self::file::Place;
 pub use self::file::{ColdFile, ColdSource, ColdValue, Fetched, LostValue, Unreadable};
-pub(crate) use self::pass::Pass;
+pub(super) use self::file::{Place, is_intact};
 pub(super) use self::saved::Temperature;
 use self::saved::{Cold, Warm};
 use super::hash::POSITION_BITS;

@@ -10,6 +10,7 @@
 //! | `spill.rs`, `../unsaved.rs` | Writes unsaved values; lists them. |
 //! | `manifest.rs`, `relocation.rs` | The places in a new file; points the records at them. |
 //! | `../record/` | The warm and the cold form of a record; reads and verifies values. |
+//! | `../pass.rs` | Reads many values together. |
 //! | `../tier_sizes.rs` | Which records can be cold, and their sizes. |
 
 mod manifest;
@@ -82,10 +83,15 @@ impl Store {
         self.used_databases().iter().map(Database::tier_sizes).sum()
     }
 
-    /// Returns the record of `key` in any database, if it still has this version.
+    /// Returns the record of `key` in any database, if it still has the value of this version.
     pub fn record_at_version(&self, key: &[u8], version: u64) -> Option<Record> {
         let mut all = self.used_databases().iter().filter_map(|database| database.stored(key));
-        all.find(|it| it.version() == version || planted(Bug::NewerValueFromPeer)).cloned()
+        // A new expiry keeps a saved value.
+        all.find(|it| {
+            (it.value_version()..=it.version()).contains(&version)
+                || planted(Bug::NewerValueFromPeer)
+        })
+        .cloned()
     }
 
     /// Returns the key that has a value.

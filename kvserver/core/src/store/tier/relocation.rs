@@ -1,4 +1,5 @@
-//! Points the records at a new snapshot or spill, in steps. An old file closes with its last record.
+//! Points the records at a new snapshot or spill, in steps. An old file closes with its last
+//! record.
 
 use alloc::sync::Arc;
 

@@ -15,7 +15,8 @@ pub struct SpillBatch(Vec<(usize, Record)>);
 
 #[doc(hidden)]
 impl Store {
-    /// Returns the unsaved values of [`TierSizes::large_bytes`](super::TierSizes), with their sizes.
+    /// Returns the unsaved values of [`TierSizes::large_bytes`](super::TierSizes), with their
+    /// sizes.
     pub fn large_unsaved(&self) -> impl Iterator<Item = (ValueId, u64)> {
         let all = self.used_databases().iter().flat_map(|database| &database.unsaved.large);
         all.map(|(id, bytes)| (*id, *bytes))

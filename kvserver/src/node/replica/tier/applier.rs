@@ -251,11 +251,13 @@ impl ReplicaTier {
 
     /// Starts a batch if one is due.
     fn spill(&mut self, store: &Store) {
-        let own_bytes = self.state.unsaved.spillable_bytes;
-        let Some(bytes) = self.tier.budget().batch_bytes(own_bytes, self.tier.unsaved.get()) else {
+        let Some(bytes) =
+            self.tier.budget().batch_bytes(self.state.unsaved, self.tier.unsaved.get())
+        else {
             return self.spiller.forget_failure();
         };
         if self.spiller.is_ready()
+            && !self.tier.prefers_snapshots()
             && !store.is_adopting_spill()
             && let Some(batch) = store.spill_batch(bytes, |id| self.large.is_at_rest(id))
         {

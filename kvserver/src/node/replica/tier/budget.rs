@@ -61,11 +61,19 @@ impl Budget {
 
     /// Returns the size of a replica's next batch, if it should spill. Those with more than the
     /// average do, which gives large batches. The values that were written last stay.
-    pub fn batch_bytes(self, own_bytes: u64, node: Unsaved) -> Option<u64> {
-        let replicas = node.replicas.max(1);
-        let is_due = node.spillable_bytes > self.spill_bytes()
-            && own_bytes * replicas >= node.spillable_bytes;
-        is_due.then(|| (own_bytes - self.spill_bytes() / replicas / 2).min(BATCH_BYTES_MAX))
+    pub fn batch_bytes(self, own: Unsaved, node: Unsaved) -> Option<u64> {
+        let (replicas, large_bytes) = (node.replicas.max(1), own.spillable_bytes - own.paced_bytes);
+        let bytes = if node.paced_bytes > self.spill_bytes()
+            && own.paced_bytes * replicas >= node.paced_bytes
+        {
+            own.paced_bytes - self.spill_bytes() / replicas / 2
+        } else if node.spillable_bytes > self.spill_bytes() && large_bytes > 0 {
+            // They do not raise the average, or the other replicas would wait for their write.
+            large_bytes
+        } else {
+            return None;
+        };
+        Some(bytes.min(BATCH_BYTES_MAX))
     }
 
     /// Returns the room for unsaved bytes: writes are slowed at half of the limit, and stop at 3/4.
@@ -132,10 +140,17 @@ mod tests {
         let budget = Budget::new(96 * MIB, 256 * MIB);
         let (round, snapshot_time) = (Duration::from_secs(1), Duration::from_secs(4));
         let allowed = |mib| budget.room().write_allowance(mib * MIB, round, snapshot_time) / MIB;
-        let node = |mib| Unsaved { spillable_bytes: mib * MIB, replicas: 6, ..Unsaved::default() };
+        let node = |mib| Unsaved {
+            spillable_bytes: mib * MIB,
+            paced_bytes: mib * MIB,
+            replicas: 6,
+            ..Unsaved::default()
+        };
         let batches =
-            [(7, 36), (6, 37), (7, 37)].map(|(own, all)| budget.batch_bytes(own * MIB, node(all)));
+            [(7, 36), (6, 37), (7, 37)].map(|(own, all)| budget.batch_bytes(node(own), node(all)));
         assert_eq!(batches, [None, None, Some(4 * MIB)]);
+        let with_large = Unsaved { spillable_bytes: 1000 * MIB, ..node(37) };
+        assert_eq!(budget.batch_bytes(node(7), with_large), Some(4 * MIB));
         assert_eq!([0, 48, 60, 72].map(allowed), [36, 12, 6, 0]);
         let refuses =
             |mib, own_bytes, is_full| budget.refuses_entries(mib * MIB, own_bytes, is_full);

@@ -12,6 +12,9 @@ const ROOMY_BYTES_PER_SECOND: f64 = (1 << 20) as f64;
 /// Otherwise it rests for about as long as its write takes.
 const DISK_BYTES_PER_SECOND: f64 = (256 << 20) as f64;
 const REST_MAX: Duration = Duration::from_secs(60);
+/// Beside the largest value, a few more of its size have room: this many, up to this total.
+const SIMILAR_VALUES_MAX: u64 = 3;
+const SIMILAR_BYTES_MAX: u64 = 96 << 20;
 /// The pause between two reviews, and what each value adds to it.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(5);
 const INTERVAL_PER_VALUE: Duration = Duration::from_micros(10);
@@ -23,7 +26,7 @@ pub(super) struct LargeValues {
     seen: BTreeMap<ValueId, Seen>,
     next_review: Option<Instant>,
     pub resting_bytes: u64,
-    /// Beside this replica's largest one, the node's large values exceed their room.
+    /// The node's large values exceed their room.
     pub is_crowded: bool,
 }
 
@@ -45,7 +48,9 @@ impl LargeValues {
         if self.next_review.is_some_and(|at| now < at) {
             return None;
         }
-        self.is_crowded = store.large_unsaved().all(|(_, bytes)| bytes < excess_bytes);
+        let largest = store.large_unsaved().map(|(_, bytes)| bytes).max().unwrap_or(0);
+        self.is_crowded =
+            excess_bytes > largest + (largest * SIMILAR_VALUES_MAX).min(SIMILAR_BYTES_MAX);
         let rate = if self.is_crowded { DISK_BYTES_PER_SECOND } else { ROOMY_BYTES_PER_SECOND };
         let earlier = std::mem::take(&mut self.seen);
         self.resting_bytes = 0;
@@ -85,9 +90,9 @@ mod tests {
             (3, true, 0, false),
             (6, false, 0, false),
             (8, false, 0, true),
-            (9, true, 5, false),
-            (10, false, 3, false),
-            (11, false, 5, true),
+            (9, true, 17, false),
+            (10, false, 16, false),
+            (11, false, 17, true),
         ];
         for (second, changes, excess_mib, is_at_rest) in steps {
             if changes {

@@ -22,8 +22,8 @@ mod spiller;
 mod unsaved;
 
 use std::num::NonZeroU64;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use squall_kvserver_core::store::ColdRule;
@@ -63,6 +63,8 @@ pub(crate) struct Tier {
     pub paced_bytes: AtomicU64,
     /// How far logs and spills may grow together, by the free space; see `upkeep/disk_budget.rs`.
     pub growth_bytes_max: AtomicU64,
+    /// Any replica has found that. The pace holds for all of them.
+    pub is_disk_full: AtomicBool,
     /// Numbers the spill files.
     spill_files: AtomicU64,
     rule: ColdRule,
@@ -89,7 +91,8 @@ impl Tier {
             warm_bytes_max: AtomicU64::new(0),
             unsaved: UnsavedSums::default(),
             paced_bytes: AtomicU64::new(0),
-            growth_bytes_max: AtomicU64::new(UNLIMITED_BYTES),
+            growth_bytes_max: AtomicU64::new(0),
+            is_disk_full: AtomicBool::new(false),
             spill_files: AtomicU64::new(1),
             rule: ColdRule::within(hot_bytes_max.get()),
             files: StdMutex::default(),
@@ -123,6 +126,13 @@ impl Tier {
     /// Whether writes still have more room than the limit gives them.
     pub fn is_shrinking(&self) -> bool {
         self.paced_bytes_max.load(Relaxed) > self.limit_bytes()
+    }
+
+    /// Whether snapshots must save the values that a new limit displaces. Their spills might take
+    /// the space of the snapshots that would free it.
+    pub fn prefers_snapshots(&self) -> bool {
+        self.is_shrinking()
+            && self.unsaved.get().spillable_bytes > self.growth_bytes_max.load(Relaxed) / 4
     }
 
     /// Holds the writes to the present limit.

@@ -8,11 +8,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::file::is_intact;
-use super::{ColdFile, Place, Record, Unreadable};
-use crate::store::Database;
-use crate::store::bucket::{self, Bucket};
-use crate::store::hash::{HASH_BITS, slot_of};
+use super::bucket::{self, Bucket};
+use super::hash::{HASH_BITS, slot_of};
+use super::record::{Place, is_intact};
+use super::{ColdFile, Database, Record, Unreadable};
 
 /// A pass fetches values of this size together, from among this many records.
 const AHEAD_BYTES: usize = 4 << 20;
@@ -41,7 +40,7 @@ impl Pass {
     /// Fetches the cold values from `record` on, unless that has happened. `buckets` are those of
     /// its database. Without this call each value takes a read of its own.
     #[inline]
-    pub(in crate::store) fn read_ahead(&mut self, record: &Record, buckets: &[Bucket]) {
+    pub(super) fn read_ahead(&mut self, record: &Record, buckets: &[Bucket]) {
         if record.is_cold() && self.fetched(&record.whereabouts().0).is_none() {
             let start = record.position();
             self.fetch(bucket::records_from(&buckets[slot_of(start)..], start, HASH_BITS));
