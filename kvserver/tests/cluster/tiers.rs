@@ -178,7 +178,7 @@ fn damaged_values_come_from_a_peer_without_a_restart() {
         let mut redis = cluster.redis(id);
         rot(&cluster, id, 0..103);
         // A comparison would meet the damage if it read the values.
-        cluster.wait_until_replicas_agree();
+        cluster.kvctl_ok(&["check"]);
         assert_eq!(figure(&cluster, id, "failed_reads"), Some(0));
         let before = cluster.number(id, "snapshot_index");
         check(&cluster, id);
@@ -188,7 +188,7 @@ fn damaged_values_come_from_a_peer_without_a_restart() {
         assert!(figure(&cluster, id, "recovered_values").unwrap() >= 100);
         assert_eq!(redis.call(&["EXISTS", "string-1"]), Reply::Integer(1), "the same process");
     }
-    cluster.wait_until_replicas_agree();
+    cluster.kvctl_ok(&["check"]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::json;
+use squall_api::partitions::PARTITIONS_MAX;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -260,15 +261,15 @@ impl Benchmark<'_> {
         })?;
         let (seconds, log) =
             (started.elapsed().as_secs_f64(), fs::read_to_string(cluster.store.log(node))?);
-        let partitions = self.arguments.common.partitions;
-        let is_copy = |line: &&str| {
-            line.contains("installs the snapshot") && line.contains("in group") == (partitions > 1)
-        };
-        let copies = log.lines().filter(is_copy).count() as f64 / f64::from(partitions);
+        let copies_of =
+            |member: String| log.matches(&format!("{member} installs the snapshot")).count();
+        let groups = (1..=PARTITIONS_MAX).map(|group| format!("group {group}"));
+        let copies =
+            groups.chain([format!("node {}", node + 1)]).map(copies_of).fold(0, usize::max);
         self.figures.extend([
             ("new member: time to join, s".into(), seconds),
             ("new member: writes meanwhile, MiB/s".into(), mib / seconds),
-            ("new member: snapshots for each partition".into(), copies),
+            ("new member: most snapshots for one group".into(), copies as f64),
         ]);
         Ok(())
     }
