@@ -71,7 +71,7 @@ pub(super) struct Sizes {
     pub due: Gauge,
     pub floor: Gauge,
     pub snapshots: Gauge,
-    /// A snapshot has begun, and may still wait for its view or its turn.
+    /// A snapshot is in progress, from the wait for its view to the removal of the old files.
     pub is_drafting: AtomicBool,
     pub draft: Gauge,
     /// The totals of the entries that the applier has received, and of those that it has applied.

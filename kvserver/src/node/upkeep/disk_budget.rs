@@ -96,7 +96,8 @@ fn next_snapshot_bytes(group: &DiskUse) -> u64 {
 struct DiskBudget {
     /// As of the last round.
     groups: BTreeMap<GroupId, (DiskUse, DiskPressure)>,
-    expected_bytes: u64,
+    /// The free space and that of the groups' files. Only other users of the disk change it.
+    space_bytes: u64,
     /// The space that the latest snapshot is about to free, and until when that may take.
     freeing: Option<(u64, Instant)>,
 }
@@ -141,18 +142,15 @@ impl DiskBudget {
             .zip(&now.groups)
             .for_each(|(one, own)| self.note_freeing(one.group_id(), own));
         let room_bytes = now.room_bytes(free_bytes);
-        self.freeing.take_if(|(_, until)| *until < Instant::now());
-        let soon_free_bytes = free_bytes.saturating_add(self.freeing.map_or(0, |(bytes, _)| bytes));
-        self.expected_bytes =
-            now.room_bytes(soon_free_bytes).min(self.expected_bytes).max(room_bytes);
+        let expected_bytes = now.room_bytes(self.soon_free_bytes(&now, free_bytes));
 
-        if let Some(index) = now.early_snapshot(self.expected_bytes) {
+        if let Some(index) = now.early_snapshot(expected_bytes) {
             replicas[index].shared.group.schedule_snapshot();
         }
         if let Some(tier) = table.node.tier.get() {
-            tier.growth_bytes_max.store(self.expected_bytes.max(now.room_bytes_min()), Relaxed);
+            tier.growth_bytes_max.store(expected_bytes.max(now.room_bytes_min()), Relaxed);
         }
-        let pressure = now.pressure(room_bytes, self.expected_bytes);
+        let pressure = now.pressure(room_bytes, expected_bytes);
         let earlier = std::mem::take(&mut self.groups);
         for (one, own) in replicas.iter().zip(&now.groups) {
             // On a full disk only deletions pass, and they may be what lets a snapshot fit.
@@ -165,6 +163,18 @@ impl DiskBudget {
             self.groups.insert(one.group_id(), (*own, pressure));
         }
         now.early_bytes(room_bytes).saturating_sub(now.growth_bytes())
+    }
+
+    /// Adds the space of replaced files that still exist: what is missing since the last round.
+    fn soon_free_bytes(&mut self, now: &Situation, free_bytes: u64) -> u64 {
+        let of_files =
+            |it: &DiskUse| it.snapshot_bytes + it.growth_bytes + it.draft_bytes.unwrap_or(0);
+        let space_bytes = free_bytes.saturating_add(now.groups.iter().map(of_files).sum());
+        self.freeing.take_if(|(_, until)| *until < Instant::now());
+        let freeing_bytes = self.freeing.map_or(0, |(bytes, _)| bytes);
+        let missing_bytes = self.space_bytes.saturating_sub(space_bytes).min(freeing_bytes);
+        self.space_bytes = space_bytes + missing_bytes;
+        free_bytes + missing_bytes
     }
 
     fn note_freeing(&mut self, group: GroupId, own: &DiskUse) {
@@ -200,6 +210,17 @@ mod tests {
         let node = node(&[100, 400, 100]);
         let chosen = |free_mib| node.early_snapshot(node.room_bytes(free_mib * MIB));
         assert_eq!([2400, 2300, 0].map(chosen), [None, Some(1), Some(1)]);
+    }
+
+    #[test]
+    fn replaced_files_count_as_free_but_larger_data_does_not() {
+        let (mut budget, mut node) = (DiskBudget::default(), node(&[0]));
+        assert_eq!(budget.soon_free_bytes(&node, 3000 * MIB), 3000 * MIB);
+        node.groups[0].snapshot_bytes += 500 * MIB;
+        budget.freeing = Some((1000 * MIB, Instant::now() + Duration::from_secs(600)));
+        for free_mib in [1500, 2500] {
+            assert_eq!(budget.soon_free_bytes(&node, free_mib * MIB), 2500 * MIB);
+        }
     }
 
     #[test]

@@ -24,6 +24,9 @@ const LAGGING_STATES_MAX: u64 = 2;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// After a start, they have this long to show what they need.
 const START_GRACE: Duration = Duration::from_secs(30);
+/// The time for a compaction's sync, and for the removal of the old files. A snapshot that began
+/// earlier would delay that removal, and so need space for a third copy.
+const FREEING_TIME: Duration = Duration::from_millis(100);
 
 /// The removal of the entries that a snapshot has replaced.
 #[derive(Clone, Copy)]
@@ -68,10 +71,12 @@ impl<M: StateMachine> RaftLoop<M> {
         self.schedule.set_state(sizes.state_size());
         sizes.growth.set(self.schedule.growth_bytes());
         sizes.due.set(self.schedule.peak_due_bytes());
-        sizes.is_drafting.store(self.schedule.running().is_some(), Ordering::Relaxed);
+        self.freeing_until.take_if(|until| *until <= now);
+        let is_freeing = self.freeing_until.is_some();
+        sizes.is_drafting.store(self.schedule.running().is_some() || is_freeing, Ordering::Relaxed);
         let is_urgent = self.schedule.is_overdue() || self.disk_pressure >= DiskPressure::Urgent;
         self.shared.are_snapshots_urgent.store(is_urgent, Ordering::Relaxed);
-        let Some(cause) = self.schedule.due(now) else {
+        let Some(cause) = self.schedule.due(now).filter(|_| !is_freeing) else {
             return Ok(());
         };
         if self.is_replaying()
@@ -119,6 +124,8 @@ impl<M: StateMachine> RaftLoop<M> {
             let goal = self.core.keep_from(snapshot.index, count, self.config.log_keep_bytes, 0);
             self.compact(Compaction { snapshot, cause, goal, kept_from: None, next_step_at: now })?;
             self.has_compacted = true;
+            self.freeing_until =
+                (self.disk_pressure != DiskPressure::None).then_some(now + FREEING_TIME);
         }
         match &result {
             Ok(_) => self.shared.disk_space.set_snapshots(false),

@@ -127,6 +127,9 @@ pub(super) struct RaftLoop<M: StateMachine> {
     schedule: SnapshotSchedule,
     snapshot_turns: Option<Arc<queue::Semaphore>>,
     disk_pressure: DiskPressure,
+    /// On a short disk: until then the files that the last snapshot has replaced may have their
+    /// space.
+    freeing_until: Option<Instant>,
     /// The last compaction, while it keeps entries that may become unnecessary.
     unfinished_compaction: Option<Compaction>,
     /// Until the applier has reached this entry, no time passes for the core. So the member does
@@ -165,6 +168,7 @@ impl<M: StateMachine> RaftLoop<M> {
             schedule: SnapshotSchedule::new(&config, 0),
             snapshot_turns: None,
             disk_pressure: DiskPressure::None,
+            freeing_until: None,
             unfinished_compaction: None,
             replaying_to: None,
             after_replay: None,
