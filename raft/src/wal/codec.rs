@@ -273,8 +273,12 @@ impl RecordHeader {
 
 /// Covers the header except the checksum field.
 fn header_crc(bytes: &[u8; RECORD_HEADER_BYTES], chain: Chain, offset: u64) -> u32 {
-    let crc = crc32c::crc32c_append(chain.seed, &offset.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, &bytes[..4]), &bytes[8..])
+    // One call, because each has a higher fixed cost than these few bytes.
+    let mut covered = [0; 8 + RECORD_HEADER_BYTES - 4];
+    covered[..8].copy_from_slice(&offset.to_le_bytes());
+    covered[8..12].copy_from_slice(&bytes[..4]);
+    covered[12..].copy_from_slice(&bytes[8..]);
+    crc32c::crc32c_append(chain.seed, &covered)
 }
 
 pub(super) fn padded(length: usize) -> usize {
