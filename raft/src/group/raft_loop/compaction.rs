@@ -276,11 +276,9 @@ impl<M: StateMachine> RaftLoop<M> {
         }
         let index = self.shared.applied.load(Ordering::Acquire);
         let Some(term) = self.core.entry_term(index) else { return Ok(()) };
-        if index == 0
-            || self.is_replaying()
-            || self.schedule.running().is_some()
-            || self.lacks_snapshot()
-        {
+        // There is one discard, and it frees only applied entries. The leader repeats its offer.
+        let is_applying = index < self.core.committed_on_disk();
+        if index == 0 || is_applying || self.schedule.running().is_some() || self.lacks_snapshot() {
             return Ok(());
         }
         self.write(LogJob::Discard { applied: SnapshotMeta { index, term }, offered, bytes })
