@@ -196,6 +196,7 @@ scenarios! {
     paused_leader;
     quorum_loss;
     removed_leader;
+    replaced_entries;
     reset_connections;
     restart_after_a_snapshot;
     restart_in_a_joint_configuration;

@@ -61,7 +61,10 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// Publishes the schedule's figures, and begins a snapshot if one is due.
     pub(super) fn follow_schedule(&mut self, now: Instant) -> Result<(), RaftError> {
-        if planted(Bug::SpillCompactsLog) && self.shared.sizes.spilled.get() > 0 {
+        if planted(Bug::SpillCompactsLog)
+            && self.shared.sizes.spilled.get() > 0
+            && self.schedule.is_settled()
+        {
             let index = self.core.status().applied;
             if let Some(term) = self.core.entry_term(index).filter(|_| index > self.log_snapshot) {
                 self.snapshot_taken(Ok(SnapshotMeta { index, term }))?;
@@ -188,8 +191,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 .kept_for_readers(earliest, kept_from)
                 .map_or(keep_from, |first| first.min(keep_from)),
         };
-        // The core knows the sizes, so it keeps what the disk keeps, unless a peer needs a
-        // snapshot.
+        // Only the core knows sizes, so it keeps what the disk does, unless a peer is full.
         let keep_from = if has_full_peer { keep_from } else { keep_from.min(on_disk_from) };
         self.hold_entries_before(keep_from);
         self.core.compacted(snapshot, keep_from);
