@@ -279,7 +279,8 @@ fn take_over(
             }
             ensure!(
                 started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
-                "not all of {} have restarted; see their logs",
+                "not all of {} have restarted; see their logs. If they still replay them, repeat \
+                 the command with a longer --timeout",
                 name_nodes(&survivors)
             );
             line.show(format_args!("waiting for the nodes to restart"))?;
