@@ -81,3 +81,14 @@ fn reader_gets_old_entries_within_its_limit() {
     let entries = found.previous.into_iter().chain(found.entries.unwrap());
     assert!(entries.map(|entry| entry.index).eq(10..=30));
 }
+
+#[test]
+fn reader_gets_its_previous_entry_also_among_empty_ones() {
+    let (cluster, _) = with_lagging_member();
+    let leader = cluster.node(cluster.leader());
+    let after = leader.status().unwrap().raft.committed + 1;
+    ["", "", "last"].iter().for_each(|command| cluster.propose(command));
+    wait_for("free memory", || leader.status().filter(|it| it.raft.log_bytes == 0));
+    let found = leader.committed_entries(Some(after), 0).unwrap();
+    assert_eq!(found.previous.map(|entry| entry.index), Some(after));
+}
