@@ -60,8 +60,14 @@ impl StateFile {
     /// # Blocking
     /// For the disk. Any number of tasks may read at once.
     pub fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.read_into(Vec::new(), offset, length)
+    }
+
+    /// As [`read_at`](Self::read_at), in the memory of an earlier result if that suffices.
+    #[doc(hidden)]
+    pub fn read_into(&self, buffer: Vec<u8>, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let Layout::Snapshot { block_bytes, state_offset } = self.layout else {
-            return self.file.share().read_range(offset, length);
+            return self.file.share().read_range(offset, length, buffer);
         };
         let file_offset = |data_offset: u64| {
             let block_headers = data_offset / block_bytes + 1;
@@ -69,7 +75,7 @@ impl StateFile {
         };
         let first = state_offset + offset;
         let (start, end) = (file_offset(first), file_offset(first + length as u64));
-        let mut bytes = self.file.share().read_range(start, (end - start) as usize)?;
+        let mut bytes = self.file.share().read_range(start, (end - start) as usize, buffer)?;
         let filled = bytes.len();
         // Close the gaps that the headers of the blocks leave.
         let mut kept = filled.min((block_bytes - first % block_bytes) as usize);
@@ -106,9 +112,11 @@ mod tests {
             out.finish().unwrap();
             let file = store.open_uncached(meta).unwrap().state_file();
             store.remove(meta).unwrap();
+            let mut part = Vec::new();
             for start in (0..state.len()).step_by(3) {
                 for end in (start..=state.len()).step_by(5) {
-                    assert_eq!(file.read_at(start as u64, end - start).unwrap(), state[start..end]);
+                    part = file.read_into(part, start as u64, end - start).unwrap();
+                    assert_eq!(part, state[start..end]);
                 }
             }
             assert!(file.read_at(90, 10_000).unwrap().starts_with(&state[90..]));

@@ -55,11 +55,20 @@ impl Reader {
         &self.path
     }
 
-    /// Returns `length` bytes at `offset`, fewer at the file's end. Allocates only the result.
-    pub(crate) fn read_range(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    /// Returns `length` bytes at `offset`, fewer at the file's end, in the memory of `bytes`.
+    pub(crate) fn read_range(
+        &mut self,
+        offset: u64,
+        length: usize,
+        mut bytes: Vec<u8>,
+    ) -> io::Result<Vec<u8>> {
         let skipped = (offset % BLOCK_BYTES as u64) as usize;
         let blocks_bytes = (skipped + length).next_multiple_of(BLOCK_BYTES);
-        let mut bytes = vec![0; blocks_bytes + BLOCK_BYTES];
+        let needed = blocks_bytes + BLOCK_BYTES;
+        if bytes.capacity() < needed {
+            bytes = vec![0; needed];
+        }
+        bytes.resize(needed, 0);
         let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
         let (first, mut end) = (start + skipped, start);
         self.position = offset - skipped as u64;

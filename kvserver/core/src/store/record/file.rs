@@ -26,6 +26,9 @@ pub trait ColdSource: Send + Sync {
     /// The errors of the disk.
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
 
+    /// Takes a value back after its use, so that the next read needs no allocation.
+    fn recycle(&self, _buffer: Vec<u8>) {}
+
     /// Reads several ranges for a pass over many values. A range that fails is empty.
     fn read_ranges(&self, ranges: &[Range<u64>]) -> Vec<Vec<u8>> {
         let read =
@@ -176,7 +179,10 @@ impl Record {
     }
 
     fn read(&self, Place { file, offset }: &Place, saved: Digest) -> Result<Record, Unreadable> {
-        file.decode(self, &file.read(self, *offset, saved)?)
+        let encoded = file.read(self, *offset, saved)?;
+        let record = file.decode(self, &encoded);
+        file.source.recycle(encoded);
+        record
     }
 
     /// Returns the encoding of its value for a peer. Waits for the disk, but never for another

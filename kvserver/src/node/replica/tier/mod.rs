@@ -35,7 +35,7 @@ pub(crate) use self::applier::TierState;
 pub(crate) use self::budget::{Budget, Room};
 pub(crate) use self::pace::Admitted;
 use self::pace::WritePace;
-use self::source::{FileSource, ReadLimit};
+use self::source::{FileSource, ReadLimit, SpareBuffers};
 pub(crate) use self::source::{OtherReplicas, fetch_all};
 pub(crate) use self::spiller::SpillPlace;
 use self::unsaved::UnsavedSums;
@@ -69,6 +69,7 @@ pub(crate) struct Tier {
     spill_files: AtomicU64,
     rule: ColdRule,
     others: Arc<dyn OtherReplicas>,
+    buffers: SpareBuffers,
     /// The snapshots and spills that are open.
     files: StdMutex<Vec<Arc<FileSource>>>,
 }
@@ -88,6 +89,7 @@ impl Tier {
             reads: ReadLimit::default(),
             gauges,
             others,
+            buffers: SpareBuffers::default(),
             warm_bytes_max: AtomicU64::new(0),
             unsaved: UnsavedSums::default(),
             paced_bytes: AtomicU64::new(0),
@@ -145,7 +147,7 @@ impl Tier {
     }
 
     fn open(&self, file: StateFile) -> Arc<FileSource> {
-        let source = Arc::new(FileSource::new(file, self.gauges.clone(), self.others.clone()));
+        let source = Arc::new(FileSource::new(file, self));
         self.files.lock().push(source.clone());
         source
     }

@@ -12,6 +12,7 @@ use squall_kvserver_core::store::{ColdSource, ColdValue, Fetched, LostValue, Unr
 use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::snapshot::StateFile;
 
+use super::Tier;
 use crate::node::replica::TierGauges;
 
 /// The reads that one request has in flight.
@@ -20,8 +21,12 @@ const READERS_MAX: usize = 32;
 const PASS_READERS_MAX: usize = 16;
 /// The values that all requests of a node read at once. A larger request is alone.
 const READ_BYTES_MAX: usize = 32 << 20;
-/// A read counts as at least this. So reads leave room for the log in the ring and in the pool.
-const READER_BYTES: usize = READ_BYTES_MAX / 96;
+/// The reads that those requests have in flight. The ring and the pool keep room for the log.
+const READS_MAX: usize = 96;
+/// A read counts as at least this.
+const READER_BYTES: usize = READ_BYTES_MAX / READS_MAX;
+/// A larger buffer is freed after its read.
+const SPARE_BUFFER_BYTES_MAX: usize = 32 << 10;
 /// The log shows this much of a key.
 const LOGGED_KEY_BYTES_MAX: usize = 200;
 
@@ -31,6 +36,10 @@ pub(crate) trait OtherReplicas: Send + Sync {
     fn get(&self, value: &LostValue<'_>) -> Option<Vec<u8>>;
 }
 
+/// The buffers of a node's finished reads. A direct read of a small value takes several blocks,
+/// and that size is on the allocator's slow path.
+pub(super) type SpareBuffers = Arc<StdMutex<Vec<Vec<u8>>>>;
+
 pub(super) struct FileSource {
     /// `None` once it is closed for its space.
     file: StdMutex<Option<Arc<StateFile>>>,
@@ -38,14 +47,21 @@ pub(super) struct FileSource {
     pub is_superseded: AtomicBool,
     gauges: Arc<TierGauges>,
     others: Arc<dyn OtherReplicas>,
+    buffers: SpareBuffers,
     /// Requests and snapshots meet the same damage again and again.
     logged_key: StdMutex<Option<Vec<u8>>>,
 }
 
 impl FileSource {
-    pub fn new(file: StateFile, gauges: Arc<TierGauges>, others: Arc<dyn OtherReplicas>) -> Self {
-        let (file, is_superseded) = (StdMutex::new(Some(Arc::new(file))), AtomicBool::new(false));
-        Self { file, is_superseded, gauges, others, logged_key: StdMutex::default() }
+    pub fn new(file: StateFile, tier: &Tier) -> Self {
+        Self {
+            file: StdMutex::new(Some(Arc::new(file))),
+            is_superseded: AtomicBool::new(false),
+            gauges: tier.gauges.clone(),
+            others: tier.others.clone(),
+            buffers: tier.buffers.clone(),
+            logged_key: StdMutex::default(),
+        }
     }
 
     fn file(&self) -> io::Result<Arc<StateFile>> {
@@ -69,7 +85,17 @@ impl FileSource {
 impl ColdSource for FileSource {
     fn read_value(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let started = Instant::now();
-        self.file()?.read_at(offset, length).inspect(|_| self.gauges.record_read(started.elapsed()))
+        let buffer = self.buffers.lock().pop().unwrap_or_default();
+        let value = self.file()?.read_into(buffer, offset, length)?;
+        self.gauges.record_read(started.elapsed());
+        Ok(value)
+    }
+
+    fn recycle(&self, buffer: Vec<u8>) {
+        let mut buffers = self.buffers.lock();
+        if buffers.len() < READS_MAX && buffer.capacity() <= SPARE_BUFFER_BYTES_MAX {
+            buffers.push(buffer);
+        }
     }
 
     fn read_ranges(&self, ranges: &[Range<u64>]) -> Vec<Vec<u8>> {
