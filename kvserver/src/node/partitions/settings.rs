@@ -10,7 +10,7 @@ use squall_raft::core::types::NodeId;
 
 use super::Partitions;
 use super::hot_limit::ChosenHotLimit;
-use crate::node::upkeep::control_tier;
+use crate::node::upkeep::{control_tier, trim_heaps};
 
 /// Each node applies these from its own file, although the members must agree in them.
 const KEYS_OUTSIDE_THE_LOG: [&str; 3] = ["key_bytes_max", "value_bytes_max", "election_timeout_ms"];
@@ -75,6 +75,8 @@ pub(super) fn follow(partitions: &Arc<Partitions>) {
             spawn_named(root.task_name("tier-controller"), move || {
                 control_tier(&all.table, &|| all.disk_free_bytes(), &|why| all.fail(why.into()));
             });
+            let root = Arc::clone(root);
+            spawn_named(root.task_name("trim-heaps"), move || trim_heaps(&root));
         }
         partitions.node.changes.wait(seen);
     }

@@ -4,7 +4,8 @@
 //! and `workers/`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
 //! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`. It also spawns
-//! `all_replicas.rs`, `disk_budget.rs` and, with a `hot_bytes_max`, `tier_controller.rs`.
+//! `all_replicas.rs`, `disk_budget.rs` and, with a `hot_bytes_max`, `tier_controller.rs` and
+//! `heap.rs`.
 //!
 //! They are separate tasks because each may block for long: on the log, a disk, a peer or the
 //! resolver.
@@ -14,6 +15,7 @@ mod certificates;
 mod comparison;
 mod disk_budget;
 mod free_space;
+mod heap;
 mod leader_wait;
 mod names;
 mod presence;
@@ -28,6 +30,7 @@ pub(super) use self::certificates::watch_certificates;
 pub(super) use self::comparison::Comparisons;
 pub(super) use self::disk_budget::budget_disk;
 pub(super) use self::free_space::free_space;
+pub(super) use self::heap::trim_heaps;
 pub(super) use self::names::resolve_names;
 pub(super) use self::presence::serve_presence;
 pub(super) use self::rounds::run_rounds;
