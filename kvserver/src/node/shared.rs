@@ -20,7 +20,7 @@ use super::cluster::{
     reported_peer_role,
 };
 use super::context::NodeContext;
-use super::replica::{Gauges, LastEntries, Query, RaftGroup, Repair, Traces};
+use super::replica::{Barriers, Gauges, LastEntries, Query, RaftGroup, Repair, Traces};
 
 /// How often a leader without a log clock checks for the clocks of the other nodes.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
@@ -34,6 +34,7 @@ pub(super) struct Shared {
     /// The partition, with the scope that it had at its start.
     pub partition: Partition,
     pub group: RaftGroup,
+    pub barriers: Barriers,
     pub gauges: Arc<Gauges>,
     pub change_feed: Arc<ChangeFeed>,
     /// Unused in the root.

@@ -31,7 +31,8 @@ use crate::node::error::NodeError;
 use crate::node::notify::Notify;
 use crate::node::options::{self, NodeOptions};
 use crate::node::replica::{
-    LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, SpillPlace, Tier, TierSlot, Traces,
+    Barriers, LastEntries, NodeGauges, Outlets, Repair, ReplicatedMachine, SpillPlace, Tier,
+    TierSlot, Traces,
 };
 use crate::node::request::{Evictor, Replica};
 use crate::node::shared::Shared;
@@ -306,6 +307,7 @@ impl Factory {
             id,
             partition,
             group,
+            barriers: Barriers::default(),
             gauges,
             change_feed,
             backlog,

@@ -2,6 +2,7 @@
 //!
 //! Nothing here sends to another node.
 
+mod barriers;
 mod checks;
 mod figures;
 mod gauges;
@@ -13,6 +14,7 @@ mod tier;
 mod tier_gauges;
 mod traces;
 
+pub(super) use self::barriers::Barriers;
 pub(super) use self::checks::PERIODIC_CHECK;
 pub(super) use self::figures::Figures;
 pub(super) use self::gauges::Gauges;

@@ -180,18 +180,15 @@ impl Follower {
     /// Waits until this node has applied all that was committed before the call.
     pub fn wait_until_current(&self, deadline: Instant) -> Result<(), Stale> {
         let group = &self.shared.group;
-        let (sender, applied) = mpsc::sync_channel(1);
-        let on_applied = move |read: Result<_, _>| _ = sender.send(read.is_ok());
-        let failure = if self.shared.leader().ok_or(Stale::NoLeader)? == self.shared.id {
-            group.read_with(Query::barrier(), on_applied);
-            Stale::Unconfirmed
-        } else {
+        if self.shared.leader().ok_or(Stale::NoLeader)? != self.shared.id {
             let index = self.read_indexes.next_until(deadline).ok_or(Stale::Unconfirmed)?;
-            group.read_at(index, Query::barrier(), on_applied);
-            Stale::Lagging
-        };
+            let is_applied = self.shared.barriers.wait(group, index, deadline);
+            return if is_applied { Ok(()) } else { Err(Stale::Lagging) };
+        }
+        let (sender, applied) = mpsc::sync_channel(1);
+        group.read_with(Query::barrier(), move |read| _ = sender.send(read.is_ok()));
         let is_applied = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-        if is_applied == Ok(true) { Ok(()) } else { Err(failure) }
+        if is_applied == Ok(true) { Ok(()) } else { Err(Stale::Unconfirmed) }
     }
 
     /// Returns `None` if no leader responds, and 0 if its release does not report the index.

@@ -18,7 +18,6 @@ use super::failure::from_read_error;
 use super::wire::failure_to_wire;
 use crate::node::cluster::Purpose;
 use crate::node::oneshot;
-use crate::node::replica::{Query, RaftGroup};
 use crate::node::shared::Shared;
 
 /// The timeout of a call to the leader; long enough for a write of 64 MiB on a slow disk.
@@ -88,7 +87,7 @@ fn serve_readers(queue: &Receiver<oneshot::Sender<Response>>, shared: &Shared) {
         // Later readers need the next request: this one may miss writes that precede them.
         let mut readers: Vec<_> = std::iter::once(first).chain(queue.try_iter()).collect();
         let response = fetch(shared).map(|point| match point {
-            Some(point) if catches_up(&shared.group, point.index) => ReadIndex::Applied(point),
+            Some(point) if catches_up(shared, point.index) => ReadIndex::Applied(point),
             Some(point) => ReadIndex::Unapplied(point.index),
             None => ReadIndex::Unsupported,
         });
@@ -140,12 +139,8 @@ pub(super) fn may_still_lead(shared: &Shared, leader: NodeId, term: Term) -> imp
 }
 
 /// Returns whether this node applies `index` within [`CATCH_UP_MAX`].
-fn catches_up(group: &RaftGroup, index: Index) -> bool {
-    let (sender, reached) = mpsc::sync_channel(1);
-    group.read_at(index, Query::barrier(), move |result| {
-        let _ = sender.send(result.is_ok());
-    });
-    reached.recv_timeout(CATCH_UP_MAX).unwrap_or(false)
+fn catches_up(shared: &Shared, index: Index) -> bool {
+    shared.barriers.wait(&shared.group, index, Instant::now() + CATCH_UP_MAX)
 }
 
 /// Serves a follower's request. Blocks until leadership is confirmed or lost.

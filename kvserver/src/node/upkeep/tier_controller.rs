@@ -5,8 +5,8 @@
 //! lost values, the task transfers the replica's leadership, and in the end restarts the node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::GroupId;
@@ -15,7 +15,7 @@ use squall_raft::RaftError;
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::group::DiskUse;
 
-use crate::node::replica::{Query, Room, Tier, TierState};
+use crate::node::replica::{Room, Tier, TierState};
 use crate::node::request::Replica;
 use crate::node::routing::RoutingTable;
 
@@ -53,25 +53,11 @@ impl Observed {
     }
 }
 
-/// The wake-ups in the appliers' queues: at most one for each, because a replay or the load of a
-/// snapshot may take no job for an hour.
-#[derive(Default)]
-struct WakeUps(BTreeMap<GroupId, Weak<()>>);
-
-impl WakeUps {
-    /// Returns the token that a new wake-up must hold; `None` while the last one has its own.
-    fn begin(&mut self, group: GroupId) -> Option<Arc<()>> {
-        let last = self.0.entry(group).or_default();
-        (last.strong_count() == 0).then(Arc::default).inspect(|token| *last = Arc::downgrade(token))
-    }
-}
-
 struct TierController<'a> {
     table: &'a RoutingTable,
     stop_node: &'a dyn Fn(RaftError),
     tier: &'a Tier,
     last_round: Instant,
-    wake_ups: WakeUps,
     transferred_at: BTreeMap<GroupId, Instant>,
     /// While the limit shrinks: the fewest unsaved bytes so far, and when that was.
     lowest: Option<(u64, Instant)>,
@@ -91,7 +77,6 @@ pub(crate) fn control_tier(
         tier,
         last_round: Instant::now(),
         transferred_at: BTreeMap::new(),
-        wake_ups: WakeUps::default(),
         lowest: None,
     };
     while root.is_running() {
@@ -149,8 +134,7 @@ impl TierController<'_> {
         self.tier.enforce_limit();
     }
 
-    fn start_work(&mut self, one: &Observed, warm_bytes_max: u64) {
-        let Observed { replica, state, disk, .. } = one;
+    fn start_work(&self, Observed { replica, state, disk, .. }: &Observed, warm_bytes_max: u64) {
         let batch = self.tier.budget().batch_bytes(state.unsaved, self.tier.unsaved.get());
         let spills = batch.is_some()
             || state.is_spilling
@@ -158,11 +142,9 @@ impl TierController<'_> {
             || state.busy_bytes() > 0;
         let is_outdated =
             !state.is_known || state.failed_reads != self.tier.gauges.failed_reads.load(Relaxed);
-        if (spills || is_outdated || state.sizes.warm_bytes > warm_bytes_max)
-            && let Some(token) = self.wake_ups.begin(replica.group_id())
-        {
+        if spills || is_outdated || state.sizes.warm_bytes > warm_bytes_max {
             // An applier looks at the tier after each job.
-            replica.shared.group.read_at(0, Query::barrier(), move |_| drop(token));
+            replica.shared.barriers.wake(&replica.shared.group);
         }
         // A snapshot replaces all files, and saves what a spill cannot.
         let needs_snapshot = state.has_failed_spill
@@ -244,18 +226,4 @@ fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
             )
         },
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn applier_gets_the_next_wake_up_only_after_the_last() {
-        let mut wake_ups = WakeUps::default();
-        let queued = wake_ups.begin(GroupId::ROOT).unwrap();
-        assert!(wake_ups.begin(GroupId::ROOT).is_none());
-        drop(queued);
-        assert!(wake_ups.begin(GroupId::ROOT).is_some());
-    }
 }
