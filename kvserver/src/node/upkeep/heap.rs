@@ -1,7 +1,7 @@
 //! The task that keeps the allocator's free memory small on a node with `hot_bytes_max`.
 //!
-//! glibc has a heap for each thread, and reuses free memory only within that heap. Hot values come
-//! and go on whichever threads run the workers, so in time each heap would grow to hold them all.
+//! glibc has a heap for each thread, and reuses free memory only within that heap. Any thread that
+//! runs a worker allocates hot values, so in time each heap would grow to hold them all.
 
 use std::time::{Duration, Instant};
 
