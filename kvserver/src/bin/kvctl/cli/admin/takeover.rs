@@ -48,7 +48,7 @@ addresses, and the lost nodes are no longer members. The command ends when the c
 It cannot be undone, and loses the writes that have reached no survivor. Make sure that the lost
 nodes stay stopped: until they notice the takeover, they may accept writes that are then lost too.
 To bring them back, start them with empty directories, and run `kvctl site add`. It is safe to
-interrupt the command, and to repeat it.
+interrupt the command, and to repeat it once all survivors respond again.
 
 If both sites are up, use `kvctl site switch`. If the root group has a quorum, and only partitions
 are down, use `kvctl partition recover`.
@@ -110,8 +110,9 @@ impl Takeover {
                 "no node that responds has a copy of these partitions: {no_copy}. Start all \
                  surviving nodes; or add --force, and then use `kvctl partition recover`"
             );
-            take_over(cluster, &mut admin, reports, &line)
-                .context("the takeover may have begun; repeat the command")?;
+            take_over(cluster, &mut admin, reports, &line).context(
+                "the takeover may have begun; repeat the command once all survivors respond",
+            )?;
         }
         let (survivors, would) = (name_nodes(&scene.survivors), self.dry_run);
         let without = if scene.lost.is_empty() {
@@ -279,8 +280,8 @@ fn take_over(
             }
             ensure!(
                 started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
-                "not all of {} have restarted; see their logs. If they still replay them, repeat \
-                 the command with a longer --timeout",
+                "not all of {} have restarted; see their logs. A long replay needs a longer \
+                 --timeout",
                 name_nodes(&survivors)
             );
             line.show(format_args!("waiting for the nodes to restart"))?;
