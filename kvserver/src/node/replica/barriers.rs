@@ -1,7 +1,7 @@
 //! Empty reads, which wake a replica's applier or wait for it.
 //!
-//! A replay or the load of a snapshot may take no job for an hour. So barriers for which no task
-//! waits must not pile up in the applier's queue.
+//! A replay or the load of a snapshot may take no job for an hour. The tier's wake-ups and a
+//! follower's reads are frequent, so their barriers must not pile up in the applier's queue.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ impl Barriers {
 
     /// Returns whether the applier reaches `index` by `deadline`.
     pub fn wait(&self, group: &impl Applier, index: Index, deadline: Instant) -> bool {
-        // Read indexes rise, so this barrier would not pass before the abandoned one.
+        // Read indexes rise, so this rarely adds a wait, and only on a node that already lags.
         while self.abandoned.is_queued() {
             let time_left = deadline.saturating_duration_since(Instant::now());
             if time_left.is_zero() {
@@ -102,6 +102,34 @@ mod tests {
             }
             assert_eq!(queue.lock().len(), 2);
             queue.lock().drain(..).for_each(|reply| reply(true));
+        }
+    }
+
+    /// Replies at once.
+    struct Idle {
+        is_running: bool,
+    }
+
+    impl Applier for Idle {
+        fn enqueue(&self, _: Index, reply: impl FnOnce(bool) + Send + 'static) {
+            reply(self.is_running);
+        }
+    }
+
+    #[test]
+    fn wait_behind_an_abandoned_barrier_gets_its_own_result() {
+        for is_running in [true, false] {
+            let (barriers, queue) = (Barriers::default(), Queue::default());
+            assert!(!barriers.wait(&queue, 1, Instant::now()));
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    std::thread::sleep(3 * POLL_INTERVAL);
+                    queue.lock().drain(..).for_each(|reply| reply(true));
+                });
+                let deadline = Instant::now() + Duration::from_secs(60);
+                assert_eq!(barriers.wait(&Idle { is_running }, 2, deadline), is_running);
+                assert!(queue.lock().is_empty());
+            });
         }
     }
 }
