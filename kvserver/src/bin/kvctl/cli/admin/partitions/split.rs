@@ -29,8 +29,7 @@ Before the first split, every node has all data. Afterwards each partition has 3
 nodes add capacity. `kvctl config set replicas` changes that number.
 
 Clients stay connected, and their requests pause for less than a second. It is safe to interrupt the
-command, and to repeat it. Afterwards restart the nodes one by one, so that they start more worker
-threads.";
+command, and to repeat it.";
 
 #[derive(Args)]
 pub struct Split {
