@@ -49,7 +49,8 @@ fn a_cluster_that_is_stopped_under_load_loses_nothing() {
 #[ignore = "long: `make test-long`"]
 fn snapshots_compact_the_log_and_catch_up_a_lagging_node() {
     const LOG_BYTES: u64 = 1 << 20;
-    let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576"]);
+    // By default the log grows as large as the data.
+    let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576", "snapshot_log_percent=0"]);
     let leader = cluster.wait_for_leader();
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.redis(leader).call(&["SET", "before", "1"]);
