@@ -126,6 +126,8 @@ pub(super) struct Shared {
     /// See [`DiskPressure::Exhausted`].
     pub is_disk_exhausted: AtomicBool,
     pub are_snapshots_urgent: AtomicBool,
+    /// See [`GroupHandle::hurry_snapshots`].
+    pub are_snapshots_hurried: AtomicBool,
     /// Only the log writer changes it.
     pub log_syncs: AtomicU64,
     pub scrubs: AtomicU64,
@@ -337,6 +339,7 @@ impl Group {
             old_entries,
             is_disk_exhausted: AtomicBool::new(false),
             are_snapshots_urgent: AtomicBool::new(false),
+            are_snapshots_hurried: AtomicBool::new(false),
             log_syncs: AtomicU64::new(0),
             scrubs: AtomicU64::new(0),
             damaged_files: AtomicU64::new(0),
@@ -904,6 +907,12 @@ impl<M: StateMachine> GroupHandle<M> {
     #[doc(hidden)]
     pub fn set_disk_pressure(&self, pressure: DiskPressure) {
         let _ = self.events.send(Event::DiskPressure(pressure));
+    }
+
+    /// Sets whether snapshots use the disk's whole rate before they are overdue. Does not block.
+    #[doc(hidden)]
+    pub fn hurry_snapshots(&self, is_hurried: bool) {
+        self.shared.are_snapshots_hurried.store(is_hurried, Ordering::Relaxed);
     }
 
     /// Returns the sizes of the member's state and files. Does not block.

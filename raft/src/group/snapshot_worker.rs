@@ -185,7 +185,9 @@ struct Stoppable<'a> {
 impl Write for Stoppable<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_running(self.shared)?;
-        self.out.set_throttled(!self.shared.are_snapshots_urgent.load(Ordering::Relaxed));
+        let is_urgent = self.shared.are_snapshots_urgent.load(Ordering::Relaxed)
+            || self.shared.are_snapshots_hurried.load(Ordering::Relaxed);
+        self.out.set_throttled(!is_urgent);
         let written = self.out.write(bytes)?;
         self.bytes += written as u64;
         self.shared.sizes.draft.set(self.bytes);

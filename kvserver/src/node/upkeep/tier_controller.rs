@@ -24,9 +24,9 @@ const INTERVAL: Duration = Duration::from_millis(10);
 const ROUNDS_PER_CHECK: usize = 25;
 /// A lower limit holds at the latest when the unsaved bytes have not fallen for this long.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Writes stop when logs and spills have grown to this share of the size at which snapshots are
-/// due.
-const GROWTH_PERCENT_MAX: u64 = 155;
+/// The sizes of logs and spills at which writes are slowed, and at which they stop.
+const GROWTH_SLOW: Growth = Growth { percent_of_all: 105, percent_of_largest: 25 };
+const GROWTH_MAX: Growth = Growth { percent_of_all: 115, percent_of_largest: 40 };
 
 /// A snapshot also fails for a damaged value that the peers have overwritten since its view. The
 /// next one no longer needs that value.
@@ -171,12 +171,13 @@ impl TierController<'_> {
         let memory = self.tier.write_budget().room();
         let on_memory = pressure(memory, Observed::paced_bytes);
 
-        let due_bytes: u64 = with_keys().map(|one| one.disk.due_bytes).sum();
-        let by_schedule = (due_bytes * GROWTH_PERCENT_MAX / 100).max(memory.bytes_max);
-        let bytes_max =
-            by_schedule.min(self.tier.growth_bytes_max.load(Relaxed).max(memory.bytes_max));
-        let disk = Room { slow_bytes: bytes_max / 6 * 5, bytes_max };
+        let due_bytes = Vec::from_iter(with_keys().map(|one| one.disk.due_bytes));
+        let disk = disk_room(&due_bytes, self.tier.growth_bytes_max.load(Relaxed), memory);
         let on_disk = pressure(disk, |one| one.disk.growth_bytes);
+        // No write may wait for a throttled snapshot. Groups that grow in step are not overdue yet.
+        let growth_bytes: u64 = with_keys().map(|one| one.disk.growth_bytes).sum();
+        let snapshots_lag = growth_bytes.max(on_disk) > disk.slow_bytes;
+        all.iter().for_each(|one| one.replica.shared.group.hurry_snapshots(snapshots_lag));
         let snapshot_time = with_keys().map(|one| one.state.save_time).max().unwrap_or_default();
 
         let by_memory = memory.write_allowance(on_memory, round, INTERVAL);
@@ -208,6 +209,30 @@ impl TierController<'_> {
     }
 }
 
+/// A size, as shares of the sizes at which the groups' snapshots are due.
+struct Growth {
+    percent_of_all: u64,
+    /// For the writes during one snapshot. Many small groups need less of that than a large one.
+    percent_of_largest: u64,
+}
+
+impl Growth {
+    fn bytes(&self, due_bytes: &[u64]) -> u64 {
+        let (all, largest) = (due_bytes.iter().sum::<u64>(), due_bytes.iter().max().unwrap_or(&0));
+        (all * self.percent_of_all + largest * self.percent_of_largest) / 100
+    }
+}
+
+/// Returns the room for a node's logs and spills, of which `fitting_bytes` fit on its disk. It is
+/// never less than the room in `memory`.
+fn disk_room(due_bytes: &[u64], fitting_bytes: u64, memory: Room) -> Room {
+    let (least, most) = (memory.bytes_max, fitting_bytes.max(memory.bytes_max));
+    Room {
+        slow_bytes: GROWTH_SLOW.bytes(due_bytes).clamp(least / 6 * 5, most / 6 * 5),
+        bytes_max: GROWTH_MAX.bytes(due_bytes).clamp(least, most),
+    }
+}
+
 /// Returns why the node must restart for a replica. A start verifies each snapshot, and a replica
 /// without an intact one gets the leader's.
 fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
@@ -226,4 +251,26 @@ fn lost_values(Observed { replica, state, .. }: &Observed) -> Option<String> {
             )
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMORY: Room = Room { slow_bytes: 40, bytes_max: 60 };
+
+    #[test]
+    fn writes_are_slowed_only_once_a_snapshot_is_due() {
+        for groups in [1, 2, 16, 1000] {
+            let room = disk_room(&vec![100; groups], u64::MAX, MEMORY);
+            assert!((100 * groups as u64..room.bytes_max).contains(&room.slow_bytes), "{groups}");
+        }
+    }
+
+    #[test]
+    fn room_follows_the_largest_group_and_the_disk() {
+        let bytes_max = |due: &[u64], fitting| disk_room(due, fitting, MEMORY).bytes_max;
+        assert_eq!(bytes_max(&[100; 16], u64::MAX), 1880);
+        assert_eq!([u64::MAX, 900, 0].map(|fitting| bytes_max(&[1600], fitting)), [2480, 900, 60]);
+    }
 }
