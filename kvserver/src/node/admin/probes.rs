@@ -2,14 +2,14 @@
 //! their responses must show nothing but the result.
 
 use std::fmt::Write;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::http::{Response, Status};
 use super::query::Query;
 use crate::node::directory::Directory;
 use crate::node::parallel::in_parallel;
-use crate::node::replica::Query as Read;
+use crate::node::replica::WakeUp;
 use crate::node::request::{GroupHandle, Stale};
 use crate::node::routing::RoutingTable;
 use crate::node::shared::Shared;
@@ -134,14 +134,8 @@ impl Check {
 
 /// Returns whether any of `groups` responds.
 fn reads_own_state(groups: &[Arc<Shared>], deadline: Instant) -> bool {
-    let (sender, results) = mpsc::channel();
-    for own in groups {
-        let sender = sender.clone();
-        own.group.read_at(0, Read::barrier(), move |read| _ = sender.send(read.is_ok()));
-    }
-    drop(sender);
-    let next = || results.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
-    std::iter::from_fn(next).any(|has_read| has_read)
+    let jobs = Vec::from_iter(groups.iter().map(|own| own.barriers.wake(&own.group)));
+    WakeUp::wait_for_any(&jobs, deadline)
 }
 
 /// Reads from each group that has keys. Clients do not need the root's leader.

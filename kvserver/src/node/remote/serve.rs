@@ -1,5 +1,7 @@
 //! Responds to the poll of a node that lacks a partition.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use squall_api::partitions::Partition;
 use squall_fiber::offload_if;
@@ -8,12 +10,12 @@ use squall_raft::core::types::NodeId;
 use squall_rpc::{Status, proto};
 
 use super::view::Remote;
-use super::wire::{HOLD, Mode, Poll, Response};
-use crate::node::replica::Query;
+use super::wire::{CONFIRM_TIMEOUT, HOLD, Mode, Poll, Response};
+use crate::node::replica::Barrier;
 use crate::node::shared::Shared;
 
 /// `own` is this node's replica if it serves, and `children` are those that this node knows of.
-/// The notices have at most `bytes_max`. Blocks for up to [`HOLD`], or for a read.
+/// The notices have at most `bytes_max`. Blocks for up to [`HOLD`] or [`CONFIRM_TIMEOUT`].
 pub(crate) fn serve_poll(
     (own, remote): (Option<&Shared>, &Remote),
     children: &[Partition],
@@ -44,7 +46,10 @@ fn respond(own: &Shared, poll: &Poll, node: Owner, bytes_max: usize) -> Response
     let mut is_confirmed = false;
     match poll.mode() {
         Mode::Hold if leads && !is_new_to_keys => backlog.wait(node, poll.index, key, HOLD),
-        Mode::Confirm if leads => is_confirmed = group.read(Query::barrier()).is_ok(),
+        Mode::Confirm if leads => {
+            let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            is_confirmed = own.barriers.wait(group, Barrier::Linearizable, deadline);
+        }
         Mode::Search => group.unquiesce(),
         Mode::Now | Mode::Ping | Mode::Hold | Mode::Confirm => {}
     }

@@ -17,7 +17,7 @@ use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_rpc::{Method, UNTRACED, proto};
 
-use super::wire::{HOLD, KeyCursor, Mode, Poll, Response};
+use super::wire::{CONFIRM_TIMEOUT, HOLD, KeyCursor, Mode, Poll, Response};
 use crate::node::cluster::LeaderWatch;
 use crate::node::context::NodeContext;
 use crate::node::replica::visit;
@@ -29,7 +29,6 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// another poll.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SUSPICION: Duration = HOLD.saturating_mul(2);
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two polls during an ordinary election, and after it.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 const LONG_SEARCH_PAUSE: Duration = Duration::from_millis(100);

@@ -12,6 +12,8 @@ use crate::node::replica::Figures;
 
 /// How long a leader holds a poll without an event. The figures are that old at most.
 pub(super) const HOLD: Duration = Duration::from_millis(500);
+/// How long both sides wait for [`Mode::Confirm`].
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, prost::Message)]
 pub(super) struct Poll {

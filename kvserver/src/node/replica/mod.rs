@@ -14,7 +14,7 @@ mod tier;
 mod tier_gauges;
 mod traces;
 
-pub(super) use self::barriers::Barriers;
+pub(super) use self::barriers::{Barrier, Barriers, WakeUp};
 pub(super) use self::checks::PERIODIC_CHECK;
 pub(super) use self::figures::Figures;
 pub(super) use self::gauges::Gauges;

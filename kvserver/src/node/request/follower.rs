@@ -1,6 +1,6 @@
 //! Executes a request while another node leads: reads this node's state, or forwards the request.
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Instant;
 
 use squall_client::execute::{ExecuteFailure, needs_upgrade};
@@ -15,7 +15,7 @@ use super::wire::request_to_wire;
 use super::{bundles, cold};
 use crate::node::bundler::Bundler;
 use crate::node::oneshot;
-use crate::node::replica::{Query, Served, Unserved};
+use crate::node::replica::{Barrier, Query, Served, Unserved};
 use crate::node::shared::Shared;
 
 pub(crate) struct Follower {
@@ -182,13 +182,11 @@ impl Follower {
         let group = &self.shared.group;
         if self.shared.leader().ok_or(Stale::NoLeader)? != self.shared.id {
             let index = self.read_indexes.next_until(deadline).ok_or(Stale::Unconfirmed)?;
-            let is_applied = self.shared.barriers.wait(group, index, deadline);
+            let is_applied = self.shared.barriers.wait(group, Barrier::At(index), deadline);
             return if is_applied { Ok(()) } else { Err(Stale::Lagging) };
         }
-        let (sender, applied) = mpsc::sync_channel(1);
-        group.read_with(Query::barrier(), move |read| _ = sender.send(read.is_ok()));
-        let is_applied = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-        if is_applied == Ok(true) { Ok(()) } else { Err(Stale::Unconfirmed) }
+        let is_applied = self.shared.barriers.wait(group, Barrier::Linearizable, deadline);
+        if is_applied { Ok(()) } else { Err(Stale::Unconfirmed) }
     }
 
     /// Returns `None` if no leader responds, and 0 if its release does not report the index.

@@ -18,6 +18,7 @@ use super::failure::from_read_error;
 use super::wire::failure_to_wire;
 use crate::node::cluster::Purpose;
 use crate::node::oneshot;
+use crate::node::replica::Barrier;
 use crate::node::shared::Shared;
 
 /// The timeout of a call to the leader; long enough for a write of 64 MiB on a slow disk.
@@ -140,7 +141,7 @@ pub(super) fn may_still_lead(shared: &Shared, leader: NodeId, term: Term) -> imp
 
 /// Returns whether this node applies `index` within [`CATCH_UP_MAX`].
 fn catches_up(shared: &Shared, index: Index) -> bool {
-    shared.barriers.wait(&shared.group, index, Instant::now() + CATCH_UP_MAX)
+    shared.barriers.wait(&shared.group, Barrier::At(index), Instant::now() + CATCH_UP_MAX)
 }
 
 /// Serves a follower's request. Blocks until leadership is confirmed or lost.
