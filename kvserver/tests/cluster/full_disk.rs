@@ -135,6 +135,32 @@ fn full_disks_allow_reads_and_deletes_that_free_space() {
     assert_eq!(redis.call(&["DBSIZE"]), Reply::Integer(kept as i64 + 1));
 }
 
+/// Otherwise a `PERSIST` in flight could bring back a key that a read has found expired.
+#[test]
+fn full_disks_show_an_expiry_only_once_it_is_in_the_log() {
+    let mut cluster = Cluster::prepare(SETTINGS);
+    let dirs: Vec<PathBuf> = cluster.ids().into_iter().map(|id| cluster.node_dir(id)).collect();
+    let Some(_disks) = SmallDisks::mount(&dirs) else { return };
+    for id in cluster.ids() {
+        cluster.start_node(id);
+    }
+    let leader = cluster.wait_for_leader();
+    let mut redis = cluster.redis(leader);
+    let is_refused =
+        |key: &usize| redis.call(&["SET", &key.to_string(), &value(*key)]) != Reply::ok();
+    (0..10_000).find(is_refused).expect("the disks get full");
+
+    let applied = || cluster.status(leader).unwrap()["applied"].as_u64().unwrap();
+    for key in ["0", "1", "2", "3", "4"] {
+        let before = applied();
+        assert_eq!(redis.call(&["PEXPIRE", key, "20"]), Reply::Integer(1));
+        eventually("the key expires", || {
+            (redis.call(&["EXISTS", key]) == Reply::Integer(0)).then_some(())
+        });
+        assert!(applied() >= before + 2, "no entry has followed the PEXPIRE of key {key}");
+    }
+}
+
 #[test]
 fn a_follower_with_a_full_disk_waits_and_catches_up() {
     ["read_mode=quorum", "read_mode=lease"].into_iter().for_each(follower_waits_and_catches_up);

@@ -76,8 +76,6 @@ pub(crate) type Parsed = Vec<Entry<Arc<Batch>>>;
 /// The linearizable reads of one or more clients, as of the reader's time.
 #[derive(Default)]
 pub(crate) struct Query {
-    /// An expiry that is not in the log must not be shown; see [`Unserved::NeedsTick`].
-    pub is_strict: bool,
     /// Requests [`Output::export_view`].
     pub wants_export_view: bool,
     pub now_ms: u64,
@@ -123,7 +121,7 @@ pub(crate) type Served = Result<BatchOutcome, Unserved>;
 
 /// Why the commands of a request have not run.
 pub(crate) enum Unserved {
-    /// A read must wait until log time has reached the reader's time.
+    /// A read would show an expiry that is not in the log, which a write in flight may prevent.
     NeedsTick,
     /// A read's task must fetch values from the disk, and repeat the read.
     Cold(Box<ColdRead>),
@@ -135,7 +133,6 @@ pub(crate) enum Unserved {
 /// The values that a read lacks, and the fields of its [`Query`].
 pub(crate) struct ColdRead {
     pub values: Vec<ColdValue>,
-    pub is_strict: bool,
     pub now_ms: u64,
     pub value_bytes_max: u64,
 }
@@ -357,11 +354,11 @@ impl<O: Observer> ReplicatedMachine<O> {
     /// Runs one batch of `query` on a store with a tier, unless it would wait for the disk.
     #[inline(never)]
     fn read_unless_cold(&mut self, query: &Query, batch: &Batch) -> Served {
-        let Query { is_strict, now_ms, value_bytes_max, waits_for_disk, .. } = *query;
+        let Query { now_ms, value_bytes_max, waits_for_disk, .. } = *query;
         if !waits_for_disk {
             let values = self.run(cost(batch), |this| this.machine.cold_values_of_read(batch));
             if !values.is_empty() {
-                let read = ColdRead { values, is_strict, now_ms, value_bytes_max };
+                let read = ColdRead { values, now_ms, value_bytes_max };
                 return Err(Unserved::Cold(read.into()));
             }
         }
@@ -392,7 +389,7 @@ impl<O: Observer> ReplicatedMachine<O> {
     fn read_without_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
         // Also for a read that the leader then serves, from a state that is no older.
         self.observer.reads_starting(batch);
-        if query.is_strict && self.machine.shows_unlogged_expiry(query.now_ms, batch) {
+        if self.machine.shows_unlogged_expiry(query.now_ms, batch) {
             return Err(Unserved::NeedsTick);
         }
         Ok(match self.tier {
@@ -402,14 +399,14 @@ impl<O: Observer> ReplicatedMachine<O> {
     }
 
     fn read_with_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
-        let Query { is_strict, now_ms, value_bytes_max, .. } = *query;
+        let Query { now_ms, value_bytes_max, .. } = *query;
         let context = command::Context { now_ms, value_bytes_max };
         let seed = self.random.next_u64();
         let ran = self.machine.query_scripts(context, batch, seed, Some(&self.observer));
         if !matches!(ran.outcome.stop, Some(Stop::NeedsLog(_))) {
             self.observer.scripts_read(batch.caller.as_deref(), self.machine.store());
         }
-        if is_strict && ran.shows_unlogged_expiry {
+        if ran.shows_unlogged_expiry {
             return Err(Unserved::NeedsTick);
         }
         Ok(ran.outcome)

@@ -36,21 +36,14 @@ pub(super) fn finish_read(
     let (mut served, mut fetched) = (served, Vec::new());
     for round in 1..=ROUNDS_MAX {
         let Err(Unserved::Cold(read)) = served else { break };
-        let ColdRead { values, is_strict, now_ms, value_bytes_max } = *read;
+        let ColdRead { values, now_ms, value_bytes_max } = *read;
         // After a failure the applier decides whether the store's own value is damaged.
         let has_failed = fetch(tier, &values).map(|more| fetched.extend(more)).is_err();
         // A pipeline stops by itself before the first call whose values are missing.
         let may_stop = batch.may_postpone && !batch.has(flag::LUA);
         let waits_for_disk = has_failed || may_stop || round == ROUNDS_MAX;
         let batches = vec![Arc::clone(batch)];
-        let query = Query {
-            is_strict,
-            now_ms,
-            value_bytes_max,
-            batches,
-            waits_for_disk,
-            ..Query::barrier()
-        };
+        let query = Query { now_ms, value_bytes_max, batches, waits_for_disk, ..Query::barrier() };
         let (sender, receiver) = oneshot::pair();
         shared.group.read_at(0, query, move |output| sender.send(output));
         let output = receiver.wait().ok_or(ExecuteFailure::Stopped)?.map_err(from_read_error)?;

@@ -57,8 +57,6 @@ impl Leader {
         now_ms: u64,
     ) -> Result<Vec<Served>, ExecuteFailure> {
         let query = Query {
-            // On full disks a tick may never commit, and reads must continue.
-            is_strict: self.shared.disks.has_quorum(),
             wants_export_view: false,
             now_ms,
             value_bytes_max: self.value_bytes_max,
@@ -78,7 +76,8 @@ impl Leader {
         let finish = |served| cold::finish_read(&self.shared, &request.batch, served);
         let mut served = finish(Err(reason))?;
         if let Err(Unserved::NeedsTick) = served {
-            served = finish(self.read_after_tick(request)?)?;
+            let batches = vec![Arc::clone(&request.batch)];
+            served = finish(self.read_at_time(batches, self.advance_log_time()?)?.remove(0))?;
         }
         match served {
             Err(Unserved::Unreadable) => Err(cold::unreadable(&self.shared)),
@@ -86,11 +85,16 @@ impl Leader {
         }
     }
 
-    /// Repeats a read after log time has reached its time.
-    fn read_after_tick(&self, request: &Request) -> Result<Served, ExecuteFailure> {
+    /// Returns a time that the log has reached: the present, unless the disks are full.
+    fn advance_log_time(&self) -> Result<u64, ExecuteFailure> {
+        // A tick may never commit then, and reads must continue. The key expires with the upkeep's
+        // next tick; before that, a write in flight could still extend its life.
+        if !self.shared.disks.has_quorum() {
+            return Ok(self.shared.gauges.log_time_ms());
+        }
         let now_ms = self.log_time_ms(Purpose::Observe)?;
         let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());
         tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
-        Ok(self.read_at_time(vec![Arc::clone(&request.batch)], now_ms)?.remove(0))
+        Ok(now_ms)
     }
 }
