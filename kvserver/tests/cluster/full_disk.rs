@@ -150,14 +150,14 @@ fn full_disks_show_an_expiry_only_once_it_is_in_the_log() {
         |key: &usize| redis.call(&["SET", &key.to_string(), &value(*key)]) != Reply::ok();
     (0..10_000).find(is_refused).expect("the disks get full");
 
-    let applied = || cluster.status(leader).unwrap()["applied"].as_u64().unwrap();
+    let committed = || cluster.status(leader).unwrap()["commit"].as_u64().unwrap();
     for key in ["0", "1", "2", "3", "4"] {
-        let before = applied();
+        let before = committed();
         assert_eq!(redis.call(&["PEXPIRE", key, "20"]), Reply::Integer(1));
         eventually("the key expires", || {
             (redis.call(&["EXISTS", key]) == Reply::Integer(0)).then_some(())
         });
-        assert!(applied() >= before + 2, "no entry has followed the PEXPIRE of key {key}");
+        assert!(committed() >= before + 2, "no entry has followed the PEXPIRE of key {key}");
     }
 }
 
