@@ -611,7 +611,9 @@ pub fn http_get_as(
     password: Option<&str>,
 ) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+    // A frozen node must not hold a test for long, but a busy one needs seconds to load symbols.
+    let seconds = if path.contains("backtraces") { 60 } else { 2 };
+    stream.set_read_timeout(Some(Duration::from_secs(seconds)))?;
     let authorization =
         password.map_or(String::new(), |password| format!("Authorization: Bearer {password}\r\n"));
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{authorization}\r\n");
