@@ -138,6 +138,7 @@ fn full_disks_allow_reads_and_deletes_that_free_space() {
 /// Otherwise a `PERSIST` in flight could bring back a key that a read has found expired.
 #[test]
 fn full_disks_show_an_expiry_only_once_it_is_in_the_log() {
+    const TIME_TO_LIVE: &str = "return redis.call('PTTL', KEYS[1])";
     let mut cluster = Cluster::prepare(SETTINGS);
     let dirs: Vec<PathBuf> = cluster.ids().into_iter().map(|id| cluster.node_dir(id)).collect();
     let Some(_disks) = SmallDisks::mount(&dirs) else { return };
@@ -146,6 +147,7 @@ fn full_disks_show_an_expiry_only_once_it_is_in_the_log() {
     }
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
+    redis.call(&["SCRIPT", "LOAD", TIME_TO_LIVE]);
     let is_refused =
         |key: &usize| redis.call(&["SET", &key.to_string(), &value(*key)]) != Reply::ok();
     (0..10_000).find(is_refused).expect("the disks get full");
@@ -158,6 +160,22 @@ fn full_disks_show_an_expiry_only_once_it_is_in_the_log() {
             (redis.call(&["EXISTS", key]) == Reply::Integer(0)).then_some(())
         });
         assert!(committed() >= before + 2, "no entry has followed the PEXPIRE of key {key}");
+    }
+
+    // Until then the time to live must not rise, although the last entry is older than the reads.
+    for (id, key) in cluster.ids().into_iter().zip(["5", "6", "7"]) {
+        let mut redis = cluster.redis(id);
+        assert_eq!(redis.call(&["PEXPIRE", key, "2000"]), Reply::Integer(1));
+        let mut lowest_ms = i64::MAX;
+        eventually("the key expires", || {
+            for read in [&["PTTL", key][..], &["EVAL_RO", TIME_TO_LIVE, "1", key]] {
+                let Reply::Integer(left_ms) = redis.call(read) else { panic!("{read:?} fails") };
+                lowest_ms = lowest_ms.min(left_ms);
+                // The log clocks of the nodes differ a little.
+                assert!(left_ms < lowest_ms + 1000, "{read:?}: {left_ms} after {lowest_ms}");
+            }
+            (lowest_ms < 0).then_some(())
+        });
     }
 }
 

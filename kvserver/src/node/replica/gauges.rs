@@ -210,6 +210,11 @@ impl Gauges {
         self.tick_due_ms.load(Relaxed) <= now_ms
     }
 
+    /// Returns the latest time that shows the same keys as log time, which is old in an idle log.
+    pub fn last_ms_before_tick(&self) -> u64 {
+        self.tick_due_ms.load(Relaxed).saturating_sub(1).max(self.log_time_ms())
+    }
+
     pub fn figures(&self) -> Figures {
         let MachineStats { keys, expiring_keys, store_bytes, log_time_ms, level, .. } =
             self.stats();

@@ -15,6 +15,9 @@ use crate::node::request::failure::{self, from_propose_error, from_read_error, f
 use crate::node::request::types::{ExecuteResult, Finish, Request};
 use crate::node::request::{bundles, cold};
 
+/// One repeat suffices after a tick. On full disks, a write may set an earlier deadline meanwhile.
+const REPEATS_MAX: usize = 4;
+
 impl Leader {
     pub fn read(&self, request: &Request) -> ExecuteResult {
         // Untraced reads skip the clock.
@@ -75,7 +78,8 @@ impl Leader {
     fn read_again(&self, request: &Request, reason: Unserved) -> Result<Served, ExecuteFailure> {
         let finish = |served| cold::finish_read(&self.shared, &request.batch, served);
         let mut served = finish(Err(reason))?;
-        if let Err(Unserved::NeedsTick) = served {
+        for _ in 0..REPEATS_MAX {
+            let Err(Unserved::NeedsTick) = served else { break };
             let batches = vec![Arc::clone(&request.batch)];
             served = finish(self.read_at_time(batches, self.advance_log_time()?)?.remove(0))?;
         }
@@ -85,14 +89,14 @@ impl Leader {
         }
     }
 
-    /// Returns a time that the log has reached: the present, unless the disks are full.
+    /// Returns a time up to which the log has every expiry: the present, unless the disks are full.
     fn advance_log_time(&self) -> Result<u64, ExecuteFailure> {
-        // A tick may never commit then, and reads must continue. The key expires with the upkeep's
-        // next tick; before that, a write in flight could still extend its life.
-        if !self.shared.disks.has_quorum() {
-            return Ok(self.shared.gauges.log_time_ms());
-        }
         let now_ms = self.log_time_ms(Purpose::Observe)?;
+        // A tick may never commit on full disks, and reads must continue. The key expires with the
+        // upkeep's next tick; before that, a write in flight could still extend its life.
+        if !self.shared.disks.has_quorum() {
+            return Ok(now_ms.min(self.shared.gauges.last_ms_before_tick()));
+        }
         let tick = self.shared.group.propose(Proposal::tick(now_ms).encode());
         tick.map_err(from_propose_error).map_err(failure::without_doubt)?;
         Ok(now_ms)
