@@ -89,7 +89,7 @@ fn cold_values_are_read_and_repaired() {
     let length = Duration::from_secs(22);
     let Report { faults, .. } =
         run_checked(1, &Options { length, steps: Some(steps), ..Options::default() });
-    for name in ["tier: cold read", "tier: restart for damage"] {
+    for name in ["tier: cold read", "tier: value from a peer"] {
         assert!(faults.contains_key(name), "{faults:?}");
     }
 }
