@@ -1,7 +1,9 @@
-//! What the tests of several crates share: skipping, a process for one test, and S3 servers.
+//! What the tests of several crates share: skipping, a process for one test, S3 servers, and the
+//! check of serializability.
 
 #![forbid(unsafe_code)]
 
+pub mod list_append;
 pub mod s3;
 
 use std::io::Write;
