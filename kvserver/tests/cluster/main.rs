@@ -78,6 +78,7 @@ mod request_shapes;
 mod restart;
 mod rolling;
 mod scripts;
+mod serializable;
 mod server_commands;
 mod service;
 mod site_health;

@@ -5,6 +5,7 @@ pub mod history;
 #[path = "../../../sim/src/linearizability.rs"]
 #[allow(dead_code)]
 mod linearizability;
+pub mod list_load;
 pub mod load;
 mod network;
 mod partitions;
