@@ -124,6 +124,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         }
         Fault::ExpectService(limit) => splits::expect_service(cluster, limit),
         Fault::Split(database, count) => splits::split(cluster, database, count),
+        Fault::StartTransactions => cluster.world.count_fault("start with transactions"),
         Fault::StartDivided(_) => cluster.world.count_fault("divided start"),
         Fault::CutRoot(time) => {
             cluster.world.count_fault("cut of the root");

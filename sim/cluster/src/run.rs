@@ -9,7 +9,7 @@ use crate::faults::{inject, write_within};
 use crate::placement::Placement;
 use crate::plan::{
     Expectation, Fault, NODES, PlacementFault, Profile, SPARES, Slip, Step, Target, add_slips,
-    add_tiers, add_wrong_clocks, draw, sweep,
+    add_tiers, add_transactions, add_wrong_clocks, draw, sweep,
 };
 use crate::tiers::{self, Limits};
 use crate::workloads::{Kind, Running};
@@ -96,6 +96,7 @@ pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
         add_tiers(&mut steps, profile, nodes, length, &mut Random::new(seed, "tiers"));
         add_wrong_clocks(&mut steps, profile, length, &mut Random::new(seed, "clocks"));
         add_slips(&mut steps, profile, length, &mut Random::new(seed, "slips"));
+        add_transactions(&mut steps, profile, &mut Random::new(seed, "transactions"));
         steps
     };
     options.steps.clone().unwrap_or_else(drawn)
@@ -157,6 +158,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
 fn keeps_leaders(step: &Step) -> bool {
     use Fault::{Clock, SlowDisk, Split, StartDivided};
     matches!(step.fault, Clock(..) | SlowDisk(Target::Node(_), ..) | Split(..) | StartDivided(_))
+        || step.fault == Fault::StartTransactions
 }
 
 fn has_archive(steps: &[Step]) -> bool {
@@ -296,6 +298,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         probed.has_lasting_key.store(has_lasting_key, Relaxed);
     });
     let workload = (!evicts).then(|| Running::start(tuning.workload, &cluster));
+    let has_lists = !evicts && steps.iter().any(|step| step.fault == Fault::StartTransactions);
+    let lists = has_lists.then(|| Running::start(Kind::Lists, &cluster));
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
         inject(&cluster, step.fault);
@@ -318,6 +322,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     }
     if failures.is_empty() {
         failures.extend(workload.and_then(|workload| workload.finish(&cluster).err()));
+        failures.extend(lists.and_then(|lists| lists.finish(&cluster).err()));
         let expects_lasting =
             clocks::are_outvoted(&cluster) && cluster.has_lasting_key.load(Relaxed);
         probes::check_lifetimes(&cluster.traffic, expects_lasting);

@@ -215,6 +215,7 @@ scenarios! {
     stop_while_cut_off;
     switch_without_copies;
     total_power_loss;
+    transactions;
     unreadable_values;
     wrong_minority;
     wrong_removal;

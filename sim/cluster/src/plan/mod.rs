@@ -138,6 +138,9 @@ pub enum Fault {
     Placement(PlacementFault),
     /// A limit on the values in memory, or damage to the others.
     Tier(TierFault),
+    /// `start with transactions`: adds the clients that check serializability, whatever its time
+    /// is.
+    StartTransactions,
 }
 
 /// A behaviour that a scenario checks, with its syntax in scenario files.
@@ -549,6 +552,19 @@ pub(crate) fn add_wrong_clocks(
     steps.sort_by_key(|step| step.at);
 }
 
+/// Gives some runs the clients that check serializability. With a `random` of its own, the other
+/// steps of a seed stay as they are.
+pub(crate) fn add_transactions(steps: &mut Vec<Step>, profile: Profile, random: &mut Random) {
+    let share = match profile {
+        Profile::Swarm => 0.25,
+        Profile::Split | Profile::Placement => 0.75,
+        _ => return,
+    };
+    if random.chance(share) {
+        steps.insert(0, Step { at: Duration::ZERO, fault: Fault::StartTransactions });
+    }
+}
+
 fn draw_clock(Draw { target, random, .. }: Draw<'_>) -> Fault {
     let sign = if random.chance(0.5) { 1 } else { -1 };
     // Correct, seconds off, or up to twenty years off.
@@ -646,6 +662,7 @@ impl fmt::Display for Fault {
             ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
             Split(database, count) => write!(f, "split {database} into {count}"),
             StartDivided(count) => write!(f, "start with {count} partitions"),
+            StartTransactions => f.write_str("start with transactions"),
             CutRoot(span) => write!(f, "cut root for {}", time(span)),
             ExpectService(limit) => write!(f, "expect service within {}", time(limit)),
             Sweep(node) => write!(f, "crash {node} in each disk-call"),
@@ -785,6 +802,7 @@ fn parse_step(line: &str) -> Option<Step> {
         ["switch", "site"] => SwitchSite,
         ["split", database, "into", count] => Split(database.parse().ok()?, count.parse().ok()?),
         ["start", "with", count, "partitions"] => StartDivided(count.parse().ok()?),
+        ["start", "with", "transactions"] => StartTransactions,
         ["cut", "root", "for", time] => CutRoot(parse_time(time)?),
         ["expect", "service", "within", time] => ExpectService(parse_time(time)?),
         ["crash", node, "in", "each", "disk-call"] => Sweep(parse_target(node)?),

@@ -80,7 +80,8 @@ impl Client {
         self.connection.as_mut()?.0.recv_response().ok()
     }
 
-    fn open(&mut self) -> RedisResult<&mut Connection> {
+    /// Returns the connection. After an I/O error the caller must change the node.
+    pub fn open(&mut self) -> RedisResult<&mut Connection> {
         let (mut connection, selected) = match self.connection.take() {
             Some(open) => open,
             None => (connect(&self.cluster.traffic, self.node)?, 0),

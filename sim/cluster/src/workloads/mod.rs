@@ -1,13 +1,15 @@
 //! Clients of collections, scripts, queues, pub/sub, caches, ids and users. Started by the run.
 //!
-//! A seed has one workload, which keeps it cheap. No check assumes that a request with an unknown
-//! outcome is over: it may run at any later time, so the final state is read in one transaction.
+//! A seed has one workload, which keeps it cheap, and its plan may add `lists`. No check assumes
+//! that a request with an unknown outcome is over: it may run at any later time, so the final state
+//! is read at one moment.
 
 mod caches;
 mod client;
 mod floor;
 mod ids;
 mod leavers;
+mod lists;
 mod locks;
 mod messages;
 mod queues;
@@ -89,10 +91,12 @@ pub(crate) enum Kind {
     Messages,
     Caches,
     IdsAndUsers,
+    /// Runs beside one of the others, if the plan has the step for it.
+    Lists,
 }
 
 impl Kind {
-    /// Any six consecutive seeds have all kinds.
+    /// Any six consecutive seeds have all kinds but `Lists`.
     pub(crate) fn of(seed: u64) -> Self {
         [Self::Messages, Self::Queues, Self::Locks, Self::Streams, Self::Caches, Self::IdsAndUsers]
             [(seed % 6) as usize]
@@ -114,6 +118,7 @@ impl Running {
             Kind::Messages => Arc::new(messages::Messages::default()),
             Kind::Caches => Arc::new(caches::Caches::default()),
             Kind::IdsAndUsers => Arc::new(Both(ids::Ids::default(), users::Users)),
+            Kind::Lists => Arc::new(lists::Lists::new(&cluster.world)),
         };
         let hosts = cluster.clients.iter().cycle().take(workload.clients());
         let clients = hosts.enumerate().map(|(number, host)| {
