@@ -68,6 +68,10 @@ pub const RECOVERIES: u32 = 7;
 /// From this level on the logs of partitions may use their node's journal. They then have format 3.
 pub const JOURNAL: u32 = 7;
 
+/// From this level on a request may use the keys of several partitions. The state of a partition
+/// that has taken part in one has format 11.
+pub const CROSS_PARTITION: u32 = 7;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

@@ -5,6 +5,7 @@
 //! - [`state_machine`] applies log entries, and has the sessions and the blocked clients.
 //! - [`command`] defines each command as a function of the store and a time.
 //! - [`store`] holds the data.
+//! - [`cross`] is the protocol of transactions across partitions.
 //!
 //! The crate is `no_std`, so the compiler rejects a clock, a socket, a file and `HashMap`'s random
 //! order. [`host`] lists what it does use of `std`.
@@ -22,6 +23,7 @@ extern crate alloc;
 mod codec;
 pub mod command;
 mod compat;
+pub mod cross;
 pub mod host;
 pub mod state_machine;
 pub mod store;

@@ -269,6 +269,30 @@ bugs! {
     ChecksumOmitsColdValues = "checksum-omits-cold-values",
     /// A peer's newer value takes the place of a damaged one.
     NewerValueFromPeer = "newer-value-from-peer",
+    /// A read of one partition does not wait for a transaction's lock.
+    ReadIgnoresLock = "read-ignores-lock",
+    /// The second round of a read across partitions passes a transaction's lock.
+    SecondRoundIgnoresLock = "second-round-ignores-lock",
+    /// The second round of a read across partitions accepts keys that have changed.
+    SecondRoundIgnoresChanges = "second-round-ignores-changes",
+    /// A transaction commits although its home has released its lock.
+    CommitIgnoresLock = "commit-ignores-lock",
+    /// A partition runs a piece again when a second Finish arrives.
+    FinishIgnoresLock = "finish-ignores-lock",
+    /// The home keeps no outbox for the pieces that have not run.
+    OutboxDroppedEarly = "outbox-dropped-early",
+    /// A node releases the locks of a transaction whose Commit is in doubt.
+    NodeReleasesInDoubt = "node-releases-in-doubt",
+    /// A partition splits in the middle of a transaction.
+    SealIgnoresLocks = "seal-ignores-locks",
+    /// No leader settles the locks of a node that has failed.
+    LockNeverSettled = "lock-never-settled",
+    /// A restore may have a Commit without the Locks of the other partitions.
+    CommitNeedsNothing = "commit-needs-nothing",
+    /// A restore may have a Finish without its Commit.
+    FinishNeedsNothing = "finish-needs-nothing",
+    /// A restore may lack both a piece and its outbox.
+    ForgetNeedsNothing = "forget-needs-nothing",
 }
 
 /// Returns whether the bug is active.

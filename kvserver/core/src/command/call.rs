@@ -12,10 +12,6 @@ use super::{Flags, Group, Internal, Local, Search, Spec, flag, size_cost};
 use super::{panics, transaction, unlogged};
 use crate::store::Store;
 
-const READ_ONLY: Frame = Frame::error(
-    "READONLY You can't write against a read only cluster; CONFIG SET read-only no allows it.",
-);
-
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
 const SLOW_COST: usize = 4;
 
@@ -88,8 +84,18 @@ impl Call {
     }
 
     #[inline]
+    pub(crate) fn is_internal(&self, command: Internal) -> bool {
+        self.spec.number == command.spec().number
+    }
+
+    #[inline]
     pub fn is_transaction(&self) -> bool {
         self.spec.has(flag::TRANSACTION)
+    }
+
+    /// Whether it is a transaction with watched keys.
+    pub fn has_guards(&self) -> bool {
+        self.is_transaction() && self.args.len() > Self::TRANSACTION_ARGS_MIN
     }
 
     /// Returns this call and those within it.
@@ -254,8 +260,8 @@ impl Call {
             return error.into();
         }
         let Some(update) = self.spec.action.update else { return self.query(db.read()) };
-        if db.store.settings.is_read_only() && self.spec.has(flag::WRITE) {
-            return READ_ONLY;
+        if let Err(refusal) = db.check_writable(self) {
+            return refusal;
         }
         // Lua needs the stack of the applier, and pauses by itself.
         let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);

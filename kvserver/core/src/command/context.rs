@@ -10,14 +10,17 @@ use super::budget::Budget;
 use super::prelude::*;
 use super::refusal::value_too_long;
 use super::{
-    Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Seal, Unlogged,
+    Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Seal, Unlogged, flag,
 };
 use crate::store::types::Typed;
 use crate::store::users::User;
 use crate::store::{Database, Store, TrackedRead, WrongType};
 
+const READ_ONLY: Frame = Frame::error(
+    "READONLY You can't write against a read only cluster; CONFIG SET read-only no allows it.",
+);
 /// Redis's limit on a string. Beyond it, a command has Redis's error.
-const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
+pub(crate) const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
 
 impl From<WrongType> for Frame {
     fn from(_: WrongType) -> Frame {
@@ -115,6 +118,8 @@ pub struct Writer<'a> {
     // Limits; see `budget.rs` and `quota.rs`.
     /// The leader found the store beyond its memory limit.
     pub(crate) is_full: bool,
+    /// The calls belong to a transaction across partitions that has committed, so they must run.
+    pub(crate) is_piece: bool,
     /// `None` below [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
     pub(crate) budget: Option<Budget>,
     /// `None`: the commands of scripts need no check, and memory has no limit by user.
@@ -130,6 +135,8 @@ pub struct Writer<'a> {
     pub(crate) trial_steps: Option<u64>,
     /// The last script has used up its `trial_steps`, and was undone.
     pub(crate) has_failed_trial: bool,
+    /// A script has met a locked key, and was undone.
+    pub(crate) has_met_lock: bool,
     /// `Some` outside the log, where nothing may change.
     pub(crate) unlogged: Option<Unlogged>,
 
@@ -151,6 +158,7 @@ impl<'a> Writer<'a> {
             blocking: Blocking::Never,
             receipt: None,
             is_full: false,
+            is_piece: false,
             budget: None,
             client: None,
             tracks_reads: false,
@@ -158,6 +166,7 @@ impl<'a> Writer<'a> {
             observer: None,
             trial_steps: None,
             has_failed_trial: false,
+            has_met_lock: false,
             unlogged: None,
             seal: None,
         }
@@ -236,6 +245,13 @@ impl<'a> Writer<'a> {
     /// Deletes a key, and returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
         self.store.delete(key, self.now_ms, Event::DEL)
+    }
+
+    /// Refuses a write while the setting `read-only` is on.
+    #[inline]
+    pub(crate) fn check_writable(&self, call: &Call) -> Parsed<()> {
+        let is_refused = self.store.settings.is_read_only() && call.spec.has(flag::WRITE);
+        if is_refused && !self.is_piece { Err(READ_ONLY) } else { Ok(()) }
     }
 
     /// Refuses a string that would become too long.

@@ -116,6 +116,9 @@ flags! {
     RANGE_OF_VALUES;
     /// Below feature level 6 its arity is exact, and not a minimum.
     ARITY_WAS_EXACT;
+    /// Treats each key by itself, so partitions can each run it on theirs. Its reply is an array
+    /// with an item for each key, a count, or a status.
+    SEPARABLE;
 
     // Kinds of commands.
 
@@ -129,6 +132,8 @@ flags! {
     TRANSACTION;
     /// Publishes on a shard channel.
     SHARDED;
+    /// Belongs to the protocol of requests across partitions; see `across/`.
+    ACROSS;
     /// A step of `kvctl import`, which depends on the steps before it. Subcommands inherit it.
     IMPORT;
 

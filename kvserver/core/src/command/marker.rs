@@ -18,6 +18,7 @@ const ELSEWHERE: &str = "CROSSSLOT Script attempted to access a key that it has 
 /// These are the only item of a push. A reply with a receipt has more items.
 const MOVED: i64 = 1;
 const UNKNOWN_SCRIPT: i64 = 2;
+const LOCKED: i64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marker {
@@ -27,6 +28,7 @@ pub(crate) enum Marker {
     /// The group does not have the call's keys.
     Moved,
     UnknownScript,
+    Locked,
     /// The call was a [placeholder](Call::placeholder).
     Placeholder,
     /// A script without declared keys was undone, because another partition has its first key.
@@ -45,6 +47,7 @@ impl Marker {
         match self {
             Marker::Pending => Frame::Push(Vec::new()),
             Marker::Moved => Frame::Push(vec![MOVED.into()]),
+            Marker::Locked => Frame::Push(vec![LOCKED.into()]),
             Marker::UnknownScript => Frame::Push(vec![UNKNOWN_SCRIPT.into()]),
             Marker::NeedsLog(NeedsLog::Writes) => Frame::error(NEEDS_LOG_TO_WRITE),
             Marker::NeedsLog(NeedsLog::LoadsScript) => Frame::error(NEEDS_LOG_TO_LOAD),
@@ -62,6 +65,7 @@ impl Marker {
             Frame::Push(items) => match items[..] {
                 [] => Some(Marker::Pending),
                 [Frame::Integer(MOVED)] => Some(Marker::Moved),
+                [Frame::Integer(LOCKED)] => Some(Marker::Locked),
                 [Frame::Integer(UNKNOWN_SCRIPT)] => Some(Marker::UnknownScript),
                 _ => None,
             },

@@ -17,6 +17,7 @@
 //! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
 //! | `receipt.rs`, `put_back/` | Undoes a blocking command whose client has left. |
 //! | `reach.rs`, `partition.rs` | Which partition runs a call; the commands of a split. |
+//! | `across/` | Locks, and the requests that use several partitions. |
 //! | `marker.rs` | The frames that stand in the place of a reply. |
 //! | `values.rs` | Which values a call needs in memory. |
 //! | `acl/`, `budget.rs`, `quota.rs` | Permissions; the memory of an entry, and of a user. |
@@ -26,6 +27,7 @@
 //! `paced` yield; other long work runs in `offload_if`.
 
 pub mod acl;
+mod across;
 mod arguments;
 mod batch;
 mod blocking;
@@ -64,10 +66,12 @@ mod unlogged;
 mod users;
 mod values;
 
+pub use across::{Confirmation, Demand, Finding, Stamp};
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};
 pub use call::Call;
 pub use context::Context;
+pub(crate) use context::REDIS_STRING_BYTES_MAX;
 pub use data_types::collection::REPEATED_BYTES_MAX;
 pub use flags::{Flags, flag};
 pub use group::Group;

@@ -56,7 +56,7 @@ impl Writer<'_> {
     }
 
     /// Refuses `added_bytes` beyond the overdraft, from feature level 6 on.
-    pub(super) fn check_overdraft(&self, added_bytes: usize) -> Parsed<()> {
+    pub(crate) fn check_overdraft(&self, added_bytes: usize) -> Parsed<()> {
         let Some(quota) = self.budget.as_ref().and_then(|_| self.quota()) else { return Ok(()) };
         let bytes = quota.used_bytes.saturating_add(added_bytes as u64);
         if bytes <= quota.overdraft_bytes_max() {

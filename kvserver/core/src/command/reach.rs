@@ -3,7 +3,7 @@
 //! A node routes by these rules, and a partition checks by them what it receives. They decide
 //! replies, so they change only with a feature level.
 
-use squall_api::partitions::{DatabaseSet, Partition, Scope, hash_tag, key_slot};
+use squall_api::partitions::{DatabaseSet, Partition, SLOTS, Scope, hash_tag, key_slot};
 
 use super::keyspace::revision::Subject;
 use super::keyspace::{slots, sort};
@@ -88,6 +88,8 @@ pub struct Footprint {
     /// The databases of its keys.
     pub databases: DatabaseSet,
     pub slots: Slots,
+    /// The lowest and the highest of `slots`.
+    span: Option<(u16, u16)>,
     pub needs_base: bool,
     pub changes_shared: bool,
 }
@@ -132,7 +134,7 @@ impl Footprint {
             }
             Reach::Swap => {
                 self.add_databases(args[1..].iter().filter_map(index_of));
-                self.slots = Slots::Several;
+                self.add_whole(DatabaseSet::NONE);
             }
             Reach::Select => *database = args.last().and_then(index_of).unwrap_or(*database),
             Reach::Slot => match slots::named_slot(call.spec.name, args) {
@@ -164,6 +166,8 @@ impl Footprint {
     #[inline]
     fn add_slot(&mut self, database: u8, slot: u16) {
         self.databases = self.databases.union(DatabaseSet::of(database));
+        let (lowest, highest) = self.span.unwrap_or((slot, slot));
+        self.span = Some((lowest.min(slot), highest.max(slot)));
         self.slots = match self.slots {
             Slots::None => Slots::One(slot),
             Slots::One(only) if only == slot => Slots::One(slot),
@@ -182,7 +186,7 @@ impl Footprint {
 
     fn add_whole(&mut self, databases: DatabaseSet) {
         self.databases = self.databases.union(databases);
-        self.slots = Slots::Several;
+        (self.slots, self.span) = (Slots::Several, Some((0, SLOTS - 1)));
     }
 
     pub(super) fn add_databases(&mut self, databases: impl IntoIterator<Item = u8>) {
@@ -194,13 +198,20 @@ impl Footprint {
     /// Whether `partition` has all of it, and in a divided database within one slot.
     #[inline]
     pub fn fits(&self, partition: &Partition) -> bool {
+        let is_divided = matches!(partition.scope, Scope::Slots { .. });
+        !(is_divided && self.slots == Slots::Several) && self.lies_in(partition)
+    }
+
+    pub fn lowest_slot(&self) -> u16 {
+        self.span.map_or(0, |(lowest, _)| lowest)
+    }
+
+    /// Whether `partition` has all of it.
+    #[inline]
+    pub fn lies_in(&self, partition: &Partition) -> bool {
         let scope = partition.scope;
-        let has_slots = match (scope, self.slots) {
-            (Scope::Databases(_), _) | (_, Slots::None) => true,
-            (Scope::Slots { database, .. }, Slots::One(slot)) => scope.has(database, slot),
-            (Scope::Slots { .. }, Slots::Several) => false,
-        };
-        has_slots
+        let (first, last) = scope.slots();
+        self.span.is_none_or(|(lowest, highest)| first <= lowest && highest <= last)
             && scope.databases().includes(self.databases)
             && (partition.is_base || !self.needs_base)
             && (scope == Scope::EVERYTHING || !self.changes_shared)
@@ -274,6 +285,10 @@ impl Placement {
     }
 
     fn partition_admits(&self, batch: &Batch) -> bool {
+        // A piece runs only under its lock, and a child of its partition has none.
+        if batch.is_across() {
+            return !self.is_sealed();
+        }
         let mut database = batch.database;
         batch.calls.iter().all(|call| match call.spec.action.reach {
             Reach::Group => true,
@@ -283,7 +298,7 @@ impl Placement {
             _ => {
                 let mut footprint = Footprint::default();
                 footprint.add(call, &mut database);
-                footprint.fits(&self.partition)
+                footprint.lies_in(&self.partition)
             }
         })
     }

@@ -20,6 +20,8 @@ const ELEMENT_STEPS: usize = 8;
 
 pub(super) const NOT_ALLOWED: Frame =
     Frame::error("ERR This Redis command is not allowed from script");
+/// No client sees it: the batch stops instead.
+const LOCKED: Frame = Frame::error("ERR a key is locked");
 const UNKNOWN_COMMAND: Frame = Frame::error("ERR Unknown Redis command called from script");
 const WRONG_ARITY: Frame =
     Frame::error("ERR Wrong number of args calling Redis command from script");
@@ -91,7 +93,7 @@ pub(super) struct StoreHost<'a, 'b> {
     steps: usize,
     /// Its declared keys, and what it has used so far.
     footprint: Footprint,
-    /// It has tried to use what the partition lacks, and must be undone. This is its reply.
+    /// It has tried to use what is locked or elsewhere, and must be undone. This is its reply.
     misplaced: Option<Frame>,
 }
 
@@ -153,6 +155,16 @@ impl<'a, 'b> StoreHost<'a, 'b> {
             _ => self.footprint.refusal(),
         };
         Err(self.misplaced.get_or_insert(reply).clone())
+    }
+
+    /// Ends the script before a call that must wait. The request then runs again.
+    fn check_locks(&mut self, call: &Call) -> Parsed<()> {
+        let store = &self.db.store;
+        if !store.locks().stop(call, store.selected_index() as u8) {
+            return Ok(());
+        }
+        (self.steps, self.db.has_met_lock) = (usize::MAX, true);
+        Err(self.misplaced.insert(LOCKED).clone())
     }
 
     /// Replicas of an earlier release do not know the commands of a later feature level.
@@ -265,7 +277,7 @@ impl Host for StoreHost<'_, '_> {
         let spec = Spec::of(&args).ok().filter(|spec| self.knows(spec));
         match self.admit_call(spec, args, read_only) {
             Ok(call) => {
-                if let Err(error) = self.check_reach(&call) {
+                if let Err(error) = self.check_reach(&call).and_then(|()| self.check_locks(&call)) {
                     return error;
                 }
                 self.db.protocol = protocol;

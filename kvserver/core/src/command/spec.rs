@@ -190,8 +190,25 @@ mod tests {
     fn internal_commands_name_their_rows() {
         use Internal::*;
         for command in [
-            Evict, Sample, Users, Unmove, Unpop, Unread, Unzpop, Seal, Remap, Shared, Share,
-            Relayout, Settle, Skip,
+            Evict,
+            Sample,
+            Users,
+            Unmove,
+            Unpop,
+            Unread,
+            Unzpop,
+            Seal,
+            Remap,
+            Shared,
+            Share,
+            Relayout,
+            Settle,
+            Skip,
+            Observe,
+            Confirm,
+            Step,
+            WritingStep,
+            GrowingStep,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

@@ -58,7 +58,7 @@ use super::local::Topic::{Channel, Pattern, Shard};
 use super::local::{ClusterCommand, Local, SentinelCommand};
 use super::spec::{Action, first_word};
 use super::{Flags, Group, KeySpec, Merge, Reach, ScriptCost, Search, Spec, flag};
-use super::{partition, put_back, script, server, transaction, users};
+use super::{across, partition, put_back, script, server, transaction, users};
 use crate::store::types::Direction::{Forward, Reverse};
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Array, Hash, List, Set, SortedSet, Stream};
@@ -560,7 +560,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     7 @1 "decrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)]
         write(string::increment, Sign::Minus)
         => "key decrement" "Subtracts from an integer.";
-    8 @1 "del" -2 "generic" [WRITE] [many(1, -1, 1, "RM delete")] write(key::del)
+    8 @1 "del" -2 "generic" [WRITE SEPARABLE] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
     432 @6 "delex" -2 "string" [WRITE FAST] [one(1, DEL)] write(string::delex)
         => "key [IFEQ old|IFNE old|IFDEQ digest|IFDNE digest]"
@@ -594,7 +594,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Runs the queued commands as one.";
     12 @1 "exget" 2 "string" [READONLY FAST] [one(1, GET)] read(version::exget)
         => "key" "Reads a string and its version.";
-    13 @1 "exists" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [many(1, -1, 1, PEEK)]
+    13 @1 "exists" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES SEPARABLE] [many(1, -1, 1, PEEK)]
         read(key::exists)
         => "key ..." "Counts the keys that exist.";
     14 @1 "expire" -3 "generic" [WRITE FAST NO_VALUES] [one(1, EDIT)] write(expiry::expire, EX)
@@ -866,7 +866,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             read(object::memory_usage)
             => "key [SAMPLES count]" "Gives the bytes counted for a key.";
     };
-    26 @1 "mget" -2 "string" [READONLY FAST] [many(1, -1, 1, GET)] read(string::mget)
+    26 @1 "mget" -2 "string" [READONLY FAST SEPARABLE] [many(1, -1, 1, GET)] read(string::mget)
         => "key ..." "Reads several strings.";
     422 @5 "migrate" -6 "generic" [WRITE DANGEROUS NOSCRIPT NO_MULTI]
         [KeySpec { start: 3, search: Search::Migrate, access: "RW access delete incomplete" }]
@@ -888,7 +888,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Streams the commands of all nodes.";
     234 @4 "move" 3 "generic" [WRITE FAST] [one(1, SWAP)] reach(Move) write(key::move_to)
         => "key db" "Moves a key to another database.";
-    27 @1 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, PUT)] write(string::mset)
+    27 @1 "mset" -3 "string" [WRITE DENYOOM SEPARABLE] [many(1, -1, 2, PUT)] write(string::mset)
         => "<key value> ..." "Sets several strings.";
     434 @6 "msetex" -4 "string" [WRITE DENYOOM] [counted_pairs(1, PUT)] write(string::msetex)
         => "numkeys <key value> ... [NX|XX] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
@@ -1189,7 +1189,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     493 @6 "sync" 1 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Sync)
         => "" "Sends an RDB file, and closes the connection.";
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
-    314 @4 "touch" -2 "generic" [READONLY FAST NO_VALUES] [many(1, -1, 1, PEEK)] read(key::exists)
+    314 @4 "touch" -2 "generic" [READONLY FAST NO_VALUES SEPARABLE] [many(1, -1, 1, PEEK)]
+        read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";
     44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI TRANSACTION] []
         acl(Guards) write(transaction::guards)
@@ -1201,13 +1202,13 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key" "Reads the seconds that a key has left.";
     46 @1 "type" 2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [one(1, PEEK)] read(key::type_of)
         => "key" "Names the type of a key.";
-    47 @1 "unlink" -2 "generic" [WRITE FAST] [many(1, -1, 1, "RM delete")] write(key::del)
+    47 @1 "unlink" -2 "generic" [WRITE FAST SEPARABLE] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
     315 @4 "unsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
         local(Unsubscribe(Channel)) => "[channel ...]" "Leaves channels.";
     316 @4 "unwatch" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY] [] local(Unwatch)
         => "" "Forgets the watched keys.";
-    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES] [many(1, -1, 1, PEEK)]
+    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES SEPARABLE] [many(1, -1, 1, PEEK)]
         read(version::version)
         => "key ..." "Reads the versions of keys.";
     317 @4 "wait" 3 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(Wait)
@@ -1400,6 +1401,11 @@ pub enum Internal {
     Relayout,
     Settle,
     Skip,
+    Observe,
+    Confirm,
+    Step,
+    WritingStep,
+    GrowingStep,
 }
 
 impl Internal {
@@ -1425,4 +1431,10 @@ pub(super) static INTERNAL: &[Spec] = table! {
     548 @6 "relayout" 3 "server" [] [] reach(Group) write(partition::relayout) => "" "";
     549 @7 "settle" 3 "server" [] [one(1, EDIT)] write(put_back::settle) => "" "";
     550 @7 "skip" 2 "server" [] [] reach(Group) write(partition::skip) => "" "";
+    551 @7 "observe" 2 "server" [ACROSS FAST] [] read(across::observe) => "" "";
+    552 @7 "confirm" 2 "server" [ACROSS FAST] [] read(across::confirm) => "" "";
+    553 @7 "step" 2 "server" [ACROSS] [] write(across::misplaced_step) => "" "";
+    554 @7 "writingstep" 2 "server" [ACROSS WRITE] [] write(across::misplaced_step) => "" "";
+    555 @7 "growingstep" 2 "server" [ACROSS WRITE DENYOOM] [] write(across::misplaced_step)
+        => "" "";
 };

@@ -54,8 +54,7 @@ impl Call {
     /// Whether it changes nothing, apart from what its script or its inner calls do.
     pub fn may_run_unlogged(&self) -> bool {
         if self.is_transaction() {
-            let has_guards = self.args.len() > Self::TRANSACTION_ARGS_MIN;
-            return !has_guards;
+            return !self.has_guards();
         }
         self.is_query() || self.runs_script() || self.spec.is(Local::Select)
     }

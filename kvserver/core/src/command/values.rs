@@ -39,7 +39,7 @@ impl Call {
     /// Whether it or a call within it may use the value of a key that it names.
     #[doc(hidden)]
     pub fn uses_values(&self) -> bool {
-        self.all().any(|call| call.value_keys().next().is_some())
+        self.all().any(|call| call.value_keys().next().is_some()) || self.locked_values().is_some()
     }
 
     /// Brings its values into memory. The calls within a script or a transaction do that in turn.
@@ -61,6 +61,9 @@ impl Call {
                 add(value);
             }
         };
+        for (index, key) in paced(self.locked_values().unwrap_or_default().keys) {
+            store.database(index.into()).stored(&key).into_iter().for_each(&mut add_cold);
+        }
         for call in paced(self.all()) {
             match call.spec.action.reach {
                 Reach::Select => {

@@ -13,6 +13,7 @@ use squall_api::features::{self, LEVEL_FIRST};
 use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::{Index, Term};
 
+use super::entry::NOW_MS_MAX;
 use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
 use super::waiters::{RequestId, Waited, Waiters, checked_user, denial};
 use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
@@ -22,6 +23,7 @@ use crate::command::{
     Batch, Blocking, Call, Context, Owner, Reach, ScriptObserver, Settlement, Waiting,
     attach_receipt, flag,
 };
+use crate::cross::Step;
 use crate::host::planted_wall_clock;
 use crate::store::Mark;
 
@@ -94,6 +96,16 @@ impl KvStateMachine {
             return Ok(BatchOutcome::stopped(Vec::new(), Stop::Moved));
         }
 
+        let step = if batch.is_across() { batch.step() } else { None };
+        if let Some(step) = &step {
+            // Its node has seen that level in the root, which this partition may not have yet.
+            self.raise_level(features::CROSS_PARTITION);
+            self.advance_time(step.piece().map_or(0, |(_, time_ms)| time_ms.min(NOW_MS_MAX)));
+        }
+        if !self.store.locks().is_empty() && self.store.participant.expire(self.log_time_ms) {
+            self.waiters.retry_after_unlock();
+        }
+
         let entry_start = self.store.changes.end();
         self.store.purge_expired(self.log_time_ms, purged_keys_max(batch));
         self.store.free_cleared();
@@ -112,7 +124,8 @@ impl KvStateMachine {
             proposal,
             sessions: &mut self.sessions,
             waiters: &mut self.waiters,
-            term: position.term,
+            position,
+            step,
             admitted_bytes: entry.admission().bytes_max,
             is_pipeline_full: false,
         };
@@ -151,12 +164,14 @@ fn purged_keys_max(batch: &Batch) -> usize {
 }
 
 /// The state while the batch of one entry runs.
-struct Execution<'a> {
-    db: Writer<'a>,
-    proposal: &'a Proposal<&'a Batch>,
-    sessions: &'a mut Sessions,
-    waiters: &'a mut Waiters,
-    term: Term,
+pub(super) struct Execution<'a> {
+    pub db: Writer<'a>,
+    pub proposal: &'a Proposal<&'a Batch>,
+    pub sessions: &'a mut Sessions,
+    pub waiters: &'a mut Waiters,
+    pub position: LogPosition,
+    /// The step with which the batch begins, until it runs.
+    step: Option<Step>,
     admitted_bytes: Option<NonZeroU64>,
     /// The calls so far have taken so much memory that the others are postponed.
     is_pipeline_full: bool,
@@ -179,6 +194,9 @@ impl Execution<'_> {
             return Ok(outcome);
         }
         let mut outcome = self.run_calls();
+        if outcome.stop == Some(Stop::Locked) {
+            return Ok(outcome);
+        }
         let (client_id, seq) = request;
         outcome.with_encoded(self.proposal.commands, |frames| {
             self.sessions.cache_replies(client_id, seq, self.db.now_ms, frames);
@@ -197,7 +215,8 @@ impl Execution<'_> {
         let batch = self.proposal.commands;
         let must_stop = self.has_outgrown_admission()
             && batch.waiting == Waiting::Never
-            && batch.has(flag::DENYOOM | flag::LUA);
+            && batch.has(flag::DENYOOM | flag::LUA)
+            && !batch.has_piece();
         must_stop.then(|| BatchOutcome::stopped(Vec::new(), Stop::Outgrown))
     }
 
@@ -209,7 +228,7 @@ impl Execution<'_> {
         let ticket = self.proposal.session.and_then(|request| self.waiters.ticket(request));
         match (&self.proposal.commands.waiting, ticket) {
             (Waiting::Absent(owners), _) => {
-                self.waiters.suspend_absent(owners, now_ms, self.term);
+                self.waiters.suspend_absent(owners, now_ms, self.position.term);
                 self.waiters.return_from(owners, &mut self.db);
             }
             (Waiting::Cancel, Some(ticket)) => {
@@ -220,8 +239,8 @@ impl Execution<'_> {
         }
     }
 
-    fn serve_waiters(&mut self, since: Mark) {
-        self.waiters.serve(&mut self.db, since, self.sessions, self.term);
+    pub fn serve_waiters(&mut self, since: Mark) {
+        self.waiters.serve(&mut self.db, since, self.sessions, self.position.term);
     }
 
     /// Returns the outcome of a request that has run before.
@@ -240,8 +259,20 @@ impl Execution<'_> {
     }
 
     fn run_calls(&mut self) -> BatchOutcome {
-        let calls = &self.proposal.commands.calls;
-        BatchOutcome::collect(calls, |call| self.run_call(call))
+        if let Some(step) = self.step.take() {
+            return self.run_step(step);
+        }
+        let (batch, participant) = (self.proposal.commands, &self.db.store.participant);
+        if !participant.is_idle() && participant.stops(batch) {
+            return BatchOutcome::stopped(Vec::new(), Stop::Locked);
+        }
+        let mut outcome = BatchOutcome::collect(&batch.calls, |call| self.run_call(call));
+        if outcome.stop == Some(Stop::Locked) && !outcome.replies.is_empty() {
+            // The session must keep those replies. The script begins the pipeline's next batch.
+            debug_assert!(batch.may_postpone);
+            outcome.stop = Some(Stop::Postponed);
+        }
+        outcome
     }
 
     fn run_call(&mut self, call: &Call) -> ControlFlow<Stop, Frame> {
@@ -289,13 +320,16 @@ impl Execution<'_> {
         if let Some(wait) = self.db.take_wait()
             && let Some(request) = self.proposal.session
         {
-            self.waiters.add(request, batch, wait, &self.db, self.term);
+            self.waiters.add(request, batch, wait, &self.db, self.position.term);
             return Break(Stop::Blocked);
         }
         if let Waiting::Allowed { owner, token } = batch.waiting {
             reply = self.deliver_at_once(owner, token, reply);
         }
         self.serve_waiters(call_start);
+        if self.db.has_met_lock {
+            return Break(Stop::Locked);
+        }
         if self.db.has_failed_trial {
             return Break(Stop::Postponed);
         }
@@ -307,8 +341,13 @@ impl Execution<'_> {
     /// Returns the reply to a blocking command that has not waited, as its node gets it.
     #[inline(never)]
     fn deliver_at_once(&mut self, owner: Owner, token: u64, reply: Frame) -> Frame {
-        let reply =
-            self.waiters.record_delivery((owner, token), reply, &self.db, Waited::No, self.term);
+        let reply = self.waiters.record_delivery(
+            (owner, token),
+            reply,
+            &self.db,
+            Waited::No,
+            self.position.term,
+        );
         // If the leader's response is lost, the client's node has no other copy of the elements.
         if !is_always_kept(&reply) {
             self.waiters.send_reply(owner, token, reply.clone());

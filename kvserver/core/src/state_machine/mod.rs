@@ -14,6 +14,7 @@
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
 //! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
+//! | `steps.rs` | Applies the steps of transactions across partitions. |
 //! | `split.rs` | Passes the state to the children of a split. |
 //! | `tier.rs` | Keeps cold values on disk. |
 //! | `keys.rs` | Lets a tool compare single keys. |
@@ -31,6 +32,7 @@ mod query;
 pub mod sessions;
 mod snapshot;
 mod split;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -190,7 +192,7 @@ impl KvStateMachine {
         if self.store.has_cleared() {
             return Some(0);
         }
-        [self.store.next_expiry_ms(), self.waiters.next_end_ms()].into_iter().flatten().min()
+        [self.store.next_purge_ms(), self.waiters.next_end_ms()].into_iter().flatten().min()
     }
 
     /// Returns statistics as of `now_ms`.

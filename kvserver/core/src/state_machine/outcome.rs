@@ -49,6 +49,9 @@ pub enum Stop {
     /// The call and those after it have not run, and the connection must divide them among the
     /// partitions again. No group returns it, but the node that routes.
     Divided,
+    /// No call has run, and the session has no record: a request across partitions has locked a
+    /// key. The request waits at the leader, and runs again.
+    Locked,
 }
 
 impl BatchOutcome {
@@ -61,6 +64,11 @@ impl BatchOutcome {
     #[inline]
     pub fn stopped(replies: Vec<Frame>, stop: Stop) -> Self {
         Self { replies, stop: Some(stop) }
+    }
+
+    /// Creates the outcome of calls that had to run as one, and have not run.
+    pub fn refused(error: Frame, batch: &Batch) -> Self {
+        Self { replies: vec![error], stop: (batch.calls.len() > 1).then_some(Stop::Refused) }
     }
 
     /// Runs `calls` in order, up to the first one that stops.
@@ -114,6 +122,7 @@ impl BatchOutcome {
             }
             Stop::NeedsLog(reason) => Marker::NeedsLog(reason).encode(),
             Stop::ReplyNotKept => NOT_KEPT,
+            Stop::Locked => Marker::Locked.encode(),
             Stop::Moved => Marker::Moved.encode(),
             Stop::UnknownScript => Marker::UnknownScript.encode(),
         });
@@ -131,6 +140,7 @@ impl BatchOutcome {
             stop = Some(if may_block { Stop::Blocked } else { Stop::Postponed });
         }
         let marked = match frames.last().and_then(Marker::decode) {
+            Some(Marker::Locked) => Stop::Locked,
             Some(Marker::Moved) => Stop::Moved,
             Some(Marker::UnknownScript) => Stop::UnknownScript,
             _ => return Self { replies: frames, stop },

@@ -13,7 +13,9 @@ use super::{BatchOutcome, KvStateMachine, Stop};
 use crate::command::REPEATED_BYTES_MAX;
 use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, reply_bytes};
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Context, Random, ScriptObserver, Unlogged};
+use crate::command::{
+    Batch, Call, Confirmation, Context, Finding, Random, ScriptObserver, Unlogged,
+};
 use crate::store::Store;
 
 /// The result of [`KvStateMachine::query_scripts`].
@@ -25,6 +27,33 @@ pub struct ScriptRead {
 }
 
 impl KvStateMachine {
+    /// Returns the time at which a batch of reads without scripts runs, or else its outcome: it
+    /// must wait for a lock, or is the second round of a read whose keys have changed.
+    #[doc(hidden)]
+    #[inline]
+    pub fn admit_reads(&self, now_ms: u64, batch: &Batch) -> ControlFlow<BatchOutcome, u64> {
+        if self.store.locks().is_empty() && !batch.is_across() {
+            return Continue(now_ms);
+        }
+        self.admit_among_locks(now_ms, batch)
+    }
+
+    #[inline(never)]
+    fn admit_among_locks(&self, now_ms: u64, batch: &Batch) -> ControlFlow<BatchOutcome, u64> {
+        let Some(confirmation) = Confirmation::of(batch) else {
+            let locks = self.store.locks();
+            return match locks.has_writers() && locks.stop_reads(batch) {
+                true => Break(BatchOutcome::stopped(Vec::new(), Stop::Locked)),
+                false => Continue(now_ms),
+            };
+        };
+        match confirmation.test(&self.store, batch, now_ms.max(self.log_time_ms)) {
+            Finding::Unchanged => Continue(confirmation.time_ms),
+            Finding::Early if confirmation.may_lag => Continue(now_ms.max(self.log_time_ms)),
+            finding => Break(BatchOutcome::complete(vec![finding.reply(); batch.calls.len()])),
+        }
+    }
+
     /// Whether reads at `now_ms` would show an expiry that log time has not reached.
     #[doc(hidden)]
     pub fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
@@ -90,11 +119,9 @@ impl<'a> Reads<'a> {
     #[inline]
     pub fn begin(machine: &KvStateMachine, now_ms: u64, batch: &'a Batch) -> Option<Self> {
         let is_admitted = machine.store.placement.admits(batch) || planted(Bug::SealedGroupServes);
-        is_admitted.then(|| Self {
-            batch,
-            now_ms: now_ms.max(machine.log_time_ms),
-            copied_bytes: 0,
-        })
+        // The keys of a confirmed read are unchanged since its time, so none was purged.
+        let earliest_ms = if Confirmation::precedes(batch) { 0 } else { machine.log_time_ms };
+        is_admitted.then(|| Self { batch, now_ms: now_ms.max(earliest_ms), copied_bytes: 0 })
     }
 
     #[inline(always)] // It is the body of two loops, which each read passes.
@@ -124,8 +151,12 @@ impl<'a> Reads<'a> {
 }
 
 fn run_unlogged(db: &mut Writer, batch: &Batch) -> BatchOutcome {
+    let locked = BatchOutcome::stopped(Vec::new(), Stop::Locked);
+    if !db.store.locks().is_empty() && db.store.locks().stop_reads(batch) {
+        return locked;
+    }
     let mut is_pipeline_full = false;
-    BatchOutcome::collect(&batch.calls, |call| {
+    let outcome = BatchOutcome::collect(&batch.calls, |call| {
         if is_pipeline_full {
             return Break(Stop::Postponed);
         }
@@ -141,5 +172,6 @@ fn run_unlogged(db: &mut Writer, batch: &Batch) -> BatchOutcome {
         }
         is_pipeline_full = batch.may_postpone && db.has_filled_pipeline();
         Continue(reply)
-    })
+    });
+    if db.has_met_lock { locked } else { outcome }
 }

@@ -3,10 +3,12 @@
 //! ```text
 //! magic      "SQUALLKV"
 //! version    u32, little-endian: the feature level plus 1, up to 7; 8 with a placement;
-//!            9 with a layout; 10 from feature level 7 on
+//!            9 with a layout; 10 from feature level 7 on; 11 with a participant
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
-//! placement  from version 8 on: see store/placement.rs. In version 10 its layout may be empty
+//! placement  from version 8 on: see store/placement.rs. From 10 on its layout may be empty
+//! participant in version 11: varint length, then see cross/encoding.rs; then 1 if a waiter has met
+//!            a lock, or else 0
 //! records    see store/snapshot/
 //! sessions   see sessions/snapshot.rs
 //! waiters    from version 5 on: varint length, then see waiters/encoding.rs
@@ -28,6 +30,7 @@ use super::sessions::{Sessions, SessionsView};
 use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
 use crate::command::acl;
+use crate::cross::{Encoded, Participant};
 use crate::host::io::{self, BufWriter, Read, Write};
 use crate::store::{
     ColdLoad, ColdRule, ColdSource, Manifest, Placement, SnapshotError, SnapshotOutput, Store,
@@ -40,7 +43,8 @@ const VERSION_FIRST: u32 = 2;
 const VERSION_UNSPLIT: u32 = 7;
 const VERSION_SPLIT: u32 = 8;
 const VERSION_LAYOUT: u32 = 9;
-const VERSION: u32 = 10;
+const VERSION_DELIVERIES: u32 = 10;
+const VERSION: u32 = 11;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].
@@ -55,6 +59,15 @@ pub struct MachineView {
 }
 
 impl MachineView {
+    /// Returns the view for a backup of one moment, which has only whole transactions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settled(mut self) -> Self {
+        debug_assert!(!self.header.participant.locks().has_writers());
+        self.header.participant = Participant::default();
+        self
+    }
+
     /// Writes the snapshot, and releases each bucket once it is written.
     ///
     /// # Errors
@@ -120,7 +133,13 @@ impl KvStateMachine {
     pub fn view(&self) -> MachineView {
         let placement = self.store.placement.clone();
         MachineView {
-            header: Header { level: self.level, log_time_ms: self.log_time_ms, placement },
+            header: Header {
+                level: self.level,
+                log_time_ms: self.log_time_ms,
+                placement,
+                participant: self.store.participant.clone(),
+                has_met_lock: self.waiters.has_met_lock,
+            },
             store: self.store.view(),
             sessions: self.sessions.view(),
             waiters: self.waiters.encode(),
@@ -172,7 +191,8 @@ impl KvStateMachine {
         tier: Option<(ColdRule, Arc<dyn ColdSource>)>,
     ) -> Result<Self, SnapshotError> {
         let mut input = ChecksumReader::with_capacity(BUFFER_BYTES, input);
-        let Header { level, log_time_ms, placement } = Header::read(&mut input)?;
+        let Header { level, log_time_ms, placement, participant, has_met_lock } =
+            Header::read(&mut input)?;
         let offset = input.consumed_bytes();
         let cold = tier.map(|(rule, source)| ColdLoad { rule, source, offset });
         let mut store = Store::read(options.hash_key, level, acl::find_commands, cold, &mut input)?;
@@ -180,8 +200,9 @@ impl KvStateMachine {
         if planted(Bug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
-        let waiters = read_waiters(level, &mut input)?;
-        store.placement = placement;
+        let mut waiters = read_waiters(level, &mut input)?;
+        waiters.has_met_lock = has_met_lock;
+        (store.placement, store.participant) = (placement, participant);
         read_end(&mut input)?;
         // The next snapshot of such a state could not be read.
         if sessions.is_ahead_of(log_time_ms) || i64::try_from(store.revision()).is_err() {
@@ -223,13 +244,17 @@ struct Header {
     level: u32,
     log_time_ms: u64,
     placement: Placement,
+    /// It precedes the records, so that a restore finds all outboxes before it loads any.
+    participant: Participant,
+    has_met_lock: bool,
 }
 
 impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         let version = match &self.placement {
-            _ if self.level >= DELIVERIES => VERSION,
+            _ if self.participant != Participant::default() => VERSION,
+            _ if self.level >= DELIVERIES => VERSION_DELIVERIES,
             placement if placement.is_default() => version_at(self.level),
             placement if placement.layout_version == 0 => VERSION_SPLIT,
             _ => VERSION_LAYOUT,
@@ -244,6 +269,10 @@ impl Header {
         }
         if version >= VERSION_LAYOUT {
             self.placement.encode_layout(&mut out);
+        }
+        if version == VERSION {
+            codec::put_bytes(&mut out, &self.participant.encode());
+            out.push(self.has_met_lock.into());
         }
         out
     }
@@ -263,7 +292,7 @@ impl Header {
                 Ok(level @ ..DELIVERIES) if version_at(level) == found => level,
                 Ok(level @ PARTITIONS..DELIVERIES) if found == VERSION_SPLIT => level,
                 Ok(level @ LAYOUT..DELIVERIES) if found == VERSION_LAYOUT => level,
-                Ok(level @ DELIVERIES..) if found == VERSION => level,
+                Ok(level @ DELIVERIES..) if found >= VERSION_DELIVERIES => level,
                 _ => return Err(SnapshotError::Damaged("a level out of range")),
             }
         };
@@ -273,7 +302,13 @@ impl Header {
         if found >= VERSION_LAYOUT {
             placement.read_layout(input)?;
         }
-        Ok(Self { level, log_time_ms, placement })
+        let (mut participant, mut has_met_lock) = (Participant::default(), false);
+        if found == VERSION {
+            participant = Participant::decode(&codec::read_bytes(input, u64::MAX)?.into())
+                .ok_or(SnapshotError::Damaged("a transaction cannot be understood"))?;
+            has_met_lock = codec::read_array(input)? != [0];
+        }
+        Ok(Self { level, log_time_ms, placement, participant, has_met_lock })
     }
 }
 
@@ -304,8 +339,20 @@ impl SnapshotSummary {
     /// As [`Self::read`], and returns which keys the snapshot has.
     #[doc(hidden)]
     pub fn read_with_placement(input: &mut impl Read) -> Result<(Self, Placement), SnapshotError> {
-        let Header { log_time_ms, placement, .. } = Header::read(input)?;
+        Self::read_of_partition(input).map(|(summary, placement, _)| (summary, placement))
+    }
+
+    /// As [`Self::read_with_placement`], with the transactions that are in progress.
+    #[doc(hidden)]
+    pub fn read_of_partition(
+        input: &mut impl Read,
+    ) -> Result<(Self, Placement, Participant), SnapshotError> {
+        let Header { log_time_ms, placement, participant, .. } = Header::read(input)?;
         let revision = codec::read_varint(input)?;
-        Ok((Self { log_time_ms, revision, keys: codec::read_varint(input)? }, placement))
+        Ok((
+            Self { log_time_ms, revision, keys: codec::read_varint(input)? },
+            placement,
+            participant,
+        ))
     }
 }

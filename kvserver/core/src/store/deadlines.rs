@@ -38,6 +38,10 @@ impl Deadlines {
         self.keys.iter().map(|(_, key)| key)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.keys.iter().map(|(at_ms, key)| (*at_ms, &key[..]))
+    }
+
     pub fn first_ms(&self) -> Option<u64> {
         self.keys.first().map(|(at_ms, _)| *at_ms)
     }

@@ -37,6 +37,7 @@ mod held_expiries;
 mod ids;
 mod index;
 mod levels;
+mod locked;
 mod pass;
 mod patch;
 mod placement;
@@ -108,6 +109,7 @@ use self::users::Users;
 pub use self::view::StoreView;
 pub(crate) use self::work::ELEMENT_BYTES;
 use self::work::WorkCounter;
+use crate::cross::Participant;
 
 /// The number of databases, as in Redis.
 pub const DATABASES: usize = 16;
@@ -139,6 +141,7 @@ pub struct Store {
     pub(crate) ids: Ids,
     pub(crate) put_backs: PutBacks,
     pub(crate) placement: Placement,
+    pub(crate) participant: Participant,
 
     // The output of applied entries, until the node takes it.
     /// Invariant: one change for each revision, up to the current one.
@@ -192,6 +195,7 @@ impl Store {
             ids: Ids::default(),
             put_backs: PutBacks::default(),
             placement: Placement::default(),
+            participant: Participant::default(),
             changes: ChangeLog::default(),
             messages: Vec::new(),
             tracked_reads: Vec::new(),

@@ -26,6 +26,7 @@ impl Store {
         let mut children = Vec::new();
         for partition in &split.children {
             let mut child = self.empty_child(*partition);
+            child.participant = self.participant.for_child();
             self.pass_tier_to(&mut child, partition.scope);
             for index in partition.scope.databases().iter().map(usize::from) {
                 child.databases[index] = match partition.scope {

@@ -267,7 +267,7 @@ impl Store {
         for index in 0..self.used {
             self.selected = index;
             while purged < records_max
-                && let Some(due) = self.selected().next_due(now_ms)
+                && let Some(due) = self.next_due(now_ms)
             {
                 match due {
                     Due::Key(key) => _ = self.delete(&key, now_ms, Event::EXPIRED),

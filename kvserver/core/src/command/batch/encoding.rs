@@ -48,6 +48,12 @@ impl Batch {
         encode_calls(&self.calls, out);
     }
 
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.bytes());
+        self.encode(&mut out);
+        out.into()
+    }
+
     fn encoded_flags(&self) -> u8 {
         let mut flags = match self.waiting {
             Waiting::Never => WAITING_NEVER,

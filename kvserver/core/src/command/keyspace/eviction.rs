@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 
 use crate::command::Random;
 use crate::command::prelude::*;
+use crate::cross::Mode;
 use crate::store::{Database, Eviction, EvictionOrder};
 
 const CANDIDATES_MAX: usize = 1 << 16;
@@ -38,7 +39,8 @@ pub fn sample(args: &[Bytes]) -> Parsed<impl Query> {
                 EvictionOrder::Ttl => wanted,
                 _ => db.random.share_of(wanted as u64, evictable as u64, total as u64) as usize,
             };
-            let found = sample_database(database, policy, share.min(evictable), &mut db.random);
+            let mut found = sample_database(database, policy, share.min(evictable), &mut db.random);
+            found.retain(|key, _| !db.store.locks().exclude_key(index as u8, key, Mode::Read));
             candidates.extend(found.into_iter().map(|(key, record)| {
                 let expiry_ms = record.expires_at_ms().unwrap_or(NO_EXPIRY);
                 array![index, key, record.version(), database.bytes_of(record), expiry_ms]
@@ -72,17 +74,19 @@ fn sample_database<'a>(
     found
 }
 
-/// `evict <database key version> ...` spares a key that changed after the choice, or that the
-/// current policy protects.
+/// `evict <database key version> ...` spares a key that changed after the choice, that the
+/// current policy protects, or that a transaction is about to write.
 pub fn evict(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         let Some(policy) = db.store.settings.eviction() else { return Ok(Frame::OK) };
         for [database, key, version] in args[1..].as_chunks().0 {
             let version = integer(version)? as u64;
-            db.store.select(database_index(database)?);
+            let database = database_index(database)?;
+            db.store.select(database);
             let is_victim =
                 |record: &Record| record.version() == version && may_evict(policy, record);
             if db.store.selected().stored(key).is_some_and(is_victim)
+                && !db.store.locks().exclude_key(database as u8, key, Mode::Read)
                 && db.store.delete(key, db.now_ms, Event::EVICTED)
             {
                 db.store.evicted_keys += 1;

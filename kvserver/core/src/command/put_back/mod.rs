@@ -41,8 +41,7 @@ impl Settlement {
 
     /// Returns `None` for a call of another command.
     pub(crate) fn of(call: &Call) -> Option<Self> {
-        let is_settle = call.spec.number == Internal::Settle.spec().number;
-        is_settle
+        call.is_internal(Internal::Settle)
             .then(|| if call.args[2] == Self::PUT_BACK { Self::PutBack } else { Self::Deliver })
     }
 }

@@ -58,7 +58,7 @@ const MEMORY_FLAGS: u8 = IS_FULL | HAS_MEMORY_LIMIT | HAS_ADMITTED_SIZE;
 /// Stands for a skew in the place of a command. It is not in the table, so no client can send it.
 const SET_SKEW: &[u8] = b"\0skew";
 /// Adding any relative time to this stays within `i64`.
-const NOW_MS_MAX: u64 = 1 << 62;
+pub(super) const NOW_MS_MAX: u64 = 1 << 62;
 
 /// Estimates for an entry's buffer: the fields before the commands, and a count or a length.
 const HEAD_BYTES: usize = 64;

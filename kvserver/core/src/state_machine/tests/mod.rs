@@ -6,6 +6,7 @@ mod deliveries;
 mod entries;
 mod fuzz;
 mod later_commands;
+mod locks;
 mod memory;
 mod redis_8;
 mod replicas;

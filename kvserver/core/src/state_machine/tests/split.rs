@@ -102,3 +102,17 @@ fn unsettled_element_returns_in_the_child_that_has_its_key() {
     }
     assert_eq!(children[1].run("LRANGE b 0 -1"), "[job]");
 }
+
+#[test]
+fn seal_waits_until_no_lock_is_left() {
+    let mut parent = Replicas::at_level(features::LEVEL);
+    parent.lock("DEL a");
+    let seal =
+        Seal { split: first_split(), members: Membership::of_voters([1]), candidates: vec![1; 3] };
+    assert_eq!(
+        parent.apply(0, &Batch { calls: vec![seal.to_call()], ..Batch::default() }),
+        "Locked"
+    );
+    parent.release();
+    assert_eq!(parent.seal(first_split())[2].run("INCR a"), "1");
+}

@@ -126,6 +126,13 @@ impl Waiters {
     /// Replies 1 if the delivery was still unsettled, or with the error of putting it back.
     pub fn settle(&mut self, address: Address, settlement: Settlement, db: &mut Writer) -> Frame {
         let Some(delivery) = self.deliveries.remove(address) else { return Frame::Integer(0) };
+        let Batch { database, calls, .. } = &delivery.undo;
+        if settlement == Settlement::PutBack && db.store.locks().stop(&calls[0], *database) {
+            // The next tick tries again.
+            self.deliveries.insert(address, Delivery { return_ms: db.now_ms + 1, ..delivery });
+            self.presence.owners.insert(address.0);
+            return Frame::Integer(1);
+        }
         let undone = (settlement == Settlement::PutBack).then(|| delivery.put_back(db));
         undone.filter(Frame::is_error).unwrap_or(Frame::Integer(1))
     }

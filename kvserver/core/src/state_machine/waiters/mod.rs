@@ -162,6 +162,8 @@ pub(super) struct Waiters {
     all: BTreeMap<Ticket, Waiter>,
     deliveries: Deliveries,
     presence: Presence,
+    /// A lock has kept a waiter from being served. Replicated, as the fields above.
+    pub has_met_lock: bool,
 
     // Indexes. Invariant: `all` has each of their tickets.
     by_request: BTreeMap<RequestId, Ticket>,

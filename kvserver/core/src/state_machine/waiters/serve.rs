@@ -24,6 +24,13 @@ impl Waiters {
         self.ready.clear();
     }
 
+    /// Has the next [`Self::serve`] try again the waiters that a lock has held back.
+    pub fn retry_after_unlock(&mut self) {
+        if core::mem::take(&mut self.has_met_lock) {
+            self.mark_databases_ready(|_| true);
+        }
+    }
+
     fn serve_ready(&mut self, db: &mut Writer, mut since: Mark, sessions: &mut Sessions) {
         // Each waiter has its own database and protocol. The entry's later calls need theirs.
         let selected = db.store.selected_index();
@@ -61,6 +68,10 @@ impl Waiters {
                 return;
             }
             let waiter = &self.all[&ticket];
+            if db.store.locks().stop(&waiter.batch.calls[0], at.database) {
+                self.has_met_lock = true;
+                continue;
+            }
             if let Some(caller) = &waiter.batch.caller
                 && let Some(denial) = denial(db, &caller.user, &waiter.batch.calls[0])
             {
